@@ -17,6 +17,10 @@ from typing import Any, NoReturn
 import structlog
 
 PR_SET_PDEATHSIG = 1
+M_TRIM_THRESHOLD, M_MMAP_THRESHOLD = -1, -3
+REUSED_BYTES = 16 * 1024 * 1024
+"""Free memory that a process keeps: enough for the copies of some large batches."""
+
 EXIT_FAILED = 70
 """Exit code of a process that could not trust itself any more (EX_SOFTWARE)."""
 
@@ -42,6 +46,14 @@ def die_with(parent: int) -> None:
     ctypes.CDLL(None, use_errno=True).prctl(PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
     if os.getppid() != parent:  # it died before the kernel was asked
         os._exit(EXIT_FAILED)
+
+
+def reuse_memory() -> None:
+    """Have malloc keep some memory that was freed. Else each buffer of a large frame is new pages from the kernel."""
+    mallopt = getattr(ctypes.CDLL(None), "mallopt", None)  # musl has none
+    if mallopt is not None:
+        mallopt(M_MMAP_THRESHOLD, REUSED_BYTES // 4)
+        mallopt(M_TRIM_THRESHOLD, REUSED_BYTES)
 
 
 def allow_descriptors(wanted: int) -> int:

@@ -21,7 +21,15 @@ from trimaran.api.overview.problems import keep_dates
 from trimaran.cluster.client.client import Client
 from trimaran.cluster.garbage_collection import keep_pauses_short, look_again_when_quiet
 from trimaran.cluster.network.tls import Tls, TlsError
-from trimaran.cluster.process import allow_descriptors, configure_logging, die_with, fail, fail_on_surprise, forever
+from trimaran.cluster.process import (
+    allow_descriptors,
+    configure_logging,
+    die_with,
+    fail,
+    fail_on_surprise,
+    forever,
+    reuse_memory,
+)
 
 OWN_DESCRIPTORS = 64
 """Files and sockets that a gateway needs beside its clients' connections."""
@@ -60,6 +68,7 @@ async def run(config: Config, gateway: GatewayConfig) -> None:
     )
     prepare()
     keep_pauses_short()
+    reuse_memory()
     address = Address.parse(config.http)
     await server.start(address.host, address.port)
     duties = [forever(look_again_when_quiet(lambda: client.submitted)), forever(keep_dates(client))]
