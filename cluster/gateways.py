@@ -86,16 +86,18 @@ class Gateways:
         cause: Callable[[], str | None],
         refuse_member: str | None,
         tick_soon: Callable[[], None],
+        tick_by: Callable[[float], None],
         audit: AuditLog,
     ) -> None:
         """Begin without any. `audit` takes what they were asked to change.
 
         measure() returns the numbers of this process. cause() says why no other replica is spoken with, if that is so.
-        refuse_member: why no member can be added through this node, or None. tick_soon() makes a tick due.
+        refuse_member: why no member can be added through this node, or None. tick_soon() makes a tick due,
+        tick_by(time) one at that time at the latest.
         """
         self._node, self._lifecycle, self._peers = node, lifecycle, peers
         self._measure, self._cause, self._refuse_member = measure, cause, refuse_member
-        self._tick_soon, self._audit = tick_soon, audit
+        self._tick_soon, self._tick_by, self._audit = tick_soon, tick_by, audit
         self._connected: set[Connection] = set()
         self._metrics: dict[Connection, tuple[str, GatewayMetrics]] = {}
         """Name of each gateway, and the numbers that it last handed in."""
@@ -133,8 +135,9 @@ class Gateways:
     def on_frame(self, gateway: Connection, kind: int, payload: memoryview) -> None:
         """Take a frame. Raises `ValueError` for one that no gateway sends."""
         if kind == OPERATIONS:
-            if self._lifecycle.replica.request(gateway, payload):
-                self._tick_soon()
+            replica = self._lifecycle.replica
+            if replica.request(gateway, payload):
+                self._tick_by(replica.requests_due_s)
             else:
                 self._send_report(gateway)
         elif kind == ASK:

@@ -32,6 +32,7 @@ from trimaran.cluster.process import (
     fail,
     fail_on_surprise,
     forever,
+    reuse_memory,
 )
 from trimaran.cluster.raft.membership import Membership, configured
 from trimaran.cluster.raft.messages import Message, decode_message
@@ -49,6 +50,9 @@ from trimaran.storage.database.protocols import DamageError, StorageFailure
 
 TRANSFER_S = 1.0
 """Time for which a stopping leader tries to hand over before it goes anyway."""
+
+TIMER_S = 0.001
+"""Shortest wait: uvloop takes much less for none, and the shard would tick without a pause until its time has come."""
 
 _NO_RAFT_PORT = "this node opens no port for other nodes: start it with --raft HOST:PORT, where they reach it"
 
@@ -102,6 +106,7 @@ class Shard:
             cause=lambda: self._reception.trouble,
             refuse_member=None if config.listen else _NO_RAFT_PORT,
             tick_soon=self._tick_soon,
+            tick_by=self._tick_by,
             audit=AuditLog(Path(config.directory) / "audit.log"),
         )
         self._elections = ElectionLog(config.node, self._metrics)
@@ -256,8 +261,13 @@ class Shard:
         if not self._replica.receive_now(node, message):
             self._replica.deliver(node, message)
             self._tick_soon()
-        elif self._replica.next_wakeup() < self._wakeup_s:
-            self._wake_at(self._replica.next_wakeup())
+        elif not self._scheduled:
+            self._tick_by(self._replica.next_wakeup())
+
+    def _tick_by(self, wakeup_s: float) -> None:
+        """Tick at this time at the latest."""
+        if wakeup_s < self._wakeup_s:
+            self._wake_at(wakeup_s)
 
     def _wake_at(self, wakeup_s: float) -> None:
         """Tick at this time, and not at the one set before."""
@@ -268,7 +278,7 @@ class Shard:
         if delay_s <= 0:
             self._tick_soon()
         else:
-            self._timer = asyncio.get_running_loop().call_later(delay_s, self._tick_soon)
+            self._timer = asyncio.get_running_loop().call_later(max(delay_s, TIMER_S), self._tick_soon)
 
     def _begin_again(self, change: Change) -> None:
         """Go on with another replica, which begins on the state of another one, or has forgotten everything."""
@@ -390,6 +400,7 @@ def main() -> None:
     try:
         shard = Shard(config)
         garbage_collection.keep_pauses_short()
+        reuse_memory()
         uvloop.run(shard.run())
     except OSError as error:
         _log.critical("cannot listen", listen=config.listen, cause=error.strerror or str(error))

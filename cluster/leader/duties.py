@@ -34,9 +34,17 @@ class Duties:
         self._running_timers = self._redriving = False
         self._step: StepRedrive | None = None
         """The next step of a redrive, as it was found."""
+        self._next_ms: float | None = None
+        """When the next duty is due; None: the state must be asked again."""
+
+    def changed(self) -> None:
+        """Take note that an entry was applied."""
+        self._next_ms = None
 
     def look(self, now_ms: int) -> None:
         """Begin the search for messages to index and to redrive, where it is due."""
+        if now_ms < self.next_ms():
+            return
         self._indexing.look()
         due_ms = None if self._redriving else redrive.next_step_ms(self._state)
         if due_ms is not None and due_ms <= now_ms and not self._matching.has_line(_LINE):
@@ -49,6 +57,9 @@ class Duties:
 
     def due(self, now_ms: int, trouble: str) -> list[bytes]:
         """Items to propose now, and no others before they are `done`. `trouble`: why nothing can be sent, or empty."""
+        if now_ms < self.next_ms():
+            return []
+        self._next_ms = None
         items: list[bytes] = []
         due_ms = None if self._running_timers else next_timer_ms(self._state)
         if due_ms is not None and due_ms <= now_ms:
@@ -63,6 +74,11 @@ class Duties:
 
     def next_ms(self) -> float:
         """Return the cluster time at which the next duty is due; 0: at once; inf: none."""
+        if self._next_ms is None:
+            self._next_ms = self._find_next_ms()
+        return self._next_ms
+
+    def _find_next_ms(self) -> float:
         dues_ms = (
             None if self._running_timers else next_timer_ms(self._state),
             None if self._redriving else redrive.next_step_ms(self._state),

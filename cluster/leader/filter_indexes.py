@@ -16,7 +16,7 @@ from trimaran.storage.operations.receive import Received
 from trimaran.storage.queries.queues import is_unindexed
 from trimaran.storage.rules.filter_indexes import find_filter_index
 
-_LINE = "sifting"
+_LINE = "indexing"
 """The line in which this work waits for its turn (`cluster.leader.matching`)."""
 
 WAIT_S = 1.0

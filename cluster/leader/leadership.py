@@ -29,6 +29,7 @@ from trimaran.cluster.leader.schedules import Occurrences
 from trimaran.cluster.metrics import ReplicaMetrics
 from trimaran.cluster.raft.clock import ClusterClock
 from trimaran.cluster.raft.engine import Engine
+from trimaran.cluster.raft.tuning import Tuning
 from trimaran.storage.database.protocols import Store
 from trimaran.storage.filters.budget import Pieces
 from trimaran.storage.filters.subscriptions import MatchingTooLongError
@@ -70,16 +71,19 @@ class Leadership:
         *,
         monotonic: Callable[[], float],
         metrics: ReplicaMetrics,
+        tuning: Tuning,
     ) -> None:
         self.term = engine.current_term
         self._engine, self._store, self._clock = engine, store, clock
         self._outbox, self._disk_space = outbox, disk_space
-        self._monotonic, self._metrics = monotonic, metrics
+        self._monotonic, self._metrics, self._tuning = monotonic, metrics, tuning
         self._pending: OrderedDict[tuple[int, int], Request] = OrderedDict()
         """Requests that wait for an entry, by session and seq. One that is asked again replaces itself."""
         self._forgets: dict[int, bytes | memoryview] = {}
         self._proposals: dict[int, _Proposal] = {}
         self._due_ms = inf
+        self.lingers_until_s = -inf
+        """Time until which nothing is proposed, unless the entries under way are applied before (`Tuning.linger_s`)."""
         self._relief_s = monotonic() + RELIEF_S if engine.is_heir else -inf
         """Time from which on this replica hands over if its disk is nearly full."""
         self._matching = Matching(monotonic)
@@ -99,8 +103,11 @@ class Leadership:
                 self._forgets[request.session] = request.raw
             elif is_query(request.operation):
                 self._reads.ask(request)
+                self.lingers_until_s = -inf  # it needs a tick now
             else:
                 self._wait(request)
+                if len(request.raw) >= self._tuning.batch_bytes:
+                    self.lingers_until_s = -inf  # it is worth an entry of its own
 
     def _wait(self, request: Request) -> None:
         self._pending[request.session, request.seq] = request
@@ -125,6 +132,8 @@ class Leadership:
 
     def propose(self, now_s: float) -> None:
         """Put all that can be done now into one entry, with what is due by the clock."""
+        if now_s < self.lingers_until_s:
+            return
         is_full = not self._disk_space.suffices(self._engine.membership.voters, now_s)
         at_ms = self._clock.now_ms()
         requests = self._due_requests(now_s, at_ms, is_full)
@@ -138,6 +147,8 @@ class Leadership:
         owners.extend(requests)
         index = self._engine.propose(encode_entry(at_ms, items))
         self._proposals[index] = _Proposal(owners, self._monotonic())
+        if not (self._pending or self._matching.is_due or self._router.routed):
+            self.lingers_until_s = now_s + self._tuning.linger_s
 
     def _due_requests(self, now_s: float, at_ms: int, is_full: bool) -> list[Request]:
         """Return the requests to propose now, in order of arrival. Receives for which nothing is ready wait instead."""
@@ -194,7 +205,10 @@ class Leadership:
         """Answer the requests in an entry that was applied."""
         self.receives.applied(result.more_ready)
         self._reads.ask_all(self.endings.ended(result.ended))
+        self._duties.changed()
         proposal = self._proposals.pop(index, None)
+        if not self._proposals:
+            self.lingers_until_s = -inf
         if proposal is None or term != self.term:
             return
         self._metrics.replications.observe(self._monotonic() - proposal.proposed_s)
@@ -282,8 +296,8 @@ class Leadership:
             return now_s
         is_asked = self._pending or self._matching.is_due or self._router.routed
         if is_asked and self._engine.may_propose and self._engine.confirmed_since() > -inf:
-            return now_s
+            return max(now_s, self.lingers_until_s)
         wakeup_s = min(self.receives.lines.next_deadline_s, self.endings.next_deadline_s)
         if self._due_ms < inf and self._clock.anchored:
             wakeup_s = min(wakeup_s, now_s + max(self._due_ms - self._clock.now_ms(), 0) / 1000)
-        return wakeup_s
+        return max(wakeup_s, self.lingers_until_s)

@@ -1,6 +1,7 @@
-"""The outbox: holds acknowledgements, votes and answers back until the tick in which they were given is durable.
+"""The outbox: holds acknowledgements and votes back until the tick in which they were given is durable.
 
-Only messages that promise nothing are urgent, and leave at once (`cluster.raft.messages`).
+Only messages that promise nothing are urgent, and leave at once (`cluster.raft.messages`). Outcomes are gathered
+here, too, so that each gateway gets those of a tick in one frame.
 """
 
 from __future__ import annotations
@@ -56,6 +57,13 @@ class Outbox:
         messages, self._messages = self._messages, []
         for node, message in messages:
             self._post(node, message)
+        self.release_outcomes()
+        changes, self._changes = self._changes, []
+        for asker, answer in changes:
+            self._tell(asker, answer)
+
+    def release_outcomes(self) -> None:
+        """Send the outcomes of requests. They tell of committed entries only, which a majority has on its disks."""
         answers, self._answers, self.block_bytes = self._answers, {}, 0
         for gateway, items in answers.items():
             frame: list[bytes] = []
@@ -68,6 +76,3 @@ class Outbox:
                 frame.extend(item)
                 size += item_bytes
             self._answer(gateway, frame)
-        changes, self._changes = self._changes, []
-        for asker, answer in changes:
-            self._tell(asker, answer)

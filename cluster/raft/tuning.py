@@ -41,6 +41,10 @@ class Tuning:
     resend_s: float = 3.0
     """Entries not acknowledged for so long are sent again, on a connection that is supposed to lose nothing."""
 
+    linger_s: float = TICK_S
+    """Longest time that requests wait for the entry under way, so that they share the next one. An entry costs each
+    replica a tick and a sync, however little is in it."""
+
     batch_bytes: int = 128 * 1024
     """Payload in one message; a larger entry is sent in parts. Replicas hear each other by whole messages, so no link
     may need `election_min_s` for one."""

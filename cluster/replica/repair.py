@@ -218,6 +218,11 @@ class Patient:
     def disconnected(self, node: str) -> None:
         """Do nothing: the other replica is asked again when it is back."""
 
+    @property
+    def requests_due_s(self) -> float:
+        """Never: it takes none."""
+        return inf
+
     def request(self, gateway: object, items: memoryview) -> bool:
         """Refuse operations."""
         return False

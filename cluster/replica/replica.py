@@ -3,8 +3,8 @@
 The caller says what has arrived (`deliver`, `connected`, `request`, …) and calls `tick`. What changes nothing durable
 needs none (`receive_now`). A tick is one transaction:
 
-    take what arrived → let the engine think → propose one entry → hand it to the replicas → commit with fsync
-    → only then let go of acknowledgements, votes and answers
+    take what arrived → let the engine think → propose one entry → hand it to the replicas
+    → answer what is committed → commit with fsync → only then let go of acknowledgements and votes
 
 `post(node, message)` and `answer(gateway, parts_of_a_frame)` are called in and at the end of a tick. A request that
 this replica cannot answer because it does not lead is dropped: its gateway sees in the report who leads, and asks
@@ -77,7 +77,7 @@ class Replica:
         process, which outlive a replica.
         """
         self.name, self.metrics = name, metrics or ReplicaMetrics()
-        self._store, self._monotonic, self._wall_ms = store, monotonic, wall_ms
+        self._store, self._monotonic, self._wall_ms, self._tuning = store, monotonic, wall_ms, tuning
         self.clock = ClusterClock(monotonic)
         self._outbox, self._disk_space = Outbox(post, answer, tell), DiskSpace(room_reserve_bytes)
         self._staleness = Staleness()
@@ -209,6 +209,11 @@ class Replica:
         self._leadership.take(requests)
         return True
 
+    @property
+    def requests_due_s(self) -> float:
+        """Monotonic time at which the requests that were taken need a tick."""
+        return -inf if self._leadership is None else self._leadership.lingers_until_s
+
     def read_local(self, question: AskLocalRead) -> LocalReadAnswer:
         """Answer a query from what is applied here, whether this replica leads or not: cheap, and perhaps stale."""
         if self._health.cause is not None:
@@ -255,9 +260,12 @@ class Replica:
         self._update_staleness()
         engine.replicate()
         if is_fit:
+            known, self._access_index = self._access_index, access_changed_index(self._store)
             if leadership is not None:
+                # Who revokes a key hears of it together with the gateways, which are told after the tick.
+                if known == self._access_index:
+                    self._outbox.release_outcomes()
                 leadership.look_ahead()
-            self._access_index = access_changed_index(self._store)
         self._commit()
         engine.synced()
         self._outbox.release()
@@ -291,6 +299,7 @@ class Replica:
                     self._disk_space,
                     monotonic=self._monotonic,
                     metrics=self.metrics,
+                    tuning=self._tuning,
                 )
         return self._leadership
 

@@ -112,7 +112,7 @@ class Indexer:
     @property
     def is_due(self) -> bool:
         """Whether anything is to be indexed."""
-        return self._next_queue() is not None
+        return self._state.first(keys.UNINDEXED) is not None and self._next_queue() is not None
 
     def next(self, budget: Budget) -> StepIndexing | None:
         """The next step, of the next queue in turn. None: there is nothing to do, or a large chunk needs more time."""
