@@ -14,8 +14,8 @@ from __future__ import annotations
 import struct
 from collections.abc import Iterable, Iterator
 from operator import add
-from typing import NamedTuple
 
+import msgspec
 from isal.isal_zlib import crc32
 
 ROW_BYTES = 12
@@ -26,7 +26,7 @@ class BadChecksumError(Exception):
     """A message's bytes are not what was sent: the disk or the wire changed them."""
 
 
-class StoredMessage(NamedTuple):
+class StoredMessage(msgspec.Struct, frozen=True, gc=False):
     """One message inside a block: its raw bytes and the length of the body in front of its properties."""
 
     data: memoryview
@@ -101,9 +101,8 @@ def messages_at(rows: tuple[int, ...], data: memoryview) -> Iterator[StoredMessa
 
     Raises `BadChecksumError`.
     """
-    begin = 0
-    for position in range(0, len(rows), 3):
-        body_bytes, properties_bytes, checksum = rows[position : position + 3]
+    begin, numbers = 0, iter(rows)
+    for body_bytes, properties_bytes, checksum in zip(numbers, numbers, numbers, strict=True):
         end = begin + body_bytes + properties_bytes
         message = data[begin:end]
         if crc32(message) != checksum:
@@ -115,7 +114,7 @@ def messages_at(rows: tuple[int, ...], data: memoryview) -> Iterator[StoredMessa
 def is_intact(block: bytes | memoryview, count: int) -> bool:
     """Whether each message of a block of `count` is what its checksum says."""
     try:
-        return all(part.data is not None for part in messages_in(block, count))
+        return all(messages_in(block, count))
     except BadChecksumError:
         return False
 

@@ -14,7 +14,7 @@ import asyncio
 import os
 import struct
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Annotated, Any, TypeVar
 from weakref import WeakValueDictionary
 
 import msgspec
@@ -25,6 +25,7 @@ from trimaran.api.http.memory_budget import hold_of
 from trimaran.api.http.problem import Problem
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.process import python
+from trimaran.storage.limits import BATCH_MESSAGES_MAX
 
 AT_ONCE_BYTES = 128 * 1024
 """Up to so much is decoded at once, whatever it is: 30 ms at worst."""
@@ -32,16 +33,44 @@ PLAIN_BYTES = 4 * 1024 * 1024
 """JSON up to this size as well, if it has few values: its text takes some ms for each MiB."""
 COMMAS_MAX = 40_000
 """There is a comma between any two values of JSON."""
+OUTLINE_BYTES = 1280 * 1024
+"""A batch in msgpack up to this size as well, if it is mostly bodies. To find that out takes 15 ms at worst."""
+_STRINGS = frozenset(b"\xc4\xc5\xc6\xd9\xda\xdb")
+"""First bytes of msgpack's bin and str, but for the shortest texts."""
 
 LENGTHS = struct.Struct(">QQ")
 _T = TypeVar("_T")
+
+
+class _Message(msgspec.Struct, gc=False):
+    body: msgspec.Raw
+
+
+class _Batch(msgspec.Struct):
+    """The outline of a batch. All else is skipped, which makes no objects."""
+
+    messages: Annotated[list[_Message], msgspec.Meta(max_length=BATCH_MESSAGES_MAX)]
+
+
+_outline = msgspec.msgpack.Decoder(_Batch).decode
 
 
 def takes_long(data: bytes, *, in_json: bool) -> bool:
     """Whether decoding this may take longer than others can wait."""
     if len(data) <= AT_ONCE_BYTES:
         return False
-    return not in_json or len(data) > PLAIN_BYTES or data.count(b",") > COMMAS_MAX
+    if in_json:
+        return len(data) > PLAIN_BYTES or data.count(b",") > COMMAS_MAX
+    return len(data) > OUTLINE_BYTES or len(data) - _body_bytes(data) > AT_ONCE_BYTES
+
+
+def _body_bytes(packed: bytes) -> int:
+    """Count the bytes of a batch in msgpack that are bodies of messages: each is one value, however long."""
+    try:
+        bodies = [memoryview(message.body) for message in _outline(packed).messages]
+    except (msgspec.DecodeError, RecursionError):
+        return 0
+    return sum([len(body) for body in bodies if body[0] in _STRINGS])
 
 
 class Beside:

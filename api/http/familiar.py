@@ -8,7 +8,7 @@ spared the parser, the router, and a task.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from functools import partial
+from functools import lru_cache, partial
 from typing import Any, NamedTuple
 
 from aiohttp import web
@@ -83,12 +83,17 @@ class Heads:
 
 def whole_answer(response: web.StreamResponse, body: bytes) -> bytes:
     """A small answer as it is sent, to somebody who keeps the connection."""
-    lines = [f"HTTP/1.1 {response.status} {response.reason}"]
-    lines += [f"{name}: {value}" for name, value in response.headers.items()]
-    lines += [f"Content-Length: {len(body)}", f"Date: {rfc822_formatted_time()}", "\r\n"]
+    return _head(response.status, response.reason, len(body), rfc822_formatted_time(), *response.headers.items()) + body
+
+
+@lru_cache(maxsize=256)
+def _head(status: int, reason: str, length: int, date: str, *headers: tuple[str, str]) -> bytes:
+    lines = [f"HTTP/1.1 {status} {reason}"]
+    lines += [f"{name}: {value}" for name, value in headers]
+    lines += [f"Content-Length: {length}", f"Date: {date}", "\r\n"]
     head = "\r\n".join(lines)
     assert head.count("\n") == len(lines), "a header's value must not begin another header"
-    return head.encode() + body
+    return head.encode()
 
 
 def _through(middleware: Middleware, handler: Handler, request: web.Request) -> Awaitable[web.StreamResponse]:

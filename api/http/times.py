@@ -15,8 +15,12 @@ _MILLISECOND = timedelta(milliseconds=1)
 @lru_cache(maxsize=1024)
 def timestamp(at_ms: int) -> str:
     """A cluster time as text."""
-    at = datetime.fromtimestamp(at_ms / 1000, UTC)
-    return at.strftime("%Y-%m-%dT%H:%M:%S.") + f"{at_ms % 1000:03d}Z"
+    return f"{_second(at_ms // 1000)}.{at_ms % 1000:03d}Z"
+
+
+@lru_cache(maxsize=1024)
+def _second(at_s: int) -> str:
+    return datetime.fromtimestamp(at_s, UTC).strftime("%Y-%m-%dT%H:%M:%S")
 
 
 def read_time(text: str, field: str) -> int:

@@ -45,6 +45,7 @@ AttributeTypes = Annotated[
 ]
 State = Literal["ready", "leased", "delayed", "dead"]
 
+_MERE_BYTES = encode_properties(Properties(binary=True))
 _M = TypeVar("_M")
 Batch = Annotated[list[_M], msgspec.Meta(min_length=1, max_length=BATCH_MESSAGES_MAX)]
 
@@ -136,6 +137,8 @@ def encode_message(message: MessageIn | PackedMessageIn, field: str, routing_key
             return body.encode(), b""
         return body.encode(), encode_attributes(Properties(routing_key=routing_key), message, field)
     if type(body) is bytes:
+        if not has_attributes and not routing_key:
+            return body, _MERE_BYTES
         return body, encode_attributes(Properties(True, routing_key=routing_key), message, field)
     if body is UNSET:
         raise invalid(f"{field}.body", "a message needs a body", "Give body, or body_base64.")
@@ -202,7 +205,10 @@ def decode_part(part: StoredMessage, *, raw: bool) -> dict[str, Any]:
     """The members of a message that say what it is. `raw`: the answer can carry bytes as they are."""
     if part.body_bytes == len(part.data):  # plain text, as most are
         return {"body": str(part.data, "utf-8"), "attributes": {}}
-    properties = decode_properties(part.properties)
+    kept = part.data[part.body_bytes :]
+    if kept == _MERE_BYTES:
+        return {"attributes": {}, "body" if raw else "body_base64": bytes(part.data[: part.body_bytes])}
+    properties = decode_properties(kept)
     attributes = properties.attributes
     out: dict[str, Any] = {"attributes": attributes}
     if properties.binary:

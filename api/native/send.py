@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from functools import partial
+from functools import lru_cache, partial
 
 import msgspec
 from aiohttp import web
@@ -83,7 +83,7 @@ async def _read_batch(request: web.Request) -> tuple[Sequence[MessageIn | Packed
     wish = await read_either(request, SendIn, PackedSendIn)
     if wish.messages is UNSET:
         return [wish], "$"
-    if any(getattr(wish, name, UNSET) is not UNSET for name in MessageIn.__struct_fields__):
+    if msgspec.structs.astuple(wish).count(UNSET) < len(wish.__struct_fields__) - 1:
         raise invalid("$.messages", "there is a message beside the list", "Put every message into the list.")
     return wish.messages, BATCH_PLACE
 
@@ -98,14 +98,19 @@ async def encode_batch(
     """
     if trace:
         carry(trace, batch)
-    places = [place.format(position=position) for position in range(len(batch))]
+    places = _places(place, len(batch))
     encoded: list[tuple[bytes, bytes]] = []
     for first in range(0, len(batch), AT_ONCE):
         if first and passes.is_late():
             await passes.next()
         piece = slice(first, first + AT_ONCE)
-        encoded += [encode_message(message, at) for message, at in zip(batch[piece], places[piece], strict=True)]
+        encoded += map(encode_message, batch[piece], places[piece])
     return read_runs(batch, places), encode_block(encoded)
+
+
+@lru_cache(maxsize=32)
+def _places(place: str, count: int) -> tuple[str, ...]:
+    return tuple([place.format(position=position) for position in range(count)])
 
 
 def sent_messages(sent: Sent) -> list[SentMessageOut]:

@@ -40,6 +40,16 @@ def _packed(value: bytes) -> bytes:
     return b"\x82\xa4body\xa1x\xaaattributes\x81\xa1a\xdd" + MANY.to_bytes(4) + value * MANY
 
 
+def _packed_batch(**message: object) -> bytes:
+    return msgspec.msgpack.encode({"messages": [message]})
+
+
+def _repeated_batches(count: int) -> bytes:
+    member = msgspec.msgpack.encode({"messages": [{"body": 0}] * 1000})[1:]
+    return b"\xde" + count.to_bytes(2) + member * count
+
+
+PACKED = "application/msgpack"
 SEND, RECEIVE, FORM = "/v1/queues/jobs/messages", "/v1/queues/jobs/receive", "application/x-www-form-urlencoded"
 SEND_PAGE = "/console/queues/jobs/send"
 SQS = {"kind": "application/x-amz-json-1.0", "X_Amz_Target": "AmazonSQS.SendMessageBatch"}
@@ -53,8 +63,11 @@ ATTACKS: dict[str, Attack] = {
     "a batch with all attributes": _post(SEND, lambda: b'{"messages":[%s]}' % b",".join([_attributes(64)] * 1000)),
     "very many messages": _post(SEND, lambda: _batch(b"{}", MANY // 3)),
     "very many attributes": _post(SEND, lambda: _attributes(MANY // 10)),
-    "very many numbers in msgpack": _post(SEND, lambda: _packed(b"\0"), "application/msgpack"),
-    "very many lists in msgpack": _post(SEND, lambda: _packed(b"\x90"), "application/msgpack"),
+    "very many numbers in msgpack": _post(SEND, lambda: _packed(b"\0"), PACKED),
+    "very many lists in msgpack": _post(SEND, lambda: _packed(b"\x90"), PACKED),
+    "a body of lists in msgpack": _post(SEND, lambda: _packed_batch(body=[[]] * MIB), PACKED),
+    "lists beside a body in msgpack": _post(SEND, lambda: _packed_batch(body="", attributes={"a": [[]] * MIB}), PACKED),
+    "a batch again and again in msgpack": _post(SEND, lambda: _repeated_batches(180), PACKED),
     "a large filter": _post(RECEIVE, lambda: b'{"filter":{"a":[' + b"1," * (MANY // 2) + b"1]}}"),
     "many receipts": _post("/v1/queues/jobs/ack", lambda: b'{"receipts":[' + b'"x",' * (MANY // 4) + b'"x"]}'),
     "a large event": _post(SEND, lambda: EVENT + b"[" + b"{}," * (MANY // 3) + b"1]}", "application/cloudevents+json"),
