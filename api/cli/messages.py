@@ -157,7 +157,7 @@ def receive(
         )
         messages, left_ms = answer["messages"], left_ms - wait_ms
         if not messages and left_ms <= 0:
-            if answer.get("sifting"):
+            if answer.get("indexing"):
                 complain("not all messages have been put to the filter yet: ask again, or --wait")
             if given_up := answer.get("given_up"):
                 complain(f"the filter was given up for message {given_up['message_id']}: {given_up['detail']}")

@@ -41,7 +41,7 @@ _REASONS = {
     "leased": "{detail} works on it, until {until} at the latest",
     "dead": "It was given up: {detail}",
     "delayed": "It is held back until {until}",
-    "unsifted": "Its turn comes when all filters have seen it: {detail}",
+    "unindexed": "Its turn comes when all filters have seen it: {detail}",
     "queue_concurrency": "As many are being worked on as the queue allows: {detail}",
     "queue_rate": "The queue's rate is used up until {until}",
     "single_active": "{detail} alone receives from this queue, as it is set",

@@ -52,7 +52,7 @@ class QueueFilterOut(msgspec.Struct, kw_only=True):
     filter: dict[str, Any]
     filter_on: On
     last_used: Time
-    unsifted: Annotated[Count, said("So many ids, at most, are still to be put to it.")]
+    unindexed: Annotated[Count, said("So many ids, at most, are still to be put to it.")]
     given_up: GivenUpOut | UnsetType = UNSET
 
 
@@ -221,7 +221,7 @@ def _filter(filter_index: FilterIndexInfo) -> QueueFilterOut:
         filter=json.loads(filter_index.filter),
         filter_on=filter_index.filter_on,
         last_used=timestamp(filter_index.used_ms),
-        unsifted=filter_index.unindexed,
+        unindexed=filter_index.unindexed,
         given_up=given_up(filter_index.given_up_id),
     )
 

@@ -54,7 +54,7 @@ class ReceivedOut(TypedDict):
     """Messages, in their order; none if there was none in time."""
 
     messages: list[DeliveredOut]
-    sifting: NotRequired[Annotated[bool, said("Nothing yet: not all messages have been put to the filter.")]]
+    indexing: NotRequired[Annotated[bool, said("Nothing yet: not all messages have been put to the filter.")]]
     given_up: NotRequired[GivenUpOut]
 
 
@@ -71,7 +71,7 @@ async def receive_messages(request: web.Request) -> web.Response:
     assert isinstance(reply.outcome, Received)
     messages = delivered(reply.outcome, reply.block, raw=wants_msgpack(request))
     is_large = len(reply.block) > AT_ONCE_BYTES and not wants_msgpack(request)
-    about: dict[str, Any] = {"sifting": True} if reply.outcome.indexing else {}
+    about: dict[str, Any] = {"indexing": True} if reply.outcome.indexing else {}
     if reply.outcome.given_up_id:
         about["given_up"] = given_up(reply.outcome.given_up_id)
     return answer(request, await in_pieces("messages", messages, about) if is_large else {"messages": messages} | about)

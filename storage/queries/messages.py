@@ -138,7 +138,7 @@ def _reasons(
     waiting = filter_indexes.not_seen_by(state, queue, chunk_id)
     if waiting:
         yield Reason(
-            "unsifted", 0, f"{waiting} of {len(queue.filter_indexes)} filters of consumers have not seen it yet"
+            "unindexed", 0, f"{waiting} of {len(queue.filter_indexes)} filters of consumers have not seen it yet"
         )
     if chunk.extras is not None and chunk.extras.grouped:
         yield from _group_reasons(state, queue, chunk_id, chunk, position, now_ms)

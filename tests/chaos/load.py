@@ -218,7 +218,7 @@ class Load:
                 continue
             receiving.answered_s = asked.answered_s
             receiving.deliveries = [self._seen(receiving, message) for message in asked.answer["messages"]]
-            receiving.is_indexing = asked.answer.get("sifting", False)
+            receiving.is_indexing = asked.answer.get("indexing", False)
             if receiving.deliveries:
                 await self._settle(rng, receiving.queue, receiving.deliveries)
 

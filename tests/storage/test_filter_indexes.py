@@ -162,7 +162,7 @@ def test_what_was_there_before_a_filter_comes_out_in_order_while_it_is_indexed(m
     shard.send(RED)
     (filter_index,) = shard.info().filter_indexes
     assert (filter_index.filter, filter_index.filter_on, filter_index.unindexed) == (WANTED, "attributes", 11)
-    assert shard.why(2) == [Reason("unsifted", 0, "1 of 1 filters of consumers have not seen it yet")]
+    assert shard.why(2) == [Reason("unindexed", 0, "1 of 1 filters of consumers have not seen it yet")]
     seen: list[int] = []
     for _ in range(20):
         step = shard.indexer.next(Budget())

@@ -23,6 +23,6 @@ async def attack(node: Watched) -> None:
 
     async def are_sifted() -> bool:
         queue = await node.ok("n1", "GET", "/v1/queues/sifted")
-        return not any(each["unsifted"] for each in queue["filters"])
+        return not any(each["unindexed"] for each in queue["filters"])
 
     await asyncio.gather(eventually(are_sifted, "all messages are put to all filters"))

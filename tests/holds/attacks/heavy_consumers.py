@@ -16,6 +16,6 @@ async def attack(node: Watched) -> None:
 
     async def are_sifted() -> bool:
         queue = await node.ok("n1", "GET", "/v1/queues/heavy")
-        return not any(each["unsifted"] for each in queue["filters"])
+        return not any(each["unindexed"] for each in queue["filters"])
 
     await eventually(are_sifted, "all messages are put to all filters")
