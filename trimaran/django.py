@@ -70,7 +70,9 @@ class TrimaranBackend(_Backend):
 
     def run(self, path: str, args: list[Any], kwargs: dict[str, Any]) -> dict[str, Any]:
         """Run a task, on a worker; returns all that `get_result` tells of it."""
-        run, now = current(), datetime.now(UTC).isoformat()
+        run = current()
+        started = max(datetime.now(UTC), run.sent)  # the cluster's clock may be ahead of this one
+        now = started.isoformat()
         told: dict[str, Any] = {"task": path, "args": args, "kwargs": kwargs, "errors": []}
         told |= {"enqueued_at": run.sent.isoformat(), "started_at": now, "last_attempted_at": now}
         told["worker_ids"] = [f"{socket.gethostname()}:{os.getpid()}"] * run.attempt
@@ -89,7 +91,7 @@ class TrimaranBackend(_Backend):
             raise GiveUp(repr(error)) from error
         finally:
             close_old_connections()
-            told["finished_at"] = datetime.now(UTC).isoformat()
+            told["finished_at"] = max(datetime.now(UTC), started).isoformat()
             if told["errors"]:
                 run.progress(told)
             self._signal("task_finished", self._result(told, result.id, "FAILED" if told["errors"] else "SUCCESSFUL"))

@@ -38,7 +38,7 @@ exec(USE)
 assert str(result.status) == "READY" and later.enqueued_at, result
 (told,) = [told for told in client.queue("default").look() if told["state"] == "delayed"]
 assert told["priority"] == 7
-running = threading.Thread(target=lambda: asyncio.run(work()))
+running = threading.Thread(target=lambda: asyncio.run(work()), daemon=True)
 
 
 async def work():
@@ -92,6 +92,7 @@ def odd():
 
 def test_the_page_works_as_it_stands(tmp_path: Path) -> None:
     with node() as client:
+        client.pass_time(60)  # its clock is ahead of the worker's
         tell(client, tmp_path)
 
 
