@@ -11,6 +11,7 @@ import re
 from typing import NamedTuple
 
 from trimaran.api.access.sigv4 import SignatureError
+from trimaran.api.http.decoder import Refusal
 
 _LEGACY = "AWS.SimpleQueueService."
 _UNSAYABLE = re.compile("[^\t\n\r -\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
@@ -27,12 +28,17 @@ def sayable(text: str) -> str:
     return _UNSAYABLE.sub("\ufffd", text)
 
 
-class AwsError(Exception):
+class AwsError(Refusal):
     """A refusal. `shape` is its name in JSON, `code` its name in the query protocol."""
 
     def __init__(self, shape: str, code: str, status: int, message: str) -> None:
         super().__init__(message)
         self.shape, self.code, self.status, self.message = shape, code, status, sayable(message)
+
+    @property
+    def arguments(self) -> tuple[object, ...]:
+        """Arguments from which it is made again."""
+        return self.shape, self.code, self.status, self.message
 
     @property
     def type(self) -> str:

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import pkgutil
 import struct
 from collections.abc import Callable
 from typing import Annotated, Any, TypeVar
@@ -20,7 +21,6 @@ from weakref import WeakValueDictionary
 import msgspec
 from aiohttp import web
 
-from trimaran.api.aws.errors import AwsError
 from trimaran.api.http.memory_budget import hold_of
 from trimaran.api.http.problem import Problem
 from trimaran.cluster.client.errors import ClusterError
@@ -40,6 +40,15 @@ _STRINGS = frozenset(b"\xc4\xc5\xc6\xd9\xda\xdb")
 
 LENGTHS = struct.Struct(">QQ")
 _T = TypeVar("_T")
+
+
+class Refusal(Exception):
+    """A refusal in the words of another API, which can be carried back from the process."""
+
+    @property
+    def arguments(self) -> tuple[object, ...]:
+        """Arguments from which its class makes it again."""
+        return self.args
 
 
 class _Message(msgspec.Struct, gc=False):
@@ -86,7 +95,7 @@ class Beside:
     ) -> _T:
         """What `function`, of a module's own, makes of the data: a `kind`. Raises what it raises, and `ClusterError`.
 
-        It may raise problems, refusals of AWS, and errors of msgspec.
+        It may raise a `Problem`, a `Refusal`, and errors of msgspec.
         """
         asked = msgspec.msgpack.encode([f"{function.__module__}:{function.__qualname__}", *more])
         turn = self._turns.setdefault(hold_of(request).party, asyncio.Lock())
@@ -129,9 +138,7 @@ class Beside:
 def _error(name: str, told: Any) -> Exception:
     if name == "Problem":
         return Problem.of(told)
-    if name == "AwsError":
-        return AwsError(*told)
-    error: Exception = getattr(msgspec, name)(*told)
+    error: Exception = pkgutil.resolve_name(name)(*told)
     return error
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import gc
-import importlib
+import pkgutil
 import resource
 import signal
 import sys
@@ -12,8 +12,7 @@ from typing import Any, BinaryIO
 
 import msgspec
 
-from trimaran.api.aws.errors import AwsError
-from trimaran.api.http.decoder import LENGTHS
+from trimaran.api.http.decoder import LENGTHS, Refusal
 from trimaran.api.http.problem import Problem, invalid
 from trimaran.cluster.process import die_with
 
@@ -26,20 +25,19 @@ MEMORY_BYTES_MAX = 512 * 1024 * 1024
 def work(asked: bytes, data: bytes) -> tuple[str, bytes]:
     """Do what is asked: the name of an error, and what it is made of; or nothing, and the result."""
     name, *more = msgspec.msgpack.decode(asked, type=list[str])
-    module, _, function = name.partition(":")
     try:
-        found = getattr(importlib.import_module(module), function)(data, *more)
+        found = pkgutil.resolve_name(name)(data, *more)
         if count(found, VALUES_MAX) > VALUES_MAX:
             raise _too_many()
         return "", msgspec.msgpack.encode(found)
     except Problem as problem:
         return "Problem", msgspec.msgpack.encode(problem.document)
-    except AwsError as error:
-        return "AwsError", msgspec.msgpack.encode([error.shape, error.code, error.status, error.message])
+    except Refusal as error:
+        return f"{type(error).__module__}:{type(error).__name__}", msgspec.msgpack.encode(error.arguments)
     except msgspec.ValidationError as error:
-        return "ValidationError", msgspec.msgpack.encode([str(error)])
+        return "msgspec:ValidationError", msgspec.msgpack.encode([str(error)])
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        return "DecodeError", msgspec.msgpack.encode([str(error)])
+        return "msgspec:DecodeError", msgspec.msgpack.encode([str(error)])
     except MemoryError:
         return "Problem", msgspec.msgpack.encode(_too_many().document)
 
