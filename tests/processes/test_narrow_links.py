@@ -14,7 +14,7 @@ import pytest
 from tests.chaos.proxy import SlowLink
 from tests.processes.nodes import Cluster
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.alone]
 
 BYTES_PER_S = 6e6
 MIB = 1 << 20
