@@ -275,7 +275,7 @@ class _Digests:
         """Begin one if somebody waits for it, and answer when it is done."""
         if not (self._waiting or self._digested_for):
             return
-        store = self._lifecycle.store
+        store = None if isinstance(self._lifecycle.replica, Patient) else self._lifecycle.store
         try:
             if store is None:
                 raise DamageError("the store cannot be used")

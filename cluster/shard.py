@@ -251,7 +251,7 @@ class Shard:
         leader = self._gateways.after_tick().leader
         if leader not in (None, self._config.node) and self._stopping is not None and not self._stopping.done():
             self._stopping.set_result(None)
-        self._wake_at(min(self._replica.next_wakeup(), self._gateways.next_wakeup()))
+        self._wake_at(min(self._lifecycle.next_wakeup(), self._gateways.next_wakeup()))
 
     def _deliver(self, node: str, message: Message) -> None:
         """Hand a message to the replica. If it changes nothing durable it needs no tick, but may make one due earlier.
@@ -259,7 +259,7 @@ class Shard:
         It may also make one due later. The timer stays then: it costs one tick in `REPORT_S` at most.
         """
         if not self._replica.receive_now(node, message):
-            self._replica.deliver(node, message)
+            self._lifecycle.deliver(node, message)
             self._tick_soon()
         elif not self._scheduled:
             self._tick_by(self._replica.next_wakeup())

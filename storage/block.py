@@ -25,6 +25,9 @@ _tables: dict[int, struct.Struct] = {}
 class BadChecksumError(Exception):
     """A message's bytes are not what was sent: the disk or the wire changed them."""
 
+    entry: int | None = None
+    """The log entry from which it was read, if it was."""
+
 
 class StoredMessage(msgspec.Struct, frozen=True, gc=False):
     """One message inside a block: its raw bytes and the length of the body in front of its properties."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from itertools import pairwise
 
-from trimaran.storage.block import ROW_BYTES, StoredMessage, messages_at, table
+from trimaran.storage.block import ROW_BYTES, BadChecksumError, StoredMessage, messages_at, table
 from trimaran.storage.database.protocols import State
 from trimaran.storage.records import Blocks, Chunk
 from trimaran.storage.work.segments import slice_blocks
@@ -37,7 +37,15 @@ def read_block(state: State, index: int, block: Blocks) -> Iterator[StoredMessag
     """Read the messages of `block` from the log entry, and check them. Raises `BadChecksumError`."""
     found = [state.read(index, offset, size) for offset, size in ranges(block)]
     data = memoryview(found[-1])[-block.size :] if block.size else memoryview(b"")
-    return messages_at(table(found[0], block.count), data)
+    rows = table(found[0], block.count)
+    try:
+        # Rows that the disk has turned into zeros tell of empty messages, which match their checksums.
+        if sum(rows[::3]) + sum(rows[1::3]) != block.size:
+            raise BadChecksumError(f"the sizes of {block.count} messages do not add up to {block.size} bytes")
+        yield from messages_at(rows, data)
+    except BadChecksumError as error:
+        error.entry = index
+        raise
 
 
 def living_ranges(chunks: Iterable[Chunk]) -> list[Range]:

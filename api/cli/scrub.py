@@ -25,8 +25,8 @@ def scrub(
 ) -> int:
     """Read everything stored again on every node, compare the nodes, and wait for the result.
 
-    Nodes do this by themselves every --scrub-interval-ms. A node that finds its store damaged sets it aside and gets
-    everything from the others, if they can spare it.
+    Nodes do this by themselves every --scrub-interval-ms. A node that finds its store damaged gets what is damaged
+    from the others.
 
     ```
     trimaran scrub

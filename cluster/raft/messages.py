@@ -5,7 +5,8 @@ promises (votes, acknowledgements, whatever names a term that was just adopted) 
 has committed, else a crash would break a promise already given. The caller of the engine does the holding back; it
 looks at the class attribute.
 
-Every message names its sender's term. Bytes travel as MessagePack with a small tag; nothing is ever unpickled.
+All but those of mending name their sender's term. Bytes travel as MessagePack with a small tag; nothing is ever
+unpickled.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from typing import ClassVar
 import msgspec
 
 from trimaran.cluster.raft.membership import Membership
+from trimaran.storage.database.protocols import Hole, Patch
 
 
 class Part(msgspec.Struct, array_like=True, frozen=True):
@@ -257,9 +259,25 @@ class Spared(msgspec.Struct, array_like=True, frozen=True, tag=22):
     membership: Membership | None = None
 
 
+class AskPatches(msgspec.Struct, array_like=True, frozen=True, tag=23):
+    """Asks for the bytes of log entries that are damaged at the sender (`cluster.replica.mending`). → `Patches`."""
+
+    urgent: ClassVar[bool] = True
+    number: int
+    holes: list[Hole]
+
+
+class Patches(msgspec.Struct, array_like=True, frozen=True, tag=24):
+    """Answers the `AskPatches` of this number with what the sender has, perhaps nothing."""
+
+    urgent: ClassVar[bool] = True
+    number: int
+    patches: list[Patch]
+
+
 _Consensus = Append | Appended | PreVote | PreVoted | RequestVote | Vote | TimeoutNow | Welcome
 _CatchingUp = Behind | CatchingUp | Ask | Piece | Unfit
-Message = _Consensus | _CatchingUp | Digest | Ailing | Spared
+Message = _Consensus | _CatchingUp | Digest | Ailing | Spared | AskPatches | Patches
 
 _encoder = msgspec.msgpack.Encoder()
 _decoder: msgspec.msgpack.Decoder[Message] = msgspec.msgpack.Decoder(Message)

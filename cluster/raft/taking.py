@@ -102,6 +102,11 @@ class Taking:
         return self._patience.trouble
 
     @property
+    def is_checking(self) -> bool:
+        """Whether all has come, and is being checked."""
+        return self._is_checking
+
+    @property
     def comes_back_after(self) -> int:
         """Entry after which the leader's log will be needed. 0: it cannot be said yet."""
         if self._state is not None:

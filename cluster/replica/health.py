@@ -13,6 +13,9 @@ from trimaran.cluster.raft.engine import Engine
 from trimaran.cluster.raft.messages import Ailing, Message, Spared
 from trimaran.cluster.replica.repair import RELUCTANCE_S, Repair
 
+TURN_ROUNDS = 20
+"""Rounds of asking for which a damaged replica lets each one go first whose name is before its own."""
+
 
 class Health:
     """Tracks which replicas have damaged stores, this one included."""
@@ -43,6 +46,18 @@ class Health:
     def is_spared(self) -> bool:
         """Whether the others can spare this damaged replica, so that its store may be set aside now."""
         return self._repair is not None and self._repair.is_spared
+
+    @property
+    def may_pause(self) -> bool:
+        """Whether the cluster goes on while this damaged replica takes a state.
+
+        Damaged replicas do not spare each other, but they still count. So they take turns, by name.
+        """
+        engine, voters = self._engine, self._engine.membership.voters.keys()
+        is_led = engine.leader is not None and engine.leader not in self.known
+        before = sum(name < self._name for name in self.known)
+        has_turn = self._repair is not None and len(self.known) > 1 and self._repair.round > TURN_ROUNDS * before
+        return self.is_spared or (is_led and has_turn and 2 * len(voters & self._connected) > len(voters))
 
     @property
     def is_unfit(self) -> bool:

@@ -1,14 +1,21 @@
 """The lifecycle of a replica: opens its store, again when it has got the state of another one, and repairs damage.
 
-`cluster.replica.repair` has the rules. Here is their order on the disk: the note that a store is damaged is written
-before anything is done about it. It is removed when the new store, opened in the place of the old one, knows that it is
-lost.
+Each kind of damage has its cure, and what that does not cure goes by the rules of `cluster.replica.repair`:
+
+    log entries                  are mended (`cluster.replica.mending`), beside the replica if it can run
+    the state                    is replaced (`cluster.replica.renewal`), while a stand-in takes the replica's place
+    a state that does not open   is set aside once the replica is spared, which is lost then; the log stays
+    whatever is left             the whole store is set aside once the replica is spared
+
+The note that a store is damaged is written before anything is done about it. It is removed when the cure is durable, or
+when the store that was opened in the place of the old one knows that it is lost.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Container
 from enum import Enum, auto
+from math import inf
 from pathlib import Path
 
 import structlog
@@ -17,8 +24,10 @@ from trimaran.cluster.metrics import ProcessMetrics, ReplicaMetrics, ShardMetric
 from trimaran.cluster.network.wire import AskLocalRead, LocalReadAnswer
 from trimaran.cluster.raft.engine import ReinstalledError
 from trimaran.cluster.raft.membership import Membership
-from trimaran.cluster.raft.messages import Message
+from trimaran.cluster.raft.messages import AskPatches, Message, Patches, Piece
 from trimaran.cluster.raft.trust import lose
+from trimaran.cluster.replica.mending import Mending, answer
+from trimaran.cluster.replica.renewal import Renewal
 from trimaran.cluster.replica.repair import (
     REPLICA_DAMAGED,
     Note,
@@ -40,11 +49,14 @@ from trimaran.storage.operations.refusals import Refused
 DOUBT_S = 60.0
 """Time after the store was read anew because of a bad message, in which another one is not the store's fault."""
 
+RENEWAL_REST_S = 60.0
+"""Time after a state was taken, or could not be, in which no other is: what is damaged still needs more than that."""
+
 _log = structlog.get_logger()
 
 
 class Change(Enum):
-    """The outcome of a tick: the replica is the same, has the state of another one, or has forgotten everything."""
+    """The outcome of a tick: the replica is the same, has the state of another one, or begins again after damage."""
 
     NONE = auto()
     INSTALLED = auto()
@@ -83,36 +95,61 @@ class Lifecycle:
         self._was_lost = False
         self._doubted_s: float | None = None
         self._suspicion: DamageError | BadChecksumError | None = None
+        self._cure: Mending | Renewal | None = None
+        self._inbox: list[tuple[str, Message]] = []
+        self._obstacles = frozenset[int]()
+        """The damaged entries because of which a stand-in has the replica's place."""
+        self._renewals, self._renews_from_s = 0, -inf
+        self._is_state_aside = False
         self.replica = self._open()
 
-    def _open(self) -> Replica | Patient:
-        """Open the store and build the replica on it. If the store cannot be used, a stand-in is returned."""
+    # --- opening ------------------------------------------------------------------------------------------------------
+
+    def _open(self, obstacle: DamageError | None = None) -> Replica | Patient:
+        """Open the store and build the replica on it. A stand-in is returned if that fails, or for an `obstacle`."""
+        self._close()
         try:
             store = self.store = self._open_store()
-            if store.is_lost:
-                self._admit(store)
-            elif self._note is not None and store.last_index == 0:
-                store.begin()
-                lose(store)
-                store.commit()
-                remove_note(self._directory)
-                self._note = None
-            replica = self._make(self._known, store, self.tally, self._note.cause if self._note is not None else None)
-            self._was_lost = replica.engine.is_lost
-            return replica
+            self._admit(store)
         except DamageError as error:
             self._close()
             return self._stand_in(error)
+        if (damage := store.damage) is not None:
+            self._notice(str(damage), damage.entries)
+            unapplied = [index for index in damage.entries if index > store.saved_index]
+            if unapplied or not damage.entries:
+                obstacle = DamageError(str(damage), unapplied)
+        if obstacle is not None:
+            return self._stand_in(obstacle)
+        try:
+            replica = self._make(self._known, store, self.tally, self._note.cause if self._note is not None else None)
+        except DamageError as error:
+            return self._open(error)
+        self._was_lost, self._is_state_aside = replica.engine.is_lost, False
+        return replica
 
     def _admit(self, store: DiskStore) -> None:
-        """Write down that the log has lost what this replica had promised. Raises `DamageError` if it is alone."""
-        if self._membership.voters.keys() == {self._name}:
-            raise DamageError("the log has lost entries that were acknowledged")
-        self.tally.damages += 1
-        _log.critical("the log has lost entries", remedy="the others vouch for this replica when it has all again")
+        """Write down that the replica may have lost what it had promised, if so. Raises `DamageError` if it is alone
+        with its damage."""
+        if self._is_alone and (store.is_lost or store.damage is not None):
+            raise store.damage or DamageError("the log has lost entries that were acknowledged")
+        is_empty = self._note is not None and store.saved_index == 0 and store.last_index <= 1
+        is_new = is_empty or (store.is_stateless and not self._is_alone)
+        if not (is_new or store.is_lost):
+            return
+        if self._note is None and store.damage is None:
+            self.tally.damages += 1
+            event = "the log has lost entries" if store.is_lost else "the state is gone"
+            _log.critical(event, remedy="the others vouch for this replica when it has all again")
         store.begin()
         lose(store)
-        store.commit()
+        store.commit(store.committed_index)
+        if is_new and store.damage is None:
+            self._drop_note()
+
+    @property
+    def _is_alone(self) -> bool:
+        return self._membership.voters.keys() == {self._name}
 
     @property
     def _known(self) -> Membership:
@@ -121,19 +158,45 @@ class Lifecycle:
 
     def _stand_in(self, error: DamageError) -> Patient:
         """Make a stand-in that asks the others to be spared. Raises `error` when there are no others."""
-        note = self._notice(str(error))
-        if self._membership.voters.keys() == {self._name}:
+        note = self._notice(str(error), error.entries)
+        if self._is_alone:
+            self._close()
             raise error
+        self._obstacles = error.entries
         return Patient(self._name, note.cause, self._membership, self.tally, post=self._post, monotonic=self._monotonic)
 
-    def _notice(self, cause: str) -> Note:
-        """Write down that the store is damaged, before anything is done about it."""
-        if self._note is None:
-            self._note = Note(cause)
-            write_note(self._directory, self._note)
+    def _notice(self, cause: str, entries: frozenset[int]) -> Note:
+        """Write down that the store is damaged, before anything is done about it. Damage to the state comes first."""
+        note = self._note
+        if note is None:
             self.tally.damages += 1
-            _log.critical("the store is damaged", cause=cause, remedy="it is set aside when the others can spare it")
+            _log.critical("the store is damaged", cause=cause, remedy="it is repaired from the others")
+        elif not note.entries or (entries and entries <= note.entries):
+            return note
+        elif entries:
+            entries |= note.entries
+        self._note, self._cure = Note(cause, entries), None
+        write_note(self._directory, self._note)
         return self._note
+
+    def _drop_note(self) -> None:
+        remove_note(self._directory)
+        self._note = None
+
+    # --- ticking ------------------------------------------------------------------------------------------------------
+
+    def deliver(self, node: str, message: Message) -> None:
+        """Handle a message of another replica in the next tick."""
+        kind = type(message)
+        if kind is AskPatches or kind is Patches or (kind is Piece and isinstance(self._cure, Renewal)):
+            self._inbox.append((node, message))
+        else:
+            self.replica.deliver(node, message)
+
+    def next_wakeup(self) -> float:
+        """Monotonic time in seconds at which `tick` must run even if nothing arrives."""
+        wakeup_s = self.replica.next_wakeup()
+        return wakeup_s if self._cure is None else min(wakeup_s, self._cure.next_s)
 
     def tick(self) -> Change:
         """Have the replica tick, and replace it if it must be. Raises `StorageFailure` when the disk has failed."""
@@ -143,24 +206,30 @@ class Lifecycle:
             self.replica.tick()
             if isinstance(self.replica, Replica):
                 self._look_after(self.replica)
+            if self._inbox:
+                self._read_inbox()
+            if self._note is None or not self._treat(self._note):
+                return Change.NONE
         except ReinstalledError:
-            self._close()
             self.replica = self._open()
             return Change.INSTALLED
         except BadChecksumError as error:
             self._doubt(error)
-            return Change.FORGOTTEN
         except DamageError as error:
             self._retire(error)
-            return Change.FORGOTTEN
-        if self.replica.is_spared:
-            self._set_aside()
-            return Change.FORGOTTEN
-        return Change.NONE
+        return Change.FORGOTTEN
+
+    def _read_inbox(self) -> None:
+        inbox, self._inbox = self._inbox, []
+        for node, message in inbox:
+            if type(message) is AskPatches:
+                self._post(node, answer(self.store, message))
+            elif self._cure is not None:
+                self._cure.take(node, message, self._monotonic())
 
     def _look_after(self, replica: Replica) -> None:
-        if replica.ailing is not None:
-            self._notice(replica.ailing)
+        if replica.scrub.damage is not None:
+            self._notice(replica.scrub.damage, replica.scrub.damaged_entries)
         if self._was_lost and not replica.engine.is_lost:
             self._was_lost = False
             self.tally.repairs += 1
@@ -183,43 +252,102 @@ class Lifecycle:
                 remedy="make room; should the store be damaged now, this node asks those it knew before",
             )
 
+    # --- damage -------------------------------------------------------------------------------------------------------
+
     def _doubt(self, error: BadChecksumError) -> None:
-        """Read the whole store anew, because a message in it does not match its checksum.
+        """Find out why a message does not match its checksum.
 
         The log entry was right when it was first read. If it still is, the message was wrong before it came here, and
-        this disk is not to blame.
+        this disk is not to blame. The whole store is read anew then, to be sure.
         """
+        if not self._is_alone and (damage := self._damage_of(error.entry)) is not None:
+            self._retire(damage)
+            return
         now_s = self._monotonic()
         if self._doubted_s is not None and now_s - self._doubted_s < DOUBT_S:
             raise error
-        self._doubted_s, self._suspicion = now_s, None
+        self._doubted_s = now_s
         _log.error("a message does not match its checksum: the store is read anew", cause=str(error))
-        self._close()
+        self._open_and_check()
+
+    def _damage_of(self, index: int | None) -> DamageError | None:
+        if index is None or self.store is None:
+            return None
+        try:
+            hole = self.store.hole(index)
+            is_sound = not hole.ranges or self.store.patch(hole) is not None
+        except DamageError as error:
+            return error
+        return None if is_sound else DamageError(f"log entry {index} does not match its checksum", [index])
+
+    def _open_and_check(self) -> None:
         self.replica = self._open()
         if isinstance(self.replica, Replica):
             self.replica.scrub.check()
 
     def _retire(self, error: DamageError) -> None:
-        """Go on after damage was met within a tick, which is undone: the first time as an ailing replica."""
-        if self._membership.voters.keys() == {self._name}:
+        """Go on after damage was met within a tick, which is undone. Each time that the same is met, do with less: as
+        an ailing replica, as a stand-in, and without the store."""
+        if self._is_alone:
             raise error
-        is_first, self._suspicion = self._note is None, None
-        self._notice(str(error))
-        self._close()
-        self.replica = self._open() if is_first else self._stand_in(error)
+        known = self._note
+        if self._notice(str(error), error.entries) is not known:
+            self.replica = self._open()
+        elif isinstance(self.replica, Replica):
+            self.replica = self._open(error)
+        else:
+            self._close()
+            self.replica = self._stand_in(error)
+
+    def _treat(self, note: Note) -> bool:
+        """Take the next step against the damage. Returns whether the replica was replaced."""
+        replica, now_s = self.replica, self._monotonic()
+        if self._cure is None and self.store is not None:
+            if note.entries:
+                self._cure = Mending(self.store, note.entries, self._post)
+            elif now_s >= self._renews_from_s and isinstance(replica, Patient):
+                self._cure = Renewal(self.store, self._renewals, self._post, now_s)
+            elif now_s >= self._renews_from_s and isinstance(replica, Replica) and replica.may_pause:
+                self.replica = self._open(DamageError(note.cause))
+                return True
+        cure = self._cure
+        is_cured = cure is not None and cure.step(replica.reached, now_s)
+        if isinstance(cure, Renewal) and (is_cured or cure.has_failed):
+            self._renewals, self._renews_from_s = self._renewals + 1, now_s + RENEWAL_REST_S
+        if is_cured:
+            self._recover(note)
+        elif isinstance(cure, Renewal) and cure.has_failed:
+            self.replica = self._open()
+        elif isinstance(cure, Mending) and self._obstacles and self._obstacles.isdisjoint(cure.entries):
+            self._note = Note(note.cause, frozenset(cure.entries))
+            self.replica = self._open()  # as a follower it may learn that nobody needs the rest
+        elif replica.is_spared and (cure is None or cure.has_failed):
+            self._set_aside()
+        return self.replica is not replica
+
+    def _recover(self, note: Note) -> None:
+        """Begin again as a sound replica, and read the log: where there was some damage there may be more."""
+        self._drop_note()
+        self._open_and_check()
+        if not self._was_lost:  # else it is repaired when a leader vouches for it
+            self.tally.repairs += 1
+            _log.warning("the replica is repaired", mended_entries=len(note.entries), new_state=not note.entries)
 
     def _set_aside(self) -> None:
-        _log.critical("the others can spare this replica: its store is set aside", kept_as=ASIDE)
+        keeps_log = self._is_state_aside = self.store is None and not self._is_state_aside
+        _log.critical("the others can spare this replica: its store is set aside", kept_as=ASIDE, keeps_log=keeps_log)
         last = self.replica.engine.membership
         if last.cluster == self._membership.cluster and last.age > self._membership.age:
             self._remember(last)
         self._close()
-        set_aside(self._directory)
+        set_aside(self._directory, keeps_log)
         self.replica = self._open()
 
     def suspect(self, error: DamageError | BadChecksumError) -> None:
         """Have the next tick deal with damage that was met between ticks."""
         self._suspicion = error
+
+    # --- between ticks ------------------------------------------------------------------------------------------------
 
     def read_local(self, question: AskLocalRead) -> LocalReadAnswer:
         """Answer a query from what the replica has applied, unless it is damaged."""
@@ -245,4 +373,5 @@ class Lifecycle:
     def _close(self) -> None:
         if self.store is not None:
             self.store.close()
-        self.store = None
+        self.store = self._cure = self._suspicion = None
+        self._obstacles = frozenset()

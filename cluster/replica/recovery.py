@@ -163,6 +163,8 @@ def survivor(data: Path) -> Iterator[Survivor]:
                 identity=store_name(number, identity.node, identity.cluster),
             )
             stack.callback(store.close)
+            if store.damage is not None:
+                raise store.damage
             note = read_note(directory)
             shards.append(Shard(number, directory, store, note.cause if note is not None else None))
         yield Survivor(identity, shards)

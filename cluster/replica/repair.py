@@ -1,5 +1,8 @@
 """Repair: a replica whose store is damaged sets it aside and gets everything anew, if the others can spare it.
 
+That is the last resort. First it asks for just the damaged entries (`cluster.replica.mending`), or for a state
+(`cluster.replica.renewal`).
+
 A replica is *ailing* once it knows that its store is damaged: a checksum was wrong, or its state differs from that of a
 majority (`cluster.replica.scrub`). From then on it serves nothing. If it leads, it only brings another replica up to
 date and hands over. It goes on to follow, to vote and to acknowledge as long as its store lets it: its journal, which
@@ -11,9 +14,9 @@ It asks all others, round by round, whether they can spare it. Another replica s
 * it knows a leader and has applied an entry of its term, so that its journal is the leader's as far as it goes, and
 * it holds all that the ailing one had committed.
 
-When a majority of the voters, itself not counted, has said so in one round, the ailing replica sets its store aside. It
-is *lost* then (`cluster.raft.trust`): like a wiped replica it neither votes nor counts until a leader vouches for it,
-and it gets everything from its peers.
+When a majority of the voters, itself not counted, has said so in one round, the ailing replica may set its store aside.
+It is *lost* then (`cluster.raft.trust`): like a wiped replica it neither votes nor counts until a leader vouches for
+it, and it gets everything from its peers.
 
 Why two replicas that are both needed never do this at once. Say X goes by the word of the majority Q(X), and Y by that
 of Q(Y). Suppose that Y is in Q(X), and X in Q(Y). Y spared X before Y was ailing, so before Y asked, so before X spared
@@ -21,15 +24,14 @@ Y. In the same way X spared Y before Y spared X. That cannot be. So of any two t
 did without the other, and behind each stands a majority that is sound. In a cluster of three nobody does it unless both
 others are sound.
 
-Why the whole store goes, when only one record is bad. A journal with a hole in it is not a shorter journal: this
+Why the whole store goes, if one entry cannot be had. A journal with a hole in it is not a shorter journal: this
 replica has acknowledged what is in the hole, and others may have committed it by its word. A replica that has lost any
-of its memory must count as one that has lost all of it, which `cluster.raft.trust` proves to be safe. And of a tree of
-pages that has one bad bit nobody knows what else is bad.
+of its memory must count as one that has lost all of it, which `cluster.raft.trust` proves to be safe.
 
 If a store cannot even be opened, or fails an ailing replica again, no replica can be built on it. A `Patient` stands in
 for it, which says nothing but its question. An error of the disk itself is not repaired here: the process ends.
 
-    ailing.json  = the cause, from when damage is found until the store is set aside
+    ailing.json  = the cause and the damaged entries, from when damage is found until it is mended or set aside
     members.json = the membership in force, for when the store cannot be read: the configuration may be older, and a
                    node that joined was founded under another identity, under which nobody would let it in
 """
@@ -68,6 +70,8 @@ class Note(msgspec.Struct, frozen=True):
     """A note about a damaged store, kept beside it."""
 
     cause: str
+    entries: frozenset[int] = frozenset()
+    """The damaged log entries, if nothing else is known to be damaged."""
 
 
 def read_note(directory: Path) -> Note | None:
@@ -86,7 +90,7 @@ def write_note(directory: Path, note: Note) -> None:
 
 
 def remove_note(directory: Path) -> None:
-    """Remove the note: the damaged store was set aside."""
+    """Remove the note: the damaged store was mended, or set aside."""
     (directory / _NOTE).unlink(missing_ok=True)
     sync_directory(directory)
 
@@ -120,7 +124,7 @@ class Repair:
         """`tell` sends to all others; `index` is what they must hold at least."""
         self._name, self.cause = name, cause
         self._voters, self._tell, self._index, self._term = voters, tell, index, term
-        self._round = 0
+        self.round = 0
         self.next_s = -inf
         self._sparing: set[str] = set()
 
@@ -128,13 +132,13 @@ class Repair:
         """Ask again if it is time."""
         if now_s >= self.next_s:
             self.next_s = now_s + ROUND_S
-            self._round += 1
+            self.round += 1
             self._sparing = set()
-            self._tell(Ailing(self._term(), self._round, self._index(), self.cause))
+            self._tell(Ailing(self._term(), self.round, self._index(), self.cause))
 
     def heard(self, node: str, answer: Spared) -> None:
         """Count `node` among those that can spare this replica, if it answers the present round."""
-        if answer.round == self._round:
+        if answer.round == self.round:
             self._sparing.add(node)
 
     @property
@@ -184,6 +188,8 @@ class Patient:
         self.name, self._cause, self._tally = name, cause, tally
         self.engine = Absent(membership)
         self.born = self.engine.born
+        self.reached: set[str] = set()
+        """The replicas that can be asked now."""
         self._post, self._monotonic = post, monotonic
         self._repair = Repair(name, cause, voters=lambda: self.engine.membership.voters, tell=self._broadcast)
 
@@ -213,10 +219,12 @@ class Patient:
             self._repair.heard(node, message)
 
     def connected(self, node: str, born: bool) -> None:
-        """Do nothing: the other replica is asked in the next round."""
+        """Note that another replica can be asked."""
+        self.reached.add(node)
 
     def disconnected(self, node: str) -> None:
-        """Do nothing: the other replica is asked again when it is back."""
+        """Note that another replica has gone: it is asked again when it is back."""
+        self.reached.discard(node)
 
     @property
     def requests_due_s(self) -> float:
@@ -253,7 +261,7 @@ class Patient:
 
     def report(self) -> Report:
         """Return the report for gateways."""
-        trouble = f"this replica's store cannot be used, and waits until the others can spare it: {self._cause}"
+        trouble = f"this replica's store cannot be used, and waits for the others to repair it: {self._cause}"
         scrub = self._tally.report(None, {self.name: self._cause})
         cluster = self.engine.membership.cluster
         return Report(self.name, None, 0, 0, 0, False, True, trouble, cluster, scrub=scrub)

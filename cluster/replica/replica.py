@@ -14,7 +14,7 @@ there.
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Container, Iterable, Mapping
+from collections.abc import Callable, Container, Iterable, Mapping, Set
 from math import inf
 
 from trimaran.cluster.leader.disk_space import DiskSpace
@@ -370,6 +370,16 @@ class Replica:
         """Whether the others can spare this ailing replica, so that its store may be set aside now."""
         return self._health.is_spared
 
+    @property
+    def may_pause(self) -> bool:
+        """Whether the cluster goes on while this ailing replica takes a state."""
+        return self._health.may_pause
+
+    @property
+    def reached(self) -> Set[str]:
+        """The replicas that can be asked now."""
+        return self._connected
+
     def report(self) -> Report:
         """Return the report for gateways. It does not read the store, where damage may be met."""
         engine, health, room = self.engine, self._health, self._disk_space
@@ -378,7 +388,7 @@ class Replica:
         if engine.is_removed:
             trouble = f"{self.name} was removed from the cluster: stop it"
         elif health.cause is not None:
-            trouble = f"this replica is damaged, and waits until the others can spare it: {health.cause}"
+            trouble = f"this replica is damaged, and waits for the others to repair it: {health.cause}"
         elif engine.is_lost:
             trouble = "this replica was damaged, and gets everything anew from the others"
         elif engine.leader is None and not engine.is_trusted and engine.elders:

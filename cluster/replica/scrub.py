@@ -152,6 +152,8 @@ class Scrub:
         self._is_asked = False
         self.damage: str | None = None
         """The damage of this replica's store, or None."""
+        self.damaged_entries = frozenset[int]()
+        """The damaged log entries, if the damage is theirs alone."""
         self.disagreement: str | None = None
         """A sentence that says that the replicas' states differ and no majority agrees, or None."""
 
@@ -177,7 +179,7 @@ class Scrub:
             self._see_to_sweep(now_s)
             self._see_to_check()
         except DamageError as error:
-            self.damage = str(error)
+            self.damage, self.damaged_entries = str(error), error.entries
             return
         self._judge(now_s)
         self._see_to_pass(now_ms)

@@ -68,10 +68,10 @@ def sync_directory(path: Path) -> None:
         os.close(descriptor)
 
 
-def set_aside(directory: Path) -> None:
+def set_aside(directory: Path, keeps_log: bool = False) -> None:
     """Make the store in `directory`, which must not be open, an empty one; what was there is kept in `damaged/`.
 
-    Of several such only the last is kept. Raises `DirectoryInUseError`, `OSError`.
+    `keeps_log`: only the state goes. Of several such only the last is kept. Raises `DirectoryInUseError`, `OSError`.
     """
     lock = lock_directory(directory)
     try:
@@ -80,6 +80,10 @@ def set_aside(directory: Path) -> None:
         if older.exists():
             (directory / ASIDE).mkdir(mode=0o700)
             older.rename(directory / ASIDE / older.name)
+        elif keeps_log:
+            (directory / ASIDE).mkdir(mode=0o700)
+            (directory / STORE / STATE).rename(directory / ASIDE / STATE)
+            sync_directory(directory / STORE)
         else:
             (directory / STORE).rename(directory / ASIDE)
         sync_directory(directory)

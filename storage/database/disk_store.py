@@ -38,6 +38,7 @@ from trimaran.storage.database.disk import (
     sync_directory,
 )
 from trimaran.storage.database.files import own_folder
+from trimaran.storage.database.holes import LogHoles
 from trimaran.storage.database.lmdb_living import SavedLiving
 from trimaran.storage.database.lmdb_state import LmdbState, shrink
 from trimaran.storage.database.lmdb_tables import (
@@ -50,7 +51,7 @@ from trimaran.storage.database.lmdb_tables import (
     put_meta,
 )
 from trimaran.storage.database.older_stores import migrate
-from trimaran.storage.database.protocols import Bodies, DamageError, Logged, StorageFailure
+from trimaran.storage.database.protocols import Bodies, DamageError, Hole, Logged, Patch, StorageFailure
 from trimaran.storage.database.reading import start_check, start_digest
 from trimaran.storage.database.saving import Saving
 from trimaran.storage.database.state_copies import CopyFile, IncomingState, remove_incoming, start_copy
@@ -58,7 +59,6 @@ from trimaran.storage.log.files import Folder
 from trimaran.storage.log.format import PAGE_BYTES, encode_seal
 from trimaran.storage.log.housekeeping import Housekeeping
 from trimaran.storage.log.log import SEGMENT_BYTES, SPARES, Log
-from trimaran.storage.log.opening import Saved
 
 SEGMENT_BYTES_MIN = 512 * 1024
 """Size of a segment of a store that may use little."""
@@ -99,7 +99,7 @@ def _guarded(method: Callable[Concatenate[DiskStore, _P], _T]) -> Callable[Conca
 
 
 class DiskStore:
-    """Implements `storage.database.protocols.Store` in a directory, which must be on a local file system.
+    """Implements `Store` and `Holes` (`storage.database.protocols`) in a directory on a local file system.
 
     `bytes_max` is what may be used of the disk; with less than `reserve_bytes` of room messages are refused.
     `identity` names the replica; a directory that was first opened under another one is refused.
@@ -158,28 +158,27 @@ class DiskStore:
                 self._state.save(saved)
             self._log = Log(Folder(folder / LOG), saved, segment_bytes=self._segment_bytes)
             self._living = SavedLiving(self._state.tables)
-            self._check_log()
+            self._holes = LogHoles(self._log, self._state, self._save)
+            self.damage = self._check_log()
+            """What was found damaged at the start, and is needed. The store can still be mended, and help others."""
         except BaseException:
             self._state.close()
             raise
         self.applied = (saved.index, saved.term)
+        self.is_stateless = saved.frame == 0 and self._log.last_index > 1
+        """Whether the log was found without its state, which alone could show that its end is not missing."""
         self.committed_index = self._log.commit_index
         self._housekeeping = Housekeeping(self._log, self._living, self._reserve_bytes)
         self._saving = Saving()
         self._proof_s = inf
         self._room_s = 0.0
 
-    def _check_log(self) -> None:
-        """See whether anything is needed of what was found damaged. Raises `DamageError`."""
-        for damaged in self._log.damaged:
-            if self._is_needed(damaged):
-                raise DamageError(f"log entry {damaged} does not match its checksum")
-        if self._log.unreadable:
-            needed = self._living.first(0)
-            while needed is not None:
-                if self._log.seal(needed) is None:
-                    raise DamageError(f"{self._log.unreadable[0]} cannot be read, which had log entry {needed}")
-                needed = self._living.first(needed + 1)
+    def _check_log(self) -> DamageError | None:
+        try:
+            self._holes.check()
+        except DamageError as error:
+            return error
+        return None
 
     def _fail(self, error: BaseException) -> StorageFailure:
         if self._failure is None:
@@ -242,7 +241,7 @@ class DiskStore:
         """Get what tells the log entry at `index` from all others."""
         found = self._log.seal(index)
         if found is None:
-            raise DamageError(f"log entry {index} is missing")
+            raise DamageError(f"log entry {index} is missing", [index])
         return encode_seal(found)
 
     # --- log ----------------------------------------------------------------------------------------------------------
@@ -355,7 +354,7 @@ class DiskStore:
     @_guarded
     def _save(self) -> None:
         log, begun_s = self._log, time.monotonic()
-        self._state.save(Saved(*self.applied, log.frame, log.own_values, self._state.saved.taken))
+        self._state.save(log.saved(*self.applied))
         self._saving.saved(time.monotonic() - begun_s)
 
     def _see_to_room(self) -> None:
@@ -419,11 +418,7 @@ class DiskStore:
     @_guarded
     def start_check(self, pace: Pace) -> BackgroundTask[SpanDigest]:
         """Begin to read the log again, as the disk has it."""
-        return self._added(start_check(self._log, self._is_needed, pace))
-
-    def _is_needed(self, index: int) -> bool:
-        """Whether anybody may ask for the entry at `index`: another replica, or a consumer."""
-        return index >= self._log.first_index or self._living.first(index) == index
+        return self._added(start_check(self._log, self._living, pace))
 
     def _added(self, reader: _Reader) -> _Reader:
         """Note what reads in the background: it is waited for at the end. What has ended may hold megabytes."""
@@ -448,3 +443,19 @@ class DiskStore:
         if self._incoming is None:
             self._incoming = IncomingState(self._log, self._state, self.room_bytes, self._fail)
         return self._incoming
+
+    @_guarded
+    def hole(self, index: int) -> Hole:
+        """Say what is needed of the entry at `index`."""
+        return self._holes.hole(index)
+
+    @_guarded
+    def patch(self, hole: Hole) -> Patch | None:
+        """Read and check the bytes that fill a hole. None if they are not here, or damaged."""
+        return self._holes.patch(hole)
+
+    @_guarded
+    def mend(self, patches: list[Patch]) -> list[int]:
+        """Fill holes, durably. Returns the entries that are in order now."""
+        assert not self._writing, "entries are mended between ticks"
+        return self._holes.mend(patches)

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from trimaran.storage import keys, records
 from trimaran.storage.bodies import Range, living_ranges
 from trimaran.storage.database.checksums import check_value
-from trimaran.storage.database.lmdb_tables import Tables, Transaction, get_saved
+from trimaran.storage.database.lmdb_tables import Cursor, Tables, Transaction, get_saved
 from trimaran.storage.database.protocols import DamageError
 from trimaran.storage.keys import ENTRIES, u64
 
@@ -32,8 +32,27 @@ class SavedLiving:
         """The first entry from `index` on of which any byte is needed."""
         with self._tables.env.begin(buffers=True) as txn:
             cursor = txn.cursor(db=self._tables.state)
-            key = bytes(cursor.key()) if cursor.set_range(ENTRIES + u64(index)) else b""
-            return keys.read_entry_key(key)[0] if key[:1] == ENTRIES else None
+            return _entry_at(cursor) if cursor.set_range(ENTRIES + u64(index)) else None
+
+    def last(self, end: int) -> int | None:
+        """The last entry before `end` of which any byte is needed."""
+        with self._tables.env.begin(buffers=True) as txn:
+            cursor = txn.cursor(db=self._tables.state)
+            is_there = cursor.prev() if cursor.set_range(ENTRIES + u64(end)) else cursor.last()
+            return _entry_at(cursor) if is_there else None
+
+    def indexes(self, first: int, end: int) -> Iterator[int]:
+        """Yield the entries `first` … `end - 1` of which any byte is needed."""
+        while (index := self.first(first)) is not None and index < end:
+            yield index
+            first = index + 1
+
+    def seal(self, index: int) -> bytes:
+        """The seal of an entry that is needed."""
+        with self._tables.env.begin(buffers=True) as txn:
+            cursor = txn.cursor(db=self._tables.state)
+            cursor.set_range(ENTRIES + u64(index))
+            return check_value(bytes(cursor.key()), cursor.value())
 
     def ranges(self, first: int, end: int) -> Iterator[tuple[int, list[Range]]]:
         """Yield the entries `first` … `end - 1` of which anything is needed, each with its ranges, in order."""
@@ -53,8 +72,8 @@ class SavedLiving:
         count = 0
         cursor = txn.cursor(db=self._tables.state)
         is_there = cursor.set_range(ENTRIES + u64(first))
-        while is_there and (key := bytes(cursor.key()))[:1] == ENTRIES:
-            index, number, chunk_id = keys.read_entry_key(key)
+        while is_there and _entry_at(cursor) is not None:
+            index, number, chunk_id = keys.read_entry_key(bytes(cursor.key()))
             if index >= end:
                 break
             if index not in found and count >= _BATCH:
@@ -70,3 +89,10 @@ class SavedLiving:
         if stored is None:
             raise DamageError(f"chunk {chunk_id} of queue {number} is missing")
         return records.decode_chunk(check_value(key, stored))
+
+
+def _entry_at(cursor: Cursor) -> int | None:
+    """The entry that a record names, if it names one. It is checked: by a damaged key living bodies would go."""
+    key = bytes(cursor.key())
+    check_value(key, cursor.value())
+    return keys.read_entry_key(key)[0] if key[:1] == ENTRIES else None

@@ -11,7 +11,8 @@ than the log, which has all that makes it new again.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from bisect import bisect_right
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import NamedTuple, Protocol
 
@@ -34,6 +35,11 @@ class DamageError(StorageFailure):
 
     The disk itself has not failed. The process may go on if it never uses this store as it is again.
     """
+
+    def __init__(self, cause: str, entries: Iterable[int] = ()) -> None:
+        super().__init__(cause)
+        self.entries = frozenset(entries)
+        """The damaged log entries, if the damage is theirs alone: they can be mended (`Holes`)."""
 
 
 class CopyError(Exception):
@@ -90,6 +96,42 @@ class Bodies(NamedTuple):
     saved: int
     """What was dead in the giver's state when this entry was the last applied one is left out."""
     data: bytes
+
+
+class Hole(NamedTuple):
+    """A damaged log entry: its index, its seal, and the ranges (offset, size) that are needed of it, perhaps none."""
+
+    entry: int
+    seal: bytes
+    ranges: list[tuple[int, int]]
+
+
+class Patch(NamedTuple):
+    """Bytes for a hole, from another replica: each part with its offset, in order."""
+
+    entry: int
+    seal: bytes
+    parts: list[tuple[int, bytes]]
+
+    def fills(self, hole: Hole) -> bool:
+        """Whether it is of that very entry, and has all that is needed. A hole may change while it is asked for."""
+        starts = [offset for offset, _ in self.parts]
+        ends = [-1, *(offset + len(data) for offset, data in self.parts)]
+        is_enough = all(offset + size <= ends[bisect_right(starts, offset)] for offset, size in hole.ranges)
+        return is_enough and (self.entry, self.seal) == (hole.entry, hole.seal)
+
+
+class Holes(Protocol):
+    """The mending of single log entries. Call it between ticks. Raises `StorageFailure`."""
+
+    def hole(self, index: int) -> Hole:
+        """Say what is needed of the entry at `index`: all of it, or, once the saved state has it, its messages."""
+
+    def patch(self, hole: Hole) -> Patch | None:
+        """Read and check the bytes that fill a hole. None if they are not here, or damaged: that ends nothing."""
+
+    def mend(self, patches: list[Patch]) -> list[int]:
+        """Fill holes, durably; one without ranges takes any patch. Returns the entries that are in order now."""
 
 
 class BodiesRead(Protocol):

@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterable, Iterator
 
-from trimaran.storage.database.background import BackgroundTask, Pace, Pause
+from trimaran.storage.database.background import BackgroundTask, Pace, Pause, in_steps
 from trimaran.storage.database.checksums import check_value
 from trimaran.storage.database.digests import Span, SpanDigest, digest_span
+from trimaran.storage.database.lmdb_living import SavedLiving
 from trimaran.storage.database.lmdb_tables import Error, Tables, Transaction, failure, get_saved
 from trimaran.storage.database.protocols import DamageError
+from trimaran.storage.log.homes import Home
 from trimaran.storage.log.log import Log
+
+DAMAGED_MAX = 100_000
+"""Damaged entries after which no further file is read until they are mended: each is remembered."""
 
 
 def start_digest(tables: Tables, span: Span, pace: Pace) -> BackgroundTask[SpanDigest]:
@@ -37,22 +42,37 @@ def _records(txn: Transaction, tables: Tables, start: bytes) -> Iterator[tuple[b
             yield key, check_value(key, stored)
 
 
-def start_check(log: Log, is_needed: Callable[[int], bool], pace: Pace) -> BackgroundTask[SpanDigest]:
+def start_check(log: Log, living: SavedLiving, pace: Pace) -> BackgroundTask[SpanDigest]:
     """Begin to read the log's files from the disk. What nobody needs any more may be damaged."""
-    files = log.complete_files
+    files, end = log.files, log.written_index + 1  # the newest file grows meanwhile
 
     def work(pause: Pause) -> SpanDigest:
-        size = 0
+        step, cause, damaged = in_steps(pause), "", list[int]()
         for file in files:
+            found: Iterable[int]
             try:
-                damaged = [index for index in file.check(pause) if log.is_home(file, index) and is_needed(index)]
+                found, trouble = file.check(pause), ""
             except (DamageError, OSError) as error:
-                if log.has(file):
-                    raise DamageError(f"{file.name} cannot be read: {error}") from error
-                continue
-            if damaged and log.has(file):
-                raise DamageError(f"log entry {damaged[0]} does not match its checksum")
-            size += file.size
-        return SpanDigest((0, 0), b"", b"", len(files), size)
+                found, trouble = _needed(log, living, file, end), f"{file.name} cannot be read: {error}"
+            for index in found:
+                is_needed = index < end and (index >= log.first_index or living.first(index) == index)
+                if is_needed and log.is_home(file, index):
+                    cause = cause or trouble or f"log entry {index} does not match its checksum"
+                    damaged.append(index)
+                step(0)
+            if len(damaged) >= DAMAGED_MAX:
+                break
+        if damaged:
+            raise DamageError(cause, damaged)
+        return SpanDigest((0, 0), b"", b"", len(files), sum(file.size for file in files))
 
     return BackgroundTask("store-read", work, pace)
+
+
+def _needed(log: Log, living: SavedLiving, file: Home, end: int) -> Iterator[int]:
+    """Yield the entries before `end` that a consumer or another replica may ask this file for."""
+    for first, stop in log.spans():
+        if log.is_home(file, first):
+            recent = max(first, log.first_index)
+            yield from living.indexes(first, min(stop, recent))
+            yield from range(recent, min(stop, end))

@@ -11,6 +11,7 @@ import errno
 import os
 import tempfile
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 from typing import TypeVar
 
@@ -40,7 +41,6 @@ from trimaran.storage.keys import ENTRIES, read_entry_key
 from trimaran.storage.log.format import decode_seal
 from trimaran.storage.log.homes import Homes
 from trimaran.storage.log.log import Log
-from trimaran.storage.log.opening import Saved
 
 _FULL = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EMFILE, errno.ENFILE)
 _PIECE_BYTES = 1024 * 1024
@@ -194,7 +194,13 @@ class IncomingState:
     @property
     def bodies_upto(self) -> int:
         """All bodies of entries up to this one are here that anybody may still need."""
-        return max(self._state.saved.index, self._log.taking.upto)
+        return max(self._own_index, self._log.taking.upto)
+
+    @property
+    def _own_index(self) -> int:
+        """The saved state's last entry. If that state is gone, the last one that the log knows to be committed."""
+        log, saved_index = self._log, self._state.saved.index
+        return saved_index if log.first_index <= saved_index + 1 else max(log.commit_index, log.first_index - 1)
 
     @property
     def is_busy(self) -> bool:
@@ -277,8 +283,8 @@ class IncomingState:
 
     def _check_age(self, index: int) -> None:
         """See that the state is not older than this store's, for which bodies were dropped that it may need."""
-        if index < self._state.saved.index:
-            raise ValueError(f"the state is older than what is here: {index} is before {self._state.saved.index}")
+        if index < self._own_index:
+            raise ValueError(f"the state is older than what is here: {index} is before {self._own_index}")
 
     @property
     def checked(self) -> bool:
@@ -326,12 +332,14 @@ class IncomingState:
         """Put the checked state in the place of this store's."""
         assert self.checked, "only what was checked takes the store's place"
         log, mine = self._log, self._state
-        taken = mine.saved.taken if log.leads_to(*self._applied) else log.begin_anew(*self._applied)
+        saved = log.saved(*self._applied)
+        if not log.leads_to(*self._applied):
+            saved = replace(saved, taken=log.begin_anew(*self._applied), before=self._applied)
         try:
             copy = open_tables(self._path, 2 * max(self._size, _PIECE_BYTES), shared=False)
             try:
                 with copy.env.begin(write=True, buffers=True) as txn:
-                    put_saved(txn, copy, Saved(*self._applied, log.frame, log.own_values, taken))
+                    put_saved(txn, copy, saved)
                     put_meta(txn, copy, IDENTITY_META, get_meta(mine.transaction, mine.tables, IDENTITY_META) or b"")
             finally:
                 copy.env.close()

@@ -3,9 +3,8 @@
 A range of entries is forgotten when the saved state needs nothing of it, which is final, has applied all of it, and
 replication will not ask for it. Entries may also have been replaced by a later segment, or moved.
 
-A file that is left with nothing goes, but for two cases. It is being moved. Or it is a *shield*: an older segment is
-still there with entries that this one has replaced, and without it they would be taken for the log's again, at the next
-start.
+A file that is left with nothing goes, unless it is being moved. Entries that it had replaced may still lie in an older
+segment: no start takes them for the log's, since they do not lead to the segments that follow (`Homes.unbroken_from`).
 """
 
 from __future__ import annotations
@@ -15,7 +14,6 @@ from itertools import islice
 
 from trimaran.storage.log.homes import Home, Homes
 from trimaran.storage.log.living import Living
-from trimaran.storage.log.segment import Segment
 
 STEPS_MAX = 64
 """Ranges looked at in one go: each asks the state once."""
@@ -41,21 +39,8 @@ class Dropping:
         return self._take_empty()
 
     def _take_empty(self) -> list[Home]:
-        needed = {home for _, _, home in self._homes.spans()} | self.moving | self._shields()
+        needed = {home for _, _, home in self._homes.spans()} | self.moving
         empty = [file for file in self._homes.files if file not in needed]
         if empty:
             self._homes.files = [file for file in self._homes.files if file in needed]
         return empty
-
-    def _shields(self) -> set[Home]:
-        """Segments that have replaced entries of older ones, and have not been replaced in turn."""
-        shields: list[Segment] = []
-        reach = 0
-        for segment in self._homes.files:
-            if isinstance(segment, Segment):
-                while shields and segment.first <= shields[-1].first:
-                    shields.pop()
-                if segment.first < reach:
-                    shields.append(segment)
-                reach = max(reach, segment.end)
-        return set(shields)

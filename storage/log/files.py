@@ -58,8 +58,8 @@ class Files(Protocol):
     def open(self, name: str) -> File:
         """The file of that name."""
 
-    def read_disk(self, name: str) -> memoryview:
-        """All of a file as the disk has it, past the page cache. What cannot be read is zeros."""
+    def read_disk(self, name: str, size: int | None = None) -> memoryview:
+        """A file, or its first `size` bytes, as the disk has it, past the page cache. What cannot be read is zeros."""
 
     def rename(self, old: str, new: str) -> None:
         """Give a file another name. Durable, like `create` and `remove`, after `sync_names`."""
@@ -71,21 +71,21 @@ class Files(Protocol):
         """Make durable which names there are."""
 
 
-def read(files: Files, name: str, size: int, place: int) -> bytes:
-    """Bytes of a file. An error of reading is damage like any other: it concerns what was read, and nothing else."""
+def read(files: Files, name: str, size: int, place: int, *entries: int) -> bytes:
+    """Bytes of a file. An error of reading is damage like any other: to the `entries` for which it was read."""
     try:
         data = files.open(name).pread(size, place)
     except OSError as error:
-        raise DamageError(f"{name} cannot be read at {place}: {error}") from error
+        raise DamageError(f"{name} cannot be read at {place}: {error}", entries) from error
     if len(data) < size:
-        raise DamageError(f"{name} is cut short: it ends before {place + size}")
+        raise DamageError(f"{name} is cut short: it ends before {place + size}", entries)
     return data
 
 
-def read_whole(files: Files, name: str) -> memoryview:
-    """All of a file as the disk has it. What cannot be read is zeros; that there is no such file is damage."""
+def read_whole(files: Files, name: str, size: int | None = None) -> memoryview:
+    """A file, or its first `size` bytes, as the disk has it. What cannot be read is zeros; a missing file is damage."""
     try:
-        return files.read_disk(name)
+        return files.read_disk(name, size)
     except OSError as error:
         raise DamageError(f"{name} cannot be read: {error}") from error
 
@@ -155,15 +155,16 @@ class Folder:
         """The file of that name."""
         return self._opened(name)
 
-    def read_disk(self, name: str) -> memoryview:
-        """All of a file as the disk has it, past the page cache. What cannot be read is zeros."""
+    def read_disk(self, name: str, size: int | None = None) -> memoryview:
+        """A file, or its first `size` bytes, as the disk has it, past the page cache. What cannot be read is zeros."""
         path = self._path / name
         try:
-            return _read_file(path, getattr(os, "O_DIRECT", 0))
+            return _read_file(path, getattr(os, "O_DIRECT", 0), size)
         except OSError as error:
             if error.errno != errno.EINVAL:
                 raise
-            return _read_file(path, 0)  # some file systems know no direct reads, and say so when it is opened, or read
+            # Some file systems know no direct reads, and say so when it is opened, or read.
+            return _read_file(path, 0, size)
 
     def rename(self, old: str, new: str) -> None:
         """Give a file another name."""
@@ -180,13 +181,13 @@ class Folder:
         sync_directory(self._path)
 
 
-def _read_file(path: Path, flags: int) -> memoryview:
-    """All of a file. What the disk cannot read is zeros; any other error is raised."""
+def _read_file(path: Path, flags: int, size: int | None) -> memoryview:
+    """A file, or its first `size` bytes. What the disk cannot read is zeros; any other error is raised."""
     descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC | flags)
     try:
         if not flags:
             os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
-        size = os.fstat(descriptor).st_size
+        size = os.fstat(descriptor).st_size if size is None else size
         whole = memoryview(mmap.mmap(-1, max(size, 1)))  # direct reads want aligned memory
         for place in range(0, size, _PIECE_BYTES):
             _read(descriptor, whole[place : min(place + _PIECE_BYTES, size)], place)

@@ -89,6 +89,8 @@ class Head(msgspec.Struct, frozen=True, array_like=True):
     """Number of its first frame. All frames before were durable when this was written."""
     own: dict[str, bytes]
     """The replica's own values."""
+    taken: tuple[int, int, int] | None = None
+    """The last state that was taken from another replica (`opening.Taken`), for when the saved state is gone."""
 
 
 class Tail(msgspec.Struct, frozen=True, array_like=True):

@@ -5,6 +5,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
 
+from trimaran.storage.database.protocols import DamageError
 from trimaran.storage.log.format import Seal
 from trimaran.storage.log.kept import Kept
 from trimaran.storage.log.segment import Segment
@@ -84,11 +85,26 @@ class Homes:
             if home is not None:
                 yield firsts[line], firsts[line + 1], home
 
+    @property
+    def bounds(self) -> list[int]:
+        """The entries at which one file's range ends and another one's begins, from 0 to `END`."""
+        return sorted({*self._lines[0], END})
+
     def unbroken_from(self, since: int) -> int:
         """The first entry, not before `since`, of the segments that follow one another up to the newest."""
-        first = END
+        first, later = END, None
         for start, _, home in reversed(list(self.spans(since))):
-            if not isinstance(home, Segment) or (first < END and home.end < first) or start < since:
+            if not isinstance(home, Segment) or start < since or (later is not None and not _leads_to(home, later)):
                 break
-            first = start
+            first, later = start, home
         return first
+
+
+def _leads_to(segment: Segment, later: Segment) -> bool:
+    """Whether `segment` has the very entry after which `later` begins. If a segment between them is gone, it may have
+    one that was replaced."""
+    try:
+        seal = segment.seal(later.first - 1)
+    except DamageError:
+        return False
+    return seal is not None and seal.term == later.head.before_term

@@ -85,16 +85,18 @@ class Kept:
     def read(self, index: int, offset: int, size: int) -> bytes:
         """Bytes of an entry, from within one of the parts that were kept. They are not checked."""
         _, place, start, _, _ = self._part(index, offset, size)
-        return read(self._files, self.name, size, place + offset - start)
+        return read(self._files, self.name, size, place + offset - start, index)
 
     def checked(self, index: int, ranges: list[Range]) -> tuple[Seal, list[Part]]:
         """Ranges of an entry, and its seal. The parts in which they lie were held against their checksums."""
         found: list[Part] = []
+        start, data = -1, b""
         for offset, size in ranges:
-            seal, place, start, length, crc = self._part(index, offset, size)
-            data = read(self._files, self.name, length, place)
-            if part_crc(start, data) != crc:
-                raise DamageError(f"what was kept of log entry {index} does not match its checksum")
+            if not start <= offset <= start + len(data) - size:  # one part may hold thousands of ranges
+                seal, place, start, length, crc = self._part(index, offset, size)
+                data = read(self._files, self.name, length, place, index)
+                if part_crc(start, data) != crc:
+                    raise DamageError(f"what was kept of log entry {index} does not match its checksum", [index])
             found.append((offset, data[offset - start : offset - start + size]))
         return seal, found
 
@@ -108,25 +110,25 @@ class Kept:
         if row is not None:
             table_bytes = row.parts * RANGE_BYTES
             place = row.place + table_bytes
-            for start, length, crc in decode_ranges(read(self._files, self.name, table_bytes, row.place)):
+            for start, length, crc in decode_ranges(read(self._files, self.name, table_bytes, row.place, index)):
                 if start <= offset and offset + size <= start + length:
                     return row.seal, place, start, length, crc
                 place += length
-        raise DamageError(f"bytes {offset} to {offset + size} of log entry {index} were not kept")
+        raise DamageError(f"bytes {offset} to {offset + size} of log entry {index} were not kept", [index])
 
     def _find(self, index: int) -> KeptRow | None:
         place = self._row_place(index)
         if place == self._rows_place + self._count * KEPT_ROW_BYTES:
             return None
-        row = decode_kept_row(read(self._files, self.name, KEPT_ROW_BYTES, place))
+        row = decode_kept_row(read(self._files, self.name, KEPT_ROW_BYTES, place, index))
         if row is None:
-            raise DamageError(f"a row of {self.name} is damaged")
+            raise DamageError(f"a row of {self.name} is damaged", [index])
         return row if row.entry == index else None
 
     def _row_place(self, index: int) -> int:
         """The place of the first row whose entry is not before `index`."""
         places = range(self._rows_place, self._rows_place + self._count * KEPT_ROW_BYTES, KEPT_ROW_BYTES)
-        position = bisect_left(places, index, key=lambda place: kept_row_entry(read(self._files, self.name, 8, place)))
+        position = bisect_left(places, index, key=lambda at: kept_row_entry(read(self._files, self.name, 8, at, index)))
         return self._rows_place + position * KEPT_ROW_BYTES
 
 
@@ -176,10 +178,11 @@ def check_kept(data: memoryview, number: int, pause: Pause = no_pause) -> dict[i
             raise DamageError(f"a row of kept file {number} is damaged")
         part_place = row.place + row.parts * RANGE_BYTES
         for start, length, crc in decode_ranges(data[row.place : part_place]):
-            if part_crc(start, data[part_place : part_place + length]) != crc:
+            # A table that has become zeros tells of empty parts, which match their checksums.
+            if (row.seal.size and not length) or part_crc(start, data[part_place : part_place + length]) != crc:
                 found[row.entry] = row.seal
             part_place += length
-            step(length)
+            step(min(length, len(data)))  # a damaged length must not pause this for minutes
     return found
 
 

@@ -22,6 +22,7 @@ from __future__ import annotations
 import secrets
 from collections.abc import Callable
 from functools import wraps
+from itertools import pairwise
 from typing import Concatenate, ParamSpec, TypeVar
 
 import msgspec
@@ -29,15 +30,25 @@ import msgspec
 from trimaran.storage.database.protocols import DamageError, Logged, StorageFailure
 from trimaran.storage.log.dropping import Dropping
 from trimaran.storage.log.files import Files
-from trimaran.storage.log.format import FRAMES_PLACE, OWN_BYTES_MAX, Head, Seal, Span, entry_crc, up_to_page
-from trimaran.storage.log.giving import Giving
+from trimaran.storage.log.format import (
+    FRAMES_PLACE,
+    OWN_BYTES_MAX,
+    Head,
+    Part,
+    Range,
+    Seal,
+    Span,
+    entry_crc,
+    up_to_page,
+)
+from trimaran.storage.log.giving import Given, Giving
 from trimaran.storage.log.homes import Home, Homes
 from trimaran.storage.log.living import Living
 from trimaran.storage.log.moving import Move
 from trimaran.storage.log.opening import NOTHING, Saved, Taken, open_log
 from trimaran.storage.log.segment import Segment, segment_name
 from trimaran.storage.log.spares import Spares, is_full
-from trimaran.storage.log.taking import Taking
+from trimaran.storage.log.taking import Taking, write_kept
 
 SEGMENT_BYTES = 32 << 20
 """Size of a segment: so much is given back at once. A larger entry makes its segment longer."""
@@ -99,7 +110,8 @@ class Log:
         """What other replicas gave for a state that has not come yet."""
         self._segment = found.newest
         self._is_full = True  # nothing is appended to what was there before
-        self._since = self.first_index = found.first_index
+        self._since, self.first_index = found.since, found.first_index
+        self._taken_state = found.taken_state
         self._before_term = found.before_term
         self._next_index = found.next_index
         """Index of the first entry that is not in any file yet."""
@@ -127,6 +139,11 @@ class Log:
         """Index of the last entry."""
         return self._next_index + len(self._seals) - 1
 
+    @property
+    def written_index(self) -> int:
+        """Index of the last entry that is in a file."""
+        return self._next_index - 1
+
     def append(self, index: int, term: int, payload: bytes) -> None:
         """Add the entry after the last."""
         assert index == self.last_index + 1, "the log has no gaps"
@@ -153,7 +170,7 @@ class Log:
             return self._before_term
         seal = self.seal(index)
         if seal is None:
-            raise DamageError(f"log entry {index} is missing")
+            raise DamageError(f"log entry {index} is missing", [index])
         return seal.term
 
     def logged(self, index: int) -> Logged | None:
@@ -177,13 +194,58 @@ class Log:
             return self._payloads[index - self._next_index][offset : offset + size]
         home = self._homes.find(index)
         if home is None:
-            raise DamageError(f"log entry {index} is missing")
+            raise DamageError(f"log entry {index} is missing", [index])
         return home.read(index, offset, size)
 
-    def keep_from(self, index: int) -> None:
-        """Raise `first_index` to a committed entry: nobody will be sent an older one."""
+    def keep_from(self, index: int, before_term: int | None = None) -> None:
+        """Raise `first_index` to a committed entry: nobody will be sent an older one. Raises `DamageError`, unless it
+        is told the term of the entry before."""
         if index > self.first_index:
-            self._before_term, self.first_index = self.term(index - 1), index
+            self._before_term = self.term(index - 1) if before_term is None else before_term
+            self.first_index = index
+
+    def saved(self, index: int, term: int) -> Saved:
+        """What a state must know of the log that is saved now, and has applied this entry."""
+        before = (self.first_index - 1, self._before_term)
+        return Saved(index, term, self.frame, self.own_values, self._taken_state, before)
+
+    # --- mending ------------------------------------------------------------------------------------------------------
+
+    def checked(self, index: int, ranges: list[Range]) -> list[Part]:
+        """Ranges of an entry, held against their checksums if they were written. Raises `DamageError`."""
+        if self._next_index <= index <= self.last_index:
+            return [(offset, self.read(index, offset, size)) for offset, size in ranges]
+        home = self._homes.find(index)
+        if home is None:
+            raise DamageError(f"log entry {index} is missing", [index])
+        return home.checked(index, ranges)[1]
+
+    def rewrite(self, payloads: dict[int, bytes]) -> None:
+        """Write the log again from the first of these entries on, with their bytes in the place of damaged ones.
+
+        It is one frame, so that a crash leaves the old entries or the new. Others that are damaged stay so.
+        """
+        assert not self._seals, "entries are mended between ticks"
+        first, seals, written = min(payloads), [], []
+        for index in range(first, self._next_index):
+            seal = self.seal(index)
+            assert seal is not None, "the log has no gaps"
+            seals.append(seal)
+            try:
+                written.append(payloads[index] if index in payloads else self.read(index, 0, seal.size))
+            except DamageError:
+                written.append(bytes(seal.size))
+        self._next_index, self._seals, self._payloads = first, seals, written
+        self.write(self.commit_index)
+        self.sync()
+
+    @_guarded
+    def keep(self, entries: list[Given], cover: list[Span]) -> bool:
+        """Give entries before `first_index` a new home, which stands for `cover`. Returns False without room."""
+        kept = write_kept(self._files, next(self._numbers), entries, cover)
+        if kept is not None:
+            self._homes.add_kept(kept)
+        return kept is not None
 
     # --- the replica's own values -------------------------------------------------------------------------------------
 
@@ -243,7 +305,8 @@ class Log:
             self._segment.complete()
         before_term = self.term(self._next_index - 1)
         number = next(self._numbers)
-        head = Head(number, self._salt(), self._next_index, before_term, self._since, self.frame + 1, self._own)
+        first, frame = self._next_index, self.frame + 1
+        head = Head(number, self._salt(), first, before_term, self._since, frame, self._own, self._taken_state)
         name, size = self.spares.take(size, leave=1)
         Segment.begin(self._files.open(name), head)
         self._files.rename(name, segment_name(number))
@@ -261,17 +324,17 @@ class Log:
         return self.spares.used_bytes + sum(file.size for file in (*self._homes.files, *self.taking.taken))
 
     @property
-    def complete_files(self) -> list[Home]:
-        """All files but the newest: their `check` reads them from the disk again, in the background."""
-        return [file for file in self._homes.files if file is not self._segment]
-
-    def has(self, file: Home) -> bool:
-        """Whether the file belongs to the log still. What was read of one that has gone says nothing."""
-        return file in self._homes.files
+    def files(self) -> list[Home]:
+        """The files with entries: their `check` reads them from the disk again, in the background."""
+        return list(self._homes.files)
 
     def is_home(self, file: Home, index: int) -> bool:
         """Whether the entry at `index` is read from this file: others may still have what was moved or replaced."""
         return self._homes.find(index) is file
+
+    def spans(self) -> list[Span]:
+        """All indexes, in ranges of which each is read from one file, or from none."""
+        return list(pairwise(self._homes.bounds))
 
     def give(self, living: Living, after: int, size: int) -> Giving:
         """What another replica needs of the entries after `after`, to be read in the background."""

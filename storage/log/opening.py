@@ -59,6 +59,8 @@ class Saved:
     """The replica's own values as of that frame."""
     taken: Taken | None = None
     """The last state that was taken from another replica."""
+    before: tuple[int, int] = (0, 0)
+    """Index and term of the entry after which the contiguous log began. Older ones may be damaged, or mended."""
 
 
 NOTHING = Saved()
@@ -73,6 +75,9 @@ class Opened:
     """For the names of new files."""
     homes: Homes = field(default_factory=Homes)
     newest: Segment | None = None
+    taken_state: Taken | None = None
+    since: int = 1
+    """The entry with which the log last began anew."""
     first_index: int = 1
     before_term: int = 0
     """Term of the entry before the first."""
@@ -153,7 +158,8 @@ def _open_segments(
         if segment is not None:
             segments.append(segment)
         durable = head.frame - 1
-    _settle(list(reversed(segments)), saved.taken, found)
+    found.taken_state = saved.taken or (Taken(*newest.taken) if newest and newest.taken else None)
+    _settle(list(reversed(segments)), found.taken_state, found)
     found.own, found.frame = dict(saved.own), saved.frame
     if newest is not None:
         _read_newest(newest, *scans[0], saved, found)
@@ -193,14 +199,24 @@ def _bound(saved: Saved, found: Opened, has_holes: bool) -> None:
     """Settle where the contiguous log begins and ends."""
     is_older = found.newest is not None and saved.taken is not None and found.newest.head.number < saved.taken.number
     if found.newest is None or is_older or saved.index >= found.next_index:
-        found.first_index = found.next_index = saved.index + 1
+        found.since = found.first_index = found.next_index = saved.index + 1
         found.before_term = saved.term
     else:
-        found.first_index = found.homes.unbroken_from(found.newest.head.since)
-        oldest = found.homes.find(found.first_index)
-        assert isinstance(oldest, Segment)
-        found.before_term = oldest.head.before_term
+        found.since = found.newest.head.since
+        found.first_index = found.homes.unbroken_from(found.since)
+        if found.first_index <= saved.before[0] + 1:
+            found.first_index, found.before_term = saved.before[0] + 1, saved.before[1]
+        else:
+            found.before_term = _term_before(found.homes, found.first_index)
     has_unknown = any(saved.index < index and seal == UNKNOWN for index, seal in found.damaged.items())
     has_gap = saved.index + 1 < found.first_index and has_holes  # without holes, only the state is lost
     found.is_lost = found.is_lost or has_unknown or has_gap
     found.commit_index = max(saved.index, min(found.commit_index, found.next_index - 1))
+
+
+def _term_before(homes: Homes, index: int) -> int:
+    """The term of the entry before the contiguous log, which begins with a segment, or after a mended entry."""
+    oldest = homes.find(index)
+    assert isinstance(oldest, Segment)
+    seal = None if oldest.first == index else homes.seal(index - 1) or oldest.seal(index - 1)
+    return oldest.head.before_term if seal is None else seal.term

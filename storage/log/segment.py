@@ -131,14 +131,14 @@ class Segment:
 
     def read(self, index: int, offset: int, size: int) -> bytes:
         """Bytes of an entry that is here. They are not checked."""
-        return read(self._files, self.name, size, self._row(index)[1] + offset)
+        return read(self._files, self.name, size, self._row(index)[1] + offset, index)
 
     def entry(self, index: int) -> tuple[Seal, bytes]:
         """An entry that is here, held against its seal."""
         seal, place = self._row(index)
-        payload = read(self._files, self.name, seal.size, place)
+        payload = read(self._files, self.name, seal.size, place, index)
         if entry_crc(index, seal.term, payload) != seal.crc:
-            raise DamageError(f"log entry {index} does not match its checksum")
+            raise DamageError(f"log entry {index} does not match its checksum", [index])
         return seal, payload
 
     def checked(self, index: int, ranges: list[Range]) -> tuple[Seal, list[Part]]:
@@ -147,14 +147,16 @@ class Segment:
         return seal, [(offset, payload[offset : offset + size]) for offset, size in ranges]
 
     def check(self, pause: Pause = no_pause) -> dict[int, Seal]:
-        """Read all of a completed segment from the disk. Returns the entries that are damaged, by their seals."""
-        scanned = scan(read_whole(self._files, self.name), self.head, ALL, pause)
+        """Read all frames from the disk. Returns the entries that are damaged, by their seals."""
+        scanned = scan(read_whole(self._files, self.name, self._place), self.head, ALL, pause)
         return scanned.damaged | dict.fromkeys(range(scanned.end, self.end), UNKNOWN)
 
     def _row(self, index: int) -> tuple[Seal, int]:
+        if index >= self.end:
+            raise DamageError(f"log entry {index} is missing", [index])
         place, rows = (index - self.first) * ROW_BYTES, self._rows  # a background task may read while it is completed
         if rows is None:
-            row = read(self._files, self.name, ROW_BYTES, self._place + place)
+            row = read(self._files, self.name, ROW_BYTES, self._place + place, index)
         else:
             row = bytes(rows[place : place + ROW_BYTES])
         found = decode_row(self.head.salt, index, row)
@@ -162,7 +164,7 @@ class Segment:
             self._rows = scan(read_whole(self._files, self.name), self.head, ALL).rows
             return self._row(index)
         if found is None or found[0] == UNKNOWN:
-            raise DamageError(f"nothing is known any more of log entry {index}")
+            raise DamageError(f"nothing is known any more of log entry {index}", [index])
         return found
 
 

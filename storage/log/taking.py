@@ -14,13 +14,33 @@ from itertools import count
 from trimaran.storage.database.background import FULL, BackgroundTask, Pause
 from trimaran.storage.database.protocols import Bodies, CopyError
 from trimaran.storage.log.files import File, Files
-from trimaran.storage.log.format import KEPT_ROW_BYTES, Span
-from trimaran.storage.log.giving import decode_given
+from trimaran.storage.log.format import KEPT_ROW_BYTES, PAGE_BYTES, Span
+from trimaran.storage.log.giving import Given, decode_given
 from trimaran.storage.log.kept import TAKEN, Kept, KeptWriter, kept_name, open_kept
 from trimaran.storage.log.spares import SPARE, is_full
 
 WAITING_MAX = 4
 """Pieces that wait to be written: more would only fill memory."""
+
+
+def write_kept(files: Files, number: int, entries: list[Given], cover: list[Span]) -> Kept | None:
+    """Write a few entries into a kept file of their own, at once. None if there is no room."""
+    name, file = f"{number:08}.{SPARE}", None
+    try:
+        file = files.create(name, PAGE_BYTES)
+        writer = KeptWriter(file, number)
+        for given in entries:
+            writer.add(given.index, given.seal, given.parts)
+        size = writer.finish(cover)
+    except OSError as error:
+        if not is_full(error):
+            raise
+        if file is not None:
+            files.remove(name)
+        return None
+    files.rename(name, kept_name(number))
+    files.sync_names()
+    return open_kept(files, number, size)
 
 
 @dataclass

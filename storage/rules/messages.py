@@ -7,6 +7,7 @@ import struct
 import msgspec
 
 from trimaran.storage.block import ROW_BYTES, table
+from trimaran.storage.database.protocols import DamageError
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.messages import CancelMessage, ChangeMessage, MessageOperation
 from trimaran.storage.operations.refusals import (
@@ -113,4 +114,8 @@ def _change(work: UnitOfWork, queue: Queue, operation: ChangeMessage, chunk: Chu
 def _body_bytes(work: UnitOfWork, chunk: Chunk) -> int:
     """Bytes of the body of a chunk of one message, as it lies in the log."""
     (block,) = chunk.blocks
-    return table(work.state.read(chunk.index, block.offset + ROW_BYTES * block.first, ROW_BYTES), 1)[0]
+    row = work.state.read(chunk.index, block.offset + ROW_BYTES * block.first, ROW_BYTES)
+    body_bytes, properties_bytes, _ = table(row, 1)
+    if body_bytes + properties_bytes != block.size:  # else this replica's state would differ from the others'
+        raise DamageError(f"the size of a message in log entry {chunk.index} is damaged", [chunk.index])
+    return body_bytes

@@ -9,10 +9,12 @@ from trimaran.cluster.raft.messages import (
     Append,
     Appended,
     Ask,
+    AskPatches,
     Behind,
     BodiesHead,
     CatchingUp,
     Part,
+    Patches,
     Piece,
     PreVote,
     PreVoted,
@@ -25,6 +27,7 @@ from trimaran.cluster.raft.messages import (
     decode_message,
     encode_message,
 )
+from trimaran.storage.database.protocols import Hole, Patch
 
 URGENT = [
     Append(3, 7, 2, [(3, b"\0payload"), (3, b"\1")], 6, 1_700_000_000_000, 12.5),
@@ -39,6 +42,8 @@ URGENT = [
     Piece(3, 17, StateHead(1000, 70, 2, 4), 300, b"data"),
     Piece(3, 17, refusal="there is no room"),
     Unfit(3),
+    AskPatches(5, [Hole(70, b"seal", [(12, 4)])]),
+    Patches(5, [Patch(70, b"seal", [(12, b"data")])]),
 ]
 HELD = [
     Appended(3, True, 7, 9, 8, 12.5, 1_700_000_000_000, False, True),

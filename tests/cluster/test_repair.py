@@ -18,7 +18,7 @@ from trimaran.cluster.metrics import ProcessMetrics
 from trimaran.cluster.network.wire import AskChange, AskLocalRead
 from trimaran.cluster.raft.membership import Membership, configured
 from trimaran.cluster.raft.messages import Ailing, Append, Message, Spared
-from trimaran.cluster.replica import replica, scrub
+from trimaran.cluster.replica import mending, replica, scrub
 from trimaran.cluster.replica.lifecycle import Change, Lifecycle
 from trimaran.cluster.replica.repair import ROUND_S, Note, Patient, Repair, read_note, write_members
 from trimaran.cluster.replica.replica import Replica
@@ -49,6 +49,14 @@ def ward(monkeypatch: pytest.MonkeyPatch) -> Iterator[Ward]:
         ward = filled(Ward(Path(directory)))
         yield ward
         ward.close()
+
+
+@pytest.fixture
+def incurable(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Nobody has the damaged entries, and no state alone helps: what is left is to set the store aside."""
+    monkeypatch.setattr(DiskStore, "patch", lambda store, hole: None)
+    monkeypatch.setattr(mending, "PASSES_MAX", 1)
+    monkeypatch.setattr(Replica, "may_pause", False)
 
 
 def filled(ward: Ward) -> Ward:
@@ -131,6 +139,7 @@ def check_nothing_is_lost(ward: Ward) -> None:
 
 @pytest.mark.parametrize("damage", ["a flipped bit", "a silent difference"])
 @pytest.mark.parametrize("leads", [True, False])
+@pytest.mark.usefixtures("incurable")
 def test_a_damaged_replica_is_found_and_repaired(ward: Ward, leads: bool, damage: str) -> None:
     wrong = ward.leader if leads else follower(ward)
     if damage == "a flipped bit":
@@ -154,7 +163,7 @@ def test_without_the_scrub_a_flipped_bit_stays_where_it_is(ward: Ward) -> None:
     assert set(damages(ward).values()) == {(0, 0)}
 
 
-def test_a_leader_that_meets_damage_goes_on_as_a_follower_until_it_is_spared(ward: Ward) -> None:
+def test_a_leader_that_meets_damage_goes_on_as_a_follower_until_it_is_repaired(ward: Ward) -> None:
     """A receive reads a body that is not what was sent."""
     leader = ward.leader
     ward.stop(leader)
@@ -232,6 +241,7 @@ def test_a_store_that_cannot_be_opened_is_repaired_though_a_member_has_gone_mean
 
 
 @pytest.mark.parametrize("is_readable", [True, False])
+@pytest.mark.usefixtures("incurable")
 def test_a_replica_whose_store_was_set_aside_knows_who_belongs_to_its_cluster(
     tmp_path: Path, is_readable: bool
 ) -> None:
@@ -289,7 +299,8 @@ def test_the_members_that_are_begun_with_anew_are_the_last_that_are_known(
     lifecycle._membership = remembered
     patient = Patient("c", "a test", last, Tally(), post=lambda node, message: None, monotonic=lambda: 0.0)
     monkeypatch.setattr(Patient, "is_spared", True)
-    lifecycle.replica = patient
+    lifecycle.replica, lifecycle._note = patient, Note("a test")
+    lifecycle.close()
     assert lifecycle.tick() is Change.FORGOTTEN
     assert isinstance(lifecycle.replica, Replica)
     assert lifecycle.replica.engine.membership.members == expected.members
@@ -376,10 +387,11 @@ def test_of_two_that_are_damaged_neither_is_set_aside(ward: Ward) -> None:
     for name in wrong:
         assert isinstance(ward.replicas[name], Patient)
         assert state_of(ward.path(name)).read_bytes() == before[name]
-        assert "waits until the others can spare it" in str(ward.replicas[name].report().trouble)
+        assert "waits for the others to repair it" in str(ward.replicas[name].report().trouble)
     assert not any(replica.report().serving for replica in ward.replicas.values())
 
 
+@pytest.mark.usefixtures("incurable")
 def test_two_found_at_once_are_repaired_by_nobody_who_is_ailing(ward: Ward) -> None:
     """Both followers find damage at the same time, and go on following: the cluster serves, and loses nothing."""
     wrong = [name for name in ward.names if name != ward.leader]
@@ -392,6 +404,7 @@ def test_two_found_at_once_are_repaired_by_nobody_who_is_ailing(ward: Ward) -> N
     check_nothing_is_lost(ward)
 
 
+@pytest.mark.usefixtures("incurable")
 def test_two_found_one_after_the_other_are_repaired_one_after_the_other(ward: Ward) -> None:
     wrong = [name for name in ward.names if name != ward.leader]
     ward.replicas[wrong[0]].scrub.damage = "found first"
@@ -406,6 +419,7 @@ def test_two_found_one_after_the_other_are_repaired_one_after_the_other(ward: Wa
     check_nothing_is_lost(ward)
 
 
+@pytest.mark.usefixtures("incurable")
 def test_while_another_is_away_nobody_is_set_aside(ward: Ward) -> None:
     wrong, away = (name for name in ward.names if name != ward.leader)
     flip(ward.path(wrong))
@@ -419,6 +433,7 @@ def test_while_another_is_away_nobody_is_set_aside(ward: Ward) -> None:
     assert damages(ward)[wrong] == (1, 1)
 
 
+@pytest.mark.usefixtures("incurable")
 def test_an_ailing_replica_knows_it_after_a_restart_and_answers_no_reads(ward: Ward) -> None:
     wrong, away = (name for name in ward.names if name != ward.leader)
     flip(ward.path(wrong))
@@ -461,6 +476,7 @@ def test_an_ailing_leader_brings_another_up_to_date_and_hands_over_but_serves_no
 
 
 @pytest.mark.parametrize("moment", ["before anything", "set aside", "a new store", "it knows that it is lost"])
+@pytest.mark.usefixtures("incurable")
 def test_a_crash_at_any_step_of_setting_aside_leaves_it_lost_or_ailing(ward: Ward, moment: str) -> None:
     wrong, away = (name for name in ward.names if name != ward.leader)
     flip(ward.path(wrong))
@@ -586,8 +602,7 @@ def test_a_body_that_rotted_after_it_was_read_once_is_damage(ward: Ward) -> None
     received = ward.do(Receive("q", 1, 1000, 5))
     assert isinstance(received, Received)
     ward.run(2.0)
-    for number in range(9):
-        flip(ward.path(leader), MARK + b" %d" % number)
+    flip(ward.path(leader), MARK + b" 0")
     ward.ask(Receive("q", 9, 1000, 6))
     ward.run_until(lambda: ward.lifecycles[leader].tally.repairs == 1)
     ward.run_until(lambda: is_well(ward))

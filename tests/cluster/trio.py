@@ -112,9 +112,11 @@ class Trio:
         mail, self._mail = self._mail, deque()
         for source, target, message in mail:
             if target in self.replicas and not {source, target} & self._blocked:
-                replica = self.replicas[target]
-                if not replica.receive_now(source, message):
-                    replica.deliver(source, message)
+                self._arrive(source, target, message)
+
+    def _arrive(self, source: str, target: str, message: Message) -> None:
+        if not self.replicas[target].receive_now(source, message):
+            self.replicas[target].deliver(source, message)
 
     # --- what a gateway does ------------------------------------------------------------------------------------------
 

@@ -8,6 +8,7 @@ from typing import cast
 
 from tests.cluster.trio import STEP_S, Trio
 from trimaran.cluster.raft.membership import configured
+from trimaran.cluster.raft.messages import BodiesHead, Message, Patches, Piece
 from trimaran.cluster.replica.lifecycle import Change, Lifecycle
 from trimaran.cluster.replica.replica import Replica
 from trimaran.cluster.replica.scrub import ScrubSettings
@@ -23,6 +24,8 @@ class Ward(Trio):
         super().__init__(names, scrub or ScrubSettings(interval_ms=0))
         self.directory = directory
         self.lifecycles: dict[str, Lifecycle] = {}
+        self.given_bytes = 0
+        """Of bodies that replicas got from each other, beside replication."""
 
     def path(self, name: str) -> Path:
         """Where the store of `name` lies."""
@@ -60,6 +63,14 @@ class Ward(Trio):
                 self.replicas[other].connected(name, self.replicas[name].born)
         for other in others:
             self.replicas[name].connected(other, self.replicas[other].born)
+
+    def _arrive(self, source: str, target: str, message: Message) -> None:
+        if isinstance(message, Patches):
+            self.given_bytes += sum(len(data) for patch in message.patches for _, data in patch.parts)
+        elif isinstance(message, Piece) and isinstance(message.head, BodiesHead):
+            self.given_bytes += len(message.data)
+        if not self.replicas[target].receive_now(source, message):
+            self.lifecycles[target].deliver(source, message)
 
     def crash(self, name: str) -> None:
         self.stop(name)

@@ -1,4 +1,4 @@
-"""Real nodes whose disks rot: found, set aside, got from the others, and nothing lost."""
+"""Real nodes whose disks rot: found, got from the others, and nothing lost."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import asyncio
 import os
 import re
 import sys
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -25,15 +26,15 @@ def data_file(cluster: Cluster, name: str) -> Path:
     return cluster.nodes[name].directory / "shard-0" / "store" / "state" / "data.mdb"
 
 
-def flip(path: Path, what: bytes) -> None:
-    """Flip a bit of `what` wherever it lies in the file."""
-    data = path.read_bytes()
-    places = [found.start() for found in re.finditer(re.escape(what), data)]
-    assert places
-    with path.open("r+b") as file:
-        for place in places:
-            file.seek(place)
-            file.write(bytes((data[place] ^ 1,)))
+def flip(cluster: Cluster, name: str, what: bytes) -> None:
+    """Flip a bit of `what` wherever it lies in a node's log."""
+    folder, count = cluster.nodes[name].directory / "shard-0" / "store" / "log", 0
+    for path in (*folder.glob("*.log"), *folder.glob("*.taken")):
+        with suppress(FileNotFoundError), path.open("r+b") as file:  # one without messages may go meanwhile
+            for found in re.finditer(re.escape(what), file.read()):
+                file.seek(found.start())
+                count += file.write(bytes((what[0] ^ 1,)))
+    assert count
 
 
 def spoil(directory: Path) -> None:
@@ -97,20 +98,21 @@ async def test_disks_that_rot_are_found_and_repaired_and_nothing_is_lost(tmp_pat
         await cluster.ready(silent)
         await cluster.ok(leader, "POST", "/v1/cluster/scrub")
         await repaired(cluster, leader, silent)
-        assert (cluster.nodes[silent].directory / "shard-0" / "damaged").exists()
         await cluster.same_digest()
 
         # A bit that is flipped under a running replica.
-        flip(data_file(cluster, flipped), b"message 123.")
+        flip(cluster, flipped, b"message 123.")
         code, said = await scrub_command(cluster.nodes[silent].url)
-        assert f"{flipped} is damaged: journal entry" in said or code == 0, said
+        assert f"{flipped} is damaged: log entry" in said or code == 0, said
         await repaired(cluster, leader, flipped)
         await cluster.same_digest()
 
-        # The leader's store is cut short while it is down: it cannot even be opened.
+        assert not list(tmp_path.rglob("damaged")), "nothing had to be set aside"
+
+        # The leader's state is cut short while it is down: it cannot even be opened.
         cluster.nodes[leader].kill()
         file = data_file(cluster, leader)
-        os.truncate(file, file.stat().st_size // 4)  # more than pages at its end that are free
+        os.truncate(file, 3 * 4096)  # more than pages at its end that are free
         cluster.nodes[leader].start()
         await repaired(cluster, silent, leader)
         assert "is cut short" in cluster.nodes[leader].log.read_text()
@@ -120,6 +122,15 @@ async def test_disks_that_rot_are_found_and_repaired_and_nothing_is_lost(tmp_pat
         assert {name: (scrub["damages"], scrub["repairs"]) for name, scrub in found.items()} == dict.fromkeys(
             cluster.nodes, (1, 1)
         )
+
+        # All three are damaged at once, each in another entry: nobody can be spared.
+        for number, name in zip((50, 250, 350), cluster.nodes, strict=True):
+            flip(cluster, name, b"message %d." % number)
+        await scrub_command(cluster.nodes[leader].url)
+        for name in cluster.nodes:
+            await repaired(cluster, name, name, before=1)
+        await cluster.same_digest()
+
         received: list[str] = []
         while len(received) < SENT:
             answer = await cluster.ok(flipped, "POST", "/v1/queues/q/receive", {"max": 1000, "wait_ms": 1000})

@@ -83,8 +83,8 @@ class UnsyncedDisk(Disk):
         super().wipe()
         self._synced = None
 
-    def set_aside(self) -> None:
-        super().set_aside()
+    def set_aside(self, keeps_log: bool) -> None:
+        super().set_aside(keeps_log)
         self._synced = None
 
 
@@ -240,6 +240,7 @@ BROKEN: dict[str, Variant] = {
     "mixes-parts": Variant(engine=engines.MixesParts),
     "heaps-parts": Variant(engine=engines.HeapsParts),
     "spares-itself": Variant(patches={Repair: {"is_spared": True}}),
+    "gives-no-patches": Variant(patches={DiskStore: {"patch": lambda self, hole: None}}),
     "compacts-too-much": Variant(engine=engines.CompactsWhatIsNotSaved),
     "walks-back-by-one": Variant(patches={Follower: {"refused": _refused_by_one}}),
     "asks-nobody-before": Variant(engine=engines.AsksNobodyBefore),

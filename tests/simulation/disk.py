@@ -17,7 +17,8 @@ from tests.simulation.clockwork import Killed, Process
 from trimaran.storage.database.background import Pace
 from trimaran.storage.database.digests import SpanDigest
 from trimaran.storage.database.memory_store import MemoryBodies, MemoryCopy, MemoryInstall, MemoryRead, MemoryStore
-from trimaran.storage.database.protocols import Bodies, DamageError, Logged, StorageFailure
+from trimaran.storage.database.protocols import Bodies, DamageError, Hole, Logged, Patch, StorageFailure
+from trimaran.storage.keys import ENTRIES, u64
 
 
 class Trouble:
@@ -134,7 +135,7 @@ class Disk:
 
     def read(self, index: int) -> None:
         if index in self.flipped:
-            raise DamageError(f"log entry {index} does not match its checksum")
+            raise DamageError(f"log entry {index} does not match its checksum", [index])
 
     # --- beside the store: what `cluster.replica.lifecycle` asks for, each step of which may be the last
     # -------------------------
@@ -163,7 +164,8 @@ class Disk:
         self._step()
         self._members = members
 
-    def set_aside(self) -> None:
+    def set_aside(self, keeps_log: bool) -> None:
+        assert not keeps_log, "a state in memory always opens"
         self._step()
         self.stop()
         self._rest = None
@@ -177,6 +179,9 @@ class Watch:
     def appended(self, index: int, term: int, payload: bytes, term_before: int) -> None:
         """An entry was written after one of `term_before`."""
 
+    def mended(self, indexes: list[int]) -> None:
+        """Damaged entries are in order again."""
+
     def copied(self, store: DiskStore) -> None:
         """A copy of the saved state was begun."""
 
@@ -186,6 +191,8 @@ class Watch:
 
 class DiskStore(MemoryStore):
     """The store of a running process on a `Disk`. `digest` is equal for equal states."""
+
+    damage, is_stateless = None, False
 
     def __init__(self, disk: Disk, process: Process, watch: Watch) -> None:
         self._disk, self._process, self._watch = disk, process, watch
@@ -277,6 +284,37 @@ class DiskStore(MemoryStore):
     def start_install(self) -> DiskInstall:
         self._step()
         return DiskInstall(self)
+
+    def hole(self, index: int) -> Hole:
+        prefix = ENTRIES + u64(index)
+        is_recent = self.saved_index < index <= self._last_index
+        if is_recent or any(key.startswith(prefix) for key in self._state.committed()):
+            return Hole(index, self.seal(index), [(0, len(self._entry(index)[1]))])
+        return Hole(index, b"", [])
+
+    def patch(self, hole: Hole) -> Patch | None:
+        index = hole.entry
+        if index in self._disk.flipped or index not in self._log.values or self.seal(index) != hole.seal:
+            return None
+        return Patch(index, hole.seal, [(0, self._entry(index)[1])])
+
+    def mend(self, patches: list[Patch]) -> list[int]:
+        mended = []
+        self.begin()
+        for patch in patches:
+            index, hole = patch.entry, self.hole(patch.entry)
+            if hole.ranges:
+                if not patch.fills(hole):
+                    continue
+                self._log.put(index, (self._entry(index)[0], patch.parts[0][1]))
+            if index <= self.saved_index:
+                self.keep_from(index + 1)
+            mended.append(index)
+        self.save()
+        self.commit()
+        self._disk.flipped.difference_update(mended)
+        self._watch.mended(mended)
+        return mended
 
     @property
     def elapsed_s(self) -> float:
@@ -380,6 +418,6 @@ class WornSweep(MemoryRead):
 
     @property
     def ready(self) -> bool:  # type: ignore[override]
-        for index in sorted(self._disk.flipped):
-            self._disk.read(index)
+        if flipped := self._disk.flipped:
+            raise DamageError(f"log entry {min(flipped)} does not match its checksum", flipped)
         return True

@@ -133,8 +133,8 @@ class MemoryFiles:
             raise FileNotFoundError(errno.ENOENT, "there is no such file", name)
         return self._names[name]
 
-    def read_disk(self, name: str) -> memoryview:
-        return memoryview(bytes(self._names[name].durable))
+    def read_disk(self, name: str, size: int | None = None) -> memoryview:
+        return memoryview(bytes(self._names[name].durable[:size]))
 
     def rename(self, old: str, new: str) -> None:
         assert new not in self._names

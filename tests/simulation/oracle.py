@@ -108,6 +108,10 @@ class Oracle(Watch):
     def copied(self, store: DiskStore) -> None:
         self.count("copies begun")
 
+    def mended(self, indexes: list[int]) -> None:
+        for _ in indexes:
+            self.count("entries mended")
+
     def installed(self, store: DiskStore, log: dict[int, tuple[int, bytes]], saved_index: int) -> None:
         self.count("copies installed")
         index, term = store.applied

@@ -113,7 +113,7 @@ KINDS = {
 }
 STORIES = dict.fromkeys(
     ("ghost", "laggard", "comeback", "flood", "surplus", "belated", "heir", "needed", "encore", "bulk", "patchwork"), 1
-)
+) | {"moths": 1, "muddle": 1}
 """Told only when asked for (`--faults`), one in an episode: what goes wrong afterwards may undo what they show."""
 OF_FIVE = frozenset({"comeback", "surplus", "patchwork"})
 """Stories that three machines cannot tell."""

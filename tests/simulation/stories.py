@@ -10,6 +10,7 @@ from contextlib import suppress
 from functools import wraps
 from hashlib import blake2b
 from itertools import permutations
+from math import inf
 
 from tests.simulation.clients import QUEUES, counts
 from tests.simulation.faults import between, fault, kill_now, lose_disk, may_lose, replace_leader, until
@@ -18,7 +19,7 @@ from tests.simulation.plan import Event
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.storage.block import encode_block
-from trimaran.storage.keys import ENTRIES, u64
+from trimaran.storage.database.protocols import DamageError
 from trimaran.storage.operations.entry import Keyed
 from trimaran.storage.operations.queues import GetQueue, PutQueue
 from trimaran.storage.operations.receive import Receive, Received
@@ -276,7 +277,7 @@ def heir(world: World, leader: Machine, follower: Machine, others: list[str], ev
 
 @story(12.0)
 def needed(world: World, leader: Machine, follower: Machine, others: list[str], event: Event) -> None:
-    """A follower without which there is no majority finds that an entry of its journal is damaged, and must stay."""
+    """A follower without which there is no majority is damaged beyond all other cures, and must stay."""
     is_sound = all(machine.disk.is_sound for machine in world.machines.values())
     if not is_sound or not world.remember():
         return
@@ -286,15 +287,11 @@ def needed(world: World, leader: Machine, follower: Machine, others: list[str], 
     press(world, leader, 10, 0.1)
 
     def spoil() -> None:
-        if follower.replica is None or follower.shard is None or follower.disk.store is None or not world.remember():
+        if follower.replica is None or follower.lifecycle is None or not world.remember():
             return
-        replica, store = follower.replica, follower.disk.store
-        old = range(store.first_index, replica.engine.applied_index)
-        unused = [index for index in old if store.first(ENTRIES + u64(index)) is None]  # what nobody will read
-        follower.disk.spoil(unused[:1])
-        follower.shard.dispatch(replica.scrub.check)
-        if unused:
-            after(world, 3.0, lambda: world.spawn(ask()))
+        follower.lifecycle._renews_from_s = inf
+        follower.replica.scrub.damage = "its state is wrong again"
+        after(world, 3.0, lambda: world.spawn(ask()))
 
     async def ask() -> None:
         healed = world.healed
@@ -308,6 +305,35 @@ def needed(world: World, leader: Machine, follower: Machine, others: list[str], 
 
     after(world, 2.0, spoil)
     after(world, 10.0, lambda: world.network.unblock(ways))
+
+
+@story(12.0)
+def moths(world: World, leader: Machine, follower: Machine, others: list[str], event: Event) -> None:
+    """Every disk is damaged at once, each in other entries. Nobody can be spared, and all must come back."""
+    press(world, leader, 10, 0.1)
+
+    def spoil() -> None:
+        machines = list(world.machines.values())
+        stores = [machine.disk.store for machine in machines if machine.disk.store and machine.disk.is_sound]
+        if len(stores) < len(machines) or not world.remember():
+            return
+        logs = [store._log.committed() for store in stores]
+        shared = [index for index in sorted(logs[0]) if all(log.get(index) == logs[0][index] for log in logs)]
+        for number, machine in enumerate(machines):
+            machine.disk.spoil(shared[number :: len(machines)])
+            if machine.shard is not None and machine.replica is not None:
+                machine.shard.dispatch(machine.replica.scrub.check)
+
+    after(world, 2.0, spoil)
+
+
+@story(12.0)
+def muddle(world: World, leader: Machine, follower: Machine, others: list[str], event: Event) -> None:
+    """The leader and a follower find their states damaged at once, and both must get that of another."""
+    if world.remember() and all(machine.disk.is_sound for machine in world.machines.values()):
+        for machine in (leader, follower):
+            if machine.lifecycle is not None:
+                machine.lifecycle.suspect(DamageError("a record does not match its checksum"))
 
 
 @story(10.0)

@@ -46,6 +46,7 @@ def test_every_promise_is_kept_whatever_goes_wrong(seed: int) -> None:
         ("trusts-old-answers", ["comeback"]),
         ("drops-the-suffix", ["surplus"]),
         ("spares-itself", ["needed"]),
+        ("gives-no-patches", ["moths"]),
         ("gives-back-under-a-key", ["encore"]),
         ("begins-a-new-time", ["kill"]),
         ("believes-the-fastest-clock", ["kill"]),
@@ -139,6 +140,14 @@ def test_a_large_request_on_narrow_links_silences_nobody() -> None:
     assert outcome.totals["elections"] == 1
     assert outcome.totals["bulk Sent"] == 1
     assert "ClusterError not_done" not in outcome.totals
+
+
+@pytest.mark.parametrize(("story", "damaged"), [("moths", 3), ("muddle", 2)])
+def test_replicas_that_are_damaged_at_once_all_come_back(story: str, damaged: int) -> None:
+    outcome = lived(quiet(Event(2.0, story, ["leader", "follower"])), transcript=True)
+    assert outcome.check is None, told(outcome)
+    assert sum("the replica is repaired" in line for line in outcome.transcript) == damaged
+    assert not any("set aside" in line for line in outcome.transcript)
 
 
 def test_planned_stops_are_no_failures() -> None:

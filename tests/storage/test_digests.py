@@ -195,7 +195,7 @@ def test_a_digest_finds_a_record_that_is_damaged(worn: Place) -> None:
 
 
 def test_a_check_finds_an_entry_that_is_damaged_if_anybody_may_ask_for_it(worn: Place) -> None:
-    assert finished(worn.store.start_check(FULL)).result.records == 1
+    assert finished(worn.store.start_check(FULL)).result.records == 2
     flip(worn.directory, b"message 31")
     running = worn.store.start_check(FULL)
     running.join()

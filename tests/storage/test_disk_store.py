@@ -187,6 +187,8 @@ def outcome(directory: Path, wanted: dict[str, Any]) -> str:
     except StorageFailure:
         return "error"
     try:
+        if store.damage is not None:
+            return "error"
         if store.is_lost:
             return "lost"
         assert store.first_index <= store.saved_index + 1

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from itertools import takewhile
 from typing import Any, NamedTuple
 
 import msgspec
@@ -12,7 +13,7 @@ from tests.storage.log import lives
 from tests.storage.log.replica import Replica, State
 from trimaran.storage.database.background import Pause
 from trimaran.storage.database.protocols import StorageFailure
-from trimaran.storage.log import opening, segment
+from trimaran.storage.log import homes, opening, segment, taking
 from trimaran.storage.log.dropping import Dropping
 from trimaran.storage.log.format import FRAMES_PLACE, Frame, Head, Span, decode_frame
 from trimaran.storage.log.homes import Home
@@ -20,7 +21,7 @@ from trimaran.storage.log.kept import KeptWriter
 from trimaran.storage.log.living import Living
 from trimaran.storage.log.log import Log
 from trimaran.storage.log.opening import Opened, Taken
-from trimaran.storage.log.segment import Segment
+from trimaran.storage.log.segment import Scan, Segment
 from trimaran.storage.log.spares import Spares
 
 
@@ -76,6 +77,18 @@ def _frames_up_to_the_first_bad_one(data: memoryview, head: Head, step: Pause) -
     return found
 
 
+def _frames_up_to_the_first_bad_payload(data: memoryview, head: Head, step: Pause) -> list[Frame]:
+    return list(takewhile(lambda frame: not segment._damaged(data, frame), _frames(data, head, step)))
+
+
+def _scan_without_gaps(data: memoryview, head: Head, durable: int) -> Scan:
+    return segment.scan(data, head, durable)._replace(missing_frame=0, is_cut_short=False)
+
+
+def _settle_without_a_state(segments: list[Segment], taken: Taken | None, found: Opened) -> None:
+    _settle(segments, Taken(segment.ALL, 0, 0) if found.taken else taken, found)
+
+
 def _begin_unsynced(file: MemoryFile, head: Head) -> None:
     _begin(Unsynced(file), head)
 
@@ -119,6 +132,12 @@ BROKEN = {
     "saves-before-the-sync": Variant(Replica, "commit", _save_before_the_sync, lives.crashes),
     "takes-rot-for-a-torn-end": Variant(segment, "_frames", _frames_up_to_the_first_bad_one, lives.damage, 15),
     "takes-a-torn-end-for-whole": Variant(segment, "_damaged", lambda data, frame: {}, lives.crashes),
+    "takes-the-middle-for-a-torn-end": Variant(segment, "_frames", _frames_up_to_the_first_bad_payload, lives.damage),
+    "overlooks-a-lost-write": Variant(opening, "scan", _scan_without_gaps, lives.lies),
+    "counts-what-was-taken-without-its-state": Variant(opening, "_settle", _settle_without_a_state, lives.others),
+    "names-what-was-mended-too-soon": Variant(
+        taking, "KeptWriter", lambda file, number: KeptWriter(Unsynced(file), number), lives.mending
+    ),
     "believes-the-page-cache": Variant(MemoryFiles, "read_disk", _read_the_page_cache, lives.errors),
     "knows-its-salt": Variant(Replica, "salt", lambda replica: 0, lives.imitation),
     "names-a-segment-too-soon": Variant(Segment, "begin", staticmethod(_begin_unsynced), lives.crashes),
@@ -128,6 +147,8 @@ BROKEN = {
     "drops-by-the-open-transaction": Variant(Replica, "living", _open_state, lives.crashes),
     "drops-what-is-being-moved": Variant(Dropping, "step", _drop_what_is_being_moved, lives.crashes),
     "forgets-what-was-taken": Variant(opening, "_settle", _settle_without_what_was_taken, lives.others),
-    "drops-what-had-replaced-something": Variant(Dropping, "_shields", lambda dropping: set(), lives.crashes, 19),
+    "believes-what-was-replaced": Variant(
+        homes, "_leads_to", lambda one, later: one.end >= later.first, lives.crashes, 19
+    ),
 }
 """By name: the rule that is broken."""

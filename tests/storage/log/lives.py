@@ -97,6 +97,37 @@ def damage(seed: int) -> None:
         check_honesty(replica)
 
 
+def lies(seed: int) -> None:
+    """The disk says that it has a frame, and has lost it or put it elsewhere. The log is right, or says it is lost."""
+    replica = Replica(seed)
+    random, files = replica.random, replica.files
+    for _ in range(random.randrange(1, 20)):
+        replica.tick()
+    replica.change()
+    replica.log.write(replica.commit_index)
+    files.astray_bytes = random.choice((0, 0, -2, -1, 1, 2, 5)) * PAGE_BYTES
+    files.is_losing = not files.astray_bytes
+    replica.log.sync()
+    files.is_losing, files.astray_bytes = False, 0
+    replica.commit()  # a witness
+    files.restart(power=True)
+    if not replica.open().is_lost:
+        check_honesty(replica)
+
+
+def mending(seed: int) -> None:
+    """Entries are mended among all else that happens, and the power fails at any step."""
+    replica = Replica(seed)
+    for _ in range(LIVES):
+        replica.files.end_at = replica.files.steps + replica.random.randrange(1, 300)
+        with suppress(CrashError):
+            while True:
+                replica.tick()
+                if replica.random.random() < 0.4:
+                    replica.mend()
+        replica.restart()
+
+
 def others(seed: int) -> None:
     """A replica that is far behind takes what another one has, again and again, and may end at any step of that."""
     giver, replica = Replica(seed), Replica(seed + 1)

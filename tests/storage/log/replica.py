@@ -8,13 +8,15 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from copy import deepcopy
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from random import Random
 from time import sleep
 
 from tests.simulation.files import MemoryFiles
 from trimaran.storage.database.background import no_pause
 from trimaran.storage.log.files import Files
+from trimaran.storage.log.format import seal_of
+from trimaran.storage.log.giving import Given
 from trimaran.storage.log.log import Log
 from trimaran.storage.log.moving import Move
 from trimaran.storage.log.opening import Saved
@@ -157,7 +159,7 @@ class Replica:
         self.saved_state = deepcopy(self.state)
         index = self.state.index
         term = self.model.entries[index - 1][0] if index else 0
-        self.saved = Saved(index, term, self.log.frame, dict(self.model.own), self.saved.taken)
+        self.saved = replace(self.saved, index=index, term=term, frame=self.log.frame, own=dict(self.model.own))
 
     def move(self) -> None:
         """Begin to move what is left of files that are mostly dead, or end it some ticks later."""
@@ -167,6 +169,22 @@ class Replica:
             self.moving.run(lambda _: None)
             self.log.finish_move(self.moving)
             self.moving = None
+
+    def mend(self) -> None:
+        """Give some entry its bytes anew, as if it had been damaged."""
+        self.save()
+        log, entries = self.log, self.model.entries
+        recent = range(max(self.saved.index + 1, log.first_index), len(entries) + 1)
+        if recent and self.random.random() < 0.5:
+            index = self.random.choice(recent)
+            log.rewrite({index: entries[index - 1][1]})
+        elif self.saved_state.needed:
+            index, ranges = self.random.choice(list(self.saved_state.needed.items()))
+            term, payload = entries[index - 1]
+            log.keep_from(index + 1)
+            self.saved = log.saved(self.saved.index, self.saved.term)
+            parts = [(offset, payload[offset : offset + size]) for offset, size in ranges]
+            assert log.keep([Given(index, seal_of(index, term, payload), parts)], [(index, index + 1)])
 
     # --- another replica ----------------------------------------------------------------------------------------------
 

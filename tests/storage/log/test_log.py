@@ -200,7 +200,7 @@ def test_nothing_is_moved_whose_bytes_are_damaged(bench: Bench) -> None:
     with pytest.raises(DamageError):
         move.run(lambda _: None)
     bench.log.finish_move(move)
-    assert bench.log.complete_files[0].check() != {}
+    assert bench.log.files[0].check() != {}
 
 
 def test_a_file_that_goes_while_it_is_given_away_is_no_damage(bench: Bench) -> None:

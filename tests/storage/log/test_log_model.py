@@ -7,7 +7,7 @@ import pytest
 
 from tests.simulation.files import CrashError
 from tests.storage.log.broken import BROKEN, Variant
-from tests.storage.log.lives import crashes, damage, errors, full_disk, imitation, others, reuse
+from tests.storage.log.lives import crashes, damage, errors, full_disk, imitation, lies, mending, others, reuse
 from tests.storage.log.replica import Replica
 
 SEEDS_MAX = 100
@@ -16,7 +16,17 @@ SHORT_LIFE_SEED, SHORT_LIFE_TICKS = 5, 13
 
 @pytest.mark.parametrize(
     ("lives", "seeds"),
-    [(crashes, 12), (errors, 10), (full_disk, 5), (damage, 10), (imitation, 5), (reuse, 5), (others, 12)],
+    [
+        (crashes, 12),
+        (errors, 10),
+        (full_disk, 5),
+        (damage, 10),
+        (imitation, 5),
+        (reuse, 5),
+        (others, 12),
+        (lies, 20),
+        (mending, 8),
+    ],
 )
 def test_what_was_synced_is_found_again(lives: Callable[[int], None], seeds: int) -> None:
     for seed in range(seeds):

@@ -120,6 +120,27 @@ def test_a_head_is_there_twice(bench: Bench) -> None:
     assert len(log.unreadable) == 1
 
 
+@pytest.mark.parametrize("is_removed", [False, True])
+def test_what_was_replaced_does_not_come_back_when_the_segment_is_gone_that_replaced_it(
+    bench: Bench, is_removed: bool
+) -> None:
+    """The segment after it says that these entries are committed: they would be applied."""
+    bench.add(3)
+    bench.log.truncate(2)
+    for index in (2, 3):
+        bench.log.append(index, 2, b"another")
+        bench.log.write(index)
+        bench.log.sync()
+        bench.log = bench.open()  # begins a segment
+    _, name, _ = (file.name for file in bench.log.files)
+    for place in (20, PAGE_BYTES + 20):
+        bench.files.open(name).flip(place, 0)
+    if is_removed:
+        bench.files.remove(name)
+    log = bench.open(Saved(1, 1, 1))
+    assert (log.logged(2), log.logged(3)) == (None, Logged(3, 2, b"another"))
+
+
 def test_rows_that_are_damaged_are_found_again_in_the_frames(bench: Bench) -> None:
     bench.add(20)  # more than one segment
     first = bench.files.open(min(name for name in bench.files.sizes() if name.endswith(".log")))
@@ -132,7 +153,7 @@ def test_rows_that_are_damaged_are_found_again_in_the_frames(bench: Bench) -> No
 def test_a_complete_file_is_checked_up_to_its_last_entry(bench: Bench) -> None:
     """Nothing follows in it that would show that a frame is missing, but its rows tell of the entry."""
     bench.add(20)
-    file = bench.log.complete_files[0]
+    file = bench.log.files[0]
     last = max(index for index, _ in file.seals(0, 20))
     assert file.check() == {}
     bench.files.open(file.name).flip(FRAMES_PLACE + (last - 1) * PAGE_BYTES, 0)

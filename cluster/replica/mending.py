@@ -1,0 +1,107 @@
+"""Mending: a replica gets the bytes of single damaged log entries from whoever has them.
+
+It goes through the entries in batches, and asks the other replicas for each batch, one after the other. That needs no
+leader and no majority, and a replica that is damaged elsewhere answers like any other (`storage.database.holes`). So an
+entry is lost only if it is damaged wherever it lies. The replica forgets nothing, and its word counts as before.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterable, Set
+from math import inf
+
+from trimaran.cluster.raft.messages import AskPatches, Message, Patches
+from trimaran.storage.database.protocols import Hole, Holes, Patch
+from trimaran.storage.log.format import decode_seal
+
+BATCH_ENTRIES = 128
+BATCH_BYTES = 1024 * 1024
+"""Limits of one question: its entries are read between two ticks. A larger entry goes alone."""
+
+ANSWER_S = 3.0
+"""Time after which the next replica is asked. An answer that comes later is still used."""
+
+REST_S = 1.0
+"""Pause after a pass through all entries that has left some."""
+
+PASSES_MAX = 10
+"""Passes in vain, with the same replicas, after which the store may be set aside. Until then this replica may catch up,
+and learn that nobody needs the entries any more."""
+
+
+def answer(holes: Holes | None, question: AskPatches) -> Patches:
+    """Read what this replica has of the entries that another one asks for. `holes`: None without a store."""
+    patches = [] if holes is None else [holes.patch(hole) for hole in question.holes]
+    return Patches(question.number, [patch for patch in patches if patch is not None])
+
+
+class Mending:
+    """Asks for the damaged entries of one open store until all are in order. Call it between ticks."""
+
+    def __init__(self, holes: Holes, entries: Iterable[int], post: Callable[[str, Message], None]) -> None:
+        self._holes, self._post = holes, post
+        self.entries = set(entries)
+        """Those that are damaged still."""
+        self._waiting = deque[int]()
+        """The rest of this pass."""
+        self._batch: list[Hole] = []
+        self._unasked: list[str] = []
+        """Replicas that may still be asked for this batch."""
+        self._reached: set[str] = set()
+        self._number = self._passes = 0
+        self.next_s = -inf
+        """Monotonic time at which there is something to do, even if nothing arrives."""
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether nobody who is reached has what is left. It is still asked for."""
+        return self._passes > PASSES_MAX
+
+    def take(self, node: str, message: Message, now_s: float) -> None:
+        """Take an answer."""
+        if type(message) is Patches:
+            self._mend([patch for patch in message.patches if patch.entry in self.entries])
+            if message.number == self._number:
+                self.next_s = now_s
+
+    def step(self, reached: Set[str], now_s: float) -> bool:
+        """Ask the next question, if it is time. Returns whether all is mended."""
+        if reached != self._reached:
+            self._reached, self._passes = set(reached), 0
+        if self.entries and now_s >= self.next_s:
+            self._go_on(now_s)
+        return not self.entries
+
+    def _go_on(self, now_s: float) -> None:
+        if not self._batch:
+            self._begin_batch()
+        self._batch = [hole for hole in self._batch if hole.entry in self.entries]
+        self._unasked = [node for node in self._unasked if node in self._reached]
+        self._number += 1
+        if self._batch and self._unasked:
+            self._post(self._unasked.pop(), AskPatches(self._number, self._batch))
+            self.next_s = now_s + ANSWER_S
+        else:
+            self._batch = []
+            self.next_s = now_s if self._waiting else now_s + REST_S
+
+    def _begin_batch(self) -> None:
+        if not self._waiting:
+            self._waiting.extend(sorted(self.entries))
+            self._passes += 1
+        size = 0
+        while self._waiting and len(self._batch) < BATCH_ENTRIES:
+            hole = self._holes.hole(self._waiting[0])
+            size += decode_seal(hole.seal).size if hole.ranges else 0
+            if self._batch and size > BATCH_BYTES:
+                break
+            self._waiting.popleft()
+            self._batch.append(hole)
+        self._unasked = sorted(self._reached)
+        self._mend([Patch(hole.entry, hole.seal, []) for hole in self._batch if not hole.ranges])
+
+    def _mend(self, patches: list[Patch]) -> None:
+        if patches and (mended := self._holes.mend(patches)):
+            self.entries.difference_update(mended)
+            self._passes = 0

@@ -1,0 +1,227 @@
+"""Holes: whatever a disk does to the log, a store is made whole by another one, or says that it is lost."""
+
+from __future__ import annotations
+
+import shutil
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import closing, suppress
+from itertools import count
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.simulation.files import CrashError
+from tests.storage.harness import body, keep, kept, let_go, quick_directory, tick
+from trimaran.storage.database import disk_store
+from trimaran.storage.database.background import FULL, no_pause
+from trimaran.storage.database.disk_store import DiskStore
+from trimaran.storage.database.lmdb_state import LmdbState
+from trimaran.storage.database.protocols import DamageError, Patch
+from trimaran.storage.keys import entry_key
+from trimaran.storage.log.files import Folder, FolderFile
+from trimaran.storage.log.format import PAGE_BYTES
+from trimaran.storage.log.spares import Spares
+
+APPLIED, LAST = 14, 18
+MOVED, LIVING, DEAD, RECENT = 2, 12, 13, 16
+
+
+def mark(index: int) -> bytes:
+    return b"<%02d>" % index
+
+
+def opened(directory: Path) -> DiskStore:
+    return DiskStore(directory, bytes_max=1 << 22)
+
+
+@pytest.fixture
+def home(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
+    """Has the store `whole`: with entries that were moved, that are applied, and that are not. Every other lives."""
+    monkeypatch.setattr(disk_store, "SEGMENT_BYTES_MIN", 40 * 1024)
+    monkeypatch.setattr(disk_store, "STATE_RESERVE_BYTES_MIN", 32 * 1024)
+    monkeypatch.setattr(disk_store, "PROOF_S", 3600.0)
+    monkeypatch.setattr(Spares, "is_filled", True)
+    with quick_directory() as directory:
+        with closing(opened(Path(directory) / "whole")) as store:
+            for index in range(1, LAST + 1):
+                with tick(store):
+                    store.append(index, index, body(mark(index) * 500))
+                    if index <= APPLIED:
+                        store.set_applied(index, index)
+                        if index % 2 == 0:
+                            keep(store, index, 2000)
+                    store.keep_from(8)
+                    store.save()
+            move = store._log.start_move(store._living)
+            assert move is not None
+            move.run(no_pause)
+            store._log.finish_move(move)
+            store._log.drop(store._living)
+        shutil.copytree(Path(directory) / "whole", Path(directory) / "giver")
+        yield Path(directory)
+
+
+@pytest.fixture
+def giver(home: Path) -> Iterator[DiskStore]:
+    with closing(opened(home / "giver")) as store:
+        yield store
+
+
+def worn(home: Path, *indexes: int) -> Path:
+    """A copy of the store in which these entries are damaged."""
+    shutil.rmtree(home / "worn", ignore_errors=True)
+    shutil.copytree(home / "whole", home / "worn")
+    for index in indexes:
+        for path in (home / "worn/store/log").iterdir():
+            path.write_bytes(path.read_bytes().replace(mark(index), b"rot!", 1))
+    return home / "worn"
+
+
+def damaged(store: DiskStore) -> list[int]:
+    """The entries that the start and a check have found damaged."""
+    found = set(store.damage.entries if store.damage else ())
+    check = store.start_check(FULL)
+    check.join()
+    try:
+        assert check.ready
+    except DamageError as error:
+        found |= error.entries
+    return sorted(found)
+
+
+def mend(store: DiskStore, giver: DiskStore, indexes: list[int]) -> None:
+    patches = [giver.patch(store.hole(index)) or Patch(index, b"", []) for index in indexes]
+    assert sorted(store.mend(patches)) == indexes
+
+
+def check_is_whole(directory: Path, giver: DiskStore) -> None:
+    with closing(opened(directory)) as store:
+        assert (store.is_lost, store.damage, damaged(store), store.last_index) == (False, None, [], LAST)
+        assert kept(store) == kept(giver)
+        assert store.term(store.first_index - 1) == store.first_index - 1 <= APPLIED
+        assert all(store.logged(index) == giver.logged(index) for index in range(store.first_index, LAST + 1))
+
+
+HARMS: dict[str, Callable[[bytes, bytes], bytes]] = {
+    "rot in the beginning": lambda page, other: page[:9] + bytes([page[9] ^ 1]) + page[10:],
+    "rot in the middle": lambda page, other: page[:999] + bytes([page[999] ^ 1]) + page[1000:],
+    "torn": lambda page, other: page[:512].ljust(PAGE_BYTES, b"\0"),
+    "lost": lambda page, other: bytes(PAGE_BYTES),
+    "misdirected": lambda page, other: other,
+}
+"""What a page becomes, given the one before it."""
+
+
+@pytest.mark.parametrize("harm", HARMS)
+def test_any_page_is_mended_or_the_store_says_that_it_is_lost(home: Path, giver: DiskStore, harm: str) -> None:
+    outcomes = Counter[str]()
+    for path in [*home.glob("whole/store/log/*.log"), *home.glob("whole/store/log/*.kept")]:
+        data = path.read_bytes()
+        pages = [data[place : place + PAGE_BYTES] for place in range(0, len(data), PAGE_BYTES)]
+        for number, page in enumerate(pages):
+            directory, harmed = worn(home), HARMS[harm](page, pages[number - 1])
+            (directory / "store/log" / path.name).write_bytes(b"".join([*pages[:number], harmed, *pages[number + 1 :]]))
+            with closing(opened(directory)) as store:
+                if store.is_lost:
+                    assert any(mark(index) in page for index in range(APPLIED + 1, LAST + 1))
+                    continue
+                found = damaged(store)
+                outcomes[path.suffix] += len(found)
+                mend(store, giver, found)
+            check_is_whole(directory, giver)
+    assert outcomes[".log"] > 0
+    assert outcomes[".kept"] > 0
+
+
+def test_mending_may_end_at_every_step(home: Path, giver: DiskStore, monkeypatch: pytest.MonkeyPatch) -> None:
+    left = 0
+
+    def ending(call: Callable[..., Any]) -> Callable[..., Any]:
+        def step(*args: Any) -> Any:
+            nonlocal left
+            left -= 1
+            if left == 0:
+                raise CrashError
+            return call(*args)
+
+        return step
+
+    calls = {Folder: ("create", "rename", "sync_names"), FolderFile: ("pwritev", "sync"), LmdbState: ("save",)}
+    for kind, names in calls.items():
+        for name in names:
+            monkeypatch.setattr(kind, name, ending(getattr(kind, name)))
+    for steps in count(1):
+        directory = worn(home, MOVED, LIVING, RECENT, LAST)
+        with closing(opened(directory)) as store:
+            left = steps
+            with suppress(CrashError):
+                mend(store, giver, [MOVED, LIVING, RECENT])
+            is_through, left = left > 0, 0
+        with closing(opened(directory)) as store:
+            assert not is_through or damaged(store) == [LAST]
+            mend(store, giver, damaged(store))
+        check_is_whole(directory, giver)
+        if is_through:
+            break
+    assert steps > 15
+
+
+@pytest.mark.parametrize("index", [LIVING, RECENT])
+def test_only_the_very_entry_is_given_and_taken(home: Path, giver: DiskStore, index: int) -> None:
+    with closing(opened(worn(home, index))) as store:
+        hole, other = store.hole(index), store.seal(index - 1)
+        assert store.patch(hole) is None, "nothing damaged is given"
+        assert giver.patch(hole._replace(seal=other)) is None
+        patch = giver.patch(hole)
+        assert patch is not None
+        ((offset, data),) = patch.parts
+        wrong = [patch._replace(seal=other), patch._replace(parts=[]), patch._replace(parts=[(offset, data[:-1])])]
+        if index == RECENT:
+            wrong.append(patch._replace(parts=[(offset, data[::-1])]))
+        assert store.mend(wrong) == []
+        assert store.mend([patch]) == [index]
+
+
+def test_an_entry_without_a_living_message_needs_nobody(home: Path, giver: DiskStore) -> None:
+    directory = worn(home, LIVING - 1)
+    with closing(opened(directory)) as store:
+        assert damaged(store) == [LIVING - 1]
+        assert store.mend([Patch(LIVING - 1, b"", [])]) == [LIVING - 1]
+    check_is_whole(directory, giver)
+    check_is_whole(worn(home, DEAD), giver)  # in the newest file: the start sees to it
+
+
+def test_the_damage_does_not_come_back_when_what_was_mended_is_dropped(home: Path, giver: DiskStore) -> None:
+    directory = worn(home, LIVING)
+    with closing(opened(directory)) as store:
+        mend(store, giver, [LIVING])
+        for each in (store, giver):
+            with tick(each):
+                let_go(each, LIVING)
+                each.save()
+    assert len(list(directory.rglob("*.kept"))) == 1
+    check_is_whole(directory, giver)
+
+
+def test_nothing_is_dropped_by_a_damaged_key(home: Path) -> None:
+    """It would tell that an entry is dead."""
+    directory = worn(home)
+    path = directory / "store/state/data.mdb"
+    prefix = len(b"e") + 8
+    path.write_bytes(path.read_bytes().replace(entry_key(APPLIED, 0, 0)[:prefix], entry_key(99, 0, 0)[:prefix]))
+    with closing(opened(directory)) as store, pytest.raises(DamageError, match="checksum"):
+        store._living.first(APPLIED)
+
+
+def test_a_log_that_has_lost_what_replaced_its_end_does_not_go_on_from_the_state(home: Path) -> None:
+    directory = worn(home)
+    with closing(opened(directory)) as store, tick(store):
+        store.truncate(RECENT)
+        store.append(RECENT, 99, b"of a later leader")
+        store.set_applied(RECENT, 99)
+    max(directory.rglob("*.log")).unlink()
+    with closing(opened(directory)) as store:
+        assert store.is_lost
+        assert "one that it had replaced" in str(store.damage)
