@@ -81,6 +81,8 @@ def flip(directory: Path, what: bytes = MARK + b" 3") -> None:
     """Flip a bit of `what` wherever it is in a replica's store, at rest or under a running one."""
     count = 0
     for path in (directory / STORE).rglob("*.*"):
+        if path.suffix == ".spare":  # it may be removed in the background
+            continue
         data = path.read_bytes()
         with path.open("r+b") as file:
             for found in re.finditer(re.escape(what), data):
