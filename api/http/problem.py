@@ -125,6 +125,11 @@ REFUSALS: dict[str, tuple[int, str, str]] = {
         "Wait a minute, or use another name.",
     ),
     refusals.QUEUE_PURGED_LATELY: (409, "The queue was purged just now", "Wait a minute."),
+    refusals.QUEUE_CHANGED: (
+        409,
+        "Messages have come in since you looked",
+        "Nothing was done. Look at the queue again, and decide whether these shall go as well.",
+    ),
     refusals.SETTINGS_CHANGED: (
         409,
         "The settings are not those that were to be replaced",

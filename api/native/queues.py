@@ -12,11 +12,11 @@ from msgspec import UNSET, UnsetType
 from trimaran.api.access.rights import Right
 from trimaran.api.http.fields import Count, Time, ref, said
 from trimaran.api.http.problem import SERVER, Problem, invalid, out_of_range, refused
-from trimaran.api.http.request import answer, integer, queue_name, read
+from trimaran.api.http.request import MESSAGE_ID_MAX, answer, integer, queue_name, read
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.filters import GivenUpOut, given_up
 from trimaran.api.native.submit import query, submit
-from trimaran.api.openapi.route import CONSISTENCY, KEY, PAGE, Route, put_answers
+from trimaran.api.openapi.route import CONSISTENCY, KEY, PAGE, Route, in_query, put_answers
 from trimaran.storage.filters.filter import On
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.filter_indexes import FilterIndexInfo
@@ -87,6 +87,7 @@ class QueueOut(msgspec.Struct, kw_only=True):
         Time | None, said("Since when the message has been ready that has waited longest; null: none is ready.")
     ]
     counts: CountsOut
+    last_id: Annotated[Count, said("The id of the last message that came in; 0: none has.")]
     active: Annotated[str, said("The consumer that alone receives, of a single_active queue.")] | UnsetType = UNSET
     filters: Annotated[list[QueueFilterOut], said("Only of a queue asked for by name.")] | UnsetType = UNSET
 
@@ -119,7 +120,7 @@ CHANGE_TRIES_MAX = 10
 async def put_queue(request: web.Request) -> web.Response:
     """Create a queue, or replace its settings. `If-None-Match: *`: only create it."""
     name, settings = queue_name(request), await read(request, QueueSettings)
-    _check_settings(name, settings)
+    check_settings(name, settings)
     only_new = request.headers.get("If-None-Match") == "*"
     outcome = (await submit(request, PutQueue(name, settings, only_new=only_new))).outcome
     assert isinstance(outcome, QueuePut)
@@ -134,7 +135,7 @@ async def change_queue(request: web.Request) -> web.Response:
         info = (await submit(request, GetQueue(name))).outcome
         assert isinstance(info, QueueInfo)
         settings = msgspec.structs.replace(info.settings, **given)
-        _check_settings(name, settings)
+        check_settings(name, settings)
         try:
             outcome = (await submit(request, PutQueue(name, settings, instead_of=info.settings))).outcome
         except Problem as problem:
@@ -145,7 +146,8 @@ async def change_queue(request: web.Request) -> web.Response:
     raise refused(Refused(SETTINGS_CHANGED))
 
 
-def _check_settings(name: str, settings: QueueSettings) -> None:
+def check_settings(name: str, settings: QueueSettings) -> None:
+    """Raise `Problem` for settings that a queue of this name cannot have."""
     wrong = setting_out_of_range(settings)
     if wrong is not None:
         field, lowest, highest = wrong
@@ -187,15 +189,19 @@ async def get_queue(request: web.Request) -> web.Response:
 
 async def delete_queue(request: web.Request) -> web.Response:
     """Forget a queue and all its messages."""
-    await submit(request, DeleteQueue(queue_name(request)))
+    await submit(request, DeleteQueue(queue_name(request), last_id=_last_id(request)))
     return web.Response(status=204, headers={"Server": SERVER})
 
 
 async def purge_queue(request: web.Request) -> web.Response:
     """Forget all messages of a queue."""
-    outcome = (await submit(request, PurgeQueue(queue_name(request)))).outcome
+    outcome = (await submit(request, PurgeQueue(queue_name(request), last_id=_last_id(request)))).outcome
     assert isinstance(outcome, Purged)
     return answer(request, PurgedOut(outcome.count))
+
+
+def _last_id(request: web.Request) -> int | None:
+    return integer(request, "last_id", 0, 0, MESSAGE_ID_MAX) if "last_id" in request.query else None
 
 
 def _queue(info: QueueInfo) -> QueueOut:
@@ -211,6 +217,7 @@ def _queue(info: QueueInfo) -> QueueOut:
         dead=info.dead,
         oldest=timestamp(info.oldest_ms) if info.oldest_ms else None,
         counts=CountsOut(*msgspec.structs.astuple(info.counts)),
+        last_id=info.last_id,
         active=info.active or UNSET,
         filters=[_filter(filter_index) for filter_index in info.filter_indexes] or UNSET,
     )
@@ -231,11 +238,16 @@ def _settings(settings: QueueSettings) -> dict[str, Any]:
     return {field: getattr(settings, field) for field in QueueSettings.__struct_fields__}
 
 
+_LAST_ID = in_query(
+    "last_id",
+    {"type": "integer", "minimum": 0, "maximum": MESSAGE_ID_MAX},
+    "Refuse unless this still is the queue's last_id: no message is lost that came in after one has looked.",
+)
 ROUTES = (
     Route("GET", "/v1/queues", list_queues, Right.LOOK, None, {200: QueuesOut}, PAGE),
     Route("PUT", "/v1/queues/{queue}", put_queue, Right.MANAGE, QueueSettings, put_answers(QueuePutOut), [KEY]),
     Route("PATCH", "/v1/queues/{queue}", change_queue, Right.MANAGE, QueueSettings, {200: QueuePutOut}, [KEY]),
     Route("GET", "/v1/queues/{queue}", get_queue, Right.LOOK, None, {200: QueueOut}, [CONSISTENCY]),
-    Route("DELETE", "/v1/queues/{queue}", delete_queue, Right.MANAGE, None, {204: None}, [KEY]),
-    Route("POST", "/v1/queues/{queue}/purge", purge_queue, Right.MANAGE, None, {200: PurgedOut}, [KEY]),
+    Route("DELETE", "/v1/queues/{queue}", delete_queue, Right.MANAGE, None, {204: None}, [KEY, _LAST_ID]),
+    Route("POST", "/v1/queues/{queue}/purge", purge_queue, Right.MANAGE, None, {200: PurgedOut}, [KEY, _LAST_ID]),
 )

@@ -58,6 +58,11 @@ _FILTERS_ON: dict[str, On] = {"dead": "attributes", "attributes": "attributes", 
 
 _Filter = Annotated[msgspec.Raw, said(type="object")]
 _Dead = Annotated[msgspec.Raw, said("Of queue, reason, attempts, consumer, sent_ms, given_up_ms.", type="object")]
+_LastId = Annotated[
+    int,
+    msgspec.Meta(ge=0, le=MESSAGE_ID_MAX),
+    said("Move none with a higher id. With the `after` of a dry run, what has come in since stays."),
+]
 
 
 class DeadFilterIn(Wish):
@@ -82,6 +87,7 @@ class RedriveIn(UndoIn):
     filter: DeadFilterIn | None = None
     dry_run: Annotated[bool, said("Say what would be moved, and move nothing.")] = False
     after: Annotated[int, said("Where a dry run goes on that was not complete.", minimum=0)] = 0
+    last_id: _LastId | None = None
 
 
 class CauseOut(msgspec.Struct):
@@ -239,12 +245,15 @@ async def start_redrive(request: web.Request) -> web.Response:
     wanted, rate = _filter(request, wish.filter), _checked_rate(wish.rate)
     if wish.dry_run:
         request.pop(CHANGE, None)  # nothing is
+        if wish.last_id is not None:
+            raise invalid("$.last_id", "a preview looks at all messages", "Leave it out, or leave out dry_run.")
         if not 0 <= wish.after <= MESSAGE_ID_MAX:
             raise invalid("$.after", f"from 0 to {MESSAGE_ID_MAX} is allowed", "Use what the last answer said.")
         return await _preview(request, PreviewRedrive(queue, wish.to or "", wanted, wish.after))
     if wish.after:
         raise invalid("$.after", "only a preview goes on somewhere", "Leave it out, or set dry_run.")
-    started = (await submit(request, StartRedrive(queue, wish.to or "", wanted, rate), as_problem=_problem)).outcome
+    start = StartRedrive(queue, wish.to or "", wanted, rate, last_id=wish.last_id)
+    started = (await submit(request, start, as_problem=_problem)).outcome
     assert isinstance(started, RedriveTask)
     return answer(request, _task(started), 201)
 

@@ -44,6 +44,8 @@ class DeleteQueue(Command, frozen=True, tag=2):
     queue: str
     pause: bool = False
     """For `QUEUE_PAUSE_MS`, keep its name from those who create queues with a pause, too."""
+    last_id: int | None = None
+    """Refuse unless this is the id of the last message that came in."""
 
 
 class PurgeQueue(Command, frozen=True, tag=3):
@@ -52,6 +54,8 @@ class PurgeQueue(Command, frozen=True, tag=3):
     queue: str
     pause: bool = False
     """Refuse if it was done less than `QUEUE_PAUSE_MS` ago."""
+    last_id: int | None = None
+    """Refuse unless this is the id of the last message that came in."""
 
 
 # --- queries ----------------------------------------------------------------------------------------------------------
@@ -117,6 +121,8 @@ class QueueInfo(msgspec.Struct, array_like=True, frozen=True, tag=32):
     """Filters that consumers ask with, if the queue was asked for by name."""
     counts: Counts = msgspec.field(default_factory=Counts)
     """How many messages something has happened to so far."""
+    last_id: int = 0
+    """The id of the last message that came in, sent or moved here. Ids count up from 1."""
 
 
 class QueueList(msgspec.Struct, array_like=True, frozen=True, tag=33):

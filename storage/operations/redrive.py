@@ -26,6 +26,8 @@ class StartRedrive(Command, frozen=True, tag=23):
     patterns: list[str] = []
     """Without `to`: only to queues whose names one of them matches (`storage.roles.matches`); of an undo: only from
     such. None: all."""
+    last_id: int | None = None
+    """Only messages with ids up to this one."""
 
     @property
     def is_valid(self) -> bool:
@@ -36,6 +38,7 @@ class StartRedrive(Command, frozen=True, tag=23):
             and max(len(wanted.dead), len(wanted.attributes), len(wanted.body)) <= FILTER_BYTES_MAX
             and (self.rate is None or rate_out_of_range("rate", self.rate) is None)
             and 0 <= self.undo < ID_END
+            and 0 <= (self.last_id or 0) < ID_END
         )
 
 

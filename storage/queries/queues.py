@@ -104,6 +104,7 @@ def _info(queue: Queue) -> QueueInfo:
         queue.changed_ms,
         queue.active,
         counts=queue.counts,
+        last_id=queue.next_id - 1,
     )
 
 

@@ -9,6 +9,7 @@ from trimaran.storage.operations.queues import DeleteQueue, Purged, PurgeQueue, 
 from trimaran.storage.operations.refusals import (
     DEAD_LETTER_DENIED,
     DEAD_LETTER_KIND,
+    QUEUE_CHANGED,
     QUEUE_DELETED_LATELY,
     QUEUE_EXISTS,
     QUEUE_LIMIT,
@@ -110,6 +111,8 @@ def delete_queue(work: UnitOfWork, operation: DeleteQueue) -> Outcome:
     queue = work.queue(name)
     if queue is None:
         return Refused(QUEUE_NOT_FOUND)
+    if operation.last_id not in (None, queue.next_id - 1):
+        return Refused(QUEUE_CHANGED)
     work.cancel_retention(queue)
     work.remove_queue(queue)
     queue_emptied(work, queue.number, None)
@@ -129,6 +132,8 @@ def purge_queue(work: UnitOfWork, operation: PurgeQueue) -> Outcome:
     queue = work.queue(name)
     if queue is None:
         return Refused(QUEUE_NOT_FOUND)
+    if operation.last_id not in (None, queue.next_id - 1):
+        return Refused(QUEUE_CHANGED)
     if operation.pause and queue.purged_ms and work.now_ms < queue.purged_ms + QUEUE_PAUSE_MS:
         return Refused(QUEUE_PURGED_LATELY)
     count = queue.messages

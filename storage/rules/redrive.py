@@ -97,7 +97,7 @@ def start_redrive(work: UnitOfWork, operation: StartRedrive) -> Outcome:
         operation.undo,
         work.now_ms,
         messages,
-        queue.next_id,
+        queue.next_id if operation.last_id is None else min(queue.next_id, operation.last_id + 1),
         targets=targets,
         patterns=operation.patterns,
     )

@@ -339,6 +339,7 @@ class Life(RuleBasedStateMachine):
             queue.changed_ms,
             queue.active,
             counts=queue.counts,
+            last_id=queue.next_id - 1,
         )
         assert self.browsed(store, name) == [(listed_as(m), m.content) for m in queue.messages]
         assert in_order([message.message_id for message in queue.messages])

@@ -334,6 +334,8 @@ class Naive:
                 return self.send(queue, operation, bodies)
             case Receive():
                 return self.receive(queue, operation, actual)
+            case DeleteQueue() | PurgeQueue() if operation.last_id not in (None, queue.next_id - 1):
+                return Refused(refusals.QUEUE_CHANGED)
             case DeleteQueue():
                 del self.queues[operation.queue]
                 if operation.pause:

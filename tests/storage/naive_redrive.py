@@ -114,7 +114,8 @@ class Redrives:
             del known[min(known)]
         self._count += 1
         number = self._count
-        known[number] = Task(operation, self._naive.now_ms, messages, queue.next_id, number, Bucket())
+        until_id = queue.next_id if operation.last_id is None else min(queue.next_id, operation.last_id + 1)
+        known[number] = Task(operation, self._naive.now_ms, messages, until_id, number, Bucket())
         if operation.undo:  # what is to be undone is known from now on, whatever becomes of the task
             known[number].moved = [each for each in undone if may(operation, each[0])]
         assert isinstance(actual, RedriveTask)
