@@ -50,7 +50,7 @@ from trimaran.storage.operations.schedules import (
     PauseSchedule,
     PutSchedule,
 )
-from trimaran.storage.operations.search import SearchMessages
+from trimaran.storage.operations.search import ListHolders, SearchContent, SearchMessages
 from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.settle import Ack, Extend, Nack
 from trimaran.storage.operations.timers import RunTimers
@@ -135,6 +135,8 @@ def needs(operation: Operation) -> Iterator[Need]:
         case Receive() | Ack() | Nack() | Extend():
             yield Need(Right.RECEIVE, operation.queue)
         case Browse() | GetMessage() | FindMessages() | PreviewRedrive() | GroupDeadLetters():  # what is in messages
+            yield Need(Right.RECEIVE, operation.queue)
+        case SearchContent() | ListHolders():
             yield Need(Right.RECEIVE, operation.queue)
         case SearchMessages():  # `Grant.bound` sees to it that only those are found that may be seen
             yield Need(Right.RECEIVE)

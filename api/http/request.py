@@ -75,6 +75,7 @@ class HttpSettings:
     under_way_bytes_max: int = TRAFFIC_BYTES_MIN
     gateway: str = "gateway-0"
     sqs_without_pauses: bool = False
+    flow_file: Path | None = None
 
 
 MESSAGE_ID_MAX = 2**53 - 1

@@ -27,6 +27,8 @@ from trimaran.api.node import metrics
 from trimaran.api.node.https import Certificate, HttpsPort
 from trimaran.api.node.routes import RIGHTS, ROUTES
 from trimaran.api.openapi.document import DESCRIPTION, document
+from trimaran.api.overview.flow import HISTORY
+from trimaran.api.overview.flow_history import FlowHistory
 from trimaran.api.overview.queue_table import TABLES, QueueTables
 from trimaran.cluster.client.client import Client
 from trimaran.cluster.process import forever
@@ -50,6 +52,8 @@ def application(client: Client, settings: HttpSettings) -> web.Application:
     app[KEYS] = KeyRing(client, SealFile(settings.seal_key), settings.request_timeout_ms)
     app[SETTINGS] = settings
     app[TABLES] = QueueTables()
+    app[HISTORY] = history = FlowHistory(settings.flow_file)
+    app.on_cleanup.append(lambda _: history.close())
     app[SIGN_INS] = SignIns()
     app[METER] = Meter(settings.gateway)
     app[metrics.CACHE] = metrics.Cache()

@@ -17,6 +17,8 @@ from trimaran.api.http.request import HttpSettings, prepare
 from trimaran.api.node.app import HttpServer
 from trimaran.api.node.metrics import hand_in
 from trimaran.api.node.serve import GatewayConfig, https, seal_key, tls_files
+from trimaran.api.overview.flow_history import FlowHistory
+from trimaran.api.overview.flow_recorder import FlowRecorder
 from trimaran.api.overview.problems import keep_dates
 from trimaran.cluster.client.client import Client
 from trimaran.cluster.garbage_collection import keep_pauses_short, look_again_when_quiet
@@ -31,6 +33,7 @@ from trimaran.cluster.process import (
     reuse_memory,
 )
 
+FLOW_FILE = "flow.db"
 OWN_DESCRIPTORS = 64
 """Files and sockets that a gateway needs beside its clients' connections."""
 
@@ -63,6 +66,7 @@ async def run(config: Config, gateway: GatewayConfig) -> None:
             under_way_bytes_max=config.under_way_bytes_max or default_bytes(config.gateways),
             gateway=f"gateway-{gateway.number}",
             sqs_without_pauses=config.sqs_without_pauses,
+            flow_file=config.data / FLOW_FILE,
         ),
         certificate,
     )
@@ -72,6 +76,8 @@ async def run(config: Config, gateway: GatewayConfig) -> None:
     address = Address.parse(config.http)
     await server.start(address.host, address.port)
     duties = [forever(look_again_when_quiet(lambda: client.submitted)), forever(keep_dates(client))]
+    if gateway.number == 0:
+        duties.append(forever(FlowRecorder(client, FlowHistory(config.data / FLOW_FILE)).run()))
     if config.gateways > 1:
         duties.append(forever(hand_in(client, server.meter)))
     _log.info("gateway started", http=config.http)

@@ -24,7 +24,7 @@ from trimaran.api.native import (
 from trimaran.api.node import health, metrics
 from trimaran.api.openapi import document
 from trimaran.api.openapi.route import Route
-from trimaran.api.overview import audit, problems, search
+from trimaran.api.overview import audit, flow, holders, problems, search
 
 ROUTES: tuple[Route, ...] = (
     # They are tried in this order: what is asked for most stands first.
@@ -43,6 +43,8 @@ ROUTES: tuple[Route, ...] = (
     *audit.ROUTES,
     *problems.ROUTES,
     *search.ROUTES,
+    *flow.ROUTES,
+    *holders.ROUTES,
     *cluster.ROUTES,
     *members.ROUTES,
     *access_keys.ROUTES,

@@ -70,6 +70,9 @@ EXAMPLES: tuple[Example, ...] = (
         {"messages": [{"message_id": 1, "timestamp": _AT}]},
         key="7f3a",
     ),
+    Example("GET /v1/flow"),
+    Example("GET /v1/queues/orders/flow?span=2h"),
+    Example("GET /v1/queues/orders/holders"),
     Example(
         "GET /v1/search?text=order%207",
         answer={

@@ -1,4 +1,7 @@
-"""`GET /v1/search`: queues, messages, producers and consumers by what one has in hand: a name, an id, a key."""
+"""`GET /v1/search`: queues, messages, producers and consumers by what one has in hand: a name, an id, a key.
+
+Within one queue, messages are found by their content.
+"""
 
 from __future__ import annotations
 
@@ -7,23 +10,28 @@ from typing import Annotated, Literal, get_args
 
 import msgspec
 from aiohttp import web
+from msgspec import UNSET, UnsetType
 
-from trimaran.api.access.authentication import GRANT
+from trimaran.api.access.authentication import GRANT, admitted
 from trimaran.api.access.rights import Right
-from trimaran.api.http.fields import Id, Time, said
-from trimaran.api.http.request import MESSAGE_ID_MAX, answer
+from trimaran.api.http.fields import Count, Id, Time, said
+from trimaran.api.http.problem import refused
+from trimaran.api.http.request import MESSAGE_ID_MAX, answer, check_queue, integer
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.message_format import State
 from trimaran.api.native.message_options import check_text
 from trimaran.api.native.submit import look_on
-from trimaran.api.openapi.route import Route, in_query
+from trimaran.api.openapi.route import AFTER_ID, Route, in_query
 from trimaran.api.overview.queue_table import visible_queues
 from trimaran.storage.limits import KEY_BYTES_MAX
 from trimaran.storage.operations.parties import Kind, ListParties, PartyList
-from trimaran.storage.operations.search import FoundMessage, MessagesFound, SearchMessages
+from trimaran.storage.operations.refusals import Refused
+from trimaran.storage.operations.search import ContentFound, FoundMessage, MessagesFound, SearchContent, SearchMessages
 
 FOUND_MAX = 100
 """Of each kind: who finds more searches for something else."""
+LOOKS_MAX = 400
+"""Looks at the content of a queue for one request, which so takes about a second at most. The next one goes on."""
 _PLACE = re.compile(r"(?:(?P<queue>[A-Za-z0-9_.-]+)/)?(?P<id>[0-9]{1,16})", re.ASCII)
 
 
@@ -34,7 +42,8 @@ class FoundMessageOut(msgspec.Struct):
     message_id: Id
     state: State
     timestamp: Time
-    by: Annotated[Literal["id", "key", "consumer"], said("Whether this is its id, its key, or who holds it.")]
+    by: Annotated[Literal["id", "key", "consumer", "content"], said("What of it has the text; consumer: who holds it.")]
+    excerpt: Annotated[str, said("Its content around the text.")] | UnsetType = UNSET
 
 
 class SearchOut(msgspec.Struct):
@@ -44,21 +53,44 @@ class SearchOut(msgspec.Struct):
     messages: list[FoundMessageOut]
     producers: Annotated[list[str], said("Registered ones whose ids contain the text.")]
     consumers: Annotated[list[str], said("Registered ones whose ids contain the text.")]
+    after: Annotated[Count, said("The queue was searched up to this id: ask again with it.")] | UnsetType = UNSET
 
 
 async def search(request: web.Request) -> web.Response:
     """Find queues, messages, producers and consumers, in all queues that the key may see."""
     text = request.query.get("text", "").strip()
     check_text(text, KEY_BYTES_MAX, "text")
+    if "queue" in request.query:
+        return answer(request, await _search_content(request, request.query["queue"], text))
     part = text.lower()
     queues = [queue.queue for queue in await visible_queues(request) if part in queue.queue.lower()]
     queues.sort(key=lambda name: (name.lower() != part, not name.lower().startswith(part)))
-    messages = [
-        FoundMessageOut(each.queue, each.message_id, each.state, timestamp(each.sent_ms), each.by)  # type: ignore[arg-type]
-        for each in await _find_messages(request, text)
-    ]
+    messages = [_message_out(each) for each in await _find_messages(request, text)]
     parties = [await _find_parties(request, kind, part) for kind in get_args(Kind)]
     return answer(request, SearchOut(queues[:FOUND_MAX], messages, *parties))
+
+
+def _message_out(found: FoundMessage) -> FoundMessageOut:
+    sent, excerpt = timestamp(found.sent_ms), found.excerpt or UNSET
+    return FoundMessageOut(found.queue, found.message_id, found.state, sent, found.by, excerpt)  # type: ignore[arg-type]
+
+
+async def _search_content(request: web.Request, queue: str, text: str) -> SearchOut:
+    check_queue(queue, "queue")
+    wanted = admitted(request, SearchContent(queue, text, integer(request, "after", 0, 0, MESSAGE_ID_MAX)), here=True)
+    out = SearchOut([], [], [], [])
+    for _ in range(LOOKS_MAX):
+        look = (await look_on(request, wanted)).outcome
+        if isinstance(look, Refused):
+            raise refused(look)
+        assert isinstance(look, ContentFound)
+        out.messages += map(_message_out, look.messages[: FOUND_MAX - len(out.messages)])
+        if len(out.messages) == FOUND_MAX:
+            return msgspec.structs.replace(out, after=out.messages[-1].message_id)
+        if look.is_complete:
+            return out
+        wanted = msgspec.structs.replace(wanted, after=look.upto)
+    return msgspec.structs.replace(out, after=wanted.after)
 
 
 async def _find_messages(request: web.Request, text: str) -> list[FoundMessage]:
@@ -98,4 +130,9 @@ _TEXT = in_query(
     {"type": "string", "minLength": 1, "maxLength": KEY_BYTES_MAX},
     "An id of a message, QUEUE/ID, a message's key, a consumer, or part of the name of a queue.",
 )
-ROUTES = (Route("GET", "/v1/search", search, Right.LOOK, None, {200: SearchOut}, [_TEXT]),)
+_QUEUE = in_query(
+    "queue",
+    {"type": "string"},
+    "Search the bodies, keys and attributes of this queue's messages instead. A to Z match in either case.",
+)
+ROUTES = (Route("GET", "/v1/search", search, Right.LOOK, None, {200: SearchOut}, [_TEXT, _QUEUE, AFTER_ID]),)

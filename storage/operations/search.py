@@ -1,4 +1,4 @@
-"""The query that finds messages in all queues."""
+"""Queries that find messages, and the consumers that hold them."""
 
 from __future__ import annotations
 
@@ -21,6 +21,22 @@ class SearchMessages(msgspec.Struct, array_like=True, frozen=True, tag=80):
     """Only queues whose names one of them matches (`storage.roles.matches`); none: all."""
 
 
+class SearchContent(msgspec.Struct, array_like=True, frozen=True, tag=81):
+    """Find messages of a queue whose body, key or attributes contain a text, some at a time. → `ContentFound`."""
+
+    queue: str
+    text: str
+    """A to Z match in either case."""
+    after: int = 0
+    """Only ids above this one."""
+
+
+class ListHolders(msgspec.Struct, array_like=True, frozen=True, tag=82):
+    """List the consumers that hold leases in a queue. → `HolderList`."""
+
+    queue: str
+
+
 class FoundMessage(msgspec.Struct, array_like=True, frozen=True):
     """A message that was searched for."""
 
@@ -30,7 +46,9 @@ class FoundMessage(msgspec.Struct, array_like=True, frozen=True):
     """As in `MessageInfo`."""
     sent_ms: int
     by: str
-    """What of it was searched for: "id", "key" or "consumer"."""
+    """What of it was searched for: "id", "key", "consumer" or "content"."""
+    excerpt: str = ""
+    """Its content around the text."""
 
 
 class MessagesFound(msgspec.Struct, array_like=True, frozen=True, tag=80):
@@ -43,5 +61,30 @@ class MessagesFound(msgspec.Struct, array_like=True, frozen=True, tag=80):
     """Whether no queue is left."""
 
 
-SearchQuery = SearchMessages
-SearchOutcome = MessagesFound
+class ContentFound(msgspec.Struct, array_like=True, frozen=True, tag=81):
+    """Messages that contain the text, and the last id that was looked at."""
+
+    messages: list[FoundMessage]
+    upto: int
+    is_complete: bool
+
+
+class Holder(msgspec.Struct, array_like=True):
+    """A consumer with leases. It has held `message_id` longest, since `since_ms`; the first ends at `until_ms`."""
+
+    consumer: str
+    leased: int
+    message_id: int
+    since_ms: int
+    until_ms: int
+
+
+class HolderList(msgspec.Struct, array_like=True, frozen=True, tag=82):
+    """Consumers, first the one that has held a message longest; and how many leased messages were not counted."""
+
+    holders: list[Holder]
+    more: int
+
+
+SearchQuery = SearchMessages | SearchContent | ListHolders
+SearchOutcome = MessagesFound | ContentFound | HolderList

@@ -10,9 +10,20 @@ from itertools import islice
 from trimaran.storage import keys, records
 from trimaran.storage.database.protocols import State
 from trimaran.storage.limits import ID_END, KEY_BYTES_MAX, fits
-from trimaran.storage.lookup import find_message, state_of
-from trimaran.storage.operations.refusals import MALFORMED, Refused
-from trimaran.storage.operations.search import FoundMessage, MessagesFound, SearchMessages
+from trimaran.storage.lookup import find_message, find_queue, state_of
+from trimaran.storage.operations.refusals import MALFORMED, QUEUE_NOT_FOUND, Refused
+from trimaran.storage.operations.search import (
+    FoundMessage,
+    Holder,
+    HolderList,
+    ListHolders,
+    MessagesFound,
+    SearchContent,
+    SearchMessages,
+    SearchOutcome,
+    SearchQuery,
+)
+from trimaran.storage.queries import content
 from trimaran.storage.queries.messages import keyed_after
 from trimaran.storage.roles import matches
 
@@ -24,9 +35,25 @@ HELD_MAX = 100
 """Messages that are told of those that a consumer holds: it may hold a hundred thousand."""
 KEYED_MAX = 20
 """Messages of one queue that have the key."""
+HOLDER_TIMERS, HOLDER_SEGMENTS = 5000, 1000
+"""Timers of all queues, and segments of the one, that are looked through for its holders: some milliseconds."""
+HOLDERS_MAX = 100
+"""Holders that are told: a page of them."""
 
 
-def answer(state: State, query: SearchMessages) -> MessagesFound | Refused:
+def answer(state: State, query: SearchQuery) -> SearchOutcome | Refused:
+    """Answer a query."""
+    match query:
+        case SearchMessages():
+            return _search(state, query)
+        case SearchContent():
+            return content.answer(state, query)
+        case ListHolders():
+            queue = find_queue(state, query.queue)
+            return Refused(QUEUE_NOT_FOUND) if queue is None else _holders(state, queue)
+
+
+def _search(state: State, query: SearchMessages) -> MessagesFound | Refused:
     """Answer with what the next queues have; the first look finds leases in all queues."""
     if not (fits(query.text, KEY_BYTES_MAX) and 0 <= query.message_id < ID_END):
         return Refused(MALFORMED)
@@ -74,3 +101,31 @@ def _held_by(state: State, query: SearchMessages) -> Iterator[FoundMessage]:
                 for position in range(segment.first, segment.first + segment.count):
                     if _is_wanted(query, name):
                         yield FoundMessage(name, chunk_id + position, "leased", chunk.sent_ms, "consumer")
+
+
+def _holders(state: State, queue: records.Queue) -> HolderList:
+    holders: dict[str, Holder] = {}
+    for chunk_id, segment in islice(_timed_segments(state, queue), HOLDER_SEGMENTS if queue.leased else 0):
+        if segment.token > 0:
+            found = Holder(segment.consumer, 0, chunk_id + segment.first, segment.last_ms, segment.due_ms)
+            holder = holders.setdefault(found.consumer, found)
+            holder.leased += segment.count
+            holder.until_ms = min(holder.until_ms, found.until_ms)
+            if found.since_ms < holder.since_ms:
+                holder.message_id, holder.since_ms = found.message_id, found.since_ms
+    told = sorted(holders.values(), key=lambda holder: holder.since_ms)[:HOLDERS_MAX]
+    return HolderList(told, queue.leased - sum(holder.leased for holder in told))
+
+
+def _timed_segments(state: State, queue: records.Queue) -> Iterator[tuple[int, records.Segment]]:
+    """Yield the segments of a queue's chunks that have a timer, each with its chunk's id; the soonest first."""
+    seen: set[int] = set()
+    for key, _ in islice(state.scan(keys.TIMERS), HOLDER_TIMERS):
+        _, kind, subject = keys.read_timer(key)
+        if kind != keys.TIMER_CHUNK:
+            continue
+        number, chunk_id = keys.read_chunk_subject(subject)
+        if number == queue.number and chunk_id not in seen and (record := state.get(keys.chunk_key(number, chunk_id))):
+            seen.add(chunk_id)
+            for segment in records.decode_chunk(record).segments:
+                yield chunk_id, segment

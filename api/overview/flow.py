@@ -1,0 +1,89 @@
+"""`GET /v1/flow` and `GET /v1/queues/{queue}/flow`: rates, depth and age over time, as this node has measured them."""
+
+from __future__ import annotations
+
+import time
+from typing import Annotated
+
+import msgspec
+from aiohttp import web
+
+from trimaran.api.access.authentication import GRANT, admitted, forbidden
+from trimaran.api.access.rights import Need, Right
+from trimaran.api.http.fields import Count, Time, said
+from trimaran.api.http.problem import refused
+from trimaran.api.http.request import answer, choice, queue_name
+from trimaran.api.http.times import timestamp
+from trimaran.api.native.submit import look_here
+from trimaran.api.openapi.route import Route, in_query
+from trimaran.api.overview.flow_history import ALL_QUEUES, TIERS, FlowHistory, Rates, Sample, series_of
+from trimaran.storage import roles
+from trimaran.storage.operations.queues import GetQueue, ListQueues, QueueInfo
+from trimaran.storage.operations.refusals import Refused
+
+HISTORY = web.AppKey("flow_history", FlowHistory)
+SPANS = {"15m": 15 * 60, "2h": 2 * 3600, "1d": 86_400, "3d": 3 * 86_400}
+"""How many seconds one can look back."""
+
+
+class FlowSampleOut(msgspec.Struct):
+    """One step of time."""
+
+    timestamp: Time
+    in_per_s: Annotated[float, said("Sent, or moved here.")]
+    out_per_s: Annotated[float, said("Acked, given up, moved away, expired, dropped or cancelled; not purged.")]
+    ready: Annotated[Count, said("The most that were seen within the step.")]
+    oldest_ms: Annotated[Count, said("The longest that a ready message was seen to have waited.")]
+    drain_ms: Annotated[Count | None, said("Until none is ready, at these rates; null: they do not get fewer.")]
+
+
+class FlowOut(msgspec.Struct):
+    """Rates, depth and age over time."""
+
+    in_per_s: Annotated[float | None, said("Over the last minute; null: it was not measured.")]
+    out_per_s: float | None
+    step_ms: Count
+    samples: Annotated[list[FlowSampleOut], said("The oldest first. None for times when this node was not fit.")]
+
+
+def now_s() -> int:
+    """Read the clock by which samples are dated."""
+    return int(time.time())
+
+
+async def get_flow(request: web.Request) -> web.Response:
+    """Rates, depth and age of all queues together, over time. For keys that may see all queues."""
+    if admitted(request, ListQueues(), here=True).patterns:
+        raise forbidden(request[GRANT], Need(Right.LOOK, roles.ALL_QUEUES))
+    return await _answer(request, ALL_QUEUES)
+
+
+async def get_queue_flow(request: web.Request) -> web.Response:
+    """Rates, depth and age of a queue, over time."""
+    queue = (await look_here(request, GetQueue(queue_name(request)))).outcome
+    if isinstance(queue, Refused):
+        raise refused(queue)
+    assert isinstance(queue, QueueInfo)
+    return await _answer(request, series_of(queue))
+
+
+async def _answer(request: web.Request, series: int) -> web.Response:
+    history, span_s = request.app[HISTORY], SPANS[choice(request, "span", *SPANS)]
+    step_s = next(step_s for step_s, kept_s in TIERS.items() if kept_s >= span_s)
+    samples = await history.read([series], step_s, now_s() - span_s)
+    rates = await history.rates(now_s())
+    came, went = (None, None) if rates is None else (round(rate, 3) for rate in rates.get(series, Rates()))
+    return answer(request, FlowOut(came, went, 1000 * step_s, [_sample_out(sample) for sample in samples]))
+
+
+def _sample_out(sample: Sample) -> FlowSampleOut:
+    rates = Rates(*(round(1000 * count / sample.covered_ms, 3) for count in (sample.came, sample.went)))
+    at, oldest_ms = timestamp(1000 * sample.at_s), 1000 * sample.oldest_s
+    return FlowSampleOut(at, *rates, sample.ready, oldest_ms, rates.drain_ms(sample.ready))
+
+
+_SPAN = in_query("span", {"enum": list(SPANS), "default": "15m"}, "How far to look back.")
+ROUTES = (
+    Route("GET", "/v1/flow", get_flow, Right.LOOK, None, {200: FlowOut}, [_SPAN]),
+    Route("GET", "/v1/queues/{queue}/flow", get_queue_flow, Right.LOOK, None, {200: FlowOut}, [_SPAN]),
+)

@@ -1,0 +1,199 @@
+"""The past of all queues, for charts: rates, depth and age, in one SQLite file that all gateways of a node read.
+
+Samples are kept in tiers: the older, the coarser, and a fixed number of each. Rows lie in order of time, so a sample of
+10,000 queues is one append, and a queue that is empty and idle has no row. The file is not replicated and never synced:
+if it is lost or damaged, charts begin anew.
+
+It is used from one thread beside the loop. Rows go in and out as one JSON text, since a thread that asked for the GIL
+after each row would wait for a busy loop each time.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import sqlite3
+from collections.abc import Callable, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
+from itertools import pairwise
+from pathlib import Path
+from typing import NamedTuple, TypeVar
+
+import msgspec
+
+from trimaran.cluster.client.errors import ClusterError
+from trimaran.storage.operations.queues import QueueInfo
+
+STEP_S = 10
+TIERS = {STEP_S: 15 * 60, 60: 2 * 3600, 15 * 60: 3 * 86_400}
+"""For how many seconds samples are kept, by the seconds between two: 498 samples, which reach over a weekend."""
+RECENT_S = 60
+"""Current rates are averages over so long: over less, work that comes in batches makes them jump."""
+PATIENCE_S = 1.0
+"""So long a reader waits for the file. Pages must open also when the disk hangs."""
+ALL_QUEUES = 0
+"""The series of all queues together."""
+
+_SCHEMA = """
+PRAGMA synchronous = OFF;
+PRAGMA secure_delete = OFF;
+PRAGMA temp_store = MEMORY;
+CREATE TABLE IF NOT EXISTS times (step, at, covered_ms, PRIMARY KEY (step, at)) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS samples (
+    step, at, series, came, went, ready, oldest_s, PRIMARY KEY (step, at, series)
+) WITHOUT ROWID;
+"""
+_INSERT = """
+INSERT INTO samples SELECT ?, ?, CAST(key AS INTEGER) AS series,
+    json_extract(value, '$[0]'), json_extract(value, '$[1]'), json_extract(value, '$[2]'), json_extract(value, '$[3]')
+FROM json_each(?) ORDER BY series
+"""
+_WITHIN = "WHERE step = :fine AND at >= :at AND at < :at + :coarse"
+_MERGE = (
+    f"REPLACE INTO times SELECT :coarse, :at, sum(covered_ms) FROM times {_WITHIN} GROUP BY step",
+    "REPLACE INTO samples SELECT :coarse, :at, series, sum(came), sum(went), max(ready), max(oldest_s) "
+    f"FROM samples {_WITHIN} GROUP BY series",
+)
+_READ = """
+SELECT json_group_array(json_array(
+    times.at, wanted.value, covered_ms, ifnull(came, 0), ifnull(went, 0), ifnull(ready, 0), ifnull(oldest_s, 0)
+))
+FROM times CROSS JOIN json_each(?) AS wanted
+LEFT JOIN samples ON samples.step = times.step AND samples.at = times.at AND series = wanted.value
+WHERE times.step = ? AND times.at > ? AND times.at % ? = 0
+"""
+_RECENT = "SELECT max(at), sum(covered_ms) FROM times WHERE step = ? AND at > ?"
+_RATES = """
+SELECT json_group_object(CAST(series AS TEXT), json_array(came * 1000.0 / :ms, went * 1000.0 / :ms)) FROM (
+    SELECT series, sum(came) AS came, sum(went) AS went FROM samples
+    WHERE step = :step AND at > :since AND came + went > 0 GROUP BY series
+)
+"""
+_DAMAGED = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
+_T = TypeVar("_T")
+
+Measured = tuple[int, int, int, int]
+"""`came`, `went`, `ready` and `oldest_s` of a `Sample`."""
+
+
+class Sample(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """Messages that came and went within `covered_ms`, the most that were ready, and the longest wait."""
+
+    at_s: int
+    series: int
+    covered_ms: int
+    came: int
+    went: int
+    ready: int
+    oldest_s: int
+
+
+class Rates(NamedTuple):
+    """Messages that enter and leave in a second."""
+
+    in_per_s: float = 0.0
+    out_per_s: float = 0.0
+
+    def drain_ms(self, ready: int) -> int | None:
+        """Estimate how long it takes until no message is ready; None: they do not get fewer."""
+        if not ready:
+            return 0
+        gain = self.out_per_s - self.in_per_s
+        return round(1000 * ready / gain) if gain > 0 else None
+
+
+def series_of(queue: QueueInfo) -> int:
+    """Number a queue's series, alike in all gateways. A queue does not inherit the past of one that had its name."""
+    digest = hashlib.blake2b(f"{queue.queue} {queue.created_ms}".encode(), digest_size=8).digest()
+    return int.from_bytes(digest) >> 1
+
+
+class FlowHistory:
+    """The samples of a node; without a `path` none are kept. All methods raise `ClusterError`."""
+
+    def __init__(self, path: Path | None) -> None:
+        self._path = path
+        self._thread = ThreadPoolExecutor(1, "flow")
+        self._rates: dict[int, Rates] = {}
+        self._rates_of: object = None
+
+    async def add(self, now_s: int, covered_ms: int, measured: Mapping[int, Measured]) -> None:
+        """Keep what was measured, by series, and forget what is too old."""
+        at_s, rows = now_s - now_s % STEP_S, msgspec.json.encode(measured).decode()
+
+        def add(database: sqlite3.Connection) -> None:
+            _merge(database, at_s)
+            _forget(database, at_s)
+            database.execute("INSERT INTO times VALUES (?, ?, ?)", (STEP_S, at_s, covered_ms))
+            database.execute(_INSERT, (STEP_S, at_s, rows))
+
+        await self._beside(add, None)
+
+    async def read(self, series: list[int], step_s: int, since_s: int, every: int = 1) -> list[Sample]:
+        """Read the samples of one tier, the oldest first; with `every`, one in so many."""
+
+        def read(database: sqlite3.Connection) -> list[Sample]:
+            (text,) = database.execute(_READ, (str(series), step_s, since_s, every * step_s)).fetchone()
+            return sorted(msgspec.json.decode(text, type=list[Sample]), key=lambda sample: sample.at_s)
+
+        return await self._beside(read, PATIENCE_S)
+
+    async def rates(self, now_s: int) -> dict[int, Rates] | None:
+        """Read the current rates of all series in which anything moves; None: nothing was measured lately."""
+
+        def rates(database: sqlite3.Connection) -> dict[int, Rates] | None:
+            database.execute("BEGIN")  # both statements see the same samples
+            _, covered_ms = recent = database.execute(_RECENT, (STEP_S, now_s - RECENT_S)).fetchone()
+            if not covered_ms:
+                return None
+            if recent != self._rates_of:
+                wanted = {"ms": covered_ms, "step": STEP_S, "since": now_s - RECENT_S}
+                (text,) = database.execute(_RATES, wanted).fetchone()
+                self._rates, self._rates_of = msgspec.json.decode(text, type=dict[int, Rates]), recent
+            return self._rates
+
+        return await self._beside(rates, PATIENCE_S)
+
+    async def close(self) -> None:
+        """Let the thread end."""
+        self._thread.shutdown(wait=False, cancel_futures=True)
+
+    async def _beside(self, work: Callable[[sqlite3.Connection], _T], patience_s: float | None) -> _T:
+        try:
+            async with asyncio.timeout(patience_s):
+                return await asyncio.wrap_future(self._thread.submit(self._in_transaction, work))
+        except (OSError, sqlite3.Error, msgspec.DecodeError) as error:
+            cause = (error.strerror or "the disk is slow") if isinstance(error, OSError) else str(error)
+            raise ClusterError("not_done", f"this node's history of queues cannot be used: {cause}") from error
+
+    def _in_transaction(self, work: Callable[[sqlite3.Connection], _T]) -> _T:
+        """Open the file each time: another gateway, or the operator, may have removed it."""
+        if self._path is not None and not self._path.exists():
+            self._path.touch(0o600)
+        try:
+            with closing(sqlite3.connect(self._path or ":memory:")) as database, database:
+                database.executescript(_SCHEMA)
+                return work(database)
+        except sqlite3.DatabaseError as error:
+            if self._path is not None and getattr(error, "sqlite_errorcode", 0) & 0xFF in _DAMAGED:
+                with suppress(OSError):
+                    self._path.unlink()
+            raise
+
+
+def _merge(database: sqlite3.Connection, at_s: int) -> None:
+    """Make a coarser sample of each stretch that has ended since the last sample, however long ago that was."""
+    (last_s,) = database.execute("SELECT CAST(max(at) AS INTEGER) FROM times WHERE step = ?", (STEP_S,)).fetchone()
+    for fine, coarse in pairwise(TIERS):
+        if last_s is not None and last_s // coarse < at_s // coarse:
+            for statement in _MERGE:
+                database.execute(statement, {"fine": fine, "coarse": coarse, "at": last_s - last_s % coarse})
+
+
+def _forget(database: sqlite3.Connection, at_s: int) -> None:
+    """Delete what is too old, and what lies ahead because the clock was set back."""
+    for step_s, kept_s in TIERS.items():
+        for table in ("times", "samples"):
+            database.execute(f"DELETE FROM {table} WHERE step = ? AND at <= ?", (step_s, at_s - kept_s))
+            database.execute(f"DELETE FROM {table} WHERE step = ? AND at >= ?", (step_s, at_s))
