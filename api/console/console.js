@@ -1,34 +1,56 @@
 // What pages do beyond being pages: parts of them stay up to date, and keys lead to them. They are whole without it.
 
 const EVERY_MS = 3000;
-const PLACES = { n: "/console", q: "/console/queues", d: "/console/dead-letters", s: "/console/schedules", t: "/console/topics", c: "/console/changes" };
+const PATIENCE_MS = 10000;
+const pause = document.getElementById("pause");
+const outdated = document.getElementById("outdated");
+let isPaused = false;
+let rounds = 0;
+let shownRound = 0;
+let shownAt = new Date();
 
 /** Whether somebody is about to use what is in there: it must not change under his hands. */
 function isInUse(part) {
   const selection = getSelection();
   return (
-    part.querySelector("details[open], form :focus, :active") !== null ||
+    part.querySelector("details[open], form :focus, :active, .cursor[d]") !== null ||
     (!selection.isCollapsed && part.contains(selection.anchorNode))
   );
 }
 
+/** Say that the page is not up to date, and why: old numbers must never pass for new ones. */
+function warn(why) {
+  outdated.hidden = !why;
+  const text = why && `${why}. This page is as of ${shownAt.toISOString().slice(11, 19)} UTC.`;
+  if (outdated.textContent !== text) outdated.textContent = text;
+}
+
 /** Put the newest version of each living part in its place, and leave the focus where it was. */
 async function refresh() {
-  if (document.hidden || !document.querySelector("[data-live]")) return;
-  let answer;
+  if (document.hidden || isPaused || !document.querySelector("header nav a")) return;
+  const isLive = document.querySelector("#page [data-live]"); // else only the frame is, which any page has
+  const round = ++rounds;
+  let answer, text;
   try {
-    answer = await fetch(location.href, { redirect: "error" });
+    answer = await fetch(isLive ? location.href : "/console/cluster", { signal: AbortSignal.timeout(PATIENCE_MS) });
+    text = await answer.text();
   } catch {
-    document.body.dataset.lost = "true"; // the node has gone: the next round tries again
-    return;
+    document.body.dataset.lost = "true"; // the next round tries again
+    return warn("This node does not answer; any other has the console too");
   }
   delete document.body.dataset.lost;
-  if (!answer.ok) return;
-  const fresh = new DOMParser().parseFromString(await answer.text(), "text/html");
+  const fresh = new DOMParser().parseFromString(text, "text/html");
+  if (answer.redirected) return warn("You are signed out: reload to sign in");
+  if (!answer.ok) return warn(fresh.querySelector("h1")?.textContent ?? `The answer was ${answer.status}`);
+  if (isPaused || round < shownRound) return; // an answer may overtake an earlier one
+  shownRound = round;
+  shownAt = new Date();
+  warn("");
+  if (isLive) document.title = fresh.title;
   for (const part of document.querySelectorAll("[data-live]")) {
     const other = fresh.querySelector(`[data-live="${part.dataset.live}"]`);
     if (!other || isInUse(part) || part.innerHTML === other.innerHTML) continue;
-    const links = (root) => [...root.querySelectorAll("a, button, [tabindex]")];
+    const links = (root) => [...root.querySelectorAll("a, button, summary, [tabindex]")];
     const focused = links(part).indexOf(document.activeElement);
     part.className = other.className;
     part.replaceChildren(...other.childNodes);
@@ -36,17 +58,50 @@ async function refresh() {
   }
 }
 
-/** Refresh again and again, as long as the page is seen: a node is busy with it for a twentieth of its time at most. */
+/** Refresh again and again, as long as the page is seen; less often if the node takes long for it. */
 async function keepFresh() {
   const begun = performance.now();
   await refresh();
-  setTimeout(keepFresh, Math.max(EVERY_MS, 20 * (performance.now() - begun)));
+  setTimeout(keepFresh, Math.min(PATIENCE_MS, Math.max(EVERY_MS, 20 * (performance.now() - begun))));
 }
 
 setTimeout(keepFresh, EVERY_MS);
 document.addEventListener("visibilitychange", refresh);
 
-/** Search with "/", go to a page with "g" and its letter. */
+pause.hidden = false;
+pause.addEventListener("click", () => {
+  isPaused = !isPaused;
+  pause.textContent = isPaused ? "Frozen: go live" : "Freeze page";
+  pause.classList.toggle("warn", isPaused);
+  refresh();
+});
+
+/** Have all charts tell their values at one sample; without one, at the last. */
+let pointed = null;
+function point(sample) {
+  const charts = document.querySelector(".charts");
+  if (!charts || sample === pointed) return;
+  pointed = sample;
+  const pick = (list) => list.split("|").at(sample ?? -1);
+  for (const value of charts.querySelectorAll("[data-values]")) value.textContent = pick(value.dataset.values);
+  for (const when of charts.querySelectorAll(".when")) when.textContent = `at ${pick(charts.dataset.times)}`;
+  for (const cursor of charts.querySelectorAll(".cursor")) {
+    if (sample === null) cursor.removeAttribute("d");
+    else cursor.setAttribute("d", `M${pick(charts.dataset.places)},0V100`);
+  }
+}
+
+const placesOf = (chart) => chart.closest(".charts").dataset.places.split("|");
+document.addEventListener("pointermove", (event) => {
+  const chart = event.target.closest?.(".charts svg");
+  if (!chart) return point(null);
+  const { x } = new DOMPoint(event.clientX, 0).matrixTransform(chart.getScreenCTM().inverse());
+  const distances = placesOf(chart).map((place) => Math.abs(place - x));
+  point(distances.indexOf(Math.min(...distances)));
+});
+document.addEventListener("focusout", () => point(null));
+
+/** Search with "/", pause with "p", walk along a chart with the arrows, go to a page with "g" and its letter. */
 let isGoing = false;
 document.addEventListener("keydown", (event) => {
   if (event.ctrlKey || event.metaKey || event.altKey || event.target.closest("input, textarea, select")) return;
@@ -57,8 +112,13 @@ document.addEventListener("keydown", (event) => {
       field.focus();
       field.select();
     }
-  } else if (isGoing && PLACES[event.key]) {
-    location.href = PLACES[event.key];
+  } else if (isGoing) {
+    document.querySelector(`[data-letter="${CSS.escape(event.key)}"]`)?.click();
+  } else if (event.key === "p") {
+    pause.click();
+  } else if (event.target.matches(".charts svg") && ["ArrowLeft", "ArrowRight"].includes(event.key)) {
+    const last = placesOf(event.target).length - 1;
+    point(Math.max(0, Math.min(last, (pointed ?? last) + (event.key === "ArrowLeft" ? -1 : 1))));
   }
   isGoing = event.key === "g";
 });

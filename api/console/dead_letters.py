@@ -12,22 +12,24 @@ from trimaran.api.overview.queue_table import visible_queues
 QUEUES_MAX = 20
 """Queues whose reasons are looked for: each costs a look through its dead letters."""
 GROUPS_MAX = 5
+SHOWN_MAX = 100
+"""Queues on the page."""
 
 
 async def show(visit: Visit) -> web.Response:
     """The queues with most of them first."""
     held = sorted(dead_letters(await visible_queues(visit.request)).items(), key=lambda each: -each[1])
     told = []
-    for number, (name, count) in enumerate(held):
+    for number, (name, count) in enumerate(held[:SHOWN_MAX]):
         groups = []
         if number < QUEUES_MAX:
             try:
                 groups = (await visit.look(path_of(name, "dead-letters")))["groups"][:GROUPS_MAX]
             except Problem as problem:
-                if problem.status != 403:
+                if problem.status not in (403, 404):  # the latter: it was deleted a moment ago
                     raise
         told.append({"name": name, "count": count, "groups": groups})
-    return visit.show("dead_letters.html", queues=told, more=max(0, len(told) - QUEUES_MAX))
+    return visit.show("dead_letters.html", queues=told, more=max(0, len(held) - SHOWN_MAX))
 
 
 PAGES = (Page("/console/dead-letters", show),)

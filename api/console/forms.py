@@ -12,7 +12,7 @@ from trimaran.api.http.request import read_bytes
 from trimaran.storage.limits import OPERATION_BYTES_MAX
 
 FIELDS_MAX = 100
-"""Fields of a form: no page has half as many."""
+"""Fields of a form: the largest, of a queue's settings, has some sixty."""
 STRANGERS_BYTES_MAX = 16 * 1024
 """Bytes of a form from somebody whom nobody knows yet: a key, its secret, and where to go then."""
 
@@ -31,3 +31,11 @@ def fields_of(data: bytes) -> dict[str, str]:
         return dict(parse_qsl(data.decode(errors="replace"), keep_blank_values=True, max_num_fields=FIELDS_MAX))
     except ValueError:
         raise invalid("$", "this form has too many fields", "Send one of the console's pages.", FIELDS_MAX) from None
+
+
+def read_number(form: dict[str, str], name: str) -> int:
+    """A field that holds a number. Raises `Problem`."""
+    text = form.get(name, "")
+    if not (text.isdecimal() and len(text) < 16):
+        raise invalid(name, "a number is needed", "Go back, reload the page, and send its form again.")
+    return int(text)

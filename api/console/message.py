@@ -10,6 +10,7 @@ from urllib.parse import quote
 from aiohttp import web
 
 from trimaran.api.console.bodies import show_body
+from trimaran.api.console.forms import read_number
 from trimaran.api.console.visit import Page, Visit, path_of
 from trimaran.api.console.words import clock, milliseconds, sentence, span
 from trimaran.api.http.problem import Problem, invalid
@@ -170,22 +171,15 @@ async def act(visit: Visit) -> web.Response:
             await visit.act("PATCH", path, {"delay_ms": 0})
             return visit.go(here, "now")
         case "later":
-            await visit.act("PATCH", path, {"delay_ms": _number(form, "delay")})
+            await visit.act("PATCH", path, {"delay_ms": read_number(form, "delay")})
             return visit.go(here, "later")
         case "priority":
-            await visit.act("PATCH", path, {"priority": _number(form, "priority")})
+            await visit.act("PATCH", path, {"priority": read_number(form, "priority")})
             return visit.go(here, "changed")
         case "cancel":
             await visit.act("DELETE", path)
             return visit.go(f"/console/queues/{quote(queue, safe='')}", "cancelled")
     raise invalid("do", "there is no such button", "Go back, and use one of the page.")
-
-
-def _number(form: dict[str, str], name: str) -> int:
-    text = form.get(name, "")
-    if not (text.isdecimal() and len(text) < 16):
-        raise invalid(name, "a number is needed", "Choose one of the list.")
-    return int(text)
 
 
 PAGES = (Page("/console/queues/{queue}/messages/{message_id}", show, act),)

@@ -6,10 +6,11 @@ from heapq import nlargest
 
 from aiohttp import web
 
+from trimaran.api.console.charts import read_charts
 from trimaran.api.console.visit import Page, Visit
-from trimaran.api.http.request import SETTINGS
 from trimaran.api.overview.queue_table import visible_queues
 from trimaran.cluster.client.errors import ClusterError
+from trimaran.storage.roles import ALL_QUEUES
 
 BUSIEST = 5
 ALIKE = {
@@ -21,14 +22,14 @@ ALIKE = {
 
 
 async def show(visit: Visit) -> web.Response:
-    """See above."""
-    found = await visit.look("/v1/problems")
+    """Show what is wrong, and the flow of all queues to those who may see them all."""
+    found = await visit.look_here("/v1/problems")
     try:
         queues = await visible_queues(visit.request)
     except ClusterError:
         queues = []  # a problem says so
     total = {name: sum(getattr(queue, name) for queue in queues) for name in ("ready", "leased", "delayed", "dead")}
-    request = visit.request
+    sees_all = visit.key is None or ALL_QUEUES in visit.key.queues
     return visit.show(
         "now.html",
         problems=found["problems"],
@@ -37,8 +38,7 @@ async def show(visit: Visit) -> web.Response:
         queues=len(queues),
         total=total,
         busiest=[queue for queue in nlargest(BUSIEST, queues, key=lambda queue: queue.ready) if queue.ready],
-        url=request.app[SETTINGS].public_url or f"{request.scheme}://{request.host}",
-        auth="" if visit.key is None else " --user ID:SECRET",
+        flow=await read_charts(visit, "/v1/flow") if sees_all and queues else None,
     )
 
 

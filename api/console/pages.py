@@ -7,7 +7,10 @@ from aiohttp import web
 from trimaran.api.access.rights import Right
 from trimaran.api.console import (
     changes,
+    cluster,
     dead_letters,
+    first_steps,
+    keys,
     message,
     now,
     queue,
@@ -16,6 +19,7 @@ from trimaran.api.console import (
     schedules,
     search,
     send,
+    settings,
     sign_in,
     topics,
 )
@@ -26,6 +30,7 @@ PAGES: tuple[Page, ...] = (
     *now.PAGES,
     *queues.PAGES,
     *queue.PAGES,
+    *settings.PAGES,
     *send.PAGES,
     *message.PAGES,
     *dead_letters.PAGES,
@@ -33,7 +38,10 @@ PAGES: tuple[Page, ...] = (
     *schedules.PAGES,
     *topics.PAGES,
     *search.PAGES,
+    *cluster.PAGES,
+    *keys.PAGES,
     *changes.PAGES,
+    *first_steps.PAGES,
     *sign_in.PAGES,
 )
 OPEN = {(method, page.path): Right.OPEN for page in PAGES for method in ("GET", "POST")}

@@ -1,86 +1,71 @@
-"""A queue: its messages, who works on them, and its settings with what they mean."""
+"""A queue: its messages, its flow, and who works on it."""
 
 from __future__ import annotations
 
-import json
+import time
 from typing import Any
-from urllib.parse import quote
 
+import msgspec
 from aiohttp import web
 
-from trimaran.api.console import words
+from trimaran.api.access.rights import Right
+from trimaran.api.console.charts import read_charts
 from trimaran.api.console.visit import Page, Visit, path_of
-from trimaran.api.http.problem import Problem, invalid
-from trimaran.storage.settings import QueueSettings
+from trimaran.api.overview.problems import problem_out, queue_problems
+from trimaran.api.overview.queue_table import visible_queues
+from trimaran.cluster.client.errors import ClusterError
+from trimaran.cluster.client.problems import worst_first
 
 PAGE = 50
 """Messages on a page: their bodies are read for it."""
-_DEFAULTS = {name: getattr(QueueSettings(), name) for name in QueueSettings.__struct_fields__}
 
 
 async def show(visit: Visit) -> web.Response:
-    """The queue as it is."""
+    """List its messages, or those that contain a text."""
     name, asked = visit.named["queue"], visit.request.query
-    queue = await visit.look(path_of(name))
-    after, key = asked.get("after", ""), asked.get("key", "")
-    given = {"limit": PAGE, "after": after, "key": key}
-    wanted = {name: value for name, value in given.items() if value}
-    try:
-        messages = (await visit.look(path_of(name, "messages"), **wanted))["messages"]
-        given_up = await visit.look(path_of(name, "dead-letters"))
-    except Problem as problem:
-        if problem.status != 403:
-            raise
-        messages, given_up = None, {"groups": []}
-    found = await visit.look("/v1/problems")
-    return visit.show(
-        "queue.html",
-        queue=queue,
-        messages=messages,
-        message_key=key,
-        after=after,
-        page=PAGE,
-        holders=_holders(messages or []),
-        reasons=given_up["groups"],
-        problems=[each for each in found["problems"] if each.get("queue") == name],
-        meanings=words.meanings(),
-        defaults=_DEFAULTS,
+    summary = await _summary(visit)
+    contains, wanted = (
+        asked.get("contains", "").strip(),
+        {each: asked[each] for each in ("after", "key") if asked.get(each)},
     )
+    if contains:
+        found = await visit.look_here("/v1/search", queue=name, text=contains, after=wanted.get("after", 0))
+        return visit.show("queue_search.html", **summary, contains=contains, found=found)
+    messages = None
+    if visit.may(Right.RECEIVE):
+        messages = (await visit.look(path_of(name, "messages"), limit=PAGE, **wanted))["messages"]
+    return visit.show("queue.html", **summary, messages=messages, message_key=wanted.get("key", ""), page=PAGE)
 
 
-def _holders(messages: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Who holds messages, and how many of those that are shown."""
-    holders: dict[str, dict[str, Any]] = {}
-    for message in messages:
-        if message["state"] == "leased":
-            name, since, until = message.get("consumer", ""), message["last_delivered"], message["due"]
-            held = holders.setdefault(name, {"name": name, "count": 0, "since": since, "until": until})
-            held["count"] += 1
-            held["since"], held["until"] = min(held["since"], since), min(held["until"], until)
-    return sorted(holders.values(), key=lambda held: -held["count"])
+async def show_flow(visit: Visit) -> web.Response:
+    """Draw its rates, depth and age."""
+    return visit.show("queue_flow.html", **await _summary(visit))
 
 
-async def act(visit: Visit) -> web.Response:
-    """Change a setting, purge the queue, or delete it."""
-    name, form = visit.named["queue"], visit.form
-    here = f"/console/queues/{quote(name, safe='')}"
-    if form.get("do") == "set":
-        await visit.act("PATCH", path_of(name), {form.get("setting", ""): _value(form.get("value", ""))})
-        return visit.go(here, "set")
-    if form.get("name", "").strip() != name:
-        raise invalid("name", "this is not the queue's name", f"Nothing was done. Type {name} to say that you mean it.")
-    if form.get("do") == "delete":
-        await visit.act("DELETE", path_of(name))
-        return visit.go("/console/queues", "deleted")
-    await visit.act("POST", path_of(name, "purge"))
-    return visit.go(here, "purged")
+async def show_consumers(visit: Visit) -> web.Response:
+    """List who holds its messages, and the filters that they ask with."""
+    found = await visit.look(path_of(visit.named["queue"], "holders"))
+    return visit.show("queue_consumers.html", **await _summary(visit), **found)
 
 
-def _value(text: str) -> Any:
+async def _summary(visit: Visit) -> dict[str, Any]:
+    """Gather what stands on top of each of these pages."""
+    name = visit.named["queue"]
+    queue = await visit.look(path_of(name))
     try:
-        return json.loads(text)
-    except (ValueError, RecursionError):
-        return text
+        queues = await visible_queues(visit.request)
+    except ClusterError:
+        queues = []  # the leader has answered for the rest
+    # Not by GET /v1/problems, which tells of ten queues with the same problem, and perhaps not of this one.
+    names = (name, queue["settings"]["dead_letter_queue"])
+    related = [each for each in queues if each.queue in names or each.settings.dead_letter_queue == name]
+    found = worst_first(each for each in queue_problems(related, time.time_ns() // 1_000_000) if each.queue == name)
+    problems = msgspec.to_builtins([problem_out(each) for each in found])
+    return {"queue": queue, "problems": problems, "flow": await read_charts(visit, path_of(name, "flow"))}
 
 
-PAGES = (Page("/console/queues/{queue}", show, act),)
+PAGES = (
+    Page("/console/queues/{queue}", show),
+    Page("/console/queues/{queue}/flow", show_flow),
+    Page("/console/queues/{queue}/consumers", show_consumers),
+)

@@ -2,17 +2,25 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 from urllib.parse import quote, urlencode
 
 from aiohttp import web
 
 from trimaran.api.console.visit import Page, Visit, path_of
+from trimaran.api.overview import flow
+from trimaran.api.overview.flow_history import STEP_S, TIERS, FlowHistory, Rates, Sample, series_of
 from trimaran.api.overview.queue_table import visible_queues
+from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.operations.queues import QueueInfo
 
 PAGE = 100
+SPARK_EVERY = 3
+"""One sample in so many is drawn beside a queue: thirty points are enough for a line as long as a word."""
+SPARK_HEIGHT = 9
 SORTS: dict[str, Callable[[QueueInfo], Any]] = {
     "queue": lambda queue: queue.queue,
     "ready": lambda queue: queue.ready,
@@ -20,8 +28,6 @@ SORTS: dict[str, Callable[[QueueInfo], Any]] = {
     "delayed": lambda queue: queue.delayed,
     "dead": lambda queue: queue.dead,
     "oldest": lambda queue: -queue.oldest_ms if queue.oldest_ms else float("-inf"),
-    "sent": lambda queue: queue.counts.sent,
-    "acked": lambda queue: queue.counts.acked,
     "bytes": lambda queue: queue.bytes,
 }
 KINDS: dict[str, tuple[str, Callable[[QueueInfo], object]]] = {
@@ -37,10 +43,18 @@ async def show(visit: Visit) -> web.Response:
     asked, queues = visit.request.query, await visible_queues(visit.request)
     name, only = asked.get("name", ""), asked.get("only", "")
     sort, is_down = asked.get("sort", "queue"), asked.get("down") == "1"
-    sort, only = sort if sort in SORTS else "queue", only if only in KINDS else ""
+    history, rates, idle = visit.request.app[flow.HISTORY], None, Rates()
+    with suppress(ClusterError):  # the queues are shown without their flow then
+        rates = await history.rates(flow.now_s())
+
+    def rates_of(queue: QueueInfo) -> Rates:
+        return rates.get(series_of(queue), idle) if rates else idle
+
+    sorts = SORTS | {"in": lambda queue: rates_of(queue).in_per_s, "out": lambda queue: rates_of(queue).out_per_s}
+    sort, only = sort if sort in sorts else "queue", only if only in KINDS else ""
     part, is_chosen = name.strip().lower(), KINDS[only][1]
     found = [queue for queue in queues if part in queue.queue.lower() and is_chosen(queue)]
-    found.sort(key=SORTS[sort], reverse=is_down)
+    found.sort(key=sorts[sort], reverse=is_down)
     number = asked.get("page", "1")
     page = min(max(int(number) if number.isdecimal() and len(number) < 7 else 1, 1), max(1, -(-len(found) // PAGE)))
     shown = found[(page - 1) * PAGE : page * PAGE]
@@ -52,6 +66,8 @@ async def show(visit: Visit) -> web.Response:
     return visit.show(
         "queues.html",
         shown=shown,
+        rates={} if rates is None else {queue.queue: rates_of(queue) for queue in shown},
+        sparks={} if rates is None else await _sparks(history, shown),
         found=len(found),
         all=len(queues),
         first=(page - 1) * PAGE + 1,
@@ -64,6 +80,22 @@ async def show(visit: Visit) -> web.Response:
         is_down=is_down,
         query=query,
     )
+
+
+async def _sparks(history: FlowHistory, queues: list[QueueInfo]) -> dict[str, str]:
+    """Draw how many messages were ready lately, as points of a line, for each queue that had any."""
+    names, since_s = {series_of(queue): queue.queue for queue in queues}, flow.now_s() - TIERS[STEP_S]
+    found: dict[str, list[Sample]] = defaultdict(list)
+    with suppress(ClusterError):
+        for sample in await history.read(list(names), STEP_S, since_s, SPARK_EVERY):
+            found[names[sample.series]].append(sample)
+    return {
+        name: " ".join(
+            f"{(each.at_s - since_s) // STEP_S},{SPARK_HEIGHT * (1 - each.ready / top):.2g}" for each in samples
+        )
+        for name, samples in found.items()
+        if (top := max(each.ready for each in samples))
+    }
 
 
 async def act(visit: Visit) -> web.Response:

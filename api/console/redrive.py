@@ -6,9 +6,13 @@ from typing import Any
 
 from aiohttp import web
 
+from trimaran.api.console.forms import read_number
 from trimaran.api.console.visit import Page, Visit, path_of
 from trimaran.api.http.problem import Problem, invalid
 from trimaran.cluster.client.errors import ClusterError
+
+GROUPS_MAX = 50
+"""Reasons that are shown, the most frequent first: where each names its message there are a thousand."""
 
 
 async def show(visit: Visit) -> web.Response:
@@ -30,8 +34,8 @@ async def show(visit: Visit) -> web.Response:
     return visit.show(
         "redrive.html",
         queue=queue,
-        groups=found["groups"],
-        is_complete=found["complete"],
+        groups=found["groups"][:GROUPS_MAX],
+        is_complete=found["complete"] and len(found["groups"]) <= GROUPS_MAX,
         tasks=tasks,
         reason=reason,
         source=source,
@@ -54,7 +58,9 @@ async def act(visit: Visit) -> web.Response:
     path, here, task = path_of(queue, "redrive"), visit.request.path, form.get("task", "")
     if form.get("do") == "start":
         rate = form.get("rate", "")
-        limit = {"rate": {"messages": int(rate)}} if rate.isdecimal() and len(rate) < 8 else {}
+        limit: dict[str, Any] = {"rate": {"messages": int(rate)}} if rate.isdecimal() and len(rate) < 8 else {}
+        if not form.get("beyond"):
+            limit["last_id"] = read_number(form, "last_id")
         await visit.act("POST", path, _chosen(_reason(form), form.get("from", "")) | limit)
         return visit.go(here, "redriving")
     if not task.isdecimal():

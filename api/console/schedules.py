@@ -8,12 +8,14 @@ from aiohttp import web
 
 from trimaran.api.console.visit import Page, Visit
 
-SHOWN_MAX = 200
+SHOWN_MAX = 50
 
 
 async def show(visit: Visit) -> web.Response:
     """All of them, by name."""
-    found = (await visit.look("/v1/schedules", limit=SHOWN_MAX))["schedules"]
+    found = (await visit.look("/v1/schedules", limit=SHOWN_MAX, after=visit.request.query.get("after", "")))[
+        "schedules"
+    ]
     return visit.show("schedules.html", schedules=found, more=len(found) == SHOWN_MAX)
 
 

@@ -20,13 +20,14 @@ from yarl import URL
 
 from trimaran.api.access.authentication import GRANT, let_in
 from trimaran.api.access.foreign_pages import refuse_foreign
-from trimaran.api.access.rights import AccessKey
+from trimaran.api.access.rights import AccessKey, Need, Right
 from trimaran.api.console import words
 from trimaran.api.console.access import SignInNeededError, recognize
 from trimaran.api.console.forms import read_form
 from trimaran.api.http.problem import SERVER, Problem, invalid
 from trimaran.api.http.request import MSGPACK
 from trimaran.api.native.submit import CLIENT
+from trimaran.api.overview.flow import SPANS
 from trimaran.cluster.client.errors import ClusterError
 
 PLACE = Path(__file__).parent
@@ -84,14 +85,27 @@ class Visit:
         """The access key of whoever looks; None as long as there are no keys."""
         return self.request[GRANT].key if GRANT in self.request else None
 
+    def may(self, right: Right) -> bool:
+        """Whether whoever looks has a right: pages offer no button that would be refused."""
+        return GRANT in self.request and self.request[GRANT].allows(Need(right))
+
     async def look(self, path: str, **asked: object) -> Any:
         """Ask the API for something, and this node's own replica if there is no leader."""
+        found = await self.look_at_leader(path, **asked)
+        return await self.look_here(path, **asked) if found is None else found
+
+    async def look_at_leader(self, path: str, **asked: object) -> Any:
+        """Ask the API for something; None if no leader answers."""
         client = self.request.app[CLIENT]
         if not self.is_stale and client.status().shards[0].leader is not None and self.request[GRANT].error is None:
             with suppress(ClusterError, TimeoutError):
                 async with asyncio.timeout(PATIENCE_S):
                     return await self._call("GET", path, asked)
         self.is_stale = True
+        return None
+
+    async def look_here(self, path: str, **asked: object) -> Any:
+        """Ask the API for what this node itself knows."""
         return await self._call("GET", path, {**asked, "consistency": "local"})
 
     async def act(self, method: str, path: str, document: object = None, **headers: str) -> Any:
@@ -116,7 +130,8 @@ class Visit:
         request._match_info = match
         request[GRANT] = self.request[GRANT]
         resource = match.route.resource
-        assert resource is not None, "pages ask for what there is"
+        if resource is None:  # the router takes no braces in a name
+            raise invalid("name", "nothing can be called so", "Use A-Z a-z 0-9 _ and -.")
         response = await let_in(request, app[RIGHTS][method, resource.canonical], match.handler)
         assert isinstance(response, web.Response)
         return msgspec.msgpack.decode(response.body) if response.body else None  # type: ignore[arg-type]
@@ -136,6 +151,7 @@ class Visit:
                 cluster=cluster,
                 leader=None if is_alone else cluster.shards[0].leader,
                 key=self.key,
+                may=self.may,
                 done=DONE.get(self.request.query.get("done", "")),
                 is_stale=self.is_stale,
                 once=secrets.token_urlsafe(12),
@@ -163,7 +179,10 @@ DONE = {
     "redriving": "The messages are on their way.",
     "stopped": "Stopped. What was moved stays where it is: undo moves it back.",
     "undoing": "The messages are moved back.",
-    "set": "The settings are saved.",
+    "scrubbing": "The scrub has begun. Each node says here when it is through.",
+    "added": "The node is a member. It votes once it holds everything.",
+    "removed": "The node is removed, and serves no more: stop it.",
+    "revoked": "The key is revoked.",
     "paused": "The schedule is paused: it sends nothing until it goes on.",
     "going": "The schedule goes on.",
 }
@@ -221,11 +240,12 @@ def _templates() -> Environment:
     found = Environment(
         loader=FileSystemLoader(PLACE),
         autoescape=True,
+        auto_reload=False,
         undefined=StrictUndefined,
         trim_blocks=True,
         lstrip_blocks=True,
         finalize=words.visible,
     )
     found.filters |= words.FILTERS
-    found.globals |= {"console": words.version(PLACE), "path_of": path_of}
+    found.globals |= {"console": words.version(PLACE), "path_of": path_of, "spans": SPANS, "Right": Right}
     return found

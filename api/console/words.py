@@ -10,7 +10,6 @@ from collections.abc import Callable
 from datetime import UTC, datetime
 from functools import lru_cache
 from pathlib import Path
-from typing import Any
 
 from markupsafe import Markup
 
@@ -79,6 +78,15 @@ def number(value: int) -> str:
     return f"{value:,}"
 
 
+def amount(value: float) -> str:
+    """A rate or a count, as short as an axis needs it: 0.25, 4.5, 1,200, 60k, 2.5M."""
+    if value >= 999_500:
+        return f"{round(value / 1e6, 1):g}M"
+    if value >= 10_000:
+        return f"{value / 1000:.3g}k"
+    return f"{value:,.0f}" if value >= 10 else f"{value:.2g}"
+
+
 def size(count: int) -> str:
     """Bytes in the largest unit that leaves a whole number."""
     amount, unit = float(count), "B"
@@ -104,19 +112,10 @@ def json_text(value: object) -> str:
     return json.dumps(value, ensure_ascii=False)
 
 
-def setting(value: Any, name: str) -> str:
-    """The value of a queue's setting."""
-    if value is None or value in ({}, []):
-        return "–"
-    if isinstance(value, bool):
-        return "yes" if value else "no"
-    if isinstance(value, dict):
-        return ", ".join(f"{key}: {setting(each, key)}" for key, each in value.items())
-    if isinstance(value, list):
-        return ", ".join(value)
-    if isinstance(value, int):
-        return span(value) if name.endswith("_ms") else size(value) if "bytes" in name else number(value)
-    return str(value)
+def around(excerpt: str, text: str) -> tuple[str, str, str]:
+    """An excerpt in three parts: before a text, the text, and after it."""
+    found = re.search(re.escape(text), excerpt, re.IGNORECASE)
+    return (excerpt, "", "") if found is None else (excerpt[: found.start()], found[0], excerpt[found.end() :])
 
 
 def meanings() -> list[tuple[list[str], str]]:
@@ -134,6 +133,6 @@ def version(place: Path) -> str:
     return digest.hexdigest()[:12]
 
 
-_FILTERS = (span, age, ago, clock, number, size, one_line, json_text, setting)
+_FILTERS = (span, age, ago, clock, number, size, one_line, json_text, amount, around)
 FILTERS: dict[str, Callable[..., object]] = {each.__name__: each for each in _FILTERS}
 """What templates call by these names."""

@@ -10,7 +10,10 @@ from aiohttp import web
 
 from trimaran.api.access.authentication import admitted
 from trimaran.api.native.submit import look_on
+from trimaran.cluster.client.errors import ClusterError
+from trimaran.storage.operations.entry import Outcome, Query
 from trimaran.storage.operations.queues import ListQueues, QueueInfo, QueueList
+from trimaran.storage.operations.refusals import Refused
 
 PAGE = 250
 """Queues that are read at a time: the replica goes on to serve between two pages."""
@@ -59,11 +62,19 @@ class QueueTable:
             task.exception()  # those who wait are told; nobody else is
 
 
+async def read_own(request: web.Request, query: Query) -> Outcome:
+    """Ask this node's replica what it only refuses when it is damaged. Raises `ClusterError` then."""
+    found = (await look_on(request, query)).outcome
+    if isinstance(found, Refused):
+        raise ClusterError("not_done", "this node's replica is damaged")
+    return found
+
+
 async def _read_all(request: web.Request, patterns: list[str]) -> list[QueueInfo]:
     queues: list[QueueInfo] = []
     while True:
         after = queues[-1].queue if queues else ""
-        found = (await look_on(request, ListQueues(after, PAGE, patterns, oldest=True))).outcome
+        found = await read_own(request, ListQueues(after, PAGE, patterns, oldest=True))
         assert isinstance(found, QueueList)
         if not found.queues:
             return queues

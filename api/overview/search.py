@@ -22,7 +22,7 @@ from trimaran.api.native.message_format import State
 from trimaran.api.native.message_options import check_text
 from trimaran.api.native.submit import look_on
 from trimaran.api.openapi.route import AFTER_ID, Route, in_query
-from trimaran.api.overview.queue_table import visible_queues
+from trimaran.api.overview.queue_table import read_own, visible_queues
 from trimaran.storage.limits import KEY_BYTES_MAX
 from trimaran.storage.operations.parties import Kind, ListParties, PartyList
 from trimaran.storage.operations.refusals import Refused
@@ -102,7 +102,7 @@ async def _find_messages(request: web.Request, text: str) -> list[FoundMessage]:
         return []  # who only sends sees no messages
     found, wanted = list[FoundMessage](), request[GRANT].bound(wanted)
     while len(found) < FOUND_MAX:
-        look = (await look_on(request, wanted)).outcome
+        look = await read_own(request, wanted)
         assert isinstance(look, MessagesFound)
         found += look.messages
         if look.is_complete:
@@ -116,7 +116,7 @@ async def _find_messages(request: web.Request, text: str) -> list[FoundMessage]:
 async def _find_parties(request: web.Request, kind: Kind, part: str) -> list[str]:
     found, wanted = list[str](), request[GRANT].bound(ListParties(kind))
     while len(found) < FOUND_MAX:
-        page = (await look_on(request, wanted)).outcome
+        page = await read_own(request, wanted)
         assert isinstance(page, PartyList)
         if not page.parties:
             break

@@ -7,7 +7,10 @@ import pytest
 
 from tests.api.asking import ask
 from tests.api.fake_client import Gateway, gateway
-from trimaran.api.overview import queue_table
+from tests.api.recorded import recorded
+from trimaran.api.overview import flow_history, queue_table
+
+__all__ = ["recorded"]
 
 
 @pytest.fixture(autouse=True)
@@ -15,6 +18,7 @@ def always_read(monkeypatch: pytest.MonkeyPatch) -> None:
     """Read all queues whenever they are asked for: how long they are kept depends on how busy the machine is."""
     monkeypatch.setattr(queue_table, "REST", 0)
     monkeypatch.setattr(queue_table, "SLOW_S", math.inf)
+    monkeypatch.setattr(flow_history, "PATIENCE_S", 60)
 
 
 @pytest.fixture

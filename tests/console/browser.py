@@ -11,16 +11,18 @@ import shutil
 import subprocess
 import sys
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from threading import Thread
 from typing import Any
 
 from aiohttp import ClientSession, ClientWebSocketResponse
 
 PACKAGE = "chromium"
 INSTALL_S = 600
-PATIENCE_S = 20.0
+PATIENCE_S = 60.0
+POLL_S = 0.02
 FLAGS = (
     "--headless",
     "--no-sandbox",
@@ -49,6 +51,10 @@ def install() -> None:
         sys.stderr.write(f"==> that failed, so pages will not be looked at in a browser: {error}\n")
 
 
+class RefusedError(Exception):
+    """The browser did not do what it was told."""
+
+
 class Tab:
     """A page in the browser. `complaints`: what the browser says is wrong with it, its script's errors as well."""
 
@@ -68,7 +74,8 @@ class Tab:
                 elif told.get("method") == "Runtime.exceptionThrown":
                     self.complaints.append(str(told["params"]["exceptionDetails"]))
                 elif told.get("id") == self._number:
-                    assert "error" not in told, told
+                    if "error" in told:
+                        raise RefusedError(told)
                     return told["result"]
 
     async def run(self, script: str) -> Any:
@@ -94,13 +101,16 @@ class Tab:
     async def until(self, condition: str) -> None:
         """Wait until something is so in the page."""
         async with asyncio.timeout(PATIENCE_S):
-            while not await self.run(condition):
-                await self.run("new Promise(requestAnimationFrame)")
+            while True:
+                with suppress(RefusedError):  # one page gave way to the next while it was asked
+                    if await self.run(condition):
+                        return
+                await asyncio.sleep(POLL_S)
 
     async def press(self, *keys: str) -> None:
-        """Press keys, one after the other: Tab, Enter, or a character."""
+        """Press keys, one after the other: Tab, Enter, ArrowLeft, or a character."""
         for key in keys:
-            text = {"Enter": "\r", "Tab": ""}.get(key, key)
+            text = {"Enter": "\r", "Tab": "", "ArrowLeft": ""}.get(key, key)
             code = {"Enter": 13, "Tab": 9}.get(key, 0)
             pressed: dict[str, Any] = {"key": key, "windowsVirtualKeyCode": code} | ({"text": text} if text else {})
             await self.tell("Input.dispatchKeyEvent", type="keyDown" if text else "rawKeyDown", **pressed)
@@ -117,6 +127,7 @@ class Browser:
         assert self._process.stderr is not None
         said = next(line for line in self._process.stderr if "ws://" in line)
         self._address = said.split("ws://")[1].split("/")[0]
+        Thread(target=self._process.stderr.read, daemon=True).start()  # a full pipe would stop it
 
     @asynccontextmanager
     async def tab(self) -> AsyncIterator[Tab]:
@@ -130,6 +141,7 @@ class Browser:
                     await tab.tell(f"{domain}.enable")
                 yield tab
                 assert tab.complaints == []
+            await http.get(f"/json/close/{made['id']}")  # else it goes on asking a port that others may get
 
     def close(self) -> None:
         """End it."""

@@ -1,3 +1,20 @@
-from tests.api.conftest import always_read
+from __future__ import annotations
 
-__all__ = ["always_read"]
+from collections.abc import Iterator
+
+import pytest
+
+from tests.api.conftest import always_read, recorded
+from tests.console import browser
+
+__all__ = ["always_read", "recorded"]
+
+
+@pytest.fixture(scope="module")
+def chromium() -> Iterator[browser.Browser]:
+    program = browser.find()
+    if program is None:
+        pytest.skip("pages are looked at with Chromium: python -m tests.console.browser")
+    opened = browser.Browser(program)
+    yield opened
+    opened.close()

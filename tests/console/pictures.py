@@ -1,63 +1,130 @@
-"""Pictures of the console for the documentation, of a made-up shop whose bank does not answer: `make pictures`."""
+"""Pictures of the console for the documentation, of a made-up shop on a bad day: `make pictures`.
+
+Its last two hours are played through the real rules and the real recorder, by a clock that is stepped.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import base64
 import json
+import math
+import random
 import sys
 import time
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, closing
 from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+from unittest.mock import patch
 
-from tests.api.asking import ask, receipts
-from tests.api.fake_client import Gateway, gateway
+from tests.api.fake_client import Gateway
+from tests.api.keys import keyed_gateway
 from tests.console import browser
+from trimaran.api.overview.flow_history import STEP_S, FlowHistory
+from trimaran.api.overview.flow_recorder import FlowRecorder
 from trimaran.cluster.client.problems import Dates, find_problems
 from trimaran.cluster.client.status import NodeStatus, ShardStatus, Status
+from trimaran.cluster.network.wire import ScrubReport
 
 PLACE = Path(__file__).parents[2] / "docs" / "pictures"
 PICTURES = {
-    "console-now": ("", "light", 620),
-    "console-message": ("/queues/payments-dead/messages/1", "dark", 800),
+    "now": ("?span=2h", "light"),
+    "queues": ("/queues?sort=ready&down=1", "light"),
+    "flow": ("/queues/orders/flow?span=2h", "dark"),
+    "message": ("/queues/payments-dead/messages/1", "dark"),
+    "dead-letters": ("/dead-letters/payments-dead", "light"),
+    "cluster": ("/cluster", "light"),
 }
-"""Page, theme and height of each."""
+"""Page and theme of each."""
+WIDTH = 1280
 MINUTE_MS = 60_000
 
 
-async def fill(node: Gateway) -> None:
-    """Open the shop, and let its bank fail."""
-    client = node.client
-    client.now_ms = round(time.time() * 1000) - 50 * MINUTE_MS
+async def ask(node: Gateway, method: str, path: str, document: object) -> Any:
+    """Ask the API."""
+    async with node.http.request(method, path, json=document, raise_for_status=True) as answer:
+        return await answer.json()
+
+
+async def work(node: Gateway, queue: str, sent: int, taken: int) -> None:
+    """Send some messages, and finish some."""
+    path = f"/v1/queues/{queue}"
+    await ask(node, "POST", f"{path}/messages", {"messages": [{"body": '{"item": "sloop", "oars": 2}'}] * sent})
+    if taken:
+        held = (await ask(node, "POST", f"{path}/receive", {"max": taken}))["messages"]
+        await ask(node, "POST", f"{path}/ack", {"receipts": [message["receipt"] for message in held]})
+
+
+async def pay(node: Gateway) -> None:
+    """Send payments."""
+    for number in range(7000, 7012):
+        body = {"order": number, "amount": "149.00", "currency": "EUR"}
+        message = {"body": json.dumps(body), "key": f"order-{number}", "producer": "shop"}
+        await ask(node, "POST", "/v1/queues/payments/messages", message)
+
+
+async def fail_payments(node: Gateway) -> None:
+    """Fail those that are ready."""
+    for count, reason in ((3, "the card has expired"), (9, "the bank did not answer in 10 s")):
+        taken = await ask(node, "POST", "/v1/queues/payments/receive", {"max": count, "consumer": "payer-2"})
+        failed = {"receipts": [message["receipt"] for message in taken["messages"]], "reason": reason}
+        await ask(node, "POST", "/v1/queues/payments/nack", failed | {"delay_ms": MINUTE_MS})
+
+
+async def play(node: Gateway, recorder: FlowRecorder, end_s: int) -> None:
+    """Let the workers of orders fail and catch up, those of thumbnails stop, and the bank fall silent."""
+    client, chance = node.client, random.Random(7)
+    client.now_ms = 1000 * end_s - 121 * MINUTE_MS
     settings = {"attempts_max": 3, "dead_letter_queue": "payments-dead", "history_ms": 86_400_000}
     for name in ("payments", "payments-dead", "orders", "mails", "thumbnails", "invoices"):
         await ask(node, "PUT", f"/v1/queues/{name}", settings if name == "payments" else {})
-    for number in range(12):
-        body = {"order": 7000 + number, "amount": "149.00", "currency": "EUR", "lines": [{"item": "sloop", "count": 1}]}
-        message = {"body": json.dumps(body), "key": f"order-{7000 + number}", "producer": "shop"}
-        await ask(node, "POST", "/v1/queues/payments/messages", message)
-    for _ in range(3):
-        wish = {"max": 12, "consumer": "payer-2"}
-        taken = (await ask(node, "POST", "/v1/queues/payments/receive", wish))["messages"]
-        client.now_ms += 10_000
-        failed = {"receipts": [message["receipt"] for message in taken], "reason": "the bank did not answer in 10 s"}
-        await ask(node, "POST", "/v1/queues/payments/nack", failed | {"delay_ms": 2 * MINUTE_MS})
-        client.pass_time(2 * MINUTE_MS)
-    client.pass_time(20 * MINUTE_MS)
-    for count, name in ((1840, "thumbnails"), (212, "orders"), (37, "mails")):
-        for start in range(0, count, 500):
-            batch = [{"body": "{}"}] * min(500, count - start)
-            await ask(node, "POST", f"/v1/queues/{name}/messages", {"messages": batch})
-    client.now_ms = round(time.time() * 1000) - 4000
-    for name in ("orders", "mails"):
-        await receipts(node, name, 25, lease_ms=10 * MINUTE_MS)
+    while client.now_ms < 1000 * end_s:
+        client.pass_time(1000 * STEP_S)
+        ago = (1000 * end_s - client.now_ms) / MINUTE_MS
+        orders = round(100 + 15 * math.sin(ago / 9) + chance.uniform(-25, 25))
+        await work(node, "orders", orders, 10 if 30 < ago < 55 else chance.randint(150, 170))
+        await work(node, "thumbnails", chance.randint(8, 20), 0 if ago < 23 else 30)
+        await work(node, "mails", 150 if ago % 4 == 1 else 5, 18)
+        if ago == 14:
+            await pay(node)
+        if ago in (14, 12, 10):
+            await fail_payments(node)
+        await recorder.sample(client.now_ms // 1000, client.now_ms / 1000)
+    for number in range(1, 4):
+        wish = {"max": 8, "consumer": f"packer-{number}", "lease_ms": 10 * MINUTE_MS}
+        await ask(node, "POST", "/v1/queues/orders/receive", wish)
 
 
 def lose_a_node(node: Gateway) -> None:
     """Have the third node be silent."""
-    nodes = [NodeStatus(name, "", name != "n3") for name in ("n1", "n2", "n3")]
-    shard, dates = ShardStatus(0, "n2", 4, 9, 9), Dates(lambda: round(time.time() * 1000) - 4 * MINUTE_MS)
+    index, now_ms = node.client.store.last_index, node.client.now_ms
+    scrub = ScrubReport(ended_ms=now_ms - 95 * MINUTE_MS)
+    nodes = [NodeStatus(f"n{each}", f"10.0.0.{each}:7800", True, held_index=index, scrub=scrub) for each in (1, 2)]
+    nodes.append(NodeStatus("n3", "10.0.0.3:7800", False, held_index=index - 212))
+    shard = ShardStatus(0, "n2", 4, index, index)
     node.client.status = lambda: Status("n1", nodes, [shard])  # type: ignore[method-assign]
-    node.client.found = dates.date(find_problems(nodes, shard))
+    node.client.found = Dates(lambda: now_ms - 4 * MINUTE_MS).date(find_problems(nodes, shard))
+
+
+@asynccontextmanager
+async def shop() -> AsyncIterator[Gateway]:
+    """The shop's node, at the end of these two hours."""
+    with TemporaryDirectory(prefix="trimaran-") as place:
+        path, end_s = Path(place) / "flow.db", int(time.time())
+        async with keyed_gateway(flow_file=path) as node:
+            await play(node, FlowRecorder(node.client, FlowHistory(path)), end_s)
+            lose_a_node(node)
+            with patch("time.time", lambda: end_s):  # however long the play took
+                yield node
+
+
+async def take(tab: browser.Tab, width: int) -> bytes:
+    """Take a picture of the page, without its footer."""
+    height = await tab.run("Math.ceil(document.getElementById('page').getBoundingClientRect().bottom) + 24")
+    clip = {"x": 0, "y": 0, "width": width, "height": height, "scale": 1}
+    return base64.b64decode((await tab.tell("Page.captureScreenshot", clip=clip, captureBeyondViewport=True))["data"])
 
 
 async def main() -> int:
@@ -66,17 +133,11 @@ async def main() -> int:
     if program is None:
         sys.stderr.write("pictures are taken with Chromium: python -m tests.console.browser\n")
         return 1
-    PLACE.mkdir(exist_ok=True)
-    opened = browser.Browser(program)
-    async with gateway() as node, opened.tab() as tab:
-        await fill(node)
-        lose_a_node(node)
-        for name, (path, theme, height) in PICTURES.items():
-            await tab.go(f"http://127.0.0.1:{node.port}/console{path}", theme=theme, width=1100)
-            clip = {"x": 0, "y": 0, "width": 1100, "height": height, "scale": 1}
-            shot = await tab.tell("Page.captureScreenshot", clip=clip, captureBeyondViewport=True)
-            (PLACE / f"{name}.png").write_bytes(base64.b64decode(shot["data"]))
-    opened.close()
+    with closing(browser.Browser(program)) as opened:
+        async with shop() as node, opened.tab() as tab:
+            for name, (path, theme) in PICTURES.items():
+                await tab.go(f"http://127.0.0.1:{node.port}/console{path}", theme=theme, width=WIDTH)
+                (PLACE / f"console-{name}.png").write_bytes(await take(tab, WIDTH))
     return 0
 
 

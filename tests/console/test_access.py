@@ -86,7 +86,8 @@ async def test_a_key_sees_and_does_here_what_it_may_by_the_api(visitor: Visitor)
     page = await visitor.look("/queues/shop-a", Cookie=cookie)
     assert (page.status, "hush" in page.text) == (200, False), "a producer does not read messages"
     for path, form in (
-        ("/queues/shop-a", {"do": "purge", "name": "shop-a"}),
+        ("/queues/shop-a/settings", {"do": "purge", "name": "shop-a", "last_id": "1"}),
+        ("/queues/shop-a/settings", {"do": "save", "attempts_max": "1", "was.attempts_max": "0"}),
         ("/queues/shop-a/messages/1", {"do": "cancel"}),
         ("/queues", {"queue": "mine"}),
     ):
@@ -95,16 +96,16 @@ async def test_a_key_sees_and_does_here_what_it_may_by_the_api(visitor: Visitor)
 
 
 async def test_no_other_site_has_anything_done(visitor: Visitor) -> None:
-    cookie, form = await signed_in(visitor, ADMIN), {"do": "purge", "name": "other"}
+    cookie, form = await signed_in(visitor, ADMIN), {"do": "purge", "name": "other", "last_id": "1"}
     for foreign in (
         {"Sec_Fetch_Site": "cross-site"},
         {"Sec_Fetch_Site": "same-site"},
         {"Sec_Fetch_Site": "", "Origin": "https://evil.example"},
         {"Sec_Fetch_Site": "", "Origin": "null"},
     ):
-        assert (await visitor.send("/queues/other", form, Cookie=cookie, **foreign)).status == 403
+        assert (await visitor.send("/queues/other/settings", form, Cookie=cookie, **foreign)).status == 403
     own = {"Sec_Fetch_Site": "", "Origin": f"http://127.0.0.1:{visitor.node.port}"}
-    assert (await visitor.send("/queues/other", form, Cookie=cookie, follow=False, **own)).status == 303
+    assert (await visitor.send("/queues/other/settings", form, Cookie=cookie, follow=False, **own)).status == 303
 
 
 async def test_without_keys_browsers_on_this_machine_are_let_in_by_its_own_name() -> None:

@@ -2,20 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import re
 
 import pytest
 
 from tests.api.asking import ask, send
-from tests.console import browser
-from tests.console.browser import AXE, Browser
+from tests.api.recorded import Recorded
+from tests.console.browser import AXE, Browser, Tab
 from tests.console.test_pages import filled
-from tests.console.visitor import visited
+from tests.console.visitor import Visitor, visited
+from trimaran.api.console import pages
 
 PAGES = (
     "",
     "/queues",
     "/queues/jobs",
+    "/queues/jobs?contains=alert",
+    "/queues/jobs/flow",
+    "/queues/jobs/consumers",
+    "/queues/jobs/settings",
     "/queues/jobs/messages/2",
     "/queues/jobs/send?like=2",
     "/dead-letters",
@@ -23,40 +28,84 @@ PAGES = (
     "/schedules",
     "/topics",
     "/topics/t?try=yes",
+    "/cluster",
+    "/access",
+    "/first-steps",
     "/changes",
-    "/search?text=jobs",
+    "/search?text=job",
     "/sign-in",
 )
 
 WRONG = "violations.map((each) => [each.id, ...each.nodes.map((node) => node.html)])"
 
 
-@pytest.fixture(scope="module")
-def chromium() -> Iterator[Browser]:
-    program = browser.find()
-    if program is None:
-        pytest.skip("pages are looked at with Chromium: python -m tests.console.browser")
-    opened = Browser(program)
-    yield opened
-    opened.close()
+UNREACHED = """[...document.querySelectorAll("a, button, input, select, textarea, summary, [tabindex='0']")]
+    .filter((each) => each.checkVisibility() && !each.disabled)
+    .filter((each) => (each.focus(), document.activeElement !== each || each.tabIndex < 0))
+    .map((each) => each.outerHTML)"""
 
 
-async def test_pages_fit_obey_their_policy_and_can_be_used_by_everybody(chromium: Browser) -> None:
+def test_no_page_is_left_out() -> None:
+    looked_at = [f"/console{path.partition('?')[0]}" for path in (*PAGES, "/", "/sign-out")]  # these lead to others
+    for page in pages.PAGES:
+        assert any(re.fullmatch(re.sub(r"{\w+}", "[^/]+", page.path), path) for path in looked_at), page.path
+
+
+async def faults(tab: Tab) -> list[object]:
+    """Find what keeps anybody from using the page that is open, with all of it unfolded."""
+    assert await tab.run("getComputedStyle(document.body).marginTop") == "0px", "the style is loaded"
+    await tab.run("isPaused = true; document.querySelectorAll('details').forEach((each) => (each.open = true))")
+    await tab.run(AXE.read_text() + "; 0")
+    found: list[object] = []
+    for theme, width, rules in (("light", 1280, "{}"), ("dark", 390, "{runOnly: ['color-contrast']}")):
+        await tab.appear(theme, width)
+        if await tab.run("document.documentElement.scrollWidth") > width:
+            found.append(f"wider than {width}")
+        found += await tab.run(f"axe.run({rules}).then(({{violations}}) => {WRONG})")
+    return [*found, *await tab.run(UNREACHED)]
+
+
+async def test_pages_fit_obey_their_policy_and_can_be_used_by_everybody(chromium: Browser, recorded: Recorded) -> None:
     if not AXE.exists():
         pytest.skip("that everybody can use a page is checked with axe: python -m tests.clients.npm")
-    async with visited() as visitor, chromium.tab() as tab:
-        await filled(visitor)
-        found: list[object] = []
+    await filled(Visitor(recorded.node))
+    for _ in range(3):
+        await recorded.step()
+    url, found = f"http://127.0.0.1:{recorded.node.port}/console", {}
+    async with chromium.tab() as tab:
         for path in PAGES:
-            await tab.go(f"http://127.0.0.1:{visitor.node.port}/console{path}")
-            assert await tab.run("getComputedStyle(document.body).marginTop") == "0px", "the style is loaded"
-            await tab.run(AXE.read_text() + "; 0")
-            for theme, width, rules in (("light", 1280, "{}"), ("dark", 390, "{runOnly: ['color-contrast']}")):
-                await tab.appear(theme, width)
-                assert await tab.run("document.documentElement.scrollWidth") <= width, f"{path} is too wide"
-                wrong = await tab.run(f"axe.run({rules}).then(({{violations}}) => {WRONG})")
-                found += [(path, theme, each) for each in wrong]
-        assert found == []
+            await tab.go(url + path)
+            found[path] = await faults(tab)
+        for path, field, answer in (
+            ("/queues/jobs/settings", "attempts_max", "would change"),
+            ("/access", "note", "Copy it"),
+        ):
+            await tab.go(url + path)
+            await tab.run(f"document.querySelector('[name={field}]').focus()")
+            await tab.press("7", "Enter")
+            await tab.until(f"document.readyState === 'complete' && document.body.innerText.includes('{answer}')")
+            found[answer] = await faults(tab)
+        await tab.go(f"{url}/access")
+        assert "Revoke" in await tab.run("document.body.innerText")
+        found["keys"] = await faults(tab)
+    assert {path: wrong for path, wrong in found.items() if wrong} == {}
+
+
+async def test_charts_are_read_by_keyboard_and_a_page_can_be_paused(chromium: Browser, recorded: Recorded) -> None:
+    ready = "document.querySelector('.reading.ready b').textContent"
+    await recorded.step(sent=30)
+    await recorded.step(sent=40)
+    async with chromium.tab() as tab:
+        await tab.go(f"http://127.0.0.1:{recorded.node.port}/console/queues/jobs/flow")
+        await tab.run("document.querySelector('.charts svg').focus()")
+        await tab.press("p", "ArrowLeft")
+        assert await tab.run(ready) == "30"
+        await tab.press("Tab")
+        await recorded.step(sent=5)
+        await tab.run("refresh()")
+        assert await tab.run(ready) == "70"
+        await tab.press("p")
+        await tab.until(f"{ready} === '75'")
 
 
 async def test_a_message_is_found_and_cancelled_by_keyboard_alone(chromium: Browser) -> None:
@@ -99,4 +148,5 @@ async def test_an_open_page_says_that_its_node_has_gone(chromium: Browser) -> No
         await tab.run("refresh()")
         told = await tab.run("getComputedStyle(document.querySelector('.who'), '::before').content")
         assert "does not answer" in told
+        assert "This page is as of" in await tab.run("document.body.innerText")
         tab.complaints.clear()  # the browser says so, too

@@ -85,7 +85,19 @@ async def test_it_opens_without_a_leader_says_so_and_shows_what_the_node_holds()
     async with visited() as visitor:
         await send(visitor.node, "jobs", "the body")
         visitor.node.client.has_leader, visitor.node.client.fails_with = False, unknown()
-        for path in ("", "/queues", "/queues/jobs", "/queues/jobs/messages/1", "/dead-letters", "/dead-letters/jobs"):
+        of_queue = [
+            f"/queues/jobs{each}" for each in ("", "/messages/1", "/flow", "/consumers", "/settings", "?contains=b")
+        ]
+        for path in (
+            "",
+            "/queues",
+            *of_queue,
+            "/dead-letters",
+            "/dead-letters/jobs",
+            "/cluster",
+            "/access",
+            "/first-steps",
+        ):
             page = await visitor.look(path)
             assert page.status == 200, path
             assert "Nobody leads now" in page.text
@@ -271,14 +283,15 @@ async def test_a_queue_is_made_set_purged_and_deleted_by_its_name_and_never_repl
         assert (await ask(visitor.node, "GET", "/v1/queues/kept"))["settings"]["lease_ms"] == 7000
 
         await send(visitor.node, "new", "x")
-        page = await visitor.look("/queues/new")
-        await visitor.send("/queues/new", page.form(do="set") | {"setting": "lease_ms", "value": "9000"})
+        page = await visitor.look("/queues/new/settings")
+        shown = await visitor.send("/queues/new/settings", page.form(do="review") | {"lease_ms": "9000"})
+        await visitor.send("/queues/new/settings", shown.form(do="save"))
         assert (await ask(visitor.node, "GET", "/v1/queues/new"))["settings"]["lease_ms"] == 9000
         form = page.form(do="purge")
-        assert (await visitor.send("/queues/new", form | {"name": "nwe"})).status == 400
+        assert (await visitor.send("/queues/new/settings", form | {"name": "nwe"})).status == 400
         assert (await ask(visitor.node, "GET", "/v1/queues/new"))["ready"] == 1
-        assert "is purged" in (await visitor.send("/queues/new", form | {"name": "new"})).text
-        await visitor.send("/queues/new", form | {"name": "new", "do": "delete"})
+        assert "is purged" in (await visitor.send("/queues/new/settings", form | {"name": "new"})).text
+        await visitor.send("/queues/new/settings", form | {"name": "new", "do": "delete"})
         assert (await ask(visitor.node, "GET", "/v1/queues/new")).status == 404
 
 
@@ -344,6 +357,9 @@ async def test_what_makes_no_sense_is_refused_and_no_mistake_of_the_node() -> No
         for path in ("/queues/jobs/messages/a%2Fb", "/queues/jobs/messages/1%3Fx", "/queues/jobs/send?like=..%2F.."):
             assert (await visitor.look(path)).status == 400, path
         for value in ("[" * 100_000, '{"a": "\\ud800"}', '{"a": 99999999999999999999}'):
-            told = {"do": "set", "setting": "lease_ms", "value": value}
-            for where, form in (("/queues/jobs/send", {"body": "x", "attributes": value}), ("/queues/jobs", told)):
+            told = {"do": "save", "tags": value[:10_000]}
+            for where, form in (
+                ("/queues/jobs/send", {"body": "x", "attributes": value}),
+                ("/queues/jobs/settings", told),
+            ):
                 assert (await visitor.send(where, form)).status == 400, value[:30]

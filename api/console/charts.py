@@ -1,0 +1,122 @@
+"""Charts of a flow, drawn at the server: they are full when the page opens, and need no script."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Sequence
+from datetime import UTC, datetime
+from typing import Any, NamedTuple
+
+from trimaran.api.console import words
+from trimaran.api.console.visit import Visit
+from trimaran.api.http.problem import Problem
+from trimaran.api.overview import flow
+from trimaran.api.overview.flow_history import Rates
+from trimaran.cluster.client.errors import ClusterError
+
+WIDTH, HEIGHT = 600, 100
+"""The grid that lines are drawn on; the browser stretches it."""
+GAP_STEPS = 2
+"""Samples further apart are not joined: a line would claim to know what happened while the node was away."""
+_ROUND_COUNTS = [first * 10**power for power in range(18) for first in (2, 4, 6, 10)]
+_ROUND_TIMES = [1000 * seconds for seconds in (2, 10, 30, 60, 240, 600, 1800, 3600, 7200, 21_600, 43_200, 86_400)]
+_ROUND_TIMES += [86_400_000 * days for days in _ROUND_COUNTS]
+"""Tops of axes, whose halves are round as well."""
+
+
+class Line(NamedTuple):
+    """A line and the area below it as SVG paths, and the value of each sample in words."""
+
+    name: str
+    path: str
+    area: str
+    values: list[str]
+
+
+class Chart(NamedTuple):
+    """Lines on one axis, which has `marks` from the top down."""
+
+    title: str
+    lines: list[Line]
+    marks: list[str]
+    peak: str
+
+
+class Charts(NamedTuple):
+    """The charts of one span of time. `places` and `times`: where each sample is drawn, and when it was taken."""
+
+    span: str
+    charts: Sequence[Chart] = ()
+    places: Sequence[int] = ()
+    times: Sequence[str] = ()
+    marks: Sequence[str] = ()
+    rates: Rates | None = None
+    lack: str = ""
+    """Why there are none."""
+
+
+_KINDS: tuple[tuple[str, dict[str, str], list[int], Callable[[float], str]], ...] = (
+    ("Per second", {"in": "in_per_s", "out": "out_per_s"}, _ROUND_COUNTS, words.amount),
+    ("Ready", {"ready": "ready"}, _ROUND_COUNTS, words.amount),
+    ("Oldest ready", {"oldest": "oldest_ms"}, _ROUND_TIMES, words.span),
+    ("Time to drain", {"drain": "drain_ms"}, _ROUND_TIMES, words.span),
+)
+
+
+async def read_charts(visit: Visit, path: str) -> Charts:
+    """Ask the API for a flow over the span that the address names, and draw it."""
+    span = visit.request.query.get("span", next(iter(flow.SPANS)))
+    try:
+        return draw(await visit.look_here(path, span=span), span, flow.now_s())
+    except Problem as problem:
+        if problem.status == 400:
+            raise
+        return Charts(span, lack=problem.document["detail"])  # this node is behind the leader, or damaged
+    except ClusterError as error:
+        return Charts(span, lack=words.sentence(error.detail))
+
+
+def draw(found: dict[str, Any], span: str, now_s: int) -> Charts:
+    """Draw a flow as the API tells it."""
+    samples, span_s = found["samples"], flow.SPANS[span]
+    rates = None if found["in_per_s"] is None else Rates(found["in_per_s"], found["out_per_s"])
+    if not samples:
+        lack = f"Nothing was measured in this time. This view gets a point every {words.span(found['step_ms'])}."
+        return Charts(span, rates=rates, lack=lack)
+    times_s = [words.milliseconds(sample["timestamp"]) // 1000 for sample in samples]
+    places = [round(WIDTH * (1 - (now_s - at_s) / span_s)) for at_s in times_s]
+    gap = math.ceil(GAP_STEPS * WIDTH * found["step_ms"] / 1000 / span_s)
+    charts = []
+    for title, fields, tops, say in _KINDS:
+        series = {name: [sample[field] for sample in samples] for name, field in fields.items()}
+        known = sorted(value for values in series.values() for value in values if value) or [0]
+        # Where in and out are nearly equal the time to drain is huge, and would press all other values flat.
+        peak = known[len(known) * 9 // 10] if "drain" in fields else known[-1]
+        top = next((top for top in tops if top >= peak), peak)
+        lines = [
+            Line(name, *_paths(places, values, top, gap), ["never" if each is None else say(each) for each in values])
+            for name, values in series.items()
+        ]
+        charts.append(Chart(title, lines, [say(top), say(top / 2), "0"], say(known[-1])))
+    exact, rough = ("%a %H:%M", "%a %H:%M") if span_s >= 86_400 else ("%H:%M:%S", "%H:%M")
+    marks = [_time(now_s - span_s, rough), _time(now_s - span_s // 2, rough), "now"]
+    return Charts(span, charts, places, [_time(at_s, exact) for at_s in times_s], marks, rates)
+
+
+def _time(at_s: int, form: str) -> str:
+    return datetime.fromtimestamp(at_s, UTC).strftime(form)
+
+
+def _paths(places: list[int], values: list[float | None], top: float, gap: int) -> tuple[str, str]:
+    runs: list[list[tuple[int, int]]] = [[]]
+    for place, value in zip(places, values, strict=True):
+        if value is None or (runs[-1] and place - runs[-1][-1][0] > gap):
+            runs.append([])
+        if value is not None:
+            runs[-1].append((place, round(HEIGHT * max(0, 1 - value / top))))
+    line = area = ""
+    for run in filter(None, runs):
+        points = " ".join(f"{x},{y}" for x, y in run)
+        line += f"M{points}h0"  # so a sample that stands alone is a dot
+        area += f"M{points}V{HEIGHT}H{run[0][0]}z"
+    return line, area

@@ -1,0 +1,54 @@
+"""The cluster: how each node is, whether it may be stopped, and changes of the members."""
+
+from __future__ import annotations
+
+from urllib.parse import quote
+
+import msgspec
+from aiohttp import web
+
+from trimaran.api.console.visit import Page, Visit
+from trimaran.api.http.problem import invalid
+from trimaran.api.native.submit import CLIENT
+from trimaran.api.overview.problems import problem_out
+from trimaran.cluster.client.problems import BEHIND_ENTRIES, worst_first
+from trimaran.cluster.client.status import NodeStatus, Status
+
+
+async def show(visit: Visit) -> web.Response:
+    """Show the members as this node sees them."""
+    client = visit.request.app[CLIENT]
+    problems = msgspec.to_builtins([problem_out(each) for each in worst_first(client.problems())])
+    return visit.show("cluster.html", problems=problems, spare=spare_nodes(client.status()))
+
+
+def spare_nodes(cluster: Status) -> set[str]:
+    """Find the nodes of which any one may stop: a majority of the voters is fit and up to date without it."""
+    voters = [node for node in cluster.nodes if node.role == "voter"]
+    fit = {node.name for node in voters if _is_fit(node, cluster.shards[0].commit_index)}
+    return {node.name for node in cluster.nodes if 2 * len(fit - {node.name}) > len(voters)}
+
+
+def _is_fit(node: NodeStatus, commit_index: int) -> bool:
+    is_behind = node.held_index is not None and commit_index - node.held_index > BEHIND_ENTRIES
+    return node.reachable and node.trouble is None and node.copy_percent is None and not is_behind
+
+
+async def act(visit: Visit) -> web.Response:
+    """Start a scrub, or add or remove a member."""
+    form = visit.form
+    member = f"/v1/cluster/members/{quote(form.get('member', '').strip() or ' ', safe='')}"
+    match form.get("do"):
+        case "scrub":
+            await visit.act("POST", "/v1/cluster/scrub")
+            return visit.go("/console/cluster", "scrubbing")
+        case "add":
+            await visit.act("PUT", member, {"address": form.get("address", "").strip()})
+            return visit.go("/console/cluster", "added")
+        case "remove":
+            await visit.act("DELETE", member)
+            return visit.go("/console/cluster", "removed")
+    raise invalid("do", "there is no such button", "Go back, and use one of the page.")
+
+
+PAGES = (Page("/console/cluster", show, act),)

@@ -1,0 +1,53 @@
+"""Access keys, for admins: who may do what, making a key, and revoking one."""
+
+from __future__ import annotations
+
+from typing import Any
+from urllib.parse import quote
+
+from aiohttp import web
+
+from trimaran.api.access.rights import AccessKey
+from trimaran.api.console.access import remember
+from trimaran.api.console.visit import Page, Visit
+from trimaran.storage.roles import ALL_QUEUES, matches
+
+SHOWN_MAX = 50
+"""Keys on the page, the newest first; the others are searched for."""
+ROLES = {
+    "producer": "sends and publishes",
+    "consumer": "receives, acks, and reads messages",
+    "manager": "does both; makes, changes and deletes queues, topics and schedules",
+    "admin": "does everything, in all queues; manages keys, quotas and nodes",
+}
+
+
+async def show(visit: Visit) -> web.Response:
+    """List keys: all, or those that have a text in their id or note, or are for a queue of that name."""
+    found, text = await visit.look_at_leader("/v1/keys"), visit.request.query.get("for", "").strip()
+    if found is None:
+        return visit.show("keys.html", keys=None)
+    keys = sorted((key for key in found["keys"] if _is_for(key, text)), key=lambda key: key["created"], reverse=True)
+    return visit.show("keys.html", keys=keys[:SHOWN_MAX], found=len(keys), text=text, roles=ROLES)
+
+
+def _is_for(key: dict[str, Any], text: str) -> bool:
+    is_named = text.lower() in f"{key['id']}\n{key['note']}".lower()
+    return is_named or any(matches(pattern, text) for pattern in key["queues"] if pattern != ALL_QUEUES)
+
+
+async def act(visit: Visit) -> web.Response:
+    """Revoke a key, or make one and show its secret."""
+    form = visit.form
+    if form.get("do") == "revoke":
+        await visit.act("DELETE", f"/v1/keys/{quote(form.get('id') or '-', safe='')}")
+        return visit.go("/console/access", "revoked")
+    roles, queues = [role for role in ROLES if form.get(role)], form.get("queues", "").replace(",", " ").split()
+    made = await visit.act("POST", "/v1/keys", {"roles": roles, "queues": queues, "note": form.get("note", "")})
+    response = visit.show("keys_made.html", made=made)
+    if visit.key is None:  # the first key would lock out whoever has made it
+        remember(response, visit.request, AccessKey(made["id"], made["secret"], tuple(roles), tuple(queues)))
+    return response
+
+
+PAGES = (Page("/console/access", show, act),)

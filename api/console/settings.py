@@ -1,0 +1,154 @@
+"""A queue's settings with what they mean, changed after a look at the difference; purging and deleting it.
+
+A form has each setting twice: as it is wanted, and under `was.` as it was shown. So only what was edited is saved, and
+it is noticed when somebody else has changed that meanwhile.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from typing import Any, Literal, NamedTuple, get_args, get_origin
+from urllib.parse import urlencode
+
+import msgspec
+from aiohttp import web
+
+from trimaran.api.console import words
+from trimaran.api.console.visit import Page, Visit, path_of
+from trimaran.api.http.problem import Problem, invalid
+from trimaran.api.http.request import WISH_BYTES_MAX, parse, too_large
+from trimaran.api.native.queues import check_settings
+from trimaran.storage.settings import QueueSettings
+
+_DEFAULTS = msgspec.structs.asdict(QueueSettings())
+_CHOICES = {
+    field.name: ("false", "true") if field.type is bool else get_args(field.type)
+    for field in msgspec.structs.fields(QueueSettings)
+    if field.type is bool or get_origin(field.type) is Literal
+}
+_EXAMPLES = {
+    "backoff": '{"base_ms": 1000}',
+    "rate": '{"messages": 10}',
+    "group_rate": '{"messages": 10}',
+    "dead_letters_from": '["orders"]',
+    "tags": '{"team": "shop"}',
+}
+_UNITS = {"d": 86_400_000, "h": 3_600_000, "min": 60_000, "s": 1000, "ms": 1}
+_DURATION = re.compile(rf"([0-9]{{1,15}}) ?({'|'.join(_UNITS)})")
+
+
+class Difference(NamedTuple):
+    """A setting before and after a change, as a form has it."""
+
+    name: str
+    old: str
+    new: str
+
+
+async def show(visit: Visit) -> web.Response:
+    """Show all settings as a form."""
+    return _show_form(visit, await visit.look(path_of(visit.named["queue"])))
+
+
+def _show_form(visit: Visit, queue: dict[str, Any], problem: Problem | None = None) -> web.Response:
+    current = _texts(queue["settings"])
+    return visit.show(
+        "settings.html",
+        200 if problem is None else problem.status,
+        queue=queue,
+        current=current,
+        typed=current | _edited(visit.form),
+        defaults=_texts(_DEFAULTS),
+        meanings=words.meanings(),
+        choices=_CHOICES,
+        examples=_EXAMPLES,
+        problem=None if problem is None else problem.document,
+    )
+
+
+async def act(visit: Visit) -> web.Response:
+    """Show what would change, go back to the form, save, purge or delete."""
+    name, do = visit.named["queue"], visit.form.get("do")
+    if do in ("purge", "delete"):
+        return await _destroy(visit, name)
+    if sum(map(len, visit.form.values())) > WISH_BYTES_MAX:
+        raise too_large(WISH_BYTES_MAX)
+    queue = await visit.look(path_of(name))
+    if do == "edit":
+        return _show_form(visit, queue)
+    try:
+        differences = _differences(queue, visit.form)
+        saved = None
+        if do == "save":
+            saved = await visit.act(
+                "PATCH", path_of(name), {each.name: _value(each.name, each.new) for each in differences}
+            )
+    except Problem as problem:
+        return _show_form(visit, queue, problem)
+    meanings = {each: meaning for names, meaning in words.meanings() for each in names}
+    return visit.show("settings_difference.html", queue=queue, differences=differences, meanings=meanings, saved=saved)
+
+
+def _edited(form: dict[str, str]) -> dict[str, str]:
+    return {name: form[name] for name in _DEFAULTS if name in form and form[name] != form.get(f"was.{name}")}
+
+
+def _differences(queue: dict[str, Any], form: dict[str, str]) -> list[Difference]:
+    """Find what a form changes. Raises `Problem` if that cannot be set, or somebody else has changed it."""
+    wanted = {name: _value(name, text) for name, text in _edited(form).items()}
+    settings = parse(json.dumps(queue["settings"] | wanted).encode(), QueueSettings)
+    check_settings(queue["queue"], settings)
+    current, new = _texts(queue["settings"]), _texts(msgspec.to_builtins(msgspec.structs.asdict(settings)))
+    differences = [Difference(name, form.get(f"was.{name}", ""), new[name]) for name in wanted]
+    for each in differences:
+        if current[each.name] not in (each.old, each.new):  # the new one: the form was sent twice
+            detail = f"Somebody has set {each.name} to {current[each.name] or 'nothing'} meanwhile."
+            remedy = "Nothing was saved. Review your changes again."
+            raise Problem(409, "settings-changed", "The settings have changed", detail, remedy=remedy)
+    return [each for each in differences if each.old != each.new]
+
+
+def _texts(settings: dict[str, Any]) -> dict[str, str]:
+    return {name: _text(name, value) for name, value in settings.items()}
+
+
+def _text(name: str, value: Any) -> str:
+    """Write a value so that `_value` reads exactly it."""
+    if value is None or value == {} == _DEFAULTS[name]:
+        return ""
+    if name.endswith("_ms") and value:
+        return next(f"{value // size} {unit}" for unit, size in _UNITS.items() if value % size == 0)
+    return value if isinstance(value, str) else json.dumps(value, sort_keys=True)
+
+
+def _value(name: str, text: str) -> Any:
+    text = text.strip()
+    if not text:
+        return _DEFAULTS[name]
+    if name == "dead_letter_queue":  # a name, even if it looks like a number
+        return text
+    if name.endswith("_ms") and not text.isdecimal():
+        duration = _DURATION.fullmatch(text)
+        if duration is None:
+            raise invalid(name, "this is no duration", f"Write a whole number and one of {', '.join(_UNITS)}.")
+        return int(duration[1]) * _UNITS[duration[2]]
+    try:
+        return json.loads(text)
+    except (ValueError, RecursionError):
+        return text
+
+
+async def _destroy(visit: Visit, name: str) -> web.Response:
+    form = visit.form
+    if form.get("name", "").strip() != name:
+        raise invalid("name", "this is not the queue's name", f"Nothing was done. Type {name} to say that you mean it.")
+    bound = "" if form.get("newer") else f"?{urlencode({'last_id': form.get('last_id', '')})}"
+    if form["do"] == "delete":
+        await visit.act("DELETE", path_of(name) + bound)
+        return visit.go("/console/queues", "deleted")
+    await visit.act("POST", path_of(name, "purge") + bound)
+    return visit.go(f"/console/queues/{name}", "purged")
+
+
+PAGES = (Page("/console/queues/{queue}/settings", show, act),)

@@ -1,0 +1,142 @@
+"""How quick the console is with many queues and messages, and what senders notice of somebody who uses it.
+
+    python -m benchmarks.console --queues 10000 --messages 1000000
+
+Half of the messages are in one queue, the others spread over all. The leader's history is filled as if all queues had
+been busy for three days. A sender asks the leader 200 times a second; in every other round somebody opens two of its
+pages a second as well. Three nodes and the clients share this machine.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import itertools
+import tempfile
+import time
+from collections import defaultdict
+from pathlib import Path
+from typing import Any
+
+import uvloop
+from aiohttp import ClientSession
+
+from benchmarks.local import started
+from trimaran.api.console.pages import FILES
+from trimaran.api.console.visit import PLACE
+from trimaran.api.console.words import milliseconds
+from trimaran.api.node.gateway import FLOW_FILE
+from trimaran.api.overview.flow_history import ALL_QUEUES, STEP_S, TIERS, FlowHistory, series_of
+from trimaran.api.terminal.client import Client
+from trimaran.api.terminal.output import say, say_table
+from trimaran.storage.operations.queues import QueueInfo
+from trimaran.storage.settings import QueueSettings
+
+PAGES = (
+    "",
+    "/queues",
+    "/queues?sort=in&down=1",
+    "/queues/q0",
+    "/queues/q0/flow?span=3d",
+    "/queues/q0/consumers",
+    "/queues/q0/messages/7",
+    "/dead-letters",
+    "/search?text=order-7",
+    "/cluster",
+)
+SEND_EVERY_S, PAGE_EVERY_S = 0.005, 0.5
+BATCH, CONNECTIONS = 1000, 32
+MESSAGE = {"body": "x" * 100}
+
+
+async def call(http: ClientSession, method: str, path: str, document: Any = None) -> Any:
+    async with http.request(method, f"/v1/queues{path}", json=document) as answer:
+        return await answer.json()
+
+
+async def fill(http: ClientSession, queues: int, messages: int) -> None:
+    """Make the queues, and send the messages."""
+    numbers, each = iter(range(queues)), messages // 2 // queues
+
+    async def work() -> None:
+        for number in numbers:
+            await call(http, "PUT", f"/q{number}", {})
+            for left in range(each if number else messages - each * (queues - 1), 0, -BATCH):
+                await call(http, "POST", f"/q{number}/messages", {"messages": [MESSAGE] * min(left, BATCH)})
+
+    await asyncio.gather(*(work() for _ in range(CONNECTIONS)))
+    await call(http, "POST", "/q0/receive", {"max": BATCH, "consumer": "worker", "lease_ms": 3_600_000})
+
+
+async def make_up_past(http: ClientSession, path: Path) -> None:
+    """Put a history in a node's place that has every sample of every queue."""
+    series, after = [ALL_QUEUES], ""
+    while page := (await call(http, "GET", f"?after={after}"))["queues"]:
+        for queue in page:
+            after = queue["queue"]
+            series.append(series_of(QueueInfo(after, QueueSettings(), milliseconds(queue["created"]), 0, 0, 0, 0)))
+    history, now_s = FlowHistory(path.with_suffix(".new")), int(time.time())
+    measured = dict.fromkeys(series, (1000, 1000, 1000, 1000))
+    for at_s in sorted({at_s for step_s, kept_s in TIERS.items() for at_s in range(now_s - kept_s, now_s, step_s)}):
+        await history.add(at_s, 1000 * STEP_S, measured)
+    await history.close()
+    path.with_suffix(".new").replace(path)
+
+
+async def measure(http: ClientSession, rounds: int) -> None:
+    """Time sends and pages, and tell. A round lasts for a step, so each has one pass of the recorder in it."""
+    took_ms: dict[str, list[float]] = defaultdict(list)
+    sizes: dict[str, str] = {}
+    pages, files_bytes = itertools.cycle(PAGES), sum((PLACE / name).stat().st_size for name in FILES)
+
+    async def send(name: str) -> None:
+        began_s = time.perf_counter()
+        await call(http, "POST", "/q0/messages", MESSAGE)
+        took_ms[name].append(1000 * (time.perf_counter() - began_s))
+
+    async def browse() -> None:
+        path, began_s = f"/console{next(pages)}", time.perf_counter()
+        async with http.get(path) as answer:
+            sizes[path] = f"{(len(await answer.read()) + files_bytes) / 1000:.0f}"
+        for name in (path, "all pages"):
+            took_ms[name].append(1000 * (time.perf_counter() - began_s))
+
+    for is_browsed in (False, True) * rounds:
+        async with asyncio.TaskGroup() as group:  # nobody waits for an answer: a stall counts for all that it meets
+            began_s = time.perf_counter()
+            for number in range(round(STEP_S / SEND_EVERY_S)):
+                await asyncio.sleep(began_s + number * SEND_EVERY_S - time.perf_counter())
+                group.create_task(send("send, console in use" if is_browsed else "send, console closed"))
+                if is_browsed and number % round(PAGE_EVERY_S / SEND_EVERY_S) == 0:
+                    group.create_task(browse())
+    rows = [(name, len(each), *percentiles(each), sizes.get(name, "")) for name, each in sorted(took_ms.items())]
+    columns = ("count", "p50 ms", "p95 ms", "p99 ms", "KB with style and script")
+    say_table(("request", *columns), rows, numbers=columns)
+
+
+def percentiles(values: list[float]) -> list[str]:
+    return [f"{sorted(values)[len(values) * percent // 100]:.1f}" for percent in (50, 95, 99)]
+
+
+async def run(url: str, history: Path, options: argparse.Namespace) -> None:
+    async with ClientSession(url, raise_for_status=True) as http:
+        await fill(http, options.queues, options.messages)
+        await make_up_past(http, history)
+        await measure(http, options.rounds)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--queues", type=int, default=10_000)
+    parser.add_argument("--messages", type=int, default=1_000_000)
+    parser.add_argument("--rounds", type=int, default=5, help=f"of {STEP_S} s without and {STEP_S} s with the console")
+    options = parser.parse_args()
+    with tempfile.TemporaryDirectory(prefix="trimaran-") as directory, started(directory) as nodes:
+        leader = Client(nodes[0].url).request("GET", "/v1/cluster")["shards"][0]["leader"]
+        history = Path(directory) / leader / FLOW_FILE
+        uvloop.run(run(next(node.url for node in nodes if node.name == leader), history, options))
+        say(f"history on the disk: {history.stat().st_size / 1e6:.0f} MB")
+
+
+if __name__ == "__main__":
+    main()

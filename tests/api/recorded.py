@@ -1,0 +1,44 @@
+"""A gateway whose queues are sampled by a clock that the test steps."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+
+from tests.api.asking import ask, receipts, send
+from tests.api.fake_client import Gateway
+from tests.api.keys import keyed_gateway
+from trimaran.api.overview import flow
+from trimaran.api.overview.flow_history import STEP_S, FlowHistory
+from trimaran.api.overview.flow_recorder import FlowRecorder
+
+
+class Recorded:
+    """A gateway, and a recorder that shares only the file with it, as one in another gateway does."""
+
+    def __init__(self, node: Gateway, path: Path) -> None:
+        self.node, self.path, self.history = node, path, FlowHistory(path)
+        self._recorder = FlowRecorder(node.client, self.history)
+
+    async def step(self, sent: int = 0, acked: int = 0) -> None:
+        """Send and ack so many jobs, let a step of time pass, and take a sample."""
+        if sent:
+            await send(self.node, "jobs", *["x"] * sent)
+        if acked:
+            await ask(self.node, "POST", "/v1/queues/jobs/ack", {"receipts": await receipts(self.node, "jobs", acked)})
+        self.node.client.now_ms += 1000 * STEP_S
+        await self._recorder.sample(flow.now_s(), flow.now_s())
+
+
+@pytest.fixture
+async def recorded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Recorded]:
+    """One with a queue called jobs, which the recorder has seen empty."""
+    async with keyed_gateway(flow_file=tmp_path / "flow.db") as node:
+        monkeypatch.setattr(flow, "now_s", lambda: node.client.now_ms // 1000)
+        await ask(node, "PUT", "/v1/queues/jobs", {})
+        made = Recorded(node, tmp_path / "flow.db")
+        await made.step()
+        yield made
+        await made.history.close()

@@ -1,0 +1,95 @@
+"""Within a queue, messages are found by what is in them, and consumers by what they hold."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from typing import Any
+from urllib.parse import urlencode
+
+import pytest
+
+from tests.api.asking import ask, send
+from tests.api.fake_client import Gateway
+from tests.api.keys import basic, keyed_gateway, make_key
+from trimaran.api.cli.main import run
+from trimaran.api.overview import search
+from trimaran.storage.queries import content
+
+
+async def find(node: Gateway, text: str, after: int = 0) -> tuple[list[int], Any]:
+    found = await ask(node, "GET", f"/v1/search?{urlencode({'queue': 'jobs', 'text': text, 'after': after})}")
+    return [each["message_id"] for each in found["messages"]], found.document.get("after")
+
+
+async def test_bodies_keys_and_attributes_are_searched_and_nothing_is_touched(node: Gateway) -> None:
+    messages = [
+        {"body": "for Zoë"},
+        {"body": json.dumps({"to": "Zoë"}), "delay_ms": 60_000},
+        {"body": "x", "key": "order-77"},
+        {"body": "x", "attributes": {"customer": 4711}},
+        {"body_base64": "/3Nsb29w/w=="},
+    ]
+    await ask(node, "POST", "/v1/queues/jobs/messages", {"messages": messages})
+    before = node.client.store.last_index
+    for text, ids in (("zoë", [1, 2]), ("DER-7", [3]), ("customer=4711", [4]), ("sloop", [5]), (".*", [])):
+        assert await find(node, text) == (ids, None)
+    assert node.client.store.last_index == before
+    for queue, status in (("none", 404), ("a%20b", 400)):
+        assert (await ask(node, "GET", f"/v1/search?text=x&queue={queue}")).status == status
+
+
+@pytest.mark.parametrize(
+    ("module", "limit"),
+    [(content, "LOOK_MESSAGES"), (content, "LOOK_SEGMENTS"), (content, "LOOK_BYTES"), (search, "FOUND_MAX")],
+)
+async def test_a_search_stops_at_each_limit_and_goes_on_without_a_miss(
+    node: Gateway, monkeypatch: pytest.MonkeyPatch, module: object, limit: str
+) -> None:
+    for _ in range(4):
+        await send(node, "jobs", "needle", "hay", "needle")
+    monkeypatch.setattr(search, "LOOKS_MAX", 1)
+    monkeypatch.setattr(module, limit, 2)
+    found, after = await find(node, "needle")
+    assert after is not None
+    while after is not None:
+        more, after = await find(node, "needle", after)
+        found += more
+    assert found == [1, 3, 4, 6, 7, 9, 10, 12]
+
+
+async def test_the_command_searches_to_the_end(
+    node: Gateway, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(search, "LOOKS_MAX", 1)
+    await send(node, "jobs", *["hay"] * 700, "a needle\x1b[2J")
+    flags = ["--queue", "jobs", "--url", f"http://127.0.0.1:{node.port}"]
+    assert await asyncio.to_thread(run, ["find", "needle", *flags]) == 0
+    said = capsys.readouterr().out
+    assert ("701" in said, "a needle" in said, "\x1b" in said) == (True, True, False)
+    assert await asyncio.to_thread(run, ["find", "thread", *flags]) == 1
+
+
+async def test_holders_are_counted_wherever_their_messages_are(node: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
+    await ask(node, "PUT", "/v1/queues/other", {})
+    for queue, consumer, count in (("jobs", "old", 200), ("other", "else", 1), ("jobs", "new", 2), ("jobs", "old", 1)):
+        await send(node, queue, *["x"] * count)
+        await ask(node, "POST", f"/v1/queues/{queue}/receive", {"max": count, "consumer": consumer})
+        node.client.pass_time(1000)
+    found = await ask(node, "GET", "/v1/queues/jobs/holders")
+    told = [(each["consumer"], each["leased"], each["message_id"]) for each in found["holders"]]
+    assert (told, found["more"]) == ([("old", 201, 1), ("new", 2, 201)], 0)
+    monkeypatch.setattr("trimaran.storage.queries.search.HOLDERS_MAX", 1)
+    assert (await ask(node, "GET", "/v1/queues/jobs/holders"))["more"] == 2
+
+
+@pytest.mark.parametrize(
+    ("role", "queues", "status"), [("consumer", "jobs", 200), ("consumer", "x*", 403), ("producer", "*", 403)]
+)
+async def test_only_who_may_read_the_messages_searches_them(role: str, queues: str, status: int) -> None:
+    async with keyed_gateway() as node:
+        await ask(node, "PUT", "/v1/queues/jobs", {})
+        make_key(node, "A" * 20, "secret", "admin")
+        make_key(node, "B" * 20, "secret", role, queues)
+        for path in ("/v1/search?queue=jobs&text=x", "/v1/queues/jobs/holders"):
+            assert (await ask(node, "GET", path, Authorization=basic("B" * 20, "secret"))).status == status

@@ -1,0 +1,142 @@
+"""A node keeps the past of each queue: true to the counters, coarser with age, bounded, and never in the way."""
+
+from __future__ import annotations
+
+import sqlite3
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.api.asking import ask, receipts
+from tests.api.keys import basic, make_key
+from tests.api.recorded import Recorded
+from trimaran.api.overview import flow_history, flow_recorder
+from trimaran.api.overview.flow_history import TIERS, FlowHistory
+from trimaran.cluster.client.errors import ClusterError
+
+JOBS = "/v1/queues/jobs"
+MIDNIGHT_S = 20_000 * 86_400
+
+
+async def samples(recorded: Recorded, path: str = JOBS) -> list[tuple[Any, ...]]:
+    found = await ask(recorded.node, "GET", f"{path}/flow")
+    names = ("in_per_s", "out_per_s", "ready", "oldest_ms", "drain_ms")
+    return [tuple(sample[name] for name in names) for sample in found["samples"]]
+
+
+def rows(path: Path) -> int:
+    with closing(sqlite3.connect(path)) as database:
+        return int(database.execute("SELECT count(*) FROM samples").fetchone()[0])
+
+
+async def test_rates_depth_age_and_time_to_drain_are_those_of_the_queue(recorded: Recorded) -> None:
+    await recorded.step(sent=100)
+    assert (await ask(recorded.node, "GET", f"{JOBS}/flow"))["in_per_s"] == 10
+    await recorded.step(sent=20, acked=40)
+    await recorded.step(acked=80)
+    await recorded.step()
+    assert await samples(recorded) == [
+        (10, 0, 100, 10_000, None),
+        (2, 4, 80, 20_000, 40_000),
+        (0, 8, 0, 0, 0),
+        (0,) * 5,
+    ]
+    found = await ask(recorded.node, "GET", f"{JOBS}/flow")
+    assert (found["in_per_s"], found["out_per_s"]) == (3, 3)
+    recorded.node.client.now_ms += 60_000
+    assert (await ask(recorded.node, "GET", f"{JOBS}/flow"))["in_per_s"] is None, "old rates are not told as current"
+
+
+async def test_dead_letters_flow_on_and_a_purge_is_no_flow(recorded: Recorded, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(flow_recorder, "PAGE", 1)
+    node = recorded.node
+    await ask(node, "PUT", "/v1/queues/dead", {})
+    await ask(node, "PUT", JOBS, {"attempts_max": 1, "dead_letter_queue": "dead"})
+    await recorded.step(sent=30)
+    await ask(node, "POST", f"{JOBS}/nack", {"receipts": await receipts(node, "jobs", 10)})
+    await recorded.step()
+    last = [(await samples(recorded, path))[-1][:3] for path in (JOBS, "/v1/queues/dead", "/v1")]
+    assert last == [(0, 1, 20), (1, 0, 10), (1, 1, 30)]
+    await ask(node, "POST", f"{JOBS}/purge")
+    await recorded.step()
+    assert (await samples(recorded))[-1] == (0,) * 5
+
+
+async def test_a_queue_does_not_inherit_the_past_of_its_name(recorded: Recorded) -> None:
+    await recorded.step(sent=30)
+    await ask(recorded.node, "DELETE", JOBS)
+    assert (await ask(recorded.node, "GET", f"{JOBS}/flow")).status == 404
+    await ask(recorded.node, "PUT", JOBS, {})
+    await recorded.step(sent=10)
+    assert [sample[0] for sample in await samples(recorded)] == [0, 1]
+
+
+@pytest.mark.parametrize("ailment", ["trouble", "shortage"])
+async def test_a_node_that_was_unfit_has_a_gap_and_no_burst(recorded: Recorded, ailment: str) -> None:
+    setattr(recorded.node.client, ailment, "it is not well")
+    await recorded.step()
+    setattr(recorded.node.client, ailment, None)
+    await recorded.step(sent=500)
+    await recorded.step(sent=10)
+    assert [sample[:3] for sample in await samples(recorded)] == [(1, 0, 510)]
+
+
+async def test_idle_queues_take_no_room_and_sampling_touches_nothing(recorded: Recorded) -> None:
+    before = recorded.node.client.store.last_index
+    await recorded.step()
+    assert (rows(recorded.path), recorded.node.client.store.last_index) == (1, before), "the row of all together"
+    assert recorded.path.stat().st_mode & 0o777 == 0o600
+
+
+async def test_coarse_samples_keep_sums_and_peaks_also_over_a_restart(recorded: Recorded) -> None:
+    for step in range(90):
+        await recorded.history.add(MIDNIGHT_S + 10 * step, 10_000, {7: (3, 2, 999 if step == 40 else 1, step)})
+    restarted = FlowHistory(recorded.path)
+    await restarted.add(MIDNIGHT_S + 86_400, 10_000, {})
+    (sample,) = await restarted.read([7], 900, 0)
+    assert sample == flow_history.Sample(MIDNIGHT_S, 7, 900_000, 270, 180, 999, 89)
+    await restarted.close()
+
+
+async def test_the_file_stops_growing_also_when_queues_come_and_go(recorded: Recorded) -> None:
+    sizes = []
+    for hour in range(0, 12 * 24, 4):
+        measured = dict.fromkeys(range(100_000 + 100 * hour, 100_100 + 100 * hour), (1, 1, 1, 1))
+        await recorded.history.add(MIDNIGHT_S + 3600 * hour, 10_000, measured)
+        sizes.append(recorded.path.stat().st_size)
+    assert rows(recorded.path) == 100 * TIERS[900] // (4 * 3600)
+    assert sizes[-1] <= 1.2 * sizes[len(sizes) // 3]
+
+
+async def test_a_clock_that_is_set_back_takes_the_future_away(recorded: Recorded) -> None:
+    for at_s in (0, 10, 20, 30, 10):
+        await recorded.history.add(MIDNIGHT_S + at_s, 10_000, {7: (1, 1, 1, 1)})
+    assert [each.at_s - MIDNIGHT_S for each in await recorded.history.read([7], 10, 0)] == [0, 10]
+
+
+async def test_a_damaged_file_is_begun_anew(recorded: Recorded) -> None:
+    await recorded.step(sent=10)
+    recorded.path.write_bytes(b"rubbish" * 1000)
+    with pytest.raises(ClusterError, match="cannot be used"):
+        await recorded.step(sent=10)
+    await recorded.step(sent=20)
+    assert [sample[:3] for sample in await samples(recorded)] == [(2, 0, 40)]
+
+
+async def test_a_file_that_hangs_is_not_waited_for(recorded: Recorded, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(flow_history, "PATIENCE_S", 0.01)
+    with closing(sqlite3.connect(recorded.path)) as other:
+        other.execute("BEGIN EXCLUSIVE")
+        found = await ask(recorded.node, "GET", "/v1/flow")
+    assert (found.status, "slow" in found["detail"]) == (503, True)
+
+
+async def test_a_key_sees_the_flow_of_its_queues_alone(recorded: Recorded) -> None:
+    admin, own = "TRI" + "A" * 17, "TRI" + "J" * 17
+    await ask(recorded.node, "PUT", "/v1/queues/other", {})
+    make_key(recorded.node, admin, "secret", "admin")
+    make_key(recorded.node, own, "secret", "producer", "jobs")
+    for path, status in ((JOBS, 200), ("/v1/queues/other", 403), ("/v1", 403)):
+        assert (await ask(recorded.node, "GET", f"{path}/flow", Authorization=basic(own, "secret"))).status == status

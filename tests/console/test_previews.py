@@ -1,0 +1,88 @@
+"""A change does what was shown before it, and nothing else, whatever happens in between."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from tests.api.asking import ask, receipts, send
+from tests.console.visitor import Page, Visitor, visited
+from trimaran.storage.settings import QueueSettings
+
+JOBS, SETTINGS = "/v1/queues/jobs", "/queues/jobs/settings"
+
+
+async def review(visitor: Visitor, **typed: str) -> Page:
+    return await visitor.send(SETTINGS, (await visitor.look(SETTINGS)).form(do="review") | typed)
+
+
+async def settings(visitor: Visitor) -> Any:
+    return (await ask(visitor.node, "GET", JOBS))["settings"]
+
+
+async def test_settings_are_saved_after_their_difference_was_shown_and_can_be_undone() -> None:
+    async with visited() as visitor:
+        await ask(visitor.node, "PUT", JOBS, {"backoff": {}, "tags": {"é": "\u202e"}, "dead_letters_from": []})
+        before = await settings(visitor)
+        form = (await visitor.look(SETTINGS)).form(do="review")
+        assert {f"was.{name}" for name in QueueSettings.__struct_fields__} <= form.keys()
+        assert "Nothing differs" in (await review(visitor, lease_ms="30000")).text
+        cleared = dict.fromkeys(("backoff", "tags", "dead_letters_from"), "")
+        page = await review(visitor, lease_ms="120 s", dead_letter_queue="7", fair="true", **cleared)
+        assert "lease_ms 30 s 2 min How long" in page.text
+        assert await settings(visitor) == before
+        again = await visitor.send(SETTINGS, page.form(do="save") | {"do": "edit"})
+        assert again.form(do="review")["lease_ms"] == "2 min"
+        for _ in range(2):
+            saved = await visitor.send(SETTINGS, page.form(do="save"))
+            assert "The settings are saved" in saved.text
+        changed = {"lease_ms": 120_000, "dead_letter_queue": "7", "fair": True}
+        assert await settings(visitor) == before | changed | {"backoff": None, "tags": {}, "dead_letters_from": None}
+        await visitor.send(SETTINGS, saved.form(do="save"))
+        assert await settings(visitor) == before
+
+
+async def test_what_somebody_else_has_set_meanwhile_is_not_overwritten() -> None:
+    async with visited() as visitor:
+        form = (await visitor.look(SETTINGS)).form(do="review")
+        await ask(visitor.node, "PATCH", JOBS, {"attempts_max": 9})
+        page = await visitor.send(SETTINGS, form | {"lease_ms": "5 s"})
+        assert "attempts_max" not in page.text
+        await ask(visitor.node, "PATCH", JOBS, {"lease_ms": 7000})
+        refused = await visitor.send(SETTINGS, page.form(do="save"))
+        assert (refused.status, "has set lease_ms to 7 s" in refused.text) == (409, True)
+        assert (await settings(visitor))["lease_ms"] == 7000
+
+
+@pytest.mark.parametrize("typed", [{"lease_ms": "soon"}, {"lease_ms": "9 d"}, {"attempts_max": "many"}, {"rate": "{"}])
+async def test_a_wrong_setting_is_named_and_what_was_typed_stays(typed: dict[str, str]) -> None:
+    async with visited() as visitor:
+        page = await review(visitor, **typed, delay_ms="1 s")
+        assert page.status == 400
+        assert next(iter(typed)) in page.text.partition("Bold settings")[0]
+        assert page.form(**typed)["delay_ms"] == "1 s"
+
+
+@pytest.mark.parametrize("do", ["purge", "delete"])
+async def test_a_message_that_came_after_one_looked_is_only_lost_if_one_says_so(do: str) -> None:
+    async with visited() as visitor:
+        form = (await visitor.look(SETTINGS)).form(do="purge") | {"name": "jobs", "do": do}
+        await send(visitor.node, "jobs", "unseen")
+        assert (await visitor.send(SETTINGS, form)).status == 409
+        assert (await ask(visitor.node, "GET", JOBS))["ready"] == 1
+        assert f"is {do}d" in (await visitor.send(SETTINGS, form | {"newer": "yes"})).text
+
+
+async def test_dead_letters_that_came_after_the_preview_stay() -> None:
+    async with visited() as visitor:
+        node = visitor.node
+        await ask(node, "PUT", "/v1/queues/dead", {})
+        await ask(node, "PUT", JOBS, {"attempts_max": 1, "dead_letter_queue": "dead"})
+        await send(node, "jobs", "seen", "unseen")
+        await ask(node, "POST", f"{JOBS}/nack", {"receipts": await receipts(node, "jobs", 1)})
+        page = await visitor.look("/dead-letters/dead")
+        await ask(node, "POST", f"{JOBS}/nack", {"receipts": await receipts(node, "jobs", 1)})
+        await visitor.send("/dead-letters/dead", page.form(do="start"))
+        node.client.lead()
+        assert [each["body"] for each in (await ask(node, "GET", f"{JOBS}/messages"))["messages"]] == ["seen"]
