@@ -19,7 +19,7 @@ async def show(visit: Visit) -> web.Response:
     """Show the members as this node sees them."""
     client = visit.request.app[CLIENT]
     problems = msgspec.to_builtins([problem_out(each) for each in worst_first(client.problems())])
-    return visit.show("cluster.html", problems=problems, spare=spare_nodes(client.status()))
+    return await visit.show("cluster.html", problems=problems, spare=spare_nodes(client.status()))
 
 
 def spare_nodes(cluster: Status) -> set[str]:

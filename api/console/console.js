@@ -2,9 +2,9 @@
 
 const EVERY_MS = 3000;
 const PATIENCE_MS = 10000;
-const pause = document.getElementById("pause");
+const freeze = document.getElementById("freeze");
 const outdated = document.getElementById("outdated");
-let isPaused = false;
+let isFrozen = false;
 let rounds = 0;
 let shownRound = 0;
 let shownAt = new Date();
@@ -27,7 +27,7 @@ function warn(why) {
 
 /** Put the newest version of each living part in its place, and leave the focus where it was. */
 async function refresh() {
-  if (document.hidden || isPaused || !document.querySelector("header nav a")) return;
+  if (document.hidden || isFrozen || !document.querySelector("header nav a")) return;
   const isLive = document.querySelector("#page [data-live]"); // else only the frame is, which any page has
   const round = ++rounds;
   let answer, text;
@@ -42,7 +42,7 @@ async function refresh() {
   const fresh = new DOMParser().parseFromString(text, "text/html");
   if (answer.redirected) return warn("You are signed out: reload to sign in");
   if (!answer.ok) return warn(fresh.querySelector("h1")?.textContent ?? `The answer was ${answer.status}`);
-  if (isPaused || round < shownRound) return; // an answer may overtake an earlier one
+  if (isFrozen || round < shownRound) return; // an answer may overtake an earlier one
   shownRound = round;
   shownAt = new Date();
   warn("");
@@ -68,11 +68,11 @@ async function keepFresh() {
 setTimeout(keepFresh, EVERY_MS);
 document.addEventListener("visibilitychange", refresh);
 
-pause.hidden = false;
-pause.addEventListener("click", () => {
-  isPaused = !isPaused;
-  pause.textContent = isPaused ? "Frozen: go live" : "Freeze page";
-  pause.classList.toggle("warn", isPaused);
+freeze.hidden = false;
+freeze.addEventListener("click", () => {
+  isFrozen = !isFrozen;
+  freeze.textContent = isFrozen ? "Frozen: go live" : "Freeze page";
+  freeze.classList.toggle("warn", isFrozen);
   refresh();
 });
 
@@ -101,7 +101,7 @@ document.addEventListener("pointermove", (event) => {
 });
 document.addEventListener("focusout", () => point(null));
 
-/** Search with "/", pause with "p", walk along a chart with the arrows, go to a page with "g" and its letter. */
+/** Search with "/", freeze with "p", walk along a chart with the arrows, go to a page with "g" and its letter. */
 let isGoing = false;
 document.addEventListener("keydown", (event) => {
   if (event.ctrlKey || event.metaKey || event.altKey || event.target.closest("input, textarea, select")) return;
@@ -115,7 +115,7 @@ document.addEventListener("keydown", (event) => {
   } else if (isGoing) {
     document.querySelector(`[data-letter="${CSS.escape(event.key)}"]`)?.click();
   } else if (event.key === "p") {
-    pause.click();
+    freeze.click();
   } else if (event.target.matches(".charts svg") && ["ArrowLeft", "ArrowRight"].includes(event.key)) {
     const last = placesOf(event.target).length - 1;
     point(Math.max(0, Math.min(last, (pointed ?? last) + (event.key === "ArrowLeft" ? -1 : 1))));

@@ -18,7 +18,7 @@ SHOWN_MAX = 100
 
 async def show(visit: Visit) -> web.Response:
     """The queues with most of them first."""
-    held = sorted(dead_letters(await visible_queues(visit.request)).items(), key=lambda each: -each[1])
+    held = sorted((await dead_letters(await visible_queues(visit.request))).items(), key=lambda each: -each[1])
     told = []
     for number, (name, count) in enumerate(held[:SHOWN_MAX]):
         groups = []
@@ -29,7 +29,7 @@ async def show(visit: Visit) -> web.Response:
                 if problem.status not in (403, 404):  # the latter: it was deleted a moment ago
                     raise
         told.append({"name": name, "count": count, "groups": groups})
-    return visit.show("dead_letters.html", queues=told, more=max(0, len(held) - SHOWN_MAX))
+    return await visit.show("dead_letters.html", queues=told, more=max(0, len(held) - SHOWN_MAX))
 
 
 PAGES = (Page("/console/dead-letters", show),)

@@ -19,7 +19,7 @@ async def show(visit: Visit) -> web.Response:
         queue = None
     counts = [queue is not None and queue["counts"][each] > 0 for each in ("sent", "delivered", "acked")]
     url = request.app[SETTINGS].public_url or f"{request.scheme}://{request.host}"
-    return visit.show("first_steps.html", name=name, queue=queue, ticks=[queue is not None, *counts], url=url)
+    return await visit.show("first_steps.html", name=name, queue=queue, ticks=[queue is not None, *counts], url=url)
 
 
 PAGES = (Page("/console/first-steps", show),)

@@ -26,9 +26,9 @@ async def show(visit: Visit) -> web.Response:
     """List keys: all, or those that have a text in their id or note, or are for a queue of that name."""
     found, text = await visit.look_at_leader("/v1/keys"), visit.request.query.get("for", "").strip()
     if found is None:
-        return visit.show("keys.html", keys=None)
+        return await visit.show("keys.html", keys=None)
     keys = sorted((key for key in found["keys"] if _is_for(key, text)), key=lambda key: key["created"], reverse=True)
-    return visit.show("keys.html", keys=keys[:SHOWN_MAX], found=len(keys), text=text, roles=ROLES)
+    return await visit.show("keys.html", keys=keys[:SHOWN_MAX], found=len(keys), text=text, roles=ROLES)
 
 
 def _is_for(key: dict[str, Any], text: str) -> bool:
@@ -44,7 +44,7 @@ async def act(visit: Visit) -> web.Response:
         return visit.go("/console/access", "revoked")
     roles, queues = [role for role in ROLES if form.get(role)], form.get("queues", "").replace(",", " ").split()
     made = await visit.act("POST", "/v1/keys", {"roles": roles, "queues": queues, "note": form.get("note", "")})
-    response = visit.show("keys_made.html", made=made)
+    response = await visit.show("keys_made.html", made=made)
     if visit.key is None:  # the first key would lock out whoever has made it
         remember(response, visit.request, AccessKey(made["id"], made["secret"], tuple(roles), tuple(queues)))
     return response

@@ -70,7 +70,7 @@ async def show(visit: Visit) -> web.Response:
         why = _why(found)
         if message is not None and "dead" in message and message["state"] != "dead":
             why = [_given_up(message["dead"]), *(why if found["reasons"] else [])]
-    return visit.show(
+    return await visit.show(
         "message.html",
         queue=queue,
         id=message_id,

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from heapq import nlargest
+from operator import attrgetter
 
 from aiohttp import web
 
 from trimaran.api.console.charts import read_charts
 from trimaran.api.console.visit import Page, Visit
 from trimaran.api.overview.queue_table import visible_queues
+from trimaran.api.overview.turns import in_turns
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.roles import ALL_QUEUES
 
@@ -28,16 +30,19 @@ async def show(visit: Visit) -> web.Response:
         queues = await visible_queues(visit.request)
     except ClusterError:
         queues = []  # a problem says so
-    total = {name: sum(getattr(queue, name) for queue in queues) for name in ("ready", "leased", "delayed", "dead")}
+    total, busiest = dict.fromkeys(("ready", "leased", "delayed", "dead"), 0), queues[:0]
+    async for some in in_turns(queues):
+        total = {state: count + sum(map(attrgetter(state), some)) for state, count in total.items()}
+        busiest = nlargest(BUSIEST, busiest + some, key=attrgetter("ready"))
     sees_all = visit.key is None or ALL_QUEUES in visit.key.queues
-    return visit.show(
+    return await visit.show(
         "now.html",
         problems=found["problems"],
         more=found["more"],
         alike=ALIKE,
         queues=len(queues),
         total=total,
-        busiest=[queue for queue in nlargest(BUSIEST, queues, key=lambda queue: queue.ready) if queue.ready],
+        busiest=[queue for queue in busiest if queue.ready],
         flow=await read_charts(visit, "/v1/flow") if sees_all and queues else None,
     )
 

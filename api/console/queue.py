@@ -13,6 +13,7 @@ from trimaran.api.console.charts import read_charts
 from trimaran.api.console.visit import Page, Visit, path_of
 from trimaran.api.overview.problems import problem_out, queue_problems
 from trimaran.api.overview.queue_table import visible_queues
+from trimaran.api.overview.turns import in_turns
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.problems import worst_first
 
@@ -30,22 +31,22 @@ async def show(visit: Visit) -> web.Response:
     )
     if contains:
         found = await visit.look_here("/v1/search", queue=name, text=contains, after=wanted.get("after", 0))
-        return visit.show("queue_search.html", **summary, contains=contains, found=found)
+        return await visit.show("queue_search.html", **summary, contains=contains, found=found)
     messages = None
     if visit.may(Right.RECEIVE):
         messages = (await visit.look(path_of(name, "messages"), limit=PAGE, **wanted))["messages"]
-    return visit.show("queue.html", **summary, messages=messages, message_key=wanted.get("key", ""), page=PAGE)
+    return await visit.show("queue.html", **summary, messages=messages, message_key=wanted.get("key", ""), page=PAGE)
 
 
 async def show_flow(visit: Visit) -> web.Response:
     """Draw its rates, depth and age."""
-    return visit.show("queue_flow.html", **await _summary(visit))
+    return await visit.show("queue_flow.html", **await _summary(visit))
 
 
 async def show_consumers(visit: Visit) -> web.Response:
     """List who holds its messages, and the filters that they ask with."""
     found = await visit.look(path_of(visit.named["queue"], "holders"))
-    return visit.show("queue_consumers.html", **await _summary(visit), **found)
+    return await visit.show("queue_consumers.html", **await _summary(visit), **found)
 
 
 async def _summary(visit: Visit) -> dict[str, Any]:
@@ -58,8 +59,15 @@ async def _summary(visit: Visit) -> dict[str, Any]:
         queues = []  # the leader has answered for the rest
     # Not by GET /v1/problems, which tells of ten queues with the same problem, and perhaps not of this one.
     names = (name, queue["settings"]["dead_letter_queue"])
-    related = [each for each in queues if each.queue in names or each.settings.dead_letter_queue == name]
-    found = worst_first(each for each in queue_problems(related, time.time_ns() // 1_000_000) if each.queue == name)
+    related = [
+        each
+        async for some in in_turns(queues)
+        for each in some
+        if each.queue in names or each.settings.dead_letter_queue == name
+    ]
+    found = worst_first(
+        each for each in await queue_problems(related, time.time_ns() // 1_000_000) if each.queue == name
+    )
     problems = msgspec.to_builtins([problem_out(each) for each in found])
     return {"queue": queue, "problems": problems, "flow": await read_charts(visit, path_of(name, "flow"))}
 

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections import defaultdict
 from collections.abc import Callable
 from contextlib import suppress
+from operator import itemgetter
 from typing import Any
 from urllib.parse import quote, urlencode
 
@@ -14,6 +16,7 @@ from trimaran.api.console.visit import Page, Visit, path_of
 from trimaran.api.overview import flow
 from trimaran.api.overview.flow_history import STEP_S, TIERS, FlowHistory, Rates, Sample, series_of
 from trimaran.api.overview.queue_table import visible_queues
+from trimaran.api.overview.turns import in_turns
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.operations.queues import QueueInfo
 
@@ -53,17 +56,22 @@ async def show(visit: Visit) -> web.Response:
     sorts = SORTS | {"in": lambda queue: rates_of(queue).in_per_s, "out": lambda queue: rates_of(queue).out_per_s}
     sort, only = sort if sort in sorts else "queue", only if only in KINDS else ""
     part, is_chosen = name.strip().lower(), KINDS[only][1]
-    found = [queue for queue in queues if part in queue.queue.lower() and is_chosen(queue)]
-    found.sort(key=sorts[sort], reverse=is_down)
+    found = [
+        (sorts[sort](queue), queue)
+        async for some in in_turns(queues)
+        for queue in some
+        if part in queue.queue.lower() and is_chosen(queue)
+    ]
+    found.sort(key=itemgetter(0), reverse=is_down)
     number = asked.get("page", "1")
     page = min(max(int(number) if number.isdecimal() and len(number) < 7 else 1, 1), max(1, -(-len(found) // PAGE)))
-    shown = found[(page - 1) * PAGE : page * PAGE]
+    shown = [queue for _, queue in found[(page - 1) * PAGE : page * PAGE]]
 
     def query(**changed: object) -> str:
         chosen = {"name": name, "only": only, "sort": sort, "down": int(is_down), "page": page} | changed
         return urlencode({key: value for key, value in chosen.items() if value not in ("", None)})
 
-    return visit.show(
+    return await visit.show(
         "queues.html",
         shown=shown,
         rates={} if rates is None else {queue.queue: rates_of(queue) for queue in shown},
@@ -89,13 +97,13 @@ async def _sparks(history: FlowHistory, queues: list[QueueInfo]) -> dict[str, st
     with suppress(ClusterError):
         for sample in await history.read(list(names), STEP_S, since_s, SPARK_EVERY):
             found[names[sample.series]].append(sample)
-    return {
-        name: " ".join(
-            f"{(each.at_s - since_s) // STEP_S},{SPARK_HEIGHT * (1 - each.ready / top):.2g}" for each in samples
-        )
-        for name, samples in found.items()
-        if (top := max(each.ready for each in samples))
-    }
+    sparks = {}
+    for name, samples in found.items():
+        if top := max(each.ready for each in samples):
+            points = (((each.at_s - since_s) // STEP_S, SPARK_HEIGHT * (1 - each.ready / top)) for each in samples)
+            sparks[name] = " ".join(f"{x},{y:.1f}" for x, y in points)
+            await asyncio.sleep(0)  # a hundred of them take some milliseconds
+    return sparks
 
 
 async def act(visit: Visit) -> web.Response:

@@ -31,7 +31,7 @@ async def show(visit: Visit) -> web.Response:
             if problem.status != 403:
                 raise
             may_move = False
-    return visit.show(
+    return await visit.show(
         "redrive.html",
         queue=queue,
         groups=found["groups"][:GROUPS_MAX],

@@ -16,7 +16,7 @@ async def show(visit: Visit) -> web.Response:
     found = (await visit.look("/v1/schedules", limit=SHOWN_MAX, after=visit.request.query.get("after", "")))[
         "schedules"
     ]
-    return visit.show("schedules.html", schedules=found, more=len(found) == SHOWN_MAX)
+    return await visit.show("schedules.html", schedules=found, more=len(found) == SHOWN_MAX)
 
 
 async def act(visit: Visit) -> web.Response:

@@ -26,7 +26,7 @@ async def show(visit: Visit) -> web.Response:
         return visit.go(f"/console/queues/{quote(one['queue'], safe='')}/messages/{one['message_id']}")
     if text in queues and not (messages or others):
         return visit.go(f"/console/queues/{quote(text, safe='')}")
-    return visit.show("search.html", text=text, found=found)
+    return await visit.show("search.html", text=text, found=found)
 
 
 PAGES = (Page("/console/search", show),)

@@ -24,7 +24,7 @@ async def show(visit: Visit) -> web.Response:
     queue, like = visit.named["queue"], visit.request.query.get("like", "")
     message = await _original(visit, queue, like)
     attributes = {name: value for name, value in message["attributes"].items() if not isinstance(value, bytes)}
-    return visit.show(
+    return await visit.show(
         "send.html",
         queue=queue,
         like=like,

@@ -48,12 +48,12 @@ class Difference(NamedTuple):
 
 async def show(visit: Visit) -> web.Response:
     """Show all settings as a form."""
-    return _show_form(visit, await visit.look(path_of(visit.named["queue"])))
+    return await _show_form(visit, await visit.look(path_of(visit.named["queue"])))
 
 
-def _show_form(visit: Visit, queue: dict[str, Any], problem: Problem | None = None) -> web.Response:
+async def _show_form(visit: Visit, queue: dict[str, Any], problem: Problem | None = None) -> web.Response:
     current = _texts(queue["settings"])
-    return visit.show(
+    return await visit.show(
         "settings.html",
         200 if problem is None else problem.status,
         queue=queue,
@@ -76,7 +76,7 @@ async def act(visit: Visit) -> web.Response:
         raise too_large(WISH_BYTES_MAX)
     queue = await visit.look(path_of(name))
     if do == "edit":
-        return _show_form(visit, queue)
+        return await _show_form(visit, queue)
     try:
         differences = _differences(queue, visit.form)
         saved = None
@@ -85,9 +85,11 @@ async def act(visit: Visit) -> web.Response:
                 "PATCH", path_of(name), {each.name: _value(each.name, each.new) for each in differences}
             )
     except Problem as problem:
-        return _show_form(visit, queue, problem)
+        return await _show_form(visit, queue, problem)
     meanings = {each: meaning for names, meaning in words.meanings() for each in names}
-    return visit.show("settings_difference.html", queue=queue, differences=differences, meanings=meanings, saved=saved)
+    return await visit.show(
+        "settings_difference.html", queue=queue, differences=differences, meanings=meanings, saved=saved
+    )
 
 
 def _edited(form: dict[str, str]) -> dict[str, str]:

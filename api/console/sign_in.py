@@ -17,7 +17,7 @@ _OWN = re.compile(r"/console(?:[/?][!-~]*)?", re.ASCII)
 async def show(visit: Visit) -> web.Response:
     """Ask who it is."""
     why = "You were signed out: sign in again." if visit.request.query.get("why") else ""
-    return visit.show("sign_in.html", to=_next(visit.request.query.get("to", "")), why=why)
+    return await visit.show("sign_in.html", to=_next(visit.request.query.get("to", "")), why=why)
 
 
 async def act(visit: Visit) -> web.Response:
@@ -26,7 +26,7 @@ async def act(visit: Visit) -> web.Response:
     try:
         key = await authentication.sign_in(visit.request, key_id.strip(), secret.strip())
     except Problem as problem:
-        return visit.show("sign_in.html", 401, to=to, why=problem.document["detail"])
+        return await visit.show("sign_in.html", 401, to=to, why=problem.document["detail"])
     response = visit.go(to)
     remember(response, visit.request, key)
     return response

@@ -16,7 +16,7 @@ SHOWN_MAX = 500
 async def show_all(visit: Visit) -> web.Response:
     """All of them, by name."""
     found = (await visit.look("/v1/topics", limit=SHOWN_MAX))["topics"]
-    return visit.show("topics.html", topics=found, more=len(found) == SHOWN_MAX)
+    return await visit.show("topics.html", topics=found, more=len(found) == SHOWN_MAX)
 
 
 async def show(visit: Visit) -> web.Response:
@@ -32,7 +32,7 @@ async def show(visit: Visit) -> web.Response:
             message["routing_key"] = sample["routing_key"]
         told = await visit.act("POST", f"{path}/messages?dry_run=true", message)
         verdicts = {each["subscription"]: each for each in told["messages"][0]["subscriptions"]}
-    return visit.show("topic.html", topic=topic, subscriptions=subscriptions, sample=sample, verdicts=verdicts)
+    return await visit.show("topic.html", topic=topic, subscriptions=subscriptions, sample=sample, verdicts=verdicts)
 
 
 PAGES = (Page("/console/topics", show_all), Page("/console/topics/{topic}", show))

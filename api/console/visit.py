@@ -28,6 +28,7 @@ from trimaran.api.http.problem import SERVER, Problem, invalid
 from trimaran.api.http.request import MSGPACK
 from trimaran.api.native.submit import CLIENT
 from trimaran.api.overview.flow import SPANS
+from trimaran.api.overview.turns import in_turns
 from trimaran.cluster.client.errors import ClusterError
 
 PLACE = Path(__file__).parent
@@ -47,6 +48,7 @@ UNSERVED = ("no-majority", "no-leader")
 """Problems with which nothing can be changed."""
 RIGHTS = web.AppKey("rights", dict)
 """The right that each route of the API needs."""
+_compiled: set[str] = set()
 
 
 class Page(NamedTuple):
@@ -136,15 +138,17 @@ class Visit:
         assert isinstance(response, web.Response)
         return msgspec.msgpack.decode(response.body) if response.body else None  # type: ignore[arg-type]
 
-    def show(self, template: str, status: int = 200, **told: object) -> web.Response:
+    async def show(self, template: str, status: int = 200, **told: object) -> web.Response:
         """Answer with a page."""
+        if template not in _compiled:
+            await asyncio.to_thread(_compile, template)
         client = self.request.app[CLIENT]
         cluster = client.status()
         is_alone = any(found.code in UNSERVED for found in client.problems())  # it may think for a moment that it leads
-        text = (
+        pieces = (
             _templates()
             .get_template(template)
-            .render(
+            .generate(
                 **told,
                 here=self.request.path,
                 asked=self.request.query,
@@ -157,6 +161,7 @@ class Visit:
                 once=secrets.token_urlsafe(12),
             )
         )
+        text = "".join(["".join(some) async for some in in_turns(pieces)])
         headers = HEADERS | {"Cache-Control": "no-store"}
         return web.Response(status=status, text=text, content_type="text/html", headers=headers)
 
@@ -226,13 +231,20 @@ def _handler(
             to = request.path_qs if request.method == "GET" else request.path
             return visit.go(f"/console/sign-in?{urlencode({'to': to, 'why': 'ended'} if error.why else {'to': to})}")
         except Problem as problem:
-            return visit.show("trouble.html", problem.status, problem=problem.document)
+            return await visit.show("trouble.html", problem.status, problem=problem.document)
         except ClusterError as error:
             remedy = "It may have happened: look." if error.outcome == "unknown" else "Nothing has happened: try again."
             told = {"title": "The cluster cannot answer now", "detail": f"{error.detail}.", "remedy": remedy}
-            return visit.show("trouble.html", 503, problem=told)
+            return await visit.show("trouble.html", 503, problem=told)
 
     return handle
+
+
+def _compile(template: str) -> None:
+    """Compile a template with those that pages share. On the loop the first visitor would hold it for 50 ms."""
+    for name in ("frame.html", "parts.html", "charts.html", "queue_frame.html", template):
+        _templates().get_template(name)
+    _compiled.add(template)
 
 
 @cache

@@ -72,14 +72,15 @@ async def _answer(request: web.Request, series: int) -> web.Response:
     step_s = next(step_s for step_s, kept_s in TIERS.items() if kept_s >= span_s)
     samples = await history.read([series], step_s, now_s() - span_s)
     rates = await history.rates(now_s())
-    came, went = (None, None) if rates is None else (round(rate, 3) for rate in rates.get(series, Rates()))
+    now = None if rates is None else rates.get(series, Rates())
+    came, went = (None, None) if now is None else (round(now.in_per_s, 3), round(now.out_per_s, 3))
     return answer(request, FlowOut(came, went, 1000 * step_s, [_sample_out(sample) for sample in samples]))
 
 
 def _sample_out(sample: Sample) -> FlowSampleOut:
     rates = Rates(*(round(1000 * count / sample.covered_ms, 3) for count in (sample.came, sample.went)))
     at, oldest_ms = timestamp(1000 * sample.at_s), 1000 * sample.oldest_s
-    return FlowSampleOut(at, *rates, sample.ready, oldest_ms, rates.drain_ms(sample.ready))
+    return FlowSampleOut(at, rates.in_per_s, rates.out_per_s, sample.ready, oldest_ms, rates.drain_ms(sample.ready))
 
 
 _SPAN = in_query("span", {"enum": list(SPANS), "default": "15m"}, "How far to look back.")

@@ -18,7 +18,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from itertools import pairwise
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import TypeVar
 
 import msgspec
 
@@ -89,7 +89,7 @@ class Sample(msgspec.Struct, array_like=True, frozen=True, gc=False):
     oldest_s: int
 
 
-class Rates(NamedTuple):
+class Rates(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """Messages that enter and leave in a second."""
 
     in_per_s: float = 0.0

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from typing import Annotated
 
 import msgspec
@@ -23,6 +23,7 @@ from trimaran.api.http.times import timestamp
 from trimaran.api.native.submit import CLIENT
 from trimaran.api.openapi.route import Route
 from trimaran.api.overview.queue_table import visible_queues
+from trimaran.api.overview.turns import in_turns
 from trimaran.cluster.client.client import Client
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.problems import Finding, Severity, worst_first
@@ -64,25 +65,36 @@ class ProblemsOut(msgspec.Struct):
     more: Annotated[dict[str, Count], said("So many others of a code are not told here.")]
 
 
-def dead_letters(queues: Iterable[QueueInfo]) -> dict[str, int]:
+async def dead_letters(queues: list[QueueInfo]) -> dict[str, int]:
     """Count the messages that were given up, by the queue that holds them."""
-    queues = list(queues)
-    targets = {queue.settings.dead_letter_queue for queue in queues}
-    counts = {queue.queue: queue.dead + (_held(queue) if queue.queue in targets else 0) for queue in queues}
-    return {name: count for name, count in counts.items() if count}
+    targets = {queue.settings.dead_letter_queue async for some in in_turns(queues) for queue in some}
+    return {
+        queue.queue: count
+        async for some in in_turns(queues)
+        for queue in some
+        if (count := queue.dead + (_held(queue) if queue.queue in targets else 0))
+    }
 
 
 def _held(queue: QueueInfo) -> int:
     return queue.ready + queue.leased + queue.delayed
 
 
-def queue_problems(queues: Iterable[QueueInfo], now_ms: int) -> Iterator[Finding]:
+async def queue_problems(queues: list[QueueInfo], now_ms: int) -> list[Finding]:
     """Find queues that refuse messages, whose messages wait too long, or were given up."""
-    queues = list(queues)
-    names, sources = {queue.queue for queue in queues}, defaultdict(list)
-    for queue in queues:
-        if queue.settings.dead_letter_queue is not None:
-            sources[queue.settings.dead_letter_queue].append(queue.queue)
+    names, sources = set[str](), defaultdict(list)
+    async for some in in_turns(queues):
+        for queue in some:
+            names.add(queue.queue)
+            if queue.settings.dead_letter_queue is not None:
+                sources[queue.settings.dead_letter_queue].append(queue.queue)
+    return [found async for some in in_turns(queues) for found in _problems_of(some, names, sources, now_ms)]
+
+
+def _problems_of(
+    queues: list[QueueInfo], names: set[str], sources: dict[str, list[str]], now_ms: int
+) -> Iterator[Finding]:
+    """`names`: of all queues. `sources`: those that give up messages, by their dead-letter queue."""
     for queue in queues:
         name, held = queue.queue, _held(queue)
         if full := _full(queue, held + queue.dead):
@@ -148,7 +160,7 @@ async def find_problems(request: web.Request) -> list[Finding]:
     """Find all that is wrong and that the request's key may know, worst first. Raises `Problem`."""
     found = [*request.config_dict[CLIENT].problems()]
     try:
-        found += queue_problems(await visible_queues(request), time.time_ns() // 1_000_000)
+        found += await queue_problems(await visible_queues(request), time.time_ns() // 1_000_000)
     except ClusterError as error:
         remedy = "Ask another node, or wait: GET /readyz?verbose=1 says what this one lacks."
         found.append(Finding("queues-unknown", "note", f"Queues cannot be looked at here: {error.detail}", remedy))
@@ -181,10 +193,11 @@ async def get_problems(request: web.Request) -> web.Response:
     """What is wrong, worst first, since when, and what to do."""
     told: list[ProblemFoundOut] = []
     counts: Counter[str] = Counter()
-    for found in await find_problems(request):
-        counts[found.code] += 1
-        if counts[found.code] <= ALIKE_MAX:
-            told.append(problem_out(found))
+    async for some in in_turns(await find_problems(request)):
+        for found in some:
+            counts[found.code] += 1
+            if counts[found.code] <= ALIKE_MAX:
+                told.append(problem_out(found))
     more = {code: count - ALIKE_MAX for code, count in counts.items() if count > ALIKE_MAX}
     return answer(request, ProblemsOut(told, more))
 

@@ -15,15 +15,17 @@ from trimaran.storage.operations.entry import Outcome, Query
 from trimaran.storage.operations.queues import ListQueues, QueueInfo, QueueList
 from trimaran.storage.operations.refusals import Refused
 
-PAGE = 250
+PAGE = 100
 """Queues that are read at a time: the replica goes on to serve between two pages."""
 REST = 20
 """What was read is good for so many times as long as reading it took: a replica is busy with it for a twentieth of its
 time at most, however many people look."""
+TOOK_S_MAX = 1.0
+"""Reading that takes longer has waited for something else: one stall must not leave the table old for minutes."""
 SLOW_S = 0.05
 """Whoever asks for what takes longer to read gets it as it was, and it is read for the next."""
-OLD_S = 10.0
-"""But not if it is older than this."""
+OLD_S = 20.0
+"""But not if it was due to be read so long ago: nobody has looked since, and much may have changed."""
 TABLES_MAX = 16
 """Tables that are kept: one for all keys that may see the same queues."""
 
@@ -46,7 +48,7 @@ class QueueTable:
             if self._reading is None:
                 self._reading = asyncio.create_task(self._read(request))
                 self._reading.add_done_callback(self._done)
-            if self._took_s < SLOW_S or age_s > OLD_S:
+            if self._took_s < SLOW_S or age_s > REST * self._took_s + OLD_S:
                 await asyncio.shield(self._reading)
         return self._queues
 
@@ -54,7 +56,7 @@ class QueueTable:
         began_s = time.monotonic()
         self._queues = await _read_all(request, self._patterns)
         self._read_s = time.monotonic()
-        self._took_s = self._read_s - began_s
+        self._took_s = min(self._read_s - began_s, TOOK_S_MAX)
 
     def _done(self, task: asyncio.Task[None]) -> None:
         self._reading = None

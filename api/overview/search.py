@@ -23,6 +23,7 @@ from trimaran.api.native.message_options import check_text
 from trimaran.api.native.submit import look_on
 from trimaran.api.openapi.route import AFTER_ID, Route, in_query
 from trimaran.api.overview.queue_table import read_own, visible_queues
+from trimaran.api.overview.turns import in_turns
 from trimaran.storage.limits import KEY_BYTES_MAX
 from trimaran.storage.operations.parties import Kind, ListParties, PartyList
 from trimaran.storage.operations.refusals import Refused
@@ -62,12 +63,12 @@ async def search(request: web.Request) -> web.Response:
     check_text(text, KEY_BYTES_MAX, "text")
     if "queue" in request.query:
         return answer(request, await _search_content(request, request.query["queue"], text))
-    part = text.lower()
-    queues = [queue.queue for queue in await visible_queues(request) if part in queue.queue.lower()]
+    part, visible = text.lower(), await visible_queues(request)
+    queues = [queue.queue async for some in in_turns(visible) for queue in some if part in queue.queue.lower()]
     queues.sort(key=lambda name: (name.lower() != part, not name.lower().startswith(part)))
     messages = [_message_out(each) for each in await _find_messages(request, text)]
-    parties = [await _find_parties(request, kind, part) for kind in get_args(Kind)]
-    return answer(request, SearchOut(queues[:FOUND_MAX], messages, *parties))
+    producers, consumers = [await _find_parties(request, kind, part) for kind in get_args(Kind)]
+    return answer(request, SearchOut(queues[:FOUND_MAX], messages, producers, consumers))
 
 
 def _message_out(found: FoundMessage) -> FoundMessageOut:

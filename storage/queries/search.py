@@ -76,11 +76,14 @@ def _is_wanted(query: SearchMessages, name: str) -> bool:
 
 
 def _found_in(state: State, name: str, number: bytes, query: SearchMessages) -> Iterator[FoundMessage]:
+    has_key = state.first(keys.key_prefix(int.from_bytes(number), query.text)) is not None
+    if not (has_key or query.message_id):
+        return  # as in nearly all queues: their records need not be read
     queue = records.decode_queue(state.get(b"n" + number) or b"")
-    if query.message_id and (found := find_message(state, queue, query.message_id)) is not None:
+    if 0 < query.message_id < queue.next_id and (found := find_message(state, queue, query.message_id)) is not None:
         _, chunk, segment = found
         yield FoundMessage(name, query.message_id, state_of(segment), chunk.sent_ms, "id")
-    for chunk_id, chunk, segment in islice(keyed_after(state, queue, query.text, 0), KEYED_MAX):
+    for chunk_id, chunk, segment in islice(keyed_after(state, queue, query.text, 0), KEYED_MAX if has_key else 0):
         yield FoundMessage(name, chunk_id + segment.first, state_of(segment), chunk.sent_ms, "key")
 
 

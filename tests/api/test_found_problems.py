@@ -44,8 +44,8 @@ def queue(name: str, settings: QueueSettings | None = None, **counts: int) -> Qu
         ([queue("a", QueueSettings(messages_max=3, overflow="drop_oldest"), delayed=3)], []),
     ],
 )
-def test_a_queue_in_trouble_is_found(queues: list[QueueInfo], told: list[tuple[str, str]]) -> None:
-    found = list(queue_problems(queues, NOW_MS))
+async def test_a_queue_in_trouble_is_found(queues: list[QueueInfo], told: list[tuple[str, str]]) -> None:
+    found = await queue_problems(queues, NOW_MS)
     assert [each.code for each in found] == [code for code, _ in told]
     assert all(words in each.what for each, (_, words) in zip(found, told, strict=True))
     assert all(each.remedy.endswith(".") and each.queue == queues[-1].queue for each in found)
@@ -142,3 +142,13 @@ async def test_who_asks_again_for_many_queues_does_not_wait_for_them(
     may_answer.set()
     while (await ask(node, "GET", "/v1/search?text=jobs"))["queues"] != ["jobs", "jobs-2"]:
         pass  # until it was read
+
+
+async def test_others_are_served_while_many_queues_are_looked_through() -> None:
+    queues = [QueueInfo(f"q{number}", QueueSettings(), START_MS, 0, 0, 0, 0, dead=1) for number in range(10_000)]
+    looking, turns = asyncio.ensure_future(queue_problems(queues, NOW_MS)), 0
+    while not looking.done():
+        turns += 1
+        await asyncio.sleep(0)
+    assert len(looking.result()) == len(queues)
+    assert turns >= 100

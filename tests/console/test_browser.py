@@ -54,7 +54,7 @@ def test_no_page_is_left_out() -> None:
 async def faults(tab: Tab) -> list[object]:
     """Find what keeps anybody from using the page that is open, with all of it unfolded."""
     assert await tab.run("getComputedStyle(document.body).marginTop") == "0px", "the style is loaded"
-    await tab.run("isPaused = true; document.querySelectorAll('details').forEach((each) => (each.open = true))")
+    await tab.run("isFrozen = true; document.querySelectorAll('details').forEach((each) => (each.open = true))")
     await tab.run(AXE.read_text() + "; 0")
     found: list[object] = []
     for theme, width, rules in (("light", 1280, "{}"), ("dark", 390, "{runOnly: ['color-contrast']}")):
@@ -91,7 +91,7 @@ async def test_pages_fit_obey_their_policy_and_can_be_used_by_everybody(chromium
     assert {path: wrong for path, wrong in found.items() if wrong} == {}
 
 
-async def test_charts_are_read_by_keyboard_and_a_page_can_be_paused(chromium: Browser, recorded: Recorded) -> None:
+async def test_charts_are_read_by_keyboard_and_a_page_can_be_frozen(chromium: Browser, recorded: Recorded) -> None:
     ready = "document.querySelector('.reading.ready b').textContent"
     await recorded.step(sent=30)
     await recorded.step(sent=40)
