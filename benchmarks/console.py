@@ -2,9 +2,9 @@
 
     python -m benchmarks.console --queues 10000 --messages 1000000
 
-Half of the messages are in one queue, the others spread over all. The leader's history is filled as if all queues had
-been busy for three days. A sender asks the leader 200 times a second; in every other round somebody opens two of its
-pages a second as well. Three nodes and the clients share this machine.
+Half of the messages are in one queue, the others spread over all. The leader's history is made up: three days of
+the queues that are drawn, and the last minute of all. A sender asks the leader 200 times a second; in every other round
+somebody opens two of its pages a second as well. Three nodes and the clients share this machine.
 """
 
 from __future__ import annotations
@@ -23,12 +23,13 @@ from aiohttp import ClientSession
 
 from benchmarks.local import started
 from trimaran.api.console.pages import FILES
+from trimaran.api.console.queues import PAGE
 from trimaran.api.console.visit import PLACE
 from trimaran.api.console.words import milliseconds
 from trimaran.api.node.gateway import FLOW_FILE
-from trimaran.api.overview.flow_history import ALL_QUEUES, STEP_S, TIERS, FlowHistory, series_of
+from trimaran.api.overview.flow_history import ALL_QUEUES, RECENT_S, STEP_S, TIERS, FlowHistory, series_of
 from trimaran.api.terminal.client import Client
-from trimaran.api.terminal.output import say, say_table
+from trimaran.api.terminal.output import say_table
 from trimaran.storage.operations.queues import QueueInfo
 from trimaran.storage.settings import QueueSettings
 
@@ -69,16 +70,16 @@ async def fill(http: ClientSession, queues: int, messages: int) -> None:
 
 
 async def make_up_past(http: ClientSession, path: Path) -> None:
-    """Put a history in a node's place that has every sample of every queue."""
+    """Put a history in a node's place in which all queues are busy."""
     series, after = [ALL_QUEUES], ""
     while page := (await call(http, "GET", f"?after={after}"))["queues"]:
         for queue in page:
             after = queue["queue"]
             series.append(series_of(QueueInfo(after, QueueSettings(), milliseconds(queue["created"]), 0, 0, 0, 0)))
     history, now_s = FlowHistory(path.with_suffix(".new")), int(time.time())
-    measured = dict.fromkeys(series, (1000, 1000, 1000, 1000))
     for at_s in sorted({at_s for step_s, kept_s in TIERS.items() for at_s in range(now_s - kept_s, now_s, step_s)}):
-        await history.add(at_s, 1000 * STEP_S, measured)
+        busy = series if at_s >= now_s - RECENT_S else series[: 1 + PAGE]
+        await history.add(at_s, 1000 * STEP_S, dict.fromkeys(busy, (1000, 1000, 1000, 1000)))
     await history.close()
     path.with_suffix(".new").replace(path)
 
@@ -135,7 +136,6 @@ def main() -> None:
         leader = Client(nodes[0].url).request("GET", "/v1/cluster")["shards"][0]["leader"]
         history = Path(directory) / leader / FLOW_FILE
         uvloop.run(run(next(node.url for node in nodes if node.name == leader), history, options))
-        say(f"history on the disk: {history.stat().st_size / 1e6:.0f} MB")
 
 
 if __name__ == "__main__":
