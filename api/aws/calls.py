@@ -103,6 +103,7 @@ _OF_OTHERS = (
     ),
     *(refusals.COPIES_LIMIT, refusals.MATCHING_TOO_LONG, refusals.SCHEDULE_NOT_FOUND, refusals.SCHEDULE_LIMIT),
     refusals.TARGETS_CHANGED,
+    refusals.QUEUE_CHANGED,
     *(
         refusals.QUOTA_NOT_FOUND,
         refusals.QUOTA_LIMIT,

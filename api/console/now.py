@@ -7,12 +7,12 @@ from operator import attrgetter
 
 from aiohttp import web
 
+from trimaran.api.access.rights import Right
 from trimaran.api.console.charts import read_charts
 from trimaran.api.console.visit import Page, Visit
 from trimaran.api.overview.queue_table import visible_queues
 from trimaran.api.overview.turns import in_turns
 from trimaran.cluster.client.errors import ClusterError
-from trimaran.storage.roles import ALL_QUEUES
 
 BUSIEST = 5
 ALIKE = {
@@ -24,7 +24,7 @@ ALIKE = {
 
 
 async def show(visit: Visit) -> web.Response:
-    """Show what is wrong, and the flow of all queues to those who may see them all."""
+    """Show what is wrong, and the flow of all queues to admins."""
     found = await visit.look_here("/v1/problems")
     try:
         queues = await visible_queues(visit.request)
@@ -34,7 +34,6 @@ async def show(visit: Visit) -> web.Response:
     async for some in in_turns(queues):
         total = {state: count + sum(map(attrgetter(state), some)) for state, count in total.items()}
         busiest = nlargest(BUSIEST, busiest + some, key=attrgetter("ready"))
-    sees_all = visit.key is None or ALL_QUEUES in visit.key.queues
     return await visit.show(
         "now.html",
         problems=found["problems"],
@@ -43,7 +42,7 @@ async def show(visit: Visit) -> web.Response:
         queues=len(queues),
         total=total,
         busiest=[queue for queue in busiest if queue.ready],
-        flow=await read_charts(visit, "/v1/flow") if sees_all and queues else None,
+        flow=await read_charts(visit, "/v1/flow") if visit.may(Right.INSPECT) and queues else None,
     )
 
 

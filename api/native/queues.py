@@ -189,19 +189,17 @@ async def get_queue(request: web.Request) -> web.Response:
 
 async def delete_queue(request: web.Request) -> web.Response:
     """Forget a queue and all its messages."""
-    await submit(request, DeleteQueue(queue_name(request), last_id=_last_id(request)))
+    last_id = integer(request, "last_id", 0, 0, MESSAGE_ID_MAX) if "last_id" in request.query else None
+    await submit(request, DeleteQueue(queue_name(request), last_id=last_id))
     return web.Response(status=204, headers={"Server": SERVER})
 
 
 async def purge_queue(request: web.Request) -> web.Response:
     """Forget all messages of a queue."""
-    outcome = (await submit(request, PurgeQueue(queue_name(request), last_id=_last_id(request)))).outcome
+    last_id = integer(request, "last_id", 0, 0, MESSAGE_ID_MAX) if "last_id" in request.query else None
+    outcome = (await submit(request, PurgeQueue(queue_name(request), last_id=last_id))).outcome
     assert isinstance(outcome, Purged)
     return answer(request, PurgedOut(outcome.count))
-
-
-def _last_id(request: web.Request) -> int | None:
-    return integer(request, "last_id", 0, 0, MESSAGE_ID_MAX) if "last_id" in request.query else None
 
 
 def _queue(info: QueueInfo) -> QueueOut:

@@ -8,8 +8,7 @@ from typing import Annotated
 import msgspec
 from aiohttp import web
 
-from trimaran.api.access.authentication import GRANT, admitted, forbidden
-from trimaran.api.access.rights import Need, Right
+from trimaran.api.access.rights import Right
 from trimaran.api.http.fields import Count, Time, said
 from trimaran.api.http.problem import refused
 from trimaran.api.http.request import answer, choice, queue_name
@@ -17,8 +16,7 @@ from trimaran.api.http.times import timestamp
 from trimaran.api.native.submit import look_here
 from trimaran.api.openapi.route import Route, in_query
 from trimaran.api.overview.flow_history import ALL_QUEUES, TIERS, FlowHistory, Rates, Sample, series_of
-from trimaran.storage import roles
-from trimaran.storage.operations.queues import GetQueue, ListQueues, QueueInfo
+from trimaran.storage.operations.queues import GetQueue, QueueInfo
 from trimaran.storage.operations.refusals import Refused
 
 HISTORY = web.AppKey("flow_history", FlowHistory)
@@ -52,10 +50,8 @@ def now_s() -> int:
 
 
 async def get_flow(request: web.Request) -> web.Response:
-    """Rates, depth and age of all queues together, over time. For keys that may see all queues."""
-    if admitted(request, ListQueues(), here=True).patterns:
-        raise forbidden(request[GRANT], Need(Right.LOOK, roles.ALL_QUEUES))
-    return await _answer(request, ALL_QUEUES)
+    """Rates, depth and age of all queues together, over time."""
+    return await _answer(request, ALL_QUEUES, choice(request, "span", *SPANS))
 
 
 async def get_queue_flow(request: web.Request) -> web.Response:
@@ -64,11 +60,11 @@ async def get_queue_flow(request: web.Request) -> web.Response:
     if isinstance(queue, Refused):
         raise refused(queue)
     assert isinstance(queue, QueueInfo)
-    return await _answer(request, series_of(queue))
+    return await _answer(request, series_of(queue), choice(request, "span", *SPANS))
 
 
-async def _answer(request: web.Request, series: int) -> web.Response:
-    history, span_s = request.app[HISTORY], SPANS[choice(request, "span", *SPANS)]
+async def _answer(request: web.Request, series: int, span: str) -> web.Response:
+    history, span_s = request.app[HISTORY], SPANS[span]
     step_s = next(step_s for step_s, kept_s in TIERS.items() if kept_s >= span_s)
     samples = await history.read([series], step_s, now_s() - span_s)
     rates = await history.rates(now_s())
@@ -85,6 +81,6 @@ def _sample_out(sample: Sample) -> FlowSampleOut:
 
 _SPAN = in_query("span", {"enum": list(SPANS), "default": "15m"}, "How far to look back.")
 ROUTES = (
-    Route("GET", "/v1/flow", get_flow, Right.LOOK, None, {200: FlowOut}, [_SPAN]),
+    Route("GET", "/v1/flow", get_flow, Right.INSPECT, None, {200: FlowOut}, [_SPAN]),
     Route("GET", "/v1/queues/{queue}/flow", get_queue_flow, Right.LOOK, None, {200: FlowOut}, [_SPAN]),
 )

@@ -61,8 +61,9 @@ async def search(request: web.Request) -> web.Response:
     """Find queues, messages, producers and consumers, in all queues that the key may see."""
     text = request.query.get("text", "").strip()
     check_text(text, KEY_BYTES_MAX, "text")
-    if "queue" in request.query:
-        return answer(request, await _search_content(request, request.query["queue"], text))
+    if (within := request.query.get("queue")) is not None:
+        after = integer(request, "after", 0, 0, MESSAGE_ID_MAX)
+        return answer(request, await _search_content(request, within, text, after))
     part, visible = text.lower(), await visible_queues(request)
     queues = [queue.queue async for some in in_turns(visible) for queue in some if part in queue.queue.lower()]
     queues.sort(key=lambda name: (name.lower() != part, not name.lower().startswith(part)))
@@ -76,9 +77,9 @@ def _message_out(found: FoundMessage) -> FoundMessageOut:
     return FoundMessageOut(found.queue, found.message_id, found.state, sent, found.by, excerpt)  # type: ignore[arg-type]
 
 
-async def _search_content(request: web.Request, queue: str, text: str) -> SearchOut:
+async def _search_content(request: web.Request, queue: str, text: str, after: int) -> SearchOut:
     check_queue(queue, "queue")
-    wanted = admitted(request, SearchContent(queue, text, integer(request, "after", 0, 0, MESSAGE_ID_MAX)), here=True)
+    wanted = admitted(request, SearchContent(queue, text, after), here=True)
     out = SearchOut([], [], [], [])
     for _ in range(LOOKS_MAX):
         look = (await look_on(request, wanted)).outcome

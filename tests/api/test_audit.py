@@ -64,8 +64,8 @@ async def test_it_comes_by_sqs_and_by_the_console_as_well() -> None:
         url = (await call("CreateQueue", QueueName="jobs"))["QueueUrl"]
         await call("SendMessage", QueueUrl=url, MessageBody="x")
         visitor = Visitor(node)
-        page = await visitor.look("/queues/jobs")
-        await visitor.send("/queues/jobs", page.form(do="purge") | {"name": "jobs"})
+        page = await visitor.look("/queues/jobs/settings")
+        await visitor.send("/queues/jobs/settings", page.form(do="purge") | {"name": "jobs"})
         assert await changes(node) == [("", "SQS CreateQueue", "jobs", ""), ("", "purge queue", "jobs", "")]
 
 

@@ -54,8 +54,9 @@ async def test_full_pages_are_small(recorded: Recorded) -> None:
     assert isinstance(listed, QueueList)
     series = [ALL_QUEUES, *map(series_of, listed.queues)]
     for ago_s in (*range(3 * 86_400, 900, -900), *range(900, -1, -10)):
+        drawn = series if ago_s <= 900 else [ALL_QUEUES, series[-1]]  # the last is jobs
         measured = (12_345, 23_456, 1_000_000 + 7919 * ago_s % 999_983, 12_345)
-        await recorded.history.add(flow.now_s() - ago_s, 10_000, dict.fromkeys(series, measured))
+        await recorded.history.add(flow.now_s() - ago_s, 10_000, dict.fromkeys(drawn, measured))
     files_bytes = sum((PLACE / name).stat().st_size for name in FILES)
     for path in ("?span=3d", "/queues", "/queues/jobs/flow?span=3d"):
         page = await Visitor(node).look(path)
