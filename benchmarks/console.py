@@ -111,7 +111,7 @@ async def measure(http: ClientSession, rounds: int) -> None:
                 if is_browsed and number % round(PAGE_EVERY_S / SEND_EVERY_S) == 0:
                     group.create_task(browse())
     rows = [(name, len(each), *percentiles(each), sizes.get(name, "")) for name, each in sorted(took_ms.items())]
-    columns = ("count", "p50 ms", "p95 ms", "p99 ms", "KB with style and script")
+    columns = ("count", "p50 ms", "p95 ms", "p99 ms", "KB")
     say_table(("request", *columns), rows, numbers=columns)
 
 
