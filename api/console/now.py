@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from heapq import nlargest
+from operator import attrgetter
 
 from aiohttp import web
 
+from trimaran.api.access.rights import Right
+from trimaran.api.console.charts import read_charts
 from trimaran.api.console.visit import Page, Visit
-from trimaran.api.http.request import SETTINGS
 from trimaran.api.overview.queue_table import visible_queues
+from trimaran.api.overview.turns import in_turns
 from trimaran.cluster.client.errors import ClusterError
 
 BUSIEST = 5
@@ -21,24 +24,25 @@ ALIKE = {
 
 
 async def show(visit: Visit) -> web.Response:
-    """See above."""
-    found = await visit.look("/v1/problems")
+    """Show what is wrong, and the flow of all queues to admins."""
+    found = await visit.look_here("/v1/problems")
     try:
         queues = await visible_queues(visit.request)
     except ClusterError:
         queues = []  # a problem says so
-    total = {name: sum(getattr(queue, name) for queue in queues) for name in ("ready", "leased", "delayed", "dead")}
-    request = visit.request
-    return visit.show(
+    total, busiest = dict.fromkeys(("ready", "leased", "delayed", "dead"), 0), queues[:0]
+    async for some in in_turns(queues):
+        total = {state: count + sum(map(attrgetter(state), some)) for state, count in total.items()}
+        busiest = nlargest(BUSIEST, busiest + some, key=attrgetter("ready"))
+    return await visit.show(
         "now.html",
         problems=found["problems"],
         more=found["more"],
         alike=ALIKE,
         queues=len(queues),
         total=total,
-        busiest=[queue for queue in nlargest(BUSIEST, queues, key=lambda queue: queue.ready) if queue.ready],
-        url=request.app[SETTINGS].public_url or f"{request.scheme}://{request.host}",
-        auth="" if visit.key is None else " --user ID:SECRET",
+        busiest=[queue for queue in busiest if queue.ready],
+        flow=await read_charts(visit, "/v1/flow") if visit.may(Right.INSPECT) and queues else None,
     )
 
 

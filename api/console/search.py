@@ -18,7 +18,7 @@ async def show(visit: Visit) -> web.Response:
     place = _PLACE.fullmatch(text)
     if place is not None:  # its page tells what became of it, also when it has gone
         return visit.go(f"/console/queues/{place[1]}/messages/{place[2]}")
-    found = await visit.look("/v1/search", text=text) if text else {}
+    found = await visit.look_here("/v1/search", text=text) if text else {}
     messages, queues = found.get("messages", []), found.get("queues", [])
     others = found.get("producers", []) + found.get("consumers", [])
     if len(messages) == 1 and not (queues or others):
@@ -26,7 +26,7 @@ async def show(visit: Visit) -> web.Response:
         return visit.go(f"/console/queues/{quote(one['queue'], safe='')}/messages/{one['message_id']}")
     if text in queues and not (messages or others):
         return visit.go(f"/console/queues/{quote(text, safe='')}")
-    return visit.show("search.html", text=text, found=found)
+    return await visit.show("search.html", text=text, found=found)
 
 
 PAGES = (Page("/console/search", show),)

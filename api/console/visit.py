@@ -20,13 +20,15 @@ from yarl import URL
 
 from trimaran.api.access.authentication import GRANT, let_in
 from trimaran.api.access.foreign_pages import refuse_foreign
-from trimaran.api.access.rights import AccessKey
+from trimaran.api.access.rights import AccessKey, Need, Right
 from trimaran.api.console import words
 from trimaran.api.console.access import SignInNeededError, recognize
 from trimaran.api.console.forms import read_form
 from trimaran.api.http.problem import SERVER, Problem, invalid
 from trimaran.api.http.request import MSGPACK
 from trimaran.api.native.submit import CLIENT
+from trimaran.api.overview.flow import SPANS
+from trimaran.api.overview.turns import in_turns
 from trimaran.cluster.client.errors import ClusterError
 
 PLACE = Path(__file__).parent
@@ -46,6 +48,7 @@ UNSERVED = ("no-majority", "no-leader")
 """Problems with which nothing can be changed."""
 RIGHTS = web.AppKey("rights", dict)
 """The right that each route of the API needs."""
+_compiled: set[str] = set()
 
 
 class Page(NamedTuple):
@@ -84,14 +87,27 @@ class Visit:
         """The access key of whoever looks; None as long as there are no keys."""
         return self.request[GRANT].key if GRANT in self.request else None
 
+    def may(self, right: Right) -> bool:
+        """Whether whoever looks has a right: pages offer no button that would be refused."""
+        return GRANT in self.request and self.request[GRANT].allows(Need(right))
+
     async def look(self, path: str, **asked: object) -> Any:
         """Ask the API for something, and this node's own replica if there is no leader."""
+        found = await self.look_at_leader(path, **asked)
+        return await self.look_here(path, **asked) if found is None else found
+
+    async def look_at_leader(self, path: str, **asked: object) -> Any:
+        """Ask the API for something; None if no leader answers."""
         client = self.request.app[CLIENT]
         if not self.is_stale and client.status().shards[0].leader is not None and self.request[GRANT].error is None:
             with suppress(ClusterError, TimeoutError):
                 async with asyncio.timeout(PATIENCE_S):
                     return await self._call("GET", path, asked)
         self.is_stale = True
+        return None
+
+    async def look_here(self, path: str, **asked: object) -> Any:
+        """Ask the API for what this node itself knows."""
         return await self._call("GET", path, {**asked, "consistency": "local"})
 
     async def act(self, method: str, path: str, document: object = None, **headers: str) -> Any:
@@ -116,31 +132,36 @@ class Visit:
         request._match_info = match
         request[GRANT] = self.request[GRANT]
         resource = match.route.resource
-        assert resource is not None, "pages ask for what there is"
+        if resource is None:  # the router takes no braces in a name
+            raise invalid("name", "nothing can be called so", "Use A-Z a-z 0-9 _ and -.")
         response = await let_in(request, app[RIGHTS][method, resource.canonical], match.handler)
         assert isinstance(response, web.Response)
         return msgspec.msgpack.decode(response.body) if response.body else None  # type: ignore[arg-type]
 
-    def show(self, template: str, status: int = 200, **told: object) -> web.Response:
+    async def show(self, template: str, status: int = 200, **told: object) -> web.Response:
         """Answer with a page."""
+        if template not in _compiled:
+            await asyncio.to_thread(_compile, template)
         client = self.request.app[CLIENT]
         cluster = client.status()
         is_alone = any(found.code in UNSERVED for found in client.problems())  # it may think for a moment that it leads
-        text = (
+        pieces = (
             _templates()
             .get_template(template)
-            .render(
+            .generate(
                 **told,
                 here=self.request.path,
                 asked=self.request.query,
                 cluster=cluster,
                 leader=None if is_alone else cluster.shards[0].leader,
                 key=self.key,
+                may=self.may,
                 done=DONE.get(self.request.query.get("done", "")),
                 is_stale=self.is_stale,
                 once=secrets.token_urlsafe(12),
             )
         )
+        text = "".join(["".join(some) async for some in in_turns(pieces)])
         headers = HEADERS | {"Cache-Control": "no-store"}
         return web.Response(status=status, text=text, content_type="text/html", headers=headers)
 
@@ -163,7 +184,10 @@ DONE = {
     "redriving": "The messages are on their way.",
     "stopped": "Stopped. What was moved stays where it is: undo moves it back.",
     "undoing": "The messages are moved back.",
-    "set": "The settings are saved.",
+    "scrubbing": "The scrub has begun. Each node says here when it is through.",
+    "added": "The node is a member. It votes once it holds everything.",
+    "removed": "The node is removed, and serves no more: stop it.",
+    "revoked": "The key is revoked.",
     "paused": "The schedule is paused: it sends nothing until it goes on.",
     "going": "The schedule goes on.",
 }
@@ -207,13 +231,20 @@ def _handler(
             to = request.path_qs if request.method == "GET" else request.path
             return visit.go(f"/console/sign-in?{urlencode({'to': to, 'why': 'ended'} if error.why else {'to': to})}")
         except Problem as problem:
-            return visit.show("trouble.html", problem.status, problem=problem.document)
+            return await visit.show("trouble.html", problem.status, problem=problem.document)
         except ClusterError as error:
             remedy = "It may have happened: look." if error.outcome == "unknown" else "Nothing has happened: try again."
             told = {"title": "The cluster cannot answer now", "detail": f"{error.detail}.", "remedy": remedy}
-            return visit.show("trouble.html", 503, problem=told)
+            return await visit.show("trouble.html", 503, problem=told)
 
     return handle
+
+
+def _compile(template: str) -> None:
+    """Compile a template with those that pages share. On the loop the first visitor would hold it for 50 ms."""
+    for name in ("frame.html", "parts.html", "charts.html", "queue_frame.html", template):
+        _templates().get_template(name)
+    _compiled.add(template)
 
 
 @cache
@@ -221,11 +252,12 @@ def _templates() -> Environment:
     found = Environment(
         loader=FileSystemLoader(PLACE),
         autoescape=True,
+        auto_reload=False,
         undefined=StrictUndefined,
         trim_blocks=True,
         lstrip_blocks=True,
         finalize=words.visible,
     )
     found.filters |= words.FILTERS
-    found.globals |= {"console": words.version(PLACE), "path_of": path_of}
+    found.globals |= {"console": words.version(PLACE), "path_of": path_of, "spans": SPANS, "Right": Right}
     return found

@@ -10,17 +10,22 @@ from aiohttp import web
 
 from trimaran.api.access.authentication import admitted
 from trimaran.api.native.submit import look_on
+from trimaran.cluster.client.errors import ClusterError
+from trimaran.storage.operations.entry import Outcome, Query
 from trimaran.storage.operations.queues import ListQueues, QueueInfo, QueueList
+from trimaran.storage.operations.refusals import Refused
 
-PAGE = 250
+PAGE = 100
 """Queues that are read at a time: the replica goes on to serve between two pages."""
 REST = 20
 """What was read is good for so many times as long as reading it took: a replica is busy with it for a twentieth of its
 time at most, however many people look."""
+TOOK_S_MAX = 1.0
+"""Reading that takes longer has waited for something else: one stall must not leave the table old for minutes."""
 SLOW_S = 0.05
 """Whoever asks for what takes longer to read gets it as it was, and it is read for the next."""
-OLD_S = 10.0
-"""But not if it is older than this."""
+OLD_S = 20.0
+"""But not if it was due to be read so long ago: nobody has looked since, and much may have changed."""
 TABLES_MAX = 16
 """Tables that are kept: one for all keys that may see the same queues."""
 
@@ -43,7 +48,7 @@ class QueueTable:
             if self._reading is None:
                 self._reading = asyncio.create_task(self._read(request))
                 self._reading.add_done_callback(self._done)
-            if self._took_s < SLOW_S or age_s > OLD_S:
+            if self._took_s < SLOW_S or age_s > REST * self._took_s + OLD_S:
                 await asyncio.shield(self._reading)
         return self._queues
 
@@ -51,7 +56,7 @@ class QueueTable:
         began_s = time.monotonic()
         self._queues = await _read_all(request, self._patterns)
         self._read_s = time.monotonic()
-        self._took_s = self._read_s - began_s
+        self._took_s = min(self._read_s - began_s, TOOK_S_MAX)
 
     def _done(self, task: asyncio.Task[None]) -> None:
         self._reading = None
@@ -59,11 +64,19 @@ class QueueTable:
             task.exception()  # those who wait are told; nobody else is
 
 
+async def read_own(request: web.Request, query: Query) -> Outcome:
+    """Ask this node's replica what it only refuses when it is damaged. Raises `ClusterError` then."""
+    found = (await look_on(request, query)).outcome
+    if isinstance(found, Refused):
+        raise ClusterError("not_done", "this node's replica is damaged")
+    return found
+
+
 async def _read_all(request: web.Request, patterns: list[str]) -> list[QueueInfo]:
     queues: list[QueueInfo] = []
     while True:
         after = queues[-1].queue if queues else ""
-        found = (await look_on(request, ListQueues(after, PAGE, patterns, oldest=True))).outcome
+        found = await read_own(request, ListQueues(after, PAGE, patterns, oldest=True))
         assert isinstance(found, QueueList)
         if not found.queues:
             return queues
