@@ -60,6 +60,9 @@ bench: $(VENV)/ready
 bench-versus: $(VENV)/ready
 	$(BIN)/python -m benchmarks.versus $(VERSUS)
 
+bench-tasks: $(VENV)/ready
+	$(BIN)/python -m benchmarks.tasks $(TASKS)
+
 SEEDS ?= 0..999
 simulate: $(VENV)/ready
 	$(BIN)/python -m tests.simulation --seeds $(SEEDS)

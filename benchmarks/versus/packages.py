@@ -47,16 +47,17 @@ def debian(package: str) -> Path:
     return root
 
 
-def python() -> Path:
+def python(requirements: Path = PYTHON) -> Path:
     """The folder with what comes from PyPI. Raises `Missing`."""
-    root, unpacked = HOME / "python", HOME / "python.unpacked"
+    root, unpacked = HOME / f"python-{requirements.stem}", HOME / f"python-{requirements.stem}.unpacked"
     if root.exists():
         return root
     pip = ("uv", "pip") if shutil.which("uv") else (sys.executable, "-m", "pip")
+    wanted = ("--no-deps", "--require-hashes", "--requirement", str(requirements))
     try:
-        _run(*pip, "install", "--quiet", "--target", str(unpacked), "--require-hashes", "--requirement", str(PYTHON))
+        _run(*pip, "install", "--quiet", "--target", str(unpacked), *wanted)
     except subprocess.SubprocessError as error:
-        raise Missing(f"getting {PYTHON.name} failed: {error}") from error
+        raise Missing(f"getting {requirements.name} failed: {error}") from error
     unpacked.rename(root)
     return root
 

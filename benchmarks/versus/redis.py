@@ -71,26 +71,31 @@ class Redis(Servers):
 
     async def start(self) -> str:
         """Start the primary, then its replicas, and wait until they follow it."""
-        root, libraries = packages.debian("redis-server"), str(packages.python())
+        libraries = str(packages.python())
         if libraries not in sys.path:
             sys.path.append(libraries)
         self.ports = free_ports(3)
         primary = self.ports[0]
         for port in self.ports:
-            (self.folder / str(port)).mkdir()
-            self.launch(
-                f"redis-{port}",
-                root / "usr" / "bin" / "redis-server",
-                *(*OPTIONS, "--port", str(port), "--dir", self.folder / str(port), "--repl-diskless-sync-delay", "0"),
-                *(() if port == primary else ("--replicaof", f"127.0.0.1 {primary}")),
-                environment={"LD_LIBRARY_PATH": ":".join(map(str, root.glob("usr/lib/*-linux-gnu")))},
-            )
-            await self.wait_for_port(port)
+            await self.start_server(port, *(() if port == primary else ("--replicaof", f"127.0.0.1 {primary}")))
         connection = await self.connect(0)
         await connection.ask(command(b"SET", b"ready", b"1"), command(b"WAIT", b"2", b"0"))
         [about] = await connection.ask(command(b"INFO", b"server"))
         connection.close()
         return f"Redis {dict(line.split(':', 1) for line in about.decode().split() if ':' in line)['redis_version']}"
+
+    async def start_server(self, port: int, *options: str) -> None:
+        """Start one server, with further options, and wait until it listens."""
+        root = packages.debian("redis-server")
+        (self.folder / str(port)).mkdir()
+        self.launch(
+            f"redis-{port}",
+            root / "usr" / "bin" / "redis-server",
+            *(*OPTIONS, "--port", str(port), "--dir", self.folder / str(port), "--repl-diskless-sync-delay", "0"),
+            *options,
+            environment={"LD_LIBRARY_PATH": ":".join(map(str, root.glob("usr/lib/*-linux-gnu")))},
+        )
+        await self.wait_for_port(port)
 
     async def renew_queue(self) -> None:
         """Delete the stream and make it, with its group of consumers."""

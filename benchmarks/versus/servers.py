@@ -68,6 +68,17 @@ class Servers:
                     writer.close()
                     return
 
+    async def wait_for_file(self, name: str) -> str:
+        """Wait until a process has left a file in the folder, and read it. Raises `Missing` if all end without."""
+        async with asyncio.timeout(READY_S):
+            while True:
+                have_ended = all(process.poll() is not None for process in self._started)
+                if (self.folder / name).exists():
+                    return (self.folder / name).read_text()
+                if have_ended:
+                    raise Missing(f"it has ended too soon: {self._last_words()}")
+                await asyncio.sleep(POLL_S)
+
     async def stop(self) -> None:
         """End all at once: nobody needs their data any more."""
         for process in self._started:

@@ -64,6 +64,11 @@ class Trimaran:
         """Process sessions of the nodes."""
         return [node.process.pid for node in self._nodes if node.process is not None]
 
+    @property
+    def urls(self) -> list[str]:
+        """Where the nodes serve."""
+        return [node.url for node in self._nodes]
+
     async def start(self) -> str:
         """Start them, as `trimaran local` does."""
         port = taken_port(3, HTTP_PORT)

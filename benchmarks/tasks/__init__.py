@@ -1,0 +1,1 @@
+"""The Python client and its workers beside Celery, dramatiq, taskiq and arq."""

@@ -1,0 +1,141 @@
+"""The Python client and its workers beside Celery, dramatiq, taskiq and arq: the same empty task on each, in turns.
+
+    make bench-tasks
+    make bench-tasks TASKS="--only celery --rounds 1"
+
+One process sends, first one task after the other, then many at once. Then one worker process works off the backlog.
+Trimaran is three nodes that sync every write, and its own tasks keep their results. Redis is one server that writes
+nothing to disk, and keeps no results. Compare only what was measured in one run, while nothing else was running.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import os
+import sys
+import tempfile
+from collections import defaultdict
+from contextlib import AsyncExitStack
+from pathlib import Path
+from statistics import median
+from typing import NamedTuple
+
+from benchmarks.local import free_ports
+from benchmarks.versus import packages
+from benchmarks.versus.redis import Redis
+from benchmarks.versus.report import machine
+from benchmarks.versus.servers import Missing, Servers
+from benchmarks.versus.trimaran import Trimaran
+
+HERE = Path(__file__).parent
+LOADS = {"alone": "sends, one by one", "together": "sends, many at once", "work": "one worker"}
+
+
+class Contender(NamedTuple):
+    """A framework on a broker. `producer` and `worker` are arguments of `python -m`."""
+
+    producer: str
+    worker: str
+    on_redis: bool = False
+    libraries: str = "redis.txt"
+
+
+OURS, CELERY, DRAMATIQ, TASKIQ, ARQ = (
+    f"benchmarks.tasks.with_{name}" for name in ("trimaran", "celery", "dramatiq", "taskiq", "arq")
+)
+WORK = f"trimaran.api.cli.main work {OURS}:app"
+ON_BOTH = {
+    "Celery": (CELERY, f"celery --app {CELERY} worker --pool solo --without-mingle --without-gossip"),
+    "dramatiq": (DRAMATIQ, f"dramatiq {DRAMATIQ} --processes 1"),
+    "taskiq": (TASKIQ, f"taskiq worker {TASKIQ}:broker --workers 1 --log-level WARNING"),
+}
+CONTENDERS = {
+    "Trimaran's queues": Contender(f"{OURS} send", f"{OURS} receive"),
+    "Trimaran's tasks, `async def`": Contender(f"{OURS} aenqueue", WORK),
+    "Trimaran's tasks, `def`": Contender(f"{OURS} enqueue", WORK),
+    **{
+        f"{name} on {broker}": Contender(*commands, on_redis=broker == "Redis")
+        for name, commands in ON_BOTH.items()
+        for broker in ("Trimaran", "Redis")
+    },
+    "arq on Redis": Contender(f"{ARQ} send", f"{ARQ} work", on_redis=True, libraries="arq.txt"),
+}
+
+
+class Figures(NamedTuple):
+    """What one load came to. `cpu_s` is that of the producer or the worker, without the broker's."""
+
+    tasks: float
+    seconds: float
+    cpu_s: float
+
+
+async def start_broker(contender: Contender, folder: Path, stack: AsyncExitStack) -> str:
+    """Start an empty broker, which ends with the stack; returns where it is."""
+    if contender.on_redis:
+        redis, (port,) = Redis(folder), free_ports(1)
+        stack.push_async_callback(redis.stop)
+        await redis.start_server(port, "--appendonly", "no")
+        return f"redis://127.0.0.1:{port}"
+    nodes = Trimaran(folder)
+    stack.push_async_callback(nodes.stop)
+    await nodes.start()
+    return ",".join(nodes.urls)
+
+
+async def measure(contender: Contender, seconds: float) -> dict[str, Figures]:
+    """Run the producer, then the worker."""
+    paths = (HERE.parents[1], packages.python(HERE / contender.libraries), packages.python())
+    environment = {"PYTHONPATH": os.pathsep.join(map(str, paths)), "BENCH_SECONDS": str(seconds)}
+    found: dict[str, Figures] = {}
+    async with AsyncExitStack() as stack:
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="tasks-", ignore_cleanup_errors=True)))
+        environment["BENCH_BROKER"] = await start_broker(contender, folder, stack)
+        (folder / "programs").mkdir()
+        programs = Servers(folder / "programs")
+        stack.push_async_callback(programs.stop)
+        for command, loads in ((contender.producer, ("alone", "together")), (contender.worker, ("work",))):
+            environment["BENCH_BACKLOG"] = str(round(sum(each.tasks for each in found.values())))
+            programs.launch("program", sys.executable, "-m", *command.split(), environment=environment)
+            for load in loads:
+                found[load] = Figures(*map(float, (await programs.wait_for_file(load)).split()))
+            await programs.stop()
+    return found
+
+
+def row(name: str, rounds: list[dict[str, Figures]]) -> str:
+    """Make a row of the table from the medians of the rounds."""
+    cells = [
+        f"{median(each[load].tasks / each[load].seconds for each in rounds):,.0f}"
+        f" ({median(1e6 * each[load].cpu_s / each[load].tasks for each in rounds):,.0f} µs)"
+        for load in LOADS
+    ]
+    return f"| {name} | {' | '.join(cells)} |"
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(
+        prog="python -m benchmarks.tasks", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument("--rounds", type=int, default=2)
+    parser.add_argument("--seconds", type=float, default=1.5, help="of each load of sends; workers have twice as long")
+    parser.add_argument("--only", default="", help="only those with this in their names")
+    options = parser.parse_args()
+    names = [name for name in CONTENDERS if options.only.lower() in name.lower()]
+    if not names:
+        parser.error(f"there are: {'; '.join(CONTENDERS)}")
+    found: dict[str, list[dict[str, Figures]]] = defaultdict(list)
+    for name in names * options.rounds:
+        try:
+            found[name].append(asyncio.run(measure(CONTENDERS[name], options.seconds)))
+        except Missing as error:
+            raise SystemExit(f"{name}: {error}") from None
+        print("==>", row(name, found[name][-1:]), file=sys.stderr)
+    print(f"Tasks a second, and the producer's or worker's CPU time for each, on {machine()}.\n")
+    print(f"| | {' | '.join(LOADS.values())} |\n|---|{'--:|' * len(LOADS)}")
+    print("\n".join(row(name, rounds) for name, rounds in found.items()))
+
+
+if __name__ == "__main__":
+    main()
