@@ -31,8 +31,9 @@ AT_ONCE_BYTES = 128 * 1024
 """Up to so much is decoded at once, whatever it is: 30 ms at worst."""
 PLAIN_BYTES = 4 * 1024 * 1024
 """JSON up to this size as well, if it has few values: its text takes some ms for each MiB."""
-COMMAS_MAX = 40_000
-"""There is a comma between any two values of JSON."""
+VALUES_MAX = 40_000
+"""Values of JSON, counted by the comma or the opening bracket before each."""
+_OTHER_BYTES = bytes(set(range(256)) - set(b",[{"))
 OUTLINE_BYTES = 1280 * 1024
 """A batch in msgpack up to this size as well, if it is mostly bodies. To find that out takes 15 ms at worst."""
 _STRINGS = frozenset(b"\xc4\xc5\xc6\xd9\xda\xdb")
@@ -69,7 +70,7 @@ def takes_long(data: bytes, *, in_json: bool) -> bool:
     if len(data) <= AT_ONCE_BYTES:
         return False
     if in_json:
-        return len(data) > PLAIN_BYTES or data.count(b",") > COMMAS_MAX
+        return len(data) > PLAIN_BYTES or len(data.translate(None, _OTHER_BYTES)) > VALUES_MAX
     return len(data) > OUTLINE_BYTES or len(data) - _body_bytes(data) > AT_ONCE_BYTES
 
 

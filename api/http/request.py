@@ -252,6 +252,8 @@ def _malformed(error: msgspec.ValidationError) -> Problem:
     message, _, where = str(error).partition(" - at ")
     path, limit = _PATH.search(where), _LIMIT.search(message)
     remedy = "See /openapi.json for what is expected."
+    if where.endswith(".body`") and message.startswith("Expected `str`"):
+        remedy = "Give a text as body, or any JSON value as body_json."
     return invalid(path[0] if path else "$", message[:_SAID_BACK_MAX], remedy, int(limit[1]) if limit else None)
 
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import base64
 from collections.abc import Mapping
+from contextlib import suppress
 from math import isfinite
 from typing import Annotated, Any, Literal, NotRequired, TypedDict, TypeVar
 
@@ -18,6 +19,7 @@ from trimaran.api.http.problem import invalid
 from trimaran.api.http.request import Wish
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.message_options import Hold, OptionsIn, OptionsOut, Priority, options_out
+from trimaran.cluster.passes import passes
 from trimaran.storage.block import StoredMessage
 from trimaran.storage.limits import BATCH_MESSAGES_MAX, PROPERTIES_BYTES_MAX
 from trimaran.storage.operations.messages import MessageInfo
@@ -43,6 +45,7 @@ AttributeTypes = Annotated[
     dict[str, _AttributeType],
     said("Types of attributes that need one: Binary of what is base64, or a label, such as Number.int."),
 ]
+JsonValue = Annotated[msgspec.Raw, said("Any JSON value. The body is its text. Not in msgpack.")]
 State = Literal["ready", "leased", "delayed", "dead"]
 
 _MERE_BYTES = encode_properties(Properties(binary=True))
@@ -51,15 +54,26 @@ Batch = Annotated[list[_M], msgspec.Meta(min_length=1, max_length=BATCH_MESSAGES
 
 
 class MessageIn(OptionsIn):
-    """A message to send: `body` is any Unicode text, NUL included, `body_base64` is bytes; exactly one of them."""
+    """A message to send: `body` is any Unicode text, NUL included, `body_base64` is bytes, `body_json` is any JSON
+    value; exactly one of them."""
 
     body: str | UnsetType = UNSET
     body_base64: bytes | UnsetType = UNSET
+    body_json: JsonValue | UnsetType = UNSET
     attributes: Attributes | UnsetType = UNSET
     attribute_types: AttributeTypes | UnsetType = UNSET
 
+    def __post_init__(self) -> None:
+        """Take a JSON value as the text that it is written in, so that no digit of it changes."""
+        if self.body_json is not UNSET:
+            if self.body is not UNSET or self.body_base64 is not UNSET:
+                raise ValueError("give only one of body, body_base64 and body_json")
+            self.body, self.body_json = str(self.body_json, "utf-8"), UNSET
+
     def members(self) -> int:
         """One body, the attributes, and their types."""
+        if self.attributes is UNSET:
+            return 1 + OptionsIn.members(self)
         maps = [each for each in (self.attributes, self.attribute_types) if each is not UNSET]
         return 1 + OptionsIn.members(self) + sum([1 + len(each) for each in maps])
 
@@ -108,6 +122,7 @@ class MessageOut(_Content, OptionsOut, total=False):
 
     body: str
     body_base64: str
+    body_json: JsonValue
     attribute_types: AttributeTypes
     routing_key: str
 
@@ -141,7 +156,7 @@ def encode_message(message: MessageIn | PackedMessageIn, field: str, routing_key
             return body, _MERE_BYTES
         return body, encode_attributes(Properties(True, routing_key=routing_key), message, field)
     if body is UNSET:
-        raise invalid(f"{field}.body", "a message needs a body", "Give body, or body_base64.")
+        raise invalid(f"{field}.body", "a message needs a body", "Give body, body_json, or body_base64.")
     raise invalid(f"{field}.body", "a body is text or bytes", "Send it as str or bin.")
 
 
@@ -220,6 +235,17 @@ def decode_part(part: StoredMessage, *, raw: bool) -> dict[str, Any]:
     types = {name: "Binary" for name, value in attributes.items() if type(value) is bytes}
     types |= {name: each.type for name, each in properties.types.items()}
     return out | {"attribute_types": types} if types else out
+
+
+async def unquote_json(messages: list[dict[str, Any]]) -> None:
+    """Replace `body` with `body_json` wherever it is JSON, for an answer in JSON."""
+    for message in messages:
+        if passes.is_late():
+            await passes.next()
+        if "body" in message:
+            with suppress(msgspec.DecodeError, RecursionError):
+                message["body_json"] = msgspec.json.decode(message["body"].encode(), type=msgspec.Raw)
+                del message["body"]
 
 
 def listed_message(listed: MessageInfo, part: StoredMessage, *, raw: bool) -> dict[str, Any]:

@@ -17,7 +17,7 @@ from trimaran.api.http.memory_budget import check_room
 from trimaran.api.http.request import Wish, answer, queue_name, read, wants_msgpack
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.filters import FilterIn, GivenUpOut, given_up, read_consumer_filter
-from trimaran.api.native.message_format import MessageOut, decode_part
+from trimaran.api.native.message_format import MessageOut, decode_part, unquote_json
 from trimaran.api.native.message_options import check_text, options_out
 from trimaran.api.native.receipts import Lease, new_token, receipt
 from trimaran.api.native.submit import submit
@@ -39,6 +39,7 @@ class ReceiveIn(Wish):
     consumer: Consumer = ""
     filter: FilterIn | UnsetType = UNSET
     filter_on: On = "attributes"
+    body_json: Annotated[bool, said("Bodies that are JSON come as values, in `body_json`. Not in msgpack.")] = False
 
 
 class DeliveredOut(MessageOut):
@@ -70,6 +71,8 @@ async def receive_messages(request: web.Request) -> web.Response:
     reply = await request.config_dict[DRAIN].poll(operation, lambda asked: submit(request, asked))
     assert isinstance(reply.outcome, Received)
     messages = delivered(reply.outcome, reply.block, raw=wants_msgpack(request))
+    if wish.body_json and not wants_msgpack(request):
+        await unquote_json(messages)
     is_large = len(reply.block) > AT_ONCE_BYTES and not wants_msgpack(request)
     about: dict[str, Any] = {"indexing": True} if reply.outcome.indexing else {}
     if reply.outcome.given_up_id:

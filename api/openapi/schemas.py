@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Hashable, Iterable, Mapping
+from itertools import combinations
 from typing import Any
 
 import msgspec
@@ -15,20 +16,19 @@ _NAMES = {"QueueSettings": "Settings", "Status": "Cluster", "ScrubReport": "Scru
 """Types of the floors below that have another name here."""
 
 
-def _exactly_one(*groups: tuple[str, str]) -> dict[str, Any]:
-    """Of two members exactly one is there, in each group. Within `not`, where generators of clients do not stumble over
+def _exactly_one(*groups: tuple[str, ...]) -> dict[str, Any]:
+    """Of the members of each group exactly one is there. Within `not`, where generators of clients do not stumble over
     it: many take `oneOf` beside `properties` for all that there is."""
-    wrong = [
-        each
-        for one, other in groups
-        for each in ({"required": [one, other]}, {"not": {"anyOf": [{"required": [one]}, {"required": [other]}]}})
-    ]
+    wrong: list[dict[str, Any]] = []
+    for group in groups:
+        wrong += [{"required": list(pair)} for pair in combinations(group, 2)]
+        wrong.append({"not": {"anyOf": [{"required": [name]} for name in group]}})
     return {"not": {"anyOf": wrong}}
 
 
 _RULES: dict[str, dict[str, Any]] = {
-    "Message": _exactly_one(("body", "body_base64")),
-    "Publication": _exactly_one(("body", "body_base64")),
+    "Message": _exactly_one(("body", "body_base64", "body_json")),
+    "Publication": _exactly_one(("body", "body_base64", "body_json")),
     "ScheduleIn": {"required": ["message"], **_exactly_one(("cron", "every_ms"), ("queue", "topic"))},
     "Change": {"minProperties": 1, "not": {"required": ["delay_ms", "at"]}},
     "QuotaIn": {"minProperties": 1},

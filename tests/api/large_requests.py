@@ -61,6 +61,7 @@ ATTACKS: dict[str, Attack] = {
     "a text of JSON": _post(SEND, lambda: _body(rb"{\"a\":[1,2]},")),
     "a large batch": _post(SEND, lambda: _batch(b'{"body":"%s"}' % (b"x" * 16_000), 1000)),
     "a batch with all attributes": _post(SEND, lambda: b'{"messages":[%s]}' % b",".join([_attributes(64)] * 1000)),
+    "deeply nested JSON": _post(SEND, lambda: _batch(b'{"body_json":%s1%s}' % (b'{"":' * 400, b"}" * 400), 1000)),
     "very many messages": _post(SEND, lambda: _batch(b"{}", MANY // 3)),
     "very many attributes": _post(SEND, lambda: _attributes(MANY // 10)),
     "very many numbers in msgpack": _post(SEND, lambda: _packed(b"\0"), PACKED),

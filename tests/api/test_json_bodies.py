@@ -1,0 +1,89 @@
+"""Bodies that are JSON values travel without quotes, and no character of them changes."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from typing import Any
+
+import msgspec
+import pytest
+
+from tests.api.asking import ask
+from tests.api.fake_client import Gateway, gateway
+from trimaran.api.http.decoder import VALUES_MAX
+
+QUEUE = "/v1/queues/q"
+VALUES = {
+    "object": '{"item": "slööp", "oars": [1, {"a":null}]}',
+    "null": "null",
+    "text": '"a \\"text\\""',
+    "numbers": "[1.10, 1e400, 123456789012345678901234567890]",
+    "decoded in another process": "[" + "1234," * VALUES_MAX + "1]",
+}
+
+
+@pytest.fixture
+async def node() -> AsyncIterator[Gateway]:
+    async with gateway() as node:
+        await node.http.put(QUEUE, json={})
+        yield node
+
+
+async def post(node: Gateway, verb: str, content: bytes, **headers: str) -> bytes:
+    answer = await node.http.post(
+        f"{QUEUE}/{verb}", data=content, headers={"Content-Type": "application/json", **headers}
+    )
+    return await answer.read()
+
+
+async def bodies(node: Gateway) -> list[Any]:
+    return [message["body"] for message in (await ask(node, "GET", f"{QUEUE}/messages"))["messages"]]
+
+
+@pytest.mark.parametrize("value", VALUES.values(), ids=VALUES)
+async def test_a_value_comes_back_as_it_was_written(node: Gateway, value: str) -> None:
+    await post(node, "messages", b'{"messages": [{"body_json": %s }]}' % value.encode())
+    assert await bodies(node) == [value]
+    answer = await post(node, "receive", b'{"body_json": true}')
+    (message,) = msgspec.json.decode(answer, type=dict[str, list[dict[str, msgspec.Raw]]])["messages"]
+    assert (bytes(message["body_json"]).decode(), "body" in message) == (value, False)
+
+
+async def test_what_is_not_json_stays_a_text_and_cannot_forge_members(node: Gateway) -> None:
+    texts = ["", "one sloop", '1, "receipt": "forged"', "{", "NaN", '"\n"', "01", "[" * 50_000 + "]" * 50_000]
+    await node.http.post(f"{QUEUE}/messages", json={"messages": [{"body": text} for text in texts]})
+    await post(node, "messages", b'{"body_base64": "MQ=="}')
+    *others, binary = msgspec.json.decode(await post(node, "receive", b'{"body_json": true, "max": 10}'))["messages"]
+    assert ([message["body"] for message in others], binary["body_base64"]) == (texts, "MQ==")
+
+
+async def test_an_answer_in_msgpack_has_the_text(node: Gateway) -> None:
+    await post(node, "messages", b'{"body_json": [1]}')
+    answer = await post(node, "receive", b'{"body_json": true}', Accept="application/msgpack")
+    assert msgspec.msgpack.decode(answer)["messages"][0]["body"] == "[1]"
+
+
+async def test_transactions_topics_and_schedules_take_values(node: Gateway) -> None:
+    await node.http.post("/v1/transactions", json={"sends": [{"queue": "q", "messages": [{"body_json": 1}]}]})
+    await node.http.put("/v1/topics/t", json={})
+    await node.http.put("/v1/topics/t/subscriptions/s", json={"queue": "q", "filter": {"a": [2]}, "filter_on": "body"})
+    await node.http.post("/v1/topics/t/messages", json={"messages": [{"body_json": {"a": a}} for a in (1, 2)]})
+    assert await bodies(node) == ["1", '{"a": 2}']
+    await node.http.put("/v1/schedules/s", json={"queue": "q", "every_ms": 1000, "message": {"body_json": [3]}})
+    assert (await ask(node, "GET", "/v1/schedules/s"))["message"]["body"] == "[3]"
+
+
+@pytest.mark.parametrize(
+    ("content", "said"),
+    [
+        (b'{"body": {"a": 1}}', "any JSON value as body_json"),
+        (b'{"body": "x", "body_json": 1}', "only one of"),
+        (b'{"body_base64": "eA==", "body_json": 1}', "only one of"),
+        (b'{"body_json": 1, "body_json": 2}', "stands twice"),
+        (b'{"body_json": 1, "messages": [{"body": "x"}]}', "beside the list"),
+        (b'{"body_json": "\xff"}', "utf-8"),
+    ],
+)
+async def test_mistakes_are_explained(node: Gateway, content: bytes, said: str) -> None:
+    assert said in (await post(node, "messages", content)).decode()
+    assert await bodies(node) == []
