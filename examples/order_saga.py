@@ -91,8 +91,7 @@ async def run(count: int) -> tuple[Shop, Counter[str]]:
             await client.queue("saga-orders", Order).send_all(orders)
             seen["given up"] = await wait_for(failed, sum(order.cents < DECLINED_FROM_CENTS for order in orders))
             shop.shipping_is_down = False
-            redrive = {"filter": {"dead": {"reason": [FROZEN]}}}
-            await client.request("POST", f"/v1/queues/{failed.name}/redrive", redrive)
+            await failed.redrive(reason=FROZEN)
             seen["ended"] = await wait_for(ended, count)
             for worker in workers:
                 worker.cancel()

@@ -12,14 +12,12 @@ the reader and the time that it is for), by which the outbox takes it once.
 from __future__ import annotations
 
 import argparse
-import json
 import re
 import sqlite3
 from contextlib import closing
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 from datetime import datetime
 from pathlib import Path
-from typing import Any
 
 from trimaran import Client, Message, Queue
 
@@ -50,13 +48,12 @@ class Outbox:
         self._db.close()
 
 
-def subscribe(client: Client, mails: Queue[Mail], reader: str, timing: dict[str, Any]) -> list[str]:
+def subscribe(client: Client, mails: Queue[Mail], reader: str, cron: str, time_zone: str) -> list[str]:
     """Send `reader` a digest at times; returns the next ones. Subscribing again replaces the times."""
-    message = {"body": json.dumps(asdict(Mail(reader, "your digest")))}
-    # One digest a time: while one waits for a worker there need not be another. What an outage held up is worth one.
-    plan = {"queue": mails.name, "message": message, "overlap": "skip", "catch_up": "one", **timing}
-    name = "digest-" + re.sub("[^A-Za-z0-9]", "-", reader)[:60]
-    return list(client.request("PUT", f"/v1/schedules/{name}", plan)["next"])
+    digest = client.schedule("digest-" + re.sub("[^A-Za-z0-9]", "-", reader)[:60])
+    # While one digest waits for a worker there need not be another.
+    digest.create(mails, Mail(reader, "your digest"), cron=cron, time_zone=time_zone, overlap="skip")
+    return list(digest.info()["next"])
 
 
 def send(message: Message[Mail], outbox: Outbox) -> None:
@@ -71,10 +68,8 @@ def main(tokens: list[str] | None = None) -> None:
     commands = parser.add_subparsers(dest="command", required=True)
     subscribing = commands.add_parser("subscribe", help="send a digest at times")
     subscribing.add_argument("reader")
-    when = subscribing.add_mutually_exclusive_group(required=True)
-    when.add_argument("--cron")
-    when.add_argument("--every-ms", type=int)
-    subscribing.add_argument("--time-zone")
+    subscribing.add_argument("--cron", required=True)
+    subscribing.add_argument("--time-zone", default="UTC")
     reminding = commands.add_parser("remind", help="send one mail at a time, years ahead if need be")
     reminding.add_argument("reader")
     reminding.add_argument("text")
@@ -85,9 +80,7 @@ def main(tokens: list[str] | None = None) -> None:
     with Client() as client:
         mails = client.queue("scheduled-mails", Mail).create()
         if options.command == "subscribe":
-            given = {"cron": options.cron, "every_ms": options.every_ms, "time_zone": options.time_zone}
-            timing = {name: value for name, value in given.items() if value is not None}
-            print("next:", ", ".join(subscribe(client, mails, options.reader, timing)))
+            print("next:", ", ".join(subscribe(client, mails, options.reader, options.cron, options.time_zone)))
         elif options.command == "remind":
             mails.send(Mail(options.reader, options.text), at=options.at)
         else:

@@ -15,7 +15,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from trimaran.client.blocking import Client, Message, Queue, Topic
+    from trimaran.client.blocking import Client, Message, Queue, Schedule, Topic
     from trimaran.client.client import AsyncClient
     from trimaran.client.errors import (
         Conflict,
@@ -33,12 +33,14 @@ if TYPE_CHECKING:
     )
     from trimaran.client.messages import AsyncMessage
     from trimaran.client.queues import AsyncQueue, AsyncTopic
+    from trimaran.client.schedules import AsyncSchedule
 
 __version__ = "0.1.0"
 __all__ = [
     "AsyncClient",
     "AsyncMessage",
     "AsyncQueue",
+    "AsyncSchedule",
     "AsyncTopic",
     "Client",
     "Conflict",
@@ -52,16 +54,18 @@ __all__ = [
     "NotFound",
     "Queue",
     "Refused",
+    "Schedule",
     "TooLarge",
     "TooMany",
     "Topic",
     "TrimaranError",
 ]
 _HOMES = {
-    "trimaran.client.blocking": ("Client", "Message", "Queue", "Topic"),
+    "trimaran.client.blocking": ("Client", "Message", "Queue", "Schedule", "Topic"),
     "trimaran.client.client": ("AsyncClient",),
     "trimaran.client.messages": ("AsyncMessage",),
     "trimaran.client.queues": ("AsyncQueue", "AsyncTopic"),
+    "trimaran.client.schedules": ("AsyncSchedule",),
 }
 
 

@@ -18,7 +18,8 @@ from dramatiq.results import ResultBackend, ResultFailure, ResultMissing, Result
 from dramatiq.results.backend import DEFAULT_TIMEOUT
 from dramatiq.results.result import wrap_result
 
-from trimaran.client.blocking import Client, Queue, in_background
+from trimaran.client.background import in_background
+from trimaran.client.blocking import Client, Queue
 from trimaran.client.errors import NotFound
 from trimaran.client.intake import Intake
 from trimaran.client.messages import AsyncMessage

@@ -23,7 +23,7 @@ from kombu.utils.url import parse_url
 
 import trimaran
 from trimaran import AsyncMessage, Client, NoAnswer, NotFound, Queue, Refused
-from trimaran.client.blocking import _LOOP
+from trimaran.client.background import LOOP
 from trimaran.client.intake import Intake
 from trimaran.client.names import KEY_BYTES_MAX, allowed
 from trimaran.client.options import Options
@@ -60,7 +60,7 @@ class Channel(virtual.Channel):
         if not self.closed and self.connection.is_of_this_process:
             for tag in list(self._consumers):
                 self.basic_cancel(tag)
-            _LOOP.do(self._intake.close())
+            LOOP.do(self._intake.close())
         self._consumers.clear()
         super().close()
 
@@ -204,7 +204,7 @@ class Channel(virtual.Channel):
     def basic_qos(self, prefetch_size: int = 0, prefetch_count: int = 0, apply_global: bool = False) -> None:
         """Have at most so many messages here that are not settled."""
         super().basic_qos(prefetch_size, prefetch_count, apply_global)
-        _LOOP.do(self._intake.go_on(prefetch_count))
+        LOOP.do(self._intake.go_on(prefetch_count))
 
     def basic_consume(
         self, queue: str, no_ack: bool, callback: Callable[[Any], None], consumer_tag: str, **_: Any
@@ -213,20 +213,20 @@ class Channel(virtual.Channel):
         found = self._queue(queue)
         self._consumers[consumer_tag] = queue
         self._callbacks[found.name] = callback, no_ack
-        _LOOP.do(self._intake.begin(found.core))
+        LOOP.do(self._intake.begin(found.core))
 
     def basic_cancel(self, consumer_tag: str) -> None:
         """Fetch no more for it."""
         queue = self._consumers.pop(consumer_tag, None)
         if queue is None:
             return
-        _LOOP.do(self._intake.end(self._queue(queue).core))
+        LOOP.do(self._intake.end(self._queue(queue).core))
         if queue in self._temporary:
             self.queue_delete(queue)
 
     def basic_get(self, queue: str, no_ack: bool = False, **_: Any) -> Any:
         """Fetch a message, if there is one now."""
-        message = _LOOP.do(self._intake.get(self._queue(queue).core))
+        message = LOOP.do(self._intake.get(self._queue(queue).core))
         if message is None:
             return None
         return self._given(message, no_ack)
@@ -244,7 +244,7 @@ class Channel(virtual.Channel):
             if (given := self._given(message, no_ack)) is not None:
                 callback(given)
         if count:
-            _LOOP.start(self._intake.go_on())
+            LOOP.start(self._intake.go_on())
         return count
 
     def _given(self, message: AsyncMessage[str], no_ack: bool) -> Any:
@@ -277,7 +277,7 @@ class Channel(virtual.Channel):
             self._settle(receipt, AsyncMessage.release).result()
 
     def _settle(self, receipt: str, how: Callable[[AsyncMessage[str]], Awaitable[None]]) -> Any:
-        return _LOOP.start(self._intake.settle(receipt, how))
+        return LOOP.start(self._intake.settle(receipt, how))
 
 
 class Transport(virtual.Transport):

@@ -22,3 +22,8 @@ def open_shop(page: str, url: str, monkeypatch: pytest.MonkeyPatch) -> tuple[Mod
     monkeypatch.setitem(sys.modules, "shop", shop)
     exec(module, vars(shop))
     return shop, "\n".join(others)
+
+
+def programs(page: str) -> str:
+    """All programs of a page, as one."""
+    return "\n".join(re.findall(r"```python\n(.*?)```", (DOCS / page).read_text(), re.DOTALL))

@@ -13,8 +13,20 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from tests.api.fake_client import Gateway
-from trimaran import AsyncClient, AsyncMessage, AsyncQueue, AsyncTopic, Client, Message, NotFound, Queue, Topic
-from trimaran.client.blocking import _LOOP
+from trimaran import (
+    AsyncClient,
+    AsyncMessage,
+    AsyncQueue,
+    AsyncSchedule,
+    AsyncTopic,
+    Client,
+    Message,
+    NotFound,
+    Queue,
+    Schedule,
+    Topic,
+)
+from trimaran.client.background import LOOP
 
 
 def test_both_clients_have_the_same_words() -> None:
@@ -34,7 +46,7 @@ def test_both_clients_have_the_same_words() -> None:
         "leave",
     }
     pairs = ((Client, AsyncClient), (Queue, AsyncQueue), (Topic, AsyncTopic), (Message, AsyncMessage))
-    for blocking, other in pairs:
+    for blocking, other in (*pairs, (Schedule, AsyncSchedule)):
         words = [{name for name in dir(each) if name[0] != "_"} - inner for each in (blocking, other)]
         assert words[0] - {"is_lost"} == words[1]
         for name in words[1]:
@@ -99,9 +111,9 @@ def leave_a_loop_half_way(url: str) -> None:
         circle: list[object] = [receiving]
         circle.append(circle)
         del receiving, circle
-        _LOOP.do(collect())  # as it happens by chance: Python collects on whatever thread needs memory
+        LOOP.do(collect())  # as it happens by chance: Python collects on whatever thread needs memory
         with pytest.raises(RuntimeError, match="cannot be used here"):
-            _LOOP.do(use_on_the_loop(queue))
+            LOOP.do(use_on_the_loop(queue))
 
 
 async def use_on_the_loop(queue: Queue[int]) -> None:

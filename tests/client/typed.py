@@ -34,6 +34,11 @@ def blocking(client: Client) -> None:
             str(message.body.oars)  # type: ignore[attr-defined]
             transaction.send(client.queue("mails", str), message.body.item)
             transaction.send(client.queue("mails", str), message.body)  # type: ignore[misc]
+    orders.reschedule(7, delay=0, priority=9)
+    orders.reschedule(7, key="another")  # type: ignore[call-arg]
+    client.schedule("daily").create(orders, Order("sloop"), every=timedelta(days=1), priority=9)
+    client.schedule("daily").create(orders, "sloop", cron="@daily")  # type: ignore[misc]
+    client.schedule("daily").create(orders, Order("sloop"), overlap="never")  # type: ignore[arg-type]
     client.queue("anything").send({"item": "sloop"})
     client.topic("news", Order).publish("sloop")  # type: ignore[arg-type]
 

@@ -13,6 +13,7 @@ from zipfile import ZipFile
 import pytest
 from packaging.requirements import Requirement
 
+from tests.client.pages import programs
 from tests.processes.nodes import Cluster
 
 pytestmark = pytest.mark.processes
@@ -126,6 +127,14 @@ async def test_a_node_starts_in_a_folder_with_modules_of_the_same_names(server: 
     async with cluster:
         await cluster.ok("n1", "PUT", "/v1/queues/q", {})
         assert await cluster.ok("n1", "POST", "/v1/queues/q/messages", {"body": "x"})
+
+
+def test_pytest_finds_the_fixtures_and_passes_their_page(server: Path, tmp_path: Path) -> None:
+    for library in (distribution("pytest"), *needed(distribution("pytest"))):
+        link(library, server)
+    (tmp_path / "test_page.py").write_text(programs("python-tests.md"))
+    argv = [server / "bin/python", "-m", "pytest"]
+    assert " 3 passed" in subprocess.run(argv, cwd=tmp_path, stdout=subprocess.PIPE, text=True, timeout=120).stdout
 
 
 def node(environment: Path, data: Path) -> Cluster:

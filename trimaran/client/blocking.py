@@ -1,95 +1,23 @@
-"""`Client`: the same words without `await`, for scripts, Django and Flask, and for threads.
-
-All work is done by an asyncio loop on a thread of its own, which also extends leases while the program works. It begins
-with the first request, and anew in a process that was forked.
-"""
+"""`Client`: the same words without `await`, for scripts, Django and Flask, and for threads."""
 
 from __future__ import annotations
 
-import asyncio
-import atexit
-import os
-import sys
-import threading
-from collections.abc import Coroutine, Generator, Iterable, Iterator, Mapping
-from concurrent.futures import Future
+from collections.abc import Generator, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
 from types import TracebackType
 from typing import Any, Generic, Self, TypeVar, Unpack, overload
-from weakref import WeakSet
 
+from trimaran.client.background import CLIENTS, LOOP
 from trimaran.client.client import PATIENCE_S, AsyncClient
 from trimaran.client.fetcher import Fetcher
 from trimaran.client.messages import AsyncMessage, AsyncTransaction, Received
-from trimaran.client.options import Duration, Options, Settings
+from trimaran.client.options import Changes, Duration, Options, Settings
 from trimaran.client.queues import LEASE_S, WAIT_S, AsyncQueue, AsyncTopic
+from trimaran.client.schedules import AsyncSchedule, ScheduleOptions
 
 T = TypeVar("T")
 S = TypeVar("S")
-
-
-class _Loop:
-    """An asyncio loop on a thread. One serves all clients of a process."""
-
-    def __init__(self) -> None:
-        self._begin = threading.Lock()
-        self._loop: asyncio.AbstractEventLoop | None = None
-        self._thread: threading.Thread | None = None
-        self._parents: list[object] = []
-        self.has_ended = False
-
-    def start(self, work: Coroutine[Any, Any, T]) -> Future[T]:
-        """Have it done there."""
-        with self._begin:
-            if self._loop is None:
-                self._loop = asyncio.new_event_loop()
-                self._thread = threading.Thread(target=self._loop.run_forever, name="trimaran", daemon=True)
-                self._thread.start()
-        return asyncio.run_coroutine_threadsafe(work, self._loop)
-
-    def do(self, work: Coroutine[Any, Any, T]) -> T:
-        """Do it there, and wait for it. An interrupted wait cancels it."""
-        if not self.may_wait:
-            work.close()
-            raise RuntimeError("a Client cannot be used here: Python ends, or this is the thread that does its work")
-        done = self.start(work)
-        try:
-            return done.result()
-        except BaseException:
-            done.cancel()
-            raise
-
-    @property
-    def may_wait(self) -> bool:
-        """Whether what is waited for could ever come: not on the loop's own thread, and not when that has ended."""
-        return not self.has_ended and threading.current_thread() is not self._thread
-
-    def end(self) -> None:
-        """Python ends: hand back what is held, while threads still run."""
-        if self._loop is not None:
-            for client in list(_CLIENTS):
-                client.close()
-        self.has_ended = True
-
-    def begin_anew(self) -> None:
-        """This process was forked, and the thread is its parent's. So are the connections: they are kept for ever, as
-        the parent would not hear of its answers any more if they were closed here."""
-        parents = [*self._parents, self._loop, *(client.begin_anew() for client in list(_CLIENTS))]
-        self.__init__()  # type: ignore[misc]
-        self._parents = parents
-
-
-_LOOP = _Loop()
-_CLIENTS: WeakSet[Client] = WeakSet()
-atexit.register(_LOOP.end)
-if sys.platform != "win32":
-    os.register_at_fork(after_in_child=_LOOP.begin_anew)
-
-
-def in_background(work: Coroutine[Any, Any, T]) -> T:
-    """Do it on the loop that serves all clients, and wait for it."""
-    return _LOOP.do(work)
 
 
 class Client:
@@ -110,7 +38,7 @@ class Client:
         self._make = partial(AsyncClient, urls, key=key, ca=ca, patience=patience)
         self.core = self._make()
         """What does the work."""
-        _CLIENTS.add(self)
+        CLIENTS.add(self)
 
     def begin_anew(self) -> AsyncClient:
         """Leave connections and leases to the process that this one was forked from; returns what has them."""
@@ -133,13 +61,17 @@ class Client:
         """A topic whose bodies are of this kind."""
         return Topic(self, name, kind)
 
+    def schedule(self, name: str) -> Schedule:
+        """A schedule, which sends a message at set times."""
+        return Schedule(self, name)
+
     def request(self, method: str, path: str, document: Any = None, *, once: str | None = None) -> Any:
         """Whatever else the API has."""
-        return _LOOP.do(self.core.request(method, path, document, once=once))
+        return LOOP.do(self.core.request(method, path, document, once=once))
 
     def close(self) -> None:
         """Hand back what was received and not settled, and close the connections."""
-        _LOOP.do(self.core.close())
+        LOOP.do(self.core.close())
 
     def __enter__(self) -> Self:
         return self
@@ -164,16 +96,16 @@ class Queue(Generic[T]):
 
     def create(self, **settings: Unpack[Settings]) -> Self:
         """Create the queue, or give it these settings: `lease=60, attempts_max=5`."""
-        _LOOP.do(self.core.create(**settings))
+        LOOP.do(self.core.create(**settings))
         return self
 
     def send(self, body: T, *, once: str | None = None, **options: Unpack[Options]) -> int:
         """Send a message; returns its id once it is on the disks of a majority."""
-        return _LOOP.do(self.core.send(body, once=once, **options))
+        return LOOP.do(self.core.send(body, once=once, **options))
 
     def send_all(self, bodies: Iterable[T], *, once: str | None = None, **options: Unpack[Options]) -> list[int]:
         """Send up to 1,000 messages, all or none; returns their ids."""
-        return _LOOP.do(self.core.send_all(bodies, once=once, **options))
+        return LOOP.do(self.core.send_all(bodies, once=once, **options))
 
     def take(
         self,
@@ -185,7 +117,7 @@ class Queue(Generic[T]):
         where: Mapping[str, Any] | None = None,
     ) -> list[Message[T]]:
         """Receive up to `most` messages, waiting for the first; perhaps none."""
-        found = _LOOP.do(self.core.take(most, wait=wait, lease=lease, consumer=consumer, where=where))
+        found = LOOP.do(self.core.take(most, wait=wait, lease=lease, consumer=consumer, where=where))
         return [Message(message) for message in found]
 
     def receive(
@@ -200,50 +132,73 @@ class Queue(Generic[T]):
         fetcher = Fetcher(self.core, ahead, lease, consumer, where)
         try:
             while True:
-                yield Message(_LOOP.do(fetcher.next()))
+                yield Message(LOOP.do(fetcher.next()))
         finally:
-            if not _LOOP.has_ended:
-                ended = _LOOP.start(fetcher.end())
-                if _LOOP.may_wait:  # else Python collects, on the loop's thread, what was left half-way
+            if not LOOP.has_ended:
+                ended = LOOP.start(fetcher.end())
+                if LOOP.may_wait:  # else Python collects, on the loop's thread, what was left half-way
                     ended.result()
 
     def look(self, *, after: int = 0, most: int = 100) -> list[dict[str, Any]]:
         """Messages in any state, without touching them."""
-        return _LOOP.do(self.core.look(after=after, most=most))
+        return LOOP.do(self.core.look(after=after, most=most))
 
     def find(self, key: str) -> list[dict[str, Any]]:
         """Messages that were sent with this key, without touching them."""
-        return _LOOP.do(self.core.find(key))
+        return LOOP.do(self.core.find(key))
 
     def info(self) -> dict[str, Any]:
         """Settings and counts."""
-        return _LOOP.do(self.core.info())
+        return LOOP.do(self.core.info())
 
     def cancel(self, message_id: int) -> None:
         """Forget a message, whatever its state."""
-        _LOOP.do(self.core.cancel(message_id))
+        LOOP.do(self.core.cancel(message_id))
+
+    def reschedule(self, message_id: int, **changes: Unpack[Changes]) -> None:
+        """Give a message that nobody holds another time or priority."""
+        LOOP.do(self.core.reschedule(message_id, **changes))
+
+    def dead_letters(self) -> dict[str, int]:
+        """Count the dead letters by reason, the most frequent first."""
+        return LOOP.do(self.core.dead_letters())
+
+    def redrive(
+        self,
+        *,
+        to: Queue[Any] | None = None,
+        reason: str = "",
+        where: Mapping[str, Any] | None = None,
+        where_body: Mapping[str, Any] | None = None,
+        per_second: int | None = None,
+    ) -> int:
+        """Give dead letters another chance; returns how many, once all are moved."""
+        core = None if to is None else to.core
+        return LOOP.do(
+            self.core.redrive(to=core, reason=reason, where=where, where_body=where_body, per_second=per_second)
+        )
 
     def why(self, message_id: int) -> list[dict[str, Any]]:
         """All that keeps a message from being delivered now."""
-        return _LOOP.do(self.core.why(message_id))
+        return LOOP.do(self.core.why(message_id))
 
     def history(self, message_id: int) -> list[dict[str, Any]]:
         """What has happened to a message, oldest first."""
-        return _LOOP.do(self.core.history(message_id))
+        return LOOP.do(self.core.history(message_id))
 
     def wait_for(
         self, message_id: int | None = None, *, key: str | None = None, timeout: Duration | None = None
     ) -> dict[str, Any]:
         """Wait until a message, or the last one with a key, is done, gone or given up; returns what came of it."""
-        return _LOOP.do(self.core.wait_for(message_id, key=key, timeout=timeout))
+        return LOOP.do(self.core.wait_for(message_id, key=key, timeout=timeout))
 
     def purge(self) -> int:
         """Forget all messages; returns how many there were."""
-        return _LOOP.do(self.core.purge())
+        return LOOP.do(self.core.purge())
 
     def delete(self) -> None:
         """Forget the queue and all its messages."""
-        _LOOP.do(self.core.delete())
+        LOOP.do(self.core.delete())
 
 
 class Topic(Generic[T]):
@@ -260,7 +215,7 @@ class Topic(Generic[T]):
 
     def create(self, *, fifo: bool = False) -> Self:
         """Create the topic if it is not there."""
-        _LOOP.do(self.core.create(fifo=fifo))
+        LOOP.do(self.core.create(fifo=fifo))
         return self
 
     def subscribe(
@@ -273,17 +228,54 @@ class Topic(Generic[T]):
         where_body: Mapping[str, Any] | None = None,
     ) -> None:
         """Have a queue get what is published and fits."""
-        _LOOP.do(self.core.subscribe(queue.core, name=name, pattern=pattern, where=where, where_body=where_body))
+        LOOP.do(self.core.subscribe(queue.core, name=name, pattern=pattern, where=where, where_body=where_body))
+
+    def unsubscribe(self, name: str) -> None:
+        """End the subscription of this name."""
+        LOOP.do(self.core.unsubscribe(name))
 
     def publish(
         self, body: T, *, routing_key: str = "", once: str | None = None, **options: Unpack[Options]
     ) -> list[str]:
         """Publish a message; returns the queues that have got it."""
-        return _LOOP.do(self.core.publish(body, routing_key=routing_key, once=once, **options))
+        return LOOP.do(self.core.publish(body, routing_key=routing_key, once=once, **options))
 
     def delete(self) -> None:
         """Forget the topic and its subscriptions."""
-        _LOOP.do(self.core.delete())
+        LOOP.do(self.core.delete())
+
+
+class Schedule:
+    """A schedule. See `AsyncSchedule` for what each method does."""
+
+    def __init__(self, client: Client, name: str) -> None:
+        self._client, self.name = client, name
+
+    @property
+    def core(self) -> AsyncSchedule:
+        """What does the work."""
+        return self._client.core.schedule(self.name)
+
+    def create(self, to: Queue[T] | Topic[T], body: T, **options: Unpack[ScheduleOptions]) -> Self:
+        """Create or replace the schedule: `create(mails, "what is new", cron="0 9 * * *")`."""
+        LOOP.do(self.core.create(to.core, body, **options))
+        return self
+
+    def info(self) -> dict[str, Any]:
+        """Return its settings, its `next` times, and what it has sent."""
+        return LOOP.do(self.core.info())
+
+    def pause(self) -> None:
+        """Send nothing until `resume`."""
+        LOOP.do(self.core.pause())
+
+    def resume(self) -> None:
+        """Go on sending."""
+        LOOP.do(self.core.resume())
+
+    def delete(self) -> None:
+        """Forget the schedule; what it has sent stays."""
+        LOOP.do(self.core.delete())
 
 
 class Message(Received[T]):
@@ -312,23 +304,23 @@ class Message(Received[T]):
 
     def ack(self, note: str | None = None) -> None:
         """It is done, and never comes again. Raises `LeaseLost`."""
-        _LOOP.do(self.core.ack(note))
+        LOOP.do(self.core.ack(note))
 
     def note(self, note: str) -> None:
         """Tell how far it is. Raises `LeaseLost`."""
-        _LOOP.do(self.core.note(note))
+        LOOP.do(self.core.note(note))
 
     def nack(self, reason: str = "", *, delay: Duration | None = None) -> None:
         """Have it delivered again. Raises `LeaseLost`."""
-        _LOOP.do(self.core.nack(reason, delay=delay))
+        LOOP.do(self.core.nack(reason, delay=delay))
 
     def release(self, reason: str = "", *, delay: Duration = 0) -> None:
         """Hand it back as if it had not been received. Raises `LeaseLost`."""
-        _LOOP.do(self.core.release(reason, delay=delay))
+        LOOP.do(self.core.release(reason, delay=delay))
 
     def give_up(self, reason: str = "") -> None:
         """Make it a dead letter, whatever attempts are left. Raises `LeaseLost`."""
-        _LOOP.do(self.core.give_up(reason))
+        LOOP.do(self.core.give_up(reason))
 
     @contextmanager
     def transaction(self) -> Iterator[Transaction]:
@@ -337,10 +329,10 @@ class Message(Received[T]):
         try:
             yield transaction
         except BaseException as error:
-            if not _LOOP.do(self.core.leave(error)):
+            if not LOOP.do(self.core.leave(error)):
                 raise
         else:
-            _LOOP.do(self.core.leave(None, transaction.core.sends))
+            LOOP.do(self.core.leave(None, transaction.core.sends))
 
     def __enter__(self) -> Self:
         return self
@@ -348,7 +340,7 @@ class Message(Received[T]):
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> bool:
-        return _LOOP.do(self.core.leave(error))
+        return LOOP.do(self.core.leave(error))
 
 
 class Transaction:

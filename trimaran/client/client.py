@@ -14,6 +14,7 @@ from trimaran.client.messages import AsyncMessage
 from trimaran.client.nodes import Nodes
 from trimaran.client.options import Duration, milliseconds
 from trimaran.client.queues import AsyncQueue, AsyncTopic
+from trimaran.client.schedules import AsyncSchedule
 
 T = TypeVar("T")
 PATIENCE_S = 60.0
@@ -61,6 +62,10 @@ class AsyncClient:
     def topic(self, name: str, kind: type[Any] | None = None) -> AsyncTopic[Any]:
         """A topic whose bodies are of this kind."""
         return AsyncTopic(self, name, kind)
+
+    def schedule(self, name: str) -> AsyncSchedule:
+        """A schedule, which sends a message at set times."""
+        return AsyncSchedule(self.nodes, name)
 
     async def request(self, method: str, path: str, document: Any = None, *, once: str | None = None) -> Any:
         """Whatever else the API has (docs/protocol.md), with the same failover: `request("GET", "/v1/cluster")`."""

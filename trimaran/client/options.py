@@ -11,8 +11,8 @@ Duration = float | timedelta
 Attributes = Mapping[str, str | int | float | bool | bytes]
 
 
-class Options(TypedDict, total=False):
-    """What a message may have beside its body."""
+class Changes(TypedDict, total=False):
+    """Options of a message that can still be changed after it was sent."""
 
     delay: Duration
     """Deliver it so much later."""
@@ -22,6 +22,13 @@ class Options(TypedDict, total=False):
     """Forget it if nobody has had it for so long."""
     priority: int
     """0 to 9, higher first."""
+    attributes: Attributes
+    """Labels, which filters can look at."""
+
+
+class Options(Changes, total=False):
+    """What a message may have beside its body."""
+
     group: str
     """Order in fifo queues, turns in fair ones, limits by group."""
     key: str
@@ -30,8 +37,6 @@ class Options(TypedDict, total=False):
     """Not while a message with the same key waits or is worked on: the answer is that one's id."""
     dedup_id: str
     """Sent again within the queue's window, it is the same message."""
-    attributes: Attributes
-    """Labels, which filters can look at."""
 
 
 class Settings(TypedDict, total=False):
@@ -75,7 +80,7 @@ def milliseconds(duration: Duration) -> int:
     return round(1000 * (duration.total_seconds() if isinstance(duration, timedelta) else duration))
 
 
-def in_wire_form(options: Options) -> dict[str, Any]:
+def in_wire_form(options: Changes) -> dict[str, Any]:
     """Options as the API has them."""
     found: dict[str, Any] = {}
     for name, value in options.items():

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+from collections import Counter
 from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, Unpack
@@ -17,7 +18,15 @@ from trimaran.client.gatherer import Gatherer
 from trimaran.client.leases import RECEIPTS_MAX, now_s
 from trimaran.client.messages import Ack, AsyncMessage
 from trimaran.client.nodes import Answer
-from trimaran.client.options import Duration, Options, Settings, milliseconds, settings_in_wire_form
+from trimaran.client.options import (
+    Changes,
+    Duration,
+    Options,
+    Settings,
+    in_wire_form,
+    milliseconds,
+    settings_in_wire_form,
+)
 
 if TYPE_CHECKING:
     from trimaran.client.client import AsyncClient
@@ -26,6 +35,7 @@ T = TypeVar("T")
 LEASE_S = 30.0
 """How long a message is held when this client dies; while it lives, leases are extended."""
 WAIT_S = 20.0
+REDRIVE_POLL_S = 0.1
 RECEIPT_BYTES = 40
 ACKS_BYTES_MAX = 100_000
 """Nodes read some more of a request without messages."""
@@ -143,6 +153,50 @@ class AsyncQueue(Generic[T]):
         """Forget a message, whatever its state; who works on it finds its lease lost."""
         await self.client.nodes.ask("DELETE", f"{self.path}/messages/{message_id}")
 
+    async def reschedule(self, message_id: int, **changes: Unpack[Changes]) -> None:
+        """Give a message that nobody holds another time or priority. `delay=0` is now, also for a dead letter."""
+        await self.client.nodes.ask("PATCH", f"{self.path}/messages/{message_id}", in_wire_form(changes))
+
+    async def redrive(
+        self,
+        *,
+        to: AsyncQueue[Any] | None = None,
+        reason: str = "",
+        where: Mapping[str, Any] | None = None,
+        where_body: Mapping[str, Any] | None = None,
+        per_second: int | None = None,
+    ) -> int:
+        """Give dead letters another chance; returns how many, once all are moved (docs/redrive.md).
+
+        to: where they go; by default each to the queue that gave it up. reason: only those whose reason begins so.
+        Raises `Conflict` if it stops early, as when a destination is full. The cluster goes on if this program ends.
+        """
+        filters = {"dead": reason and {"reason": [{"prefix": reason}]}, "attributes": where, "body": where_body}
+        wish = {
+            "to": None if to is None else to.name,
+            "filter": {name: each for name, each in filters.items() if each},
+            "rate": None if per_second is None else {"messages": per_second, "burst": max(1, per_second // 10)},
+        }
+        task = (await self.post("redrive", wish)).document
+        while task["state"] == "running":
+            await asyncio.sleep(REDRIVE_POLL_S)
+            task = await self.client.request("GET", f"{self.path}/redrive/{task['task']}")
+        if task["state"] != "done":
+            detail = f"redrive {task['task']} of {self.name} was {task['state']} after {task['moved']} messages"
+            raise Conflict(409, {"type": f"redrive-{task['state']}", "detail": detail, **task.get("cause", {})})
+        return int(task["moved"])
+
+    async def dead_letters(self) -> dict[str, int]:
+        """Count the dead letters by reason, the most frequent first."""
+        counts, after = Counter[str](), 0
+        while True:
+            page = await self.client.request("GET", f"{self.path}/dead-letters?after={after}")
+            for group in page["groups"]:
+                counts[group["reason"]] += group["count"]
+            if page["complete"]:
+                return dict(counts.most_common())
+            after = page["after"]
+
     async def why(self, message_id: int) -> list[dict[str, Any]]:
         """All that keeps a message from being delivered now, each with its `code`; nothing, and it is next."""
         found: list[dict[str, Any]] = await self._about(message_id, "why", "reasons")
@@ -257,6 +311,10 @@ class AsyncTopic(Generic[T]):
         elif where_body is not None:
             wish |= {"filter": where_body, "filter_on": "body"}
         await self.client.nodes.ask("PUT", f"{self.path}/subscriptions/{quote(name or queue.name, safe='')}", wish)
+
+    async def unsubscribe(self, name: str) -> None:
+        """End the subscription of this name, which is its queue's unless it was given another."""
+        await self.client.nodes.ask("DELETE", f"{self.path}/subscriptions/{quote(name, safe='')}")
 
     async def publish(
         self, body: T, *, routing_key: str = "", once: str | None = None, **options: Unpack[Options]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
-from trimaran.client.blocking import in_background
+from trimaran.client.background import in_background
 from trimaran.client.bodies import from_json
 from trimaran.client.client import AsyncClient
 from trimaran.client.errors import TaskFailed

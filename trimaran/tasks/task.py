@@ -6,7 +6,7 @@ from collections.abc import Callable
 from functools import update_wrapper
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar, Unpack
 
-from trimaran.client.blocking import in_background
+from trimaran.client.background import in_background
 from trimaran.client.options import Options
 from trimaran.tasks.calls import Signature
 from trimaran.tasks.jobs import AsyncJob, Job, Ticket

@@ -13,8 +13,8 @@ import msgspec
 
 from trimaran.api.http.request import HttpSettings
 from trimaran.api.node.app import HttpServer
+from trimaran.client.background import in_background
 from trimaran.client.blocking import Client as BlockingClient
-from trimaran.client.blocking import in_background
 from trimaran.client.client import AsyncClient
 from trimaran.client.options import Duration, milliseconds
 from trimaran.cluster.audit import AuditLog
