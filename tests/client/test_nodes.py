@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import logging
 import socket
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -14,6 +15,7 @@ from aiohttp.test_utils import TestServer
 
 from tests.api.fake_client import Gateway, gateway, unknown
 from tests.api.keys import SEAL, make_key
+from tests.processes.nodes import eventually
 from trimaran import AsyncClient, NoAnswer, NotAllowed, Refused, TooMany
 from trimaran.api.access import sealing
 from trimaran.cluster.client.errors import ClusterError
@@ -72,7 +74,7 @@ async def test_patience_ends_and_says_whether_it_may_have_happened(
 
 async def test_nobody_there_is_told_in_a_sentence(nobody: str) -> None:
     async with AsyncClient(nobody, patience=0.05) as client:
-        with pytest.raises(NoAnswer, match="no node has done it within 0.05 s.*Cannot connect") as raised:
+        with pytest.raises(NoAnswer, match="no node has done it within 0.05 s.*nothing listens there") as raised:
             await client.queue("q").info()
     assert raised.value.outcome == "not_done"
 
@@ -177,7 +179,7 @@ def test_a_client_goes_on_in_the_next_event_loop(nobody: str) -> None:
 
     async def use() -> None:
         async with somebody(website) as url:
-            client.nodes._urls = [url.rstrip("/")]
+            client.nodes.urls = [url.rstrip("/")]
             assert await client.queue("q").info() == {"ready": 1}
 
     asyncio.run(use())
@@ -194,3 +196,16 @@ async def test_a_client_of_another_running_loop_says_what_to_do(client: AsyncCli
 def test_a_certificate_that_is_not_there_is_named() -> None:
     with pytest.raises(ValueError, match="there is no file /nowhere/ca.pem"):
         AsyncClient("https://a:7700", ca="/nowhere/ca.pem")
+
+
+async def test_a_client_that_is_dropped_closes_its_connections(node: Gateway) -> None:
+    client = AsyncClient(f"http://127.0.0.1:{node.port}")
+    await client.queue("q").create()
+    http = client.nodes._http
+    del client
+    gc.collect()
+
+    async def is_closed() -> bool:
+        return http.closed
+
+    await eventually(is_closed, "its connections are closed")

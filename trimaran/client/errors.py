@@ -14,9 +14,13 @@ class TrimaranError(Exception):
 class NoAnswer(TrimaranError):
     """No node has answered in time. `outcome`: whether the request may have taken effect all the same."""
 
-    def __init__(self, detail: str, outcome: Literal["not_done", "unknown"]) -> None:
+    def __init__(
+        self, detail: str, outcome: Literal["not_done", "unknown"], failures: dict[str, str] | None = None
+    ) -> None:
         super().__init__(detail, outcome)
         self.detail, self.outcome = detail, outcome
+        self.failures = failures or {}
+        """What went wrong last at each node, by URL."""
 
     def __str__(self) -> str:
         return self.detail

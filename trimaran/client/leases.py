@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 from weakref import WeakValueDictionary
 
 from trimaran.client.errors import NoAnswer, NotFound, Refused
+from trimaran.client.nodes import ANSWER_S
 
 if TYPE_CHECKING:
     from trimaran.client.messages import AsyncMessage
@@ -88,9 +89,12 @@ class Leases:
     async def _extend(self, messages: list[AsyncMessage[Any]]) -> None:
         asked_s, lease_ms = now_s(), messages[0].lease_ms
         wish = {"receipts": [message.receipt for message in messages], "lease_ms": lease_ms}
+        nodes, path = messages[0].queue.client.nodes, f"{messages[0].queue.path}/extend"
+        # A node that is cut off says nothing: leave it while the lease has time left for another one.
+        answer_s = min(ANSWER_S, lease_ms / 1000 / PART) if len(nodes.urls) > 1 else ANSWER_S
         try:
             async with asyncio.timeout(min(message.held_until_s for message in messages) - asked_s):
-                results = (await messages[0].queue.post("extend", wish, keyed=False)).document["results"]
+                results = (await nodes.ask("POST", path, wish, keyed=False, answer_s=answer_s)).document["results"]
         except NotFound:
             results = [{"status": "stale"}] * len(messages)
         except (Refused, NoAnswer, TimeoutError):  # it is tried again until the leases end

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import base64
+import errno
 import logging
 import os
 import ssl
 import time
+import weakref
+from contextlib import suppress
 from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
 from hashlib import sha256
@@ -19,6 +22,7 @@ from uuid import uuid4
 import aiohttp
 import msgspec
 
+from trimaran import __version__
 from trimaran.client.errors import NoAnswer, Refused, refusal
 
 DEFAULT_URL = "http://127.0.0.1:7700,http://127.0.0.1:7701,http://127.0.0.1:7702"
@@ -31,7 +35,9 @@ PAUSE_S = 0.05
 """How long to wait after all nodes were asked in vain."""
 SILENT_S = 1.0
 """An outage that lasts longer is logged: without a word a program that waits looks like one that hangs."""
-MSGPACK = "application/msgpack"
+JSON, MSGPACK = "application/json", "application/msgpack"
+_OTHER_NAME = (62, 64)
+"""OpenSSL's codes for a certificate of another host, or of another address."""
 log = logging.getLogger("trimaran")
 
 
@@ -59,28 +65,36 @@ class _InVain(Exception):
         super().__init__(detail.rstrip("."))
         self.is_unknown, self.is_stranger, self.pause_s, self._refused = is_unknown, is_stranger, pause_s, refused
 
-    def in_the_end(self, url: str, patience_s: float, outcome: Literal["not_done", "unknown"]) -> Exception:
+    def in_the_end(
+        self, failures: dict[str, str], patience_s: float, outcome: Literal["not_done", "unknown"]
+    ) -> Exception:
         """What it comes to when there are no more tries."""
         if self._refused is not None:
             return self._refused
+        said = "; ".join(f"{url}: {reason}" for url, reason in failures.items())
         if self.is_stranger:
-            remedy = "Say whom to trust with ca, or TRIMARAN_CA: the file of the authority that signed its certificate"
-            return NoAnswer(f"{url} is not trusted: {self}. {remedy}.", outcome)
+            return NoAnswer(f"{said}.", outcome, failures)
         remedy = "Look whether the nodes run, and whether the client was given their URLs, or TRIMARAN_URL has them"
-        return NoAnswer(f"no node has done it within {patience_s:g} s; {url} said last: {self}. {remedy}.", outcome)
+        return NoAnswer(f"no node has done it within {patience_s:g} s. {said}. {remedy}.", outcome, failures)
 
 
 class Nodes:
     """The nodes of a cluster. The one that answered last is asked first."""
 
-    def __init__(self, urls: str | None, access_key: str | None, authority: str | None, patience_s: float) -> None:
-        """Where nothing is given, the environment says: TRIMARAN_URL, TRIMARAN_KEY, TRIMARAN_CA."""
+    def __init__(
+        self, urls: str | None, access_key: str | None, authority: str | None, patience_s: float, form: str = MSGPACK
+    ) -> None:
+        """Where nothing is given, the environment says: TRIMARAN_URL, TRIMARAN_KEY, TRIMARAN_CA.
+
+        patience_s: how long a request is repeated; every node is asked once in any case. form: of requests and answers.
+        """
         given = urls or os.environ.get("TRIMARAN_URL") or DEFAULT_URL
-        self._urls = [url.strip().rstrip("/") for url in given.split(",") if url.strip()]
-        if not self._urls or not all(map(_is_url, self._urls)):
+        self.urls = [url.strip().rstrip("/") for url in given.split(",") if url.strip()]
+        if not self.urls or not all(map(_is_url, self.urls)):
             raise ValueError(f"{given!r} names no nodes: give one URL or several, such as http://127.0.0.1:7700")
         access_key = access_key or os.environ.get("TRIMARAN_KEY")
-        self._headers = {"Content-Type": MSGPACK, "Accept": MSGPACK}
+        self._headers = {"Content-Type": form, "Accept": form, "User-Agent": f"trimaran-python/{__version__}"}
+        self._encode = msgspec.msgpack.encode if form == MSGPACK else msgspec.json.encode
         if access_key:
             if ":" not in access_key:
                 raise ValueError("an access key is given as ID:SECRET")
@@ -97,6 +111,7 @@ class Nodes:
         """Let go of the connections."""
         http, self._http = self._http, None
         if http is not None:
+            self._finalizer.detach()
             await http.close()
 
     async def ask(
@@ -108,38 +123,42 @@ class Nodes:
         once: str | None = None,
         keyed: bool = True,
         only_new: bool = False,
+        answer_s: float = ANSWER_S,
     ) -> Answer:
         """Have it done. Raises `Refused` and `NoAnswer`.
 
         once: names the request, whoever repeats it. keyed: it must not take effect twice; what settles leases cannot.
-        only_new: refuse it if there is one already.
+        only_new: refuse it if there is one already. answer_s: how long a silent node is waited for.
         """
         headers = {"If-None-Match": "*"} if only_new else {}
         if keyed and method != "GET":
             headers["Idempotency-Key"] = str(uuid4()) if once is None else _name(once)
-        data = None if document is None else msgspec.msgpack.encode(document)
+        data = None if document is None else self._encode(document)
         wait_s = _wait_s(path, document)
         tries, strangers, is_repeat, trouble_s = 0, 0, False, 0.0
+        failures: dict[str, str] = {}
         while True:
-            url, tries = self._urls[0], tries + 1
+            url, tries = self.urls[0], tries + 1
             try:
-                document = await self._try(method, url, path, data, headers, ANSWER_S + wait_s)
+                document = await self._try(method, url, path, data, headers, answer_s + wait_s)
             except _InVain as error:
                 vain = error
             else:
                 self._is_silent = False
                 return Answer(document, is_repeat)
+            failures[url] = str(vain)
             is_repeat |= vain.is_unknown
             strangers += vain.is_stranger
             pause_s = vain.pause_s
             if not pause_s:
-                self._urls.sort(key=url.__eq__)  # to the end
-                pause_s = 0.0 if tries % len(self._urls) else min(PAUSE_S * tries, 1.0)
+                self.urls.sort(key=url.__eq__)  # to the end
+                pause_s = 0.0 if tries % len(self.urls) else min(PAUSE_S * tries, 1.0)
             trouble_s = trouble_s or time.monotonic()  # since when: what the request itself waited does not count
             passed_s = time.monotonic() - trouble_s
-            if passed_s + pause_s > self._patience_s or strangers >= len(self._urls):
-                raise vain.in_the_end(url, self._patience_s, "unknown" if is_repeat else "not_done")
-            if passed_s > SILENT_S and not self._is_silent:
+            is_tried_enough = tries >= len(self.urls) or vain.pause_s
+            if (is_tried_enough and passed_s + pause_s > self._patience_s) or strangers >= len(self.urls):
+                raise vain.in_the_end(failures, self._patience_s, "unknown" if is_repeat else "not_done")
+            if SILENT_S < passed_s < self._patience_s and not self._is_silent:
                 self._is_silent = True
                 log.warning("no node has an answer yet; trying on for %g s. %s: %s", self._patience_s, url, vain)
             await asyncio.sleep(pause_s)
@@ -155,17 +174,18 @@ class Nodes:
                 method, url + path, data=data, headers=headers, timeout=timeout, allow_redirects=False
             ) as response:
                 told = _decoded(response, await response.read())
-        except aiohttp.ClientConnectorError as error:
-            raise _InVain(str(error), is_stranger=isinstance(error, ssl.CertificateError)) from error
+        except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as error:
+            raise _InVain(_reason(error), is_stranger=isinstance(error, ssl.CertificateError)) from error
         except (aiohttp.ClientError, TimeoutError, ConnectionError) as error:
-            raise _InVain(str(error) or type(error).__name__, is_unknown=True) from error
+            raise _InVain(_reason(error), is_unknown=True) from error
         if response.status < 300:
             return told
         refused = refusal(response.status, told)
         if response.status == 429 and "Retry-After" in response.headers:
             raise _InVain(str(refused), pause_s=_seconds(response.headers["Retry-After"]), refused=refused)
         if response.status in (502, 503, 504):  # the first and the last are a proxy's, which does not know
-            raise _InVain(str(refused), is_unknown=told.get("outcome") != "not_done")
+            outcome = f" (outcome: {told['outcome']})" if "outcome" in told else ""
+            raise _InVain(str(refused).rstrip(".") + outcome, is_unknown=told.get("outcome") != "not_done")
         raise refused
 
     async def _session(self) -> aiohttp.ClientSession:
@@ -180,13 +200,41 @@ class Nodes:
             trusted = ssl.create_default_context(cafile=self._authority) if self._authority else True
             connector = aiohttp.TCPConnector(limit=0, ssl=trusted)
             self._http = aiohttp.ClientSession(headers=self._headers, connector=connector)
+            self._finalizer: weakref.finalize[Any, Nodes] = weakref.finalize(self, _close_soon, loop, self._http)
+            self._finalizer.atexit = False
         return self._http
+
+
+def _close_soon(loop: asyncio.AbstractEventLoop, http: aiohttp.ClientSession) -> None:
+    """Close the connections of a client that was dropped, from whichever thread collects it."""
+    with suppress(RuntimeError):  # the loop has ended
+        loop.call_soon_threadsafe(lambda: loop.create_task(http.close()))
+
+
+def _reason(error: Exception) -> str:
+    """Say in plain words why a node gave no answer."""
+    match error:
+        case aiohttp.ClientConnectorCertificateError(certificate_error=ssl.SSLCertVerificationError() as cause):
+            remedy = "name the file of its authority with --ca, or TRIMARAN_CA (in Python: ca=)"
+            if cause.verify_code in _OTHER_NAME:
+                remedy = "call the node by a name or address that is in it"
+            return f"its certificate is not accepted: {cause.verify_message.rstrip('.')}: {remedy}"
+        case aiohttp.ClientSSLError():
+            return "it does not speak HTTPS: is it http://?"
+        case aiohttp.ClientConnectorError(errno=errno.ECONNREFUSED):
+            return "nothing listens there"
+        case aiohttp.ServerDisconnectedError():
+            return "it closed the connection without an answer: if it speaks HTTPS, say https://"
+        case TimeoutError():
+            return "no answer in time"
+    return str(error) or type(error).__name__
 
 
 def _wait_s(path: str, document: Any) -> float:
     """How long a request lets the node wait before it answers."""
     if isinstance(document, dict):
-        return float(document.get("wait_ms", 0)) / 1000
+        wait_ms = document.get("wait_ms")
+        return max(0, wait_ms) / 1000 if isinstance(wait_ms, int) else 0.0
     asked = parse_qs(urlsplit(path).query).get("wait_ms", ["0"])[0] if "wait_ms" in path else "0"
     return int(asked) / 1000 if asked.isdecimal() else 0.0
 
