@@ -160,7 +160,7 @@ def await_(
         asked: dict[str, Any] = {"message_id": message_id} if message_id is not None else {"key": key}
         wait_ms = min(left_ms, WAIT_MS_MAX)
         path = f"{path_of('queue', queue, 'await')}?{urlencode(asked | {'wait_ms': wait_ms})}"
-        told = client.request("GET", path, wait_ms=wait_ms)
+        told = client.request("GET", path)
         message_id, left_ms = told["message_id"], left_ms - wait_ms
         has_ended = told["state"] in ("gone", "dead")
         if has_ended or left_ms <= 0:

@@ -152,9 +152,7 @@ def receive(
     messages: list[Any] = []
     while not messages:
         wait_ms = min(left_ms, WAIT_MS_MAX)
-        answer = client.request(
-            "POST", path_of("queue", queue, "receive"), {**asked, "wait_ms": wait_ms}, wait_ms=wait_ms
-        )
+        answer = client.request("POST", path_of("queue", queue, "receive"), {**asked, "wait_ms": wait_ms})
         messages, left_ms = answer["messages"], left_ms - wait_ms
         if not messages and left_ms <= 0:
             if answer.get("indexing"):

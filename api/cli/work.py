@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import os
 from typing import Annotated
 
 from cyclopts import Parameter, validators
 
-from trimaran.api.terminal.output import CommandError, Duration, UsageError
+from trimaran.api.terminal.authorities import authorities
+from trimaran.api.terminal.output import CA_VARIABLE, CommandError, Duration, UsageError
+from trimaran.api.terminal.own_key import VARIABLE, own_key
 from trimaran.client.errors import TrimaranError
 from trimaran.client.queues import LEASE_S
 from trimaran.tasks import command
@@ -20,7 +23,9 @@ def work(
     target: Annotated[str, Parameter(help="Where the application is: MODULE:NAME.")],
     /,
     *,
-    at_a_time: Annotated[int, Parameter(validator=Many, help="Tasks that each process runs at a time.")] = AT_A_TIME,
+    at_a_time: Annotated[
+        int, Parameter(alias="--concurrency", validator=Many, help="Tasks that each process runs at a time.")
+    ] = AT_A_TIME,
     processes: Annotated[int, Parameter(validator=Many, help="Processes: for tasks that compute, one a core.")] = 1,
     queue: Annotated[tuple[str, ...], Parameter(help="Only tasks of this queue; may be repeated.")] = (),
     grace: Annotated[Duration, Parameter(help="How long tasks that run may take when it is to stop.")] = GRACE_MS,
@@ -37,6 +42,10 @@ def work(
     stop it: tasks that run may end, for as long as --grace says, and all others are for other workers at once. After
     that, or another Ctrl-C, they are broken off, and run again elsewhere; the exit code is then 1.
     """
+    if key := own_key():  # what was saved for commands holds for the application's clients, too
+        os.environ[VARIABLE] = key
+    if authority := authorities():
+        os.environ[CA_VARIABLE] = str(authority)
     try:
         return command.run(command.Work(target, at_a_time, queue, grace / 1000, lease / 1000), processes)
     except ValueError as error:

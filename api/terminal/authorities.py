@@ -10,9 +10,6 @@ from pathlib import Path
 from trimaran.api.terminal.output import CA_VARIABLE, UsageError
 from trimaran.api.terminal.own_key import key_file
 
-_OTHER_NAME = (62, 64)
-"""OpenSSL's codes for a certificate of another host, or of another address."""
-
 
 def authorities() -> Path | None:
     """Return the file of trusted authorities; None for those that the system trusts."""
@@ -32,11 +29,3 @@ def trusting() -> ssl.SSLContext:
         raise UsageError(f"the authorities in {path} cannot be used: it holds no certificate in PEM form") from error
     except OSError as error:
         raise UsageError(f"the authorities in {path} cannot be read: {error.strerror}") from error
-
-
-def untrusted(error: ssl.SSLCertVerificationError) -> str:
-    """Explain why a node's certificate is refused, and what to do."""
-    remedy = f"name the file of its authority with --ca, or {CA_VARIABLE}"
-    if error.verify_code in _OTHER_NAME:
-        remedy = "call the node by a name or address that is in it"
-    return f"its certificate is not accepted: {error.verify_message.rstrip('.')}: {remedy}"

@@ -20,6 +20,12 @@ def key_file() -> Path:
 
 def authorization() -> str | None:
     """Return the Authorization header of this user's requests; None without a key. Raises `UsageError`."""
+    key = own_key()
+    return None if key is None else "Basic " + base64.b64encode(key.encode()).decode()
+
+
+def own_key() -> str | None:
+    """Return this user's key as ID:SECRET; None without one. Raises `UsageError`."""
     text, source = os.environ.get(VARIABLE, ""), VARIABLE
     if not text:
         source = str(key_file())
@@ -32,7 +38,7 @@ def authorization() -> str | None:
     key_id, colon, secret = text.partition(":")
     if not (key_id and colon and secret and text.isascii() and text.isprintable()):
         raise UsageError(f"{source} is no access key: ID:SECRET is expected, as `trimaran keys create` tells them")
-    return "Basic " + base64.b64encode(text.encode()).decode()
+    return text
 
 
 def save(key_id: str, secret: str) -> Path:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import socket
 import ssl
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
@@ -219,7 +220,9 @@ async def test_commands_believe_the_authority_that_they_are_told(
         (tmp_path / "trimaran").mkdir()
         (tmp_path / "trimaran" / "ca.crt").write_bytes(ca.read_bytes())
         assert "alive" in await said(url, None), "as in the user's configuration"
-        assert "by a name or address that is in it" in await said(f"https://127.1:{port}", ca)
+        resolve = socket.getaddrinfo
+        monkeypatch.setattr(socket, "getaddrinfo", lambda host, *more: resolve("127.0.0.1", *more))
+        assert "by a name or address that is in it" in await said(f"https://other.test:{port}", ca)
         assert "say https://" in await said(f"http://localhost:{port}", ca)
     trusting.cache_clear()
 

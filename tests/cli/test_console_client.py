@@ -1,15 +1,19 @@
 """The command line's client: several nodes, one write."""
 
 import json
+import os
 import threading
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from http.server import BaseHTTPRequestHandler, HTTPServer
+from pathlib import Path
 
 import pytest
 
+from trimaran.api.cli.main import run
 from trimaran.api.terminal.client import Client, Refused, Unavailable, path_of
 from trimaran.api.terminal.output import UsageError
+from trimaran.api.terminal.own_key import save
 
 Request = tuple[str, str, str | None]
 
@@ -93,3 +97,15 @@ def test_urls_that_are_none(urls: str) -> None:
 
 def test_a_queues_name_stays_one_path_segment() -> None:
     assert path_of("queue", "../x?y", "ack") == "/v1/queues/..%2Fx%3Fy/ack"
+
+
+def test_a_worker_has_the_key_that_was_saved_for_commands(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    monkeypatch.setenv("TRIMARAN_KEY", "")
+    save("ID", "secret")
+    seen = []
+    monkeypatch.setattr(
+        "trimaran.tasks.command.run", lambda work, _: seen.append((work.at_a_time, os.environ["TRIMARAN_KEY"]))
+    )
+    assert run(["work", "shop:app", "--concurrency", "3"]) == 0
+    assert seen == [(3, "ID:secret")]
