@@ -40,7 +40,7 @@ test: $(VENV)/ready
 	$(BIN)/mypy
 	@$(BIN)/python -m tests.chaos --install
 	@$(BIN)/python -m tests.clients.npm
-	@$(BIN)/python -m tests.clients.kombu_suite
+	@$(BIN)/python -m tests.clients.suites
 	@$(BIN)/python -m tests.deploy.promtool
 	@$(BIN)/python -m tests.console.browser
 	$(BIN)/python -m pytest -m "not processes" --numprocesses 2 --dist worksteal

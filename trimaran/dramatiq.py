@@ -26,8 +26,8 @@ from trimaran.client.messages import AsyncMessage
 from trimaran.client.names import allowed
 from trimaran.client.options import Options
 
-JOIN_S = 0.1
-"""How often `join` looks."""
+POLL_S = 0.1
+"""How often `join` looks, and a wait for the result of a message that is not sent yet."""
 
 
 class TrimaranBroker(Broker):
@@ -45,10 +45,9 @@ class TrimaranBroker(Broker):
         return self.client.queue(allowed(name), str)
 
     def declare_queue(self, queue_name: str) -> None:
-        """Create the queue if it is not there."""
+        """Note the queue. It is created at its first use, so that actors can be imported without a cluster."""
         if queue_name not in self.queues:
             self.emit_before("declare_queue", queue_name)
-            self.queue(queue_name).create()
             self.queues[queue_name] = None
             self.emit_after("declare_queue", queue_name)
 
@@ -60,17 +59,21 @@ class TrimaranBroker(Broker):
             options["delay"] = delay / 1000
         if (priority := message.options.get("broker_priority")) is not None:
             options["priority"] = priority
-        self.queue(message.queue_name).send(message.encode().decode(), **options)
+        queue, body = self.queue(message.queue_name), message.encode().decode()
+        try:
+            queue.send(body, **options)
+        except NotFound:
+            queue.create().send(body, **options)
         self.emit_after("enqueue", message, delay)
         return message
 
     def consume(self, queue_name: str, prefetch: int = 1, timeout: int = 30_000) -> Consumer:
         """Fetch up to `prefetch` messages."""
-        return _Consumer(self.queue(queue_name), prefetch, timeout)
+        return _Consumer(self.queue(queue_name).create(), prefetch, timeout)
 
     def flush(self, queue_name: str) -> None:
         """Forget all messages of a queue."""
-        self.queue(queue_name).purge()
+        self.queue(queue_name).create().purge()
 
     def flush_all(self) -> None:
         """The same for all queues."""
@@ -80,10 +83,11 @@ class TrimaranBroker(Broker):
     def join(self, queue_name: str, *, timeout: int | None = None) -> None:
         """Wait until all is done. What was given up is."""
         until_ms = None if timeout is None else current_millis() + timeout
-        while (now := self.queue(queue_name).info())["ready"] + now["leased"] + now["delayed"]:
+        queue = self.queue(queue_name).create()
+        while (now := queue.info())["ready"] + now["leased"] + now["delayed"]:
             if until_ms is not None and current_millis() >= until_ms:
                 raise QueueJoinTimeout(queue_name)
-            time.sleep(JOIN_S)
+            time.sleep(POLL_S)
 
     def close(self) -> None:
         """Close the connections."""
@@ -125,7 +129,8 @@ class _Consumer(Consumer):
 
     def nack(self, message: Any) -> None:
         """It has failed for good: it is a dead letter, with its last exception as the reason."""
-        reason = repr(message._exception) if message._exception is not None else "it was rejected"
+        error = message._exception
+        reason = "it was rejected" if error is None else f"{type(error).__name__}: {error}"
         in_background(self._intake.settle(message.receipt, lambda received: received.give_up(reason)))
 
     def requeue(self, messages: Iterable[Any]) -> None:
@@ -160,15 +165,20 @@ class TrimaranResults(ResultBackend):
             left_s = max(0, until_ms - current_millis()) / 1000 if block else 0
             try:
                 found = queue.wait_for(key=message.message_id, timeout=left_s)
-            except NotFound:
-                raise ResultMissing(message) from None
+            except NotFound:  # a pipeline sends a step only when the one before is done
+                if not left_s:
+                    raise (ResultTimeout if block else ResultMissing)(message) from None
+                time.sleep(min(POLL_S, left_s))
+                continue
             except TimeoutError:
                 raise (ResultTimeout if block else ResultMissing)(message) from None
             if "note" in found:
                 return self.unwrap_result(self.encoder.decode(found["note"].encode()))
             fate = found.get("fate", {})
             if found["state"] == "dead" or fate["event"] != "acked":
-                raise ResultFailure(found.get("reason") or fate.get("reason") or f"it was {fate['event']}")
+                reason = found.get("reason") or fate.get("reason") or f"it was {fate['event']}"
+                kind, colon, text = reason.partition(": ")
+                raise ResultFailure(f"actor raised {reason}", kind, text) if colon else ResultFailure(reason)
             if found["message_id"] == before:
                 raise ResultMissing(message)
             before = found["message_id"]

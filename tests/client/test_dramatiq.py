@@ -65,7 +65,7 @@ def test_a_failure_is_tried_again_and_then_a_dead_letter(client: TestClient, mon
         once = stumble.send(1)
         assert once.get_result(block=True, timeout=PATIENCE_MS) == 2
         twice = stumble.send(2)
-        with pytest.raises(ResultFailure, match=r"ValueError\('no wind'\)"):
+        with pytest.raises(ResultFailure, match="actor raised ValueError: no wind"):
             twice.get_result(block=True, timeout=PATIENCE_MS)
         client.queue("default").send("dramatiq has not sent this")
         shop.broker.join("default", timeout=PATIENCE_MS)
@@ -88,3 +88,8 @@ def test_a_worker_that_stops_hands_back_what_it_has_not_begun(
     consumer.close()
     assert [(told["state"], told["attempts"]) for told in client.queue("default").look()] == [("ready", 0)] * 2
     shop.broker.close()
+
+
+def test_actors_are_imported_without_a_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
+    shop, _ = open_shop("dramatiq.md", "http://127.0.0.1:1", monkeypatch)
+    assert shop.broker.get_declared_queues() == {"default"}

@@ -8,12 +8,12 @@ import pytest
 from kombu import Connection
 
 import trimaran.kombu  # noqa: F401
-from tests.clients import kombu_suite
+from tests.clients import suites
 from tests.clients.conftest import Key
 from tests.processes.nodes import Cluster, free_ports
 
 pytestmark = pytest.mark.processes
-suite = kombu_suite.load()
+suite = suites.load("kombu", "common.py")
 
 
 def address(cluster: Cluster, key: Key, *nodes: str) -> str:
@@ -39,7 +39,7 @@ def failover_connection(cluster: Cluster, admin: Key, invalid_connection: Connec
 if suite is None:
 
     def test_the_suite() -> None:
-        pytest.skip("kombu's tests are not here: python -m tests.clients.kombu_suite")
+        pytest.skip("kombu's tests are not here: python -m tests.clients.suites")
 
 else:
 
