@@ -7,7 +7,9 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import socket
+from contextlib import suppress
 from datetime import UTC, datetime
 from importlib import import_module
 from importlib.util import find_spec
@@ -19,7 +21,7 @@ from django.db import close_old_connections
 from django.utils.module_loading import import_string
 
 from trimaran.client.errors import GiveUp, NotFound
-from trimaran.client.names import allowed
+from trimaran.client.names import NAME, allowed
 from trimaran.client.options import Options
 from trimaran.tasks.app import App
 from trimaran.tasks.worker import current
@@ -101,16 +103,20 @@ class TrimaranBackend(_Backend):
         """What has become of a task. Raises `TaskResultDoesNotExist`."""
         name, _, number = result_id.rpartition(":")
         missing = import_module(f"{TASKS}.exceptions").TaskResultDoesNotExist(result_id)
-        if not (name and number.isdecimal()):
+        if not (NAME.fullmatch(name) and re.fullmatch("[1-9][0-9]{0,14}", number)):
             raise missing
+        path, message = f"/v1/queues/{name}", None
+        with suppress(NotFound):  # first: a task that ends between the two requests has its note by the second
+            message = self.app.client.request("GET", f"{path}/messages/{number}")
         try:
-            found = self.app.client.request("GET", f"/v1/queues/{name}/await?message_id={number}")
-            if "note" in found and found["state"] in ("gone", "dead"):
-                told = json.loads(found["note"])
-                return self._result(told, result_id, "FAILED" if told["errors"] else "SUCCESSFUL")
-            message = self.app.client.request("GET", f"/v1/queues/{name}/messages/{number}")
+            found = self.app.client.request("GET", f"{path}/await?message_id={number}")
         except NotFound:
             raise missing from None
+        if "note" in found and found["state"] in ("gone", "dead"):
+            told = json.loads(found["note"])
+            return self._result(told, result_id, "FAILED" if told["errors"] else "SUCCESSFUL")
+        if message is None:
+            raise missing
         arguments = json.loads(message["body"])["arguments"]
         told = {"task": arguments["path"], "args": arguments["args"], "kwargs": arguments["kwargs"]}
         told |= {"enqueued_at": message["timestamp"], "last_attempted_at": message.get("last_delivered")}

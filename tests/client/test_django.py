@@ -47,7 +47,16 @@ async def work():
     await worker.run()
 
 
-running.start()
+def request_and_let_it_end(*wish):
+    del app.client.request
+    answer = app.client.request(*wish)
+    running.start()
+    client.queue("default").wait_for(1, timeout=20)
+    return answer
+
+
+app.client.request = request_and_let_it_end
+assert str(greet.get_result(result.id).status) == "SUCCESSFUL", "it has ended while it was asked for"
 assert ended(result).return_value == "Ahoy, Ann!" and result.attempts == 1 and result.args == ["Ann"]
 assert result.enqueued_at <= result.started_at <= result.finished_at
 assert greet.get_result(result.id) == result
@@ -58,7 +67,7 @@ assert "no wind" in failed.errors[0].traceback
 assert [told["state"] for told in client.queue("default").look()] == ["delayed", "dead"]
 odd = ended(tasks.odd.enqueue())
 assert str(odd.status) == "FAILED", odd
-for wrong in ("nonsense", "default:999"):
+for wrong in ("nonsense", "default:999", "default:0", "../cluster?:1"):
     try:
         greet.get_result(wrong)
         raise SystemExit("there is no such result")
