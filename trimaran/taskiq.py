@@ -19,6 +19,8 @@ from trimaran.client.messages import AsyncMessage
 from trimaran.client.options import Options
 from trimaran.client.queues import AsyncQueue
 
+AHEAD = 20
+"""Tasks fetched at once. One at a time, a worker would wait for the disks of a majority before each."""
 log = logging.getLogger("trimaran")
 
 
@@ -27,9 +29,16 @@ class TrimaranBroker(AsyncBroker):
     are the cluster's to keep."""
 
     def __init__(
-        self, urls: str | None = None, *, queue: str = "taskiq", key: str | None = None, ca: str | None = None
+        self,
+        urls: str | None = None,
+        *,
+        queue: str = "taskiq",
+        key: str | None = None,
+        ca: str | None = None,
+        ahead: int = AHEAD,
     ) -> None:
         super().__init__()
+        self._ahead = ahead
         self.client = AsyncClient(urls, key=key, ca=ca)
         self.queue: AsyncQueue[str] = self.client.queue(queue, str)
         self.held: WeakValueDictionary[str, AsyncMessage[str]] = WeakValueDictionary()
@@ -57,7 +66,7 @@ class TrimaranBroker(AsyncBroker):
 
     async def listen(self) -> AsyncGenerator[AckableMessage, None]:
         """Receive tasks. Their leases last as long as they are worked on."""
-        async for message in self.queue.receive():
+        async for message in self.queue.receive(ahead=self._ahead):
             self.held[message.key] = message
 
             async def ack(message: AsyncMessage[str] = message) -> None:
