@@ -1,0 +1,24 @@
+"""Freeze today's client with today's story, at a release: python -m tests.client.release"""
+
+from __future__ import annotations
+
+from pathlib import Path
+from zipfile import ZIP_DEFLATED, ZipFile, ZipInfo
+
+HERE = Path(__file__).parent
+ROOT = HERE.parents[2]
+LAST = HERE / "last.pyz"
+CLIENT = ("trimaran/__init__.py", "trimaran/client/*.py", "trimaran/tasks/*.py")
+
+
+def freeze(archive: Path) -> Path:
+    """Write a program that Python runs as it is: the story, and the client that it imports."""
+    files = {str(path.relative_to(ROOT)): path for pattern in CLIENT for path in sorted(ROOT.glob(pattern))}
+    with ZipFile(archive, "w") as program:
+        for name, path in (files | {"__main__.py": HERE / "story.py"}).items():
+            program.writestr(ZipInfo(name), path.read_bytes(), ZIP_DEFLATED)
+    return archive
+
+
+if __name__ == "__main__":
+    freeze(LAST)
