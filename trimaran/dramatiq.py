@@ -18,7 +18,7 @@ from dramatiq.results import ResultBackend, ResultFailure, ResultMissing, Result
 from dramatiq.results.backend import DEFAULT_TIMEOUT
 from dramatiq.results.result import wrap_result
 
-from trimaran.client.background import in_background
+from trimaran.client.background import LOOP, in_background
 from trimaran.client.blocking import Client, Queue
 from trimaran.client.errors import NotFound
 from trimaran.client.intake import Intake
@@ -107,6 +107,7 @@ class _Consumer(Consumer):
 
     def __next__(self) -> MessageProxy | None:
         if not self._intake.fetched:
+            LOOP.start(self._intake.go_on())  # the stock is used up
             self._news.wait(self._timeout_s)
         self._news.clear()
         if self._error is not None:

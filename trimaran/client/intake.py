@@ -13,6 +13,8 @@ from trimaran.client.queues import LEASE_S, WAIT_S, AsyncQueue
 
 AHEAD_MAX = 100
 """So many messages are fetched at once, and wait here, for a consumer without a limit of its own."""
+FETCHED_MAX = 500
+"""The same for a consumer whose own limit is higher."""
 log = logging.getLogger("trimaran")
 
 
@@ -41,7 +43,12 @@ class Intake:
     def room(self) -> int:
         """How many messages may be fetched now."""
         free = self.prefetch - len(self.unsettled) if self.prefetch else AHEAD_MAX
-        return min(free, AHEAD_MAX) - len(self.fetched)
+        return min(free, FETCHED_MAX) - len(self.fetched)
+
+    @property
+    def _wants_more(self) -> bool:
+        """Whether to fetch now. A request costs as much as many messages, so half of the stock is used up first."""
+        return self.room > len(self.fetched)
 
     @property
     def queues(self) -> list[AsyncQueue[str]]:
@@ -75,9 +82,14 @@ class Intake:
     async def go_on(self, prefetch: int | None = None) -> None:
         """There may be room now. After an error it begins anew."""
         self.prefetch = self.prefetch if prefetch is None else prefetch
-        if self._task is not None and self._task.done():
+        if self._task is not None and self._task.done() and not self._task.cancelled():
             self._task = asyncio.create_task(self._run())
         self._changed.set()
+
+    async def shed(self) -> None:
+        """Hand back the newest of the fetched messages for which there is no room any more."""
+        if self.room < 0 and (surplus := list(self.fetched.values())[self.room :]):
+            await self._hand_back(surplus[0].queue, surplus)
 
     async def get(self, queue: AsyncQueue[str]) -> AsyncMessage[str] | None:
         """Fetch a message for somebody who does not wait."""
@@ -104,7 +116,7 @@ class Intake:
             while True:
                 self._changed.clear()
                 if not await self._look():
-                    for queue in self._queues if self.room > 0 else ():
+                    for queue in self._queues if self._wants_more else ():
                         if queue not in self._waits:
                             self._waits[queue] = asyncio.create_task(self._wait_at(queue))
                     await self._changed.wait()
@@ -115,7 +127,7 @@ class Intake:
         """Fetch from the first queue that has something. It goes to the end of the line."""
         async with self._looking:
             for queue in list(self._queues):
-                if self.room <= 0:
+                if not self._wants_more:
                     return False
                 if queue not in self._waits and (found := await queue.take(self.room, wait=0, lease=self._lease)):
                     self._queues.append(self._queues.pop(self._queues.index(queue)))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, ParamSpec, Protocol, TypeVar, cast, overload
 from weakref import WeakKeyDictionary
 
@@ -147,15 +148,11 @@ class App:
 
         return decorate if function is None else decorate(function)
 
-    async def around(self, call: Call, do: Callable[[], Awaitable[Any]]) -> Any:
+    def around(self, call: Call, do: Callable[[], Awaitable[Any]]) -> Awaitable[Any]:
         """Do something with the middleware around it."""
-
-        async def go_on(place: int) -> Any:
-            if place == len(self.middleware):
-                return await do()
-            return await self.middleware[place](call, lambda: go_on(place + 1))
-
-        return await go_on(0)
+        for each in reversed(self.middleware):
+            do = partial(each, call, do)
+        return do()
 
     async def send(
         self, client: AsyncClient, task: Task[Any, Any, Any], arguments: dict[str, Any], options: TaskOptions

@@ -34,6 +34,8 @@ BREAK_OFF_S = 5.0
 AHEAD_S = 0.1
 """As many tasks are fetched ahead as have ended in this time: none that take long, so that nothing waits here for what
 another worker could do; and of short ones enough to be busy until the next come."""
+SHED_S = 1.0
+"""How often tasks are handed back that were fetched while work was short, and now wait behind long ones."""
 PROGRESS_S = 0.2
 """Progress is told no more often: every replica writes it down."""
 PAUSE_S = 1.0
@@ -143,7 +145,10 @@ class Worker:
                 await asyncio.wait({beginning, stop}, return_when=asyncio.FIRST_COMPLETED)
                 if beginning.done():
                     await beginning
-                    await stop
+                    while not stop.done():
+                        await self._fit_intake()
+                        await self._intake.shed()
+                        await asyncio.wait({stop}, timeout=SHED_S)
             finally:
                 self._stop.set()
                 stop.cancel()
@@ -254,11 +259,16 @@ class Worker:
         finally:
             self._busy -= 1
             self._intake.unsettled.pop(message.receipt, None)
-            self._ended_s.append(now_s := time.monotonic())
-            while self._ended_s[0] < now_s - AHEAD_S:
-                self._ended_s.popleft()
+            self._ended_s.append(time.monotonic())
             self._tell(None)
-            await self._intake.go_on(self.at_a_time + len(self._ended_s) - 1)
+            await self._fit_intake()
+
+    async def _fit_intake(self) -> None:
+        """Fetch as far ahead as tasks have ended lately: see `AHEAD_S`."""
+        since_s = time.monotonic() - AHEAD_S
+        while self._ended_s and self._ended_s[0] < since_s:
+            self._ended_s.popleft()
+        await self._intake.go_on(self.at_a_time + max(0, len(self._ended_s) - 1))
 
     async def _call(self, call: Call) -> Any:
         try:

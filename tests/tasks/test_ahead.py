@@ -1,0 +1,37 @@
+"""Workers fetch short tasks ahead, and do not keep them from others."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from tests.processes.nodes import eventually
+from trimaran.tasks import App, worker
+from trimaran.testing import node
+
+
+async def test_what_waits_behind_long_tasks_goes_back(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(worker, "AHEAD_S", 3600)  # however slow the machine, short tasks count as short
+    monkeypatch.setattr(worker, "SHED_S", 0.01)
+    app = App()
+
+    @app.task
+    async def sail(is_long: bool) -> None:
+        if is_long:
+            await asyncio.Event().wait()
+
+    async with node(app) as client:
+        queue = client.queue("tasks")
+
+        async def stands(ready: int, leased: int) -> bool:
+            info = await queue.info()
+            return (info["ready"], info["leased"]) == (ready, leased)
+
+        await asyncio.gather(*(sail.aenqueue(False) for _ in range(50)))
+        await eventually(lambda: stands(0, 0), "the short ones are done")
+        await asyncio.gather(*(sail.aenqueue(True) for _ in range(worker.AT_A_TIME + 5)))
+        await eventually(lambda: stands(0, worker.AT_A_TIME + 5), "five are fetched ahead")
+        monkeypatch.setattr(worker, "AHEAD_S", 0)
+        await eventually(lambda: stands(5, worker.AT_A_TIME), "they are for other workers")
+        assert [each["attempts"] for each in await queue.look() if each["state"] == "ready"] == [0] * 5
