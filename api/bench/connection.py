@@ -1,7 +1,8 @@
 """A bare HTTP/1.1 client for loading a cluster: keep-alive, one request at a time on each connection.
 
-A complete client costs twice what the server costs, and would be measured instead of it. This one understands only
-what a gateway answers: a status, headers with a Content-Length, a body.
+The Python client takes as much CPU time for a request as a whole node does (290 µs and 250 µs; this one 36 µs), and
+would be measured in its place. It also hides the failed requests that `trimaran bench failover` counts. This one
+understands only what a gateway answers: a status, headers with a Content-Length, a body.
 """
 
 from __future__ import annotations
