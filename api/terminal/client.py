@@ -84,8 +84,8 @@ class Client:
             raise Refused(refused.status, refused.problem, path) from refused
         except errors.NoAnswer as error:
             raise Unavailable("\n".join(f"{url}: {reason}" for url, reason in error.failures.items())) from error
-        except UnicodeEncodeError as error:
-            raise UsageError(f"{error.object!r:.100} is not UTF-8") from error
+        except errors.Unencodable as error:
+            raise UsageError(str(error)) from error
 
     def pages(self, path: str, key: str) -> list[dict[str, Any]]:
         """Return a whole list that nodes tell page by page; `key` is the member that names each of its entries."""

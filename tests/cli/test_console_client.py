@@ -2,6 +2,7 @@
 
 import json
 import os
+import subprocess
 import threading
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -14,6 +15,7 @@ from trimaran.api.cli.main import run
 from trimaran.api.terminal.client import Client, Refused, Unavailable, path_of
 from trimaran.api.terminal.output import UsageError
 from trimaran.api.terminal.own_key import save
+from trimaran.cluster.process import python
 
 Request = tuple[str, str, str | None]
 
@@ -79,6 +81,11 @@ def test_when_no_node_can_each_is_told_of() -> None:
     ]
 
 
+def test_a_command_that_fails_says_nothing_else() -> None:
+    done = subprocess.run([*python("trimaran.api.cli.main"), "queues", "--url", NOBODY], capture_output=True, text=True)
+    assert done.stderr == f"trimaran: {NOBODY}: nothing listens there\n"
+
+
 def test_a_refusal_is_final() -> None:
     problem = {"title": "Too large", "detail": "5 bytes are allowed.", "remedy": "Send less."}
     with ExitStack() as stack:
@@ -89,7 +96,7 @@ def test_a_refusal_is_final() -> None:
         assert (refusal.value.status, other_saw) == (413, [])
 
 
-@pytest.mark.parametrize("urls", ["", " , ", "127.0.0.1:7700", "ftp://x", "http://"])
+@pytest.mark.parametrize("urls", ["", " , ", "127.0.0.1:7700", "ftp://x", "http://", "http://a:x"])
 def test_urls_that_are_none(urls: str) -> None:
     with pytest.raises(UsageError):
         Client(urls)

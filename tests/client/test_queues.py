@@ -174,3 +174,18 @@ async def test_what_is_published_goes_to_those_who_want_it(client: AsyncClient) 
     assert sorted(await orders.publish(Order("galley", 40), routing_key="orders.de")) == ["all", "large"]
     assert await orders.publish(Order("sloop")) == ["all"]
     assert [message.body.item for message in await all_of_them.take(5)] == ["galley", "sloop"]
+
+
+async def test_what_cannot_travel_does_not_fail_those_sent_beside_it(client: AsyncClient) -> None:
+    queue = await client.queue("q", str).create()
+    sends = [queue.send("a"), queue.send("\ud800"), queue.send("b", attributes={"n": 2**70}), queue.send("c")]
+    told = await asyncio.gather(*sends, return_exceptions=True)
+    assert [isinstance(each, TypeError) for each in told] == [False, True, True, False]
+    assert [message["body"] for message in await queue.look()] == ["a", "c"]
+
+
+async def test_first_mistakes_are_explained_in_pythons_words(client: AsyncClient) -> None:
+    with pytest.raises(NotFound, match=r"client.queue\('orders'\).create\(\)"):
+        await client.queue("orders").send("x")
+    with pytest.raises(TypeError, match="seconds or a timedelta, not '5m'"):
+        await client.queue("orders").send("x", delay="5m")

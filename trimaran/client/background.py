@@ -12,8 +12,11 @@ import sys
 import threading
 from collections.abc import Coroutine
 from concurrent.futures import Future
-from typing import Any, Protocol, TypeVar
-from weakref import WeakSet
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from weakref import WeakKeyDictionary, WeakSet
+
+if TYPE_CHECKING:
+    from aiohttp import ClientSession
 
 T = TypeVar("T")
 
@@ -66,6 +69,9 @@ class _Loop:
         if self._loop is not None:
             for client in list(CLIENTS):
                 client.close()
+            for session, loop in list(SESSIONS.items()):
+                if loop is self._loop:
+                    self.do(session.close())
         self.has_ended = True
 
     def begin_anew(self) -> None:
@@ -78,6 +84,8 @@ class _Loop:
 
 LOOP = _Loop()
 CLIENTS: WeakSet[_Served] = WeakSet()
+SESSIONS: WeakKeyDictionary[ClientSession, asyncio.AbstractEventLoop] = WeakKeyDictionary()
+"""All connections, also of clients that nobody has closed: aiohttp would complain of them when Python ends."""
 atexit.register(LOOP.end)
 if sys.platform != "win32":
     os.register_at_fork(after_in_child=LOOP.begin_anew)

@@ -26,6 +26,10 @@ class NoAnswer(TrimaranError):
         return self.detail
 
 
+class Unencodable(TrimaranError, TypeError):
+    """A request holds what cannot travel, such as an object as an attribute. Nothing was sent."""
+
+
 class LeaseLost(TrimaranError):
     """The message is not yours any more: it was cancelled, or its lease has ended and somebody else may have it."""
 

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from copy import copy
 from typing import Generic, TypeVar
 
-from trimaran.client.errors import Refused, TrimaranError
+from trimaran.client.errors import Refused, TrimaranError, Unencodable
 
 UNDER_WAY_MAX = 2
 """Requests of one kind to one queue at a time: one is answered while the next is on its way."""
@@ -83,6 +83,12 @@ class Gatherer(Generic[A, B]):
                     if not answer.done():
                         answer.set_result(each)
                 return
+            except Unencodable as error:
+                if len(asked) == 1:
+                    _tell(asked, error)
+                    return
+                half, asked = asked[: len(asked) // 2], asked[len(asked) // 2 :]
+                await self._do(half)
             except Refused as refused:
                 if len(asked) == 1:
                     _tell(asked, refused)

@@ -23,7 +23,8 @@ import aiohttp
 import msgspec
 
 from trimaran import __version__
-from trimaran.client.errors import NoAnswer, Refused, refusal
+from trimaran.client.background import SESSIONS
+from trimaran.client.errors import NoAnswer, Refused, Unencodable, refusal
 
 DEFAULT_URL = "http://127.0.0.1:7700,http://127.0.0.1:7701,http://127.0.0.1:7702"
 """Where `trimaran local` serves."""
@@ -133,7 +134,10 @@ class Nodes:
         headers = {"If-None-Match": "*"} if only_new else {}
         if keyed and method != "GET":
             headers["Idempotency-Key"] = str(uuid4()) if once is None else _name(once)
-        data = None if document is None else self._encode(document)
+        try:
+            data = None if document is None else self._encode(document)
+        except (TypeError, UnicodeEncodeError, OverflowError) as error:
+            raise Unencodable(f"nothing was sent: {error}") from error
         wait_s = _wait_s(path, document)
         tries, strangers, is_repeat, trouble_s = 0, 0, False, 0.0
         failures: dict[str, str] = {}
@@ -200,6 +204,7 @@ class Nodes:
             trusted = ssl.create_default_context(cafile=self._authority) if self._authority else True
             connector = aiohttp.TCPConnector(limit=0, ssl=trusted)
             self._http = aiohttp.ClientSession(headers=self._headers, connector=connector)
+            SESSIONS[self._http] = loop
             self._finalizer: weakref.finalize[Any, Nodes] = weakref.finalize(self, _close_soon, loop, self._http)
             self._finalizer.atexit = False
         return self._http
@@ -240,8 +245,11 @@ def _wait_s(path: str, document: Any) -> float:
 
 
 def _is_url(url: str) -> bool:
-    parts = urlsplit(url)
-    return parts.scheme in ("http", "https") and bool(parts.hostname)
+    try:
+        parts = urlsplit(url)
+        return parts.scheme in ("http", "https") and bool(parts.hostname) and parts.port != 0
+    except ValueError:
+        return False
 
 
 def _name(once: str) -> str:

@@ -77,6 +77,8 @@ DURATIONS = frozenset({"lease", "retention", "delay", "dedup_window", "ageing", 
 
 def milliseconds(duration: Duration) -> int:
     """A duration as the API has it."""
+    if not isinstance(duration, timedelta) and not hasattr(duration, "__round__"):
+        raise TypeError(f"a duration is a number of seconds or a timedelta, not {duration!r}")
     return round(1000 * (duration.total_seconds() if isinstance(duration, timedelta) else duration))
 
 

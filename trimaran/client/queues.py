@@ -12,7 +12,7 @@ from urllib.parse import quote, urlencode
 from uuid import uuid4
 
 from trimaran.client.bodies import Bodies
-from trimaran.client.errors import Conflict, TrimaranError
+from trimaran.client.errors import Conflict, NotFound, TrimaranError
 from trimaran.client.fetcher import Fetcher
 from trimaran.client.gatherer import Gatherer
 from trimaran.client.leases import RECEIPTS_MAX, now_s
@@ -249,7 +249,13 @@ class AsyncQueue(Generic[T]):
 
     async def post(self, verb: str, wish: Any = None, *, once: str | None = None, keyed: bool = True) -> Answer:
         """Ask for one of the things that can be done with a queue."""
-        return await self.client.nodes.ask("POST", f"{self.path}/{verb}", wish, once=once, keyed=keyed)
+        try:
+            return await self.client.nodes.ask("POST", f"{self.path}/{verb}", wish, once=once, keyed=keyed)
+        except NotFound as refused:
+            if refused.kind != "queue-not-found":
+                raise
+            in_python = {"detail": self.name, "remedy": f"Create it: client.queue({self.name!r}).create()"}
+            raise NotFound(refused.status, refused.problem | in_python) from None
 
     async def _return_unseen(self, wish: dict[str, Any], once: str) -> None:
         """Ask once more for what a receive may have had when it was cancelled, and hand it back."""
