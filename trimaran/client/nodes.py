@@ -91,8 +91,11 @@ class Nodes:
         """
         given = urls or os.environ.get("TRIMARAN_URL") or DEFAULT_URL
         self.urls = [url.strip().rstrip("/") for url in given.split(",") if url.strip()]
-        if not self.urls or not all(map(_is_url, self.urls)):
-            raise ValueError(f"{given!r} names no nodes: give one URL or several, such as http://127.0.0.1:7700")
+        for url in self.urls or [given]:
+            if not _is_url(url):
+                raise ValueError(
+                    f"{url!r} is no URL, and names no nodes: give one or several like http://127.0.0.1:7700"
+                )
         access_key = access_key or os.environ.get("TRIMARAN_KEY")
         self._headers = {"Content-Type": form, "Accept": form, "User-Agent": f"trimaran-python/{__version__}"}
         self._encode = msgspec.msgpack.encode if form == MSGPACK else msgspec.json.encode
