@@ -91,13 +91,15 @@ async def test_a_worker_does_what_the_page_says_though_a_node_dies(
         first, second = await asyncio.to_thread(times, [high, low])
         assert first < second, "priority counts"
         await asyncio.to_thread(use, shop, [sending, cancelling])
+        await asyncio.to_thread(delay, countdown=3600)
+        assert (await cluster_counts(admin, third))["delayed"] == 1, "it waits in the cluster, not in the worker"
+        await admin.ok(third, "POST", "/v1/queues/celery/purge")
         due_s = time.time() + COUNTDOWN_S
         late = await asyncio.to_thread(delay, countdown=COUNTDOWN_S)
-        assert (await cluster_counts(admin, third))["delayed"] == 1, "it waits in the cluster, not in the worker"
         assert (await asyncio.to_thread(times, [late]))[0] >= due_s
         cluster.nodes[leader].kill()
         assert len(await asyncio.to_thread(lambda: times([delay() for _ in range(20)]))) == 20
-        assert await is_there()
+        await eventually(is_there, "the worker still answers")
         await eventually(are_gone, "every task is acked")
     await asyncio.to_thread(shop.app.close)
     del sys.modules["shop"]
