@@ -1,15 +1,21 @@
 """The command line's client: several nodes, one write."""
 
 import json
+import os
+import subprocess
 import threading
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from http.server import BaseHTTPRequestHandler, HTTPServer
+from pathlib import Path
 
 import pytest
 
+from trimaran.api.cli.main import run
 from trimaran.api.terminal.client import Client, Refused, Unavailable, path_of
 from trimaran.api.terminal.output import UsageError
+from trimaran.api.terminal.own_key import save
+from trimaran.cluster.process import python
 
 Request = tuple[str, str, str | None]
 
@@ -75,6 +81,11 @@ def test_when_no_node_can_each_is_told_of() -> None:
     ]
 
 
+def test_a_command_that_fails_says_nothing_else() -> None:
+    done = subprocess.run([*python("trimaran.api.cli.main"), "queues", "--url", NOBODY], capture_output=True, text=True)
+    assert done.stderr == f"trimaran: {NOBODY}: nothing listens there\n"
+
+
 def test_a_refusal_is_final() -> None:
     problem = {"title": "Too large", "detail": "5 bytes are allowed.", "remedy": "Send less."}
     with ExitStack() as stack:
@@ -85,7 +96,7 @@ def test_a_refusal_is_final() -> None:
         assert (refusal.value.status, other_saw) == (413, [])
 
 
-@pytest.mark.parametrize("urls", ["", " , ", "127.0.0.1:7700", "ftp://x", "http://"])
+@pytest.mark.parametrize("urls", ["", " , ", "127.0.0.1:7700", "ftp://x", "http://", "http://a:x"])
 def test_urls_that_are_none(urls: str) -> None:
     with pytest.raises(UsageError):
         Client(urls)
@@ -93,3 +104,15 @@ def test_urls_that_are_none(urls: str) -> None:
 
 def test_a_queues_name_stays_one_path_segment() -> None:
     assert path_of("queue", "../x?y", "ack") == "/v1/queues/..%2Fx%3Fy/ack"
+
+
+def test_a_worker_has_the_key_that_was_saved_for_commands(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    monkeypatch.setenv("TRIMARAN_KEY", "")
+    save("ID", "secret")
+    seen = []
+    monkeypatch.setattr(
+        "trimaran.tasks.command.run", lambda work, _: seen.append((work.at_a_time, os.environ["TRIMARAN_KEY"]))
+    )
+    assert run(["work", "shop:app", "--concurrency", "3"]) == 0
+    assert seen == [(3, "ID:secret")]
