@@ -26,10 +26,26 @@ A: dict[str, str] = {"instance": "a"}
 QUEUE = {"queue": "orders"}
 _EVENTS = 'trimaran_queue_events_total{{job="trimaran",instance="{}",queue="orders",event="given_up"}}'
 _REFUSALS = 'trimaran_http_refusals_total{{job="trimaran",instance="a",gateway="g",problem="{}"}}'
+_PROBLEMS = 'trimaran_problems{{job="trimaran",instance="a",code="{}",severity="{}"}}'
 _OLDEST = 'trimaran_queue_oldest_seconds{{job="trimaran",instance="{}",queue="orders"}}'
 _REQUESTS = 'trimaran_http_requests_total{{job="trimaran",instance="a",gateway="g",route="r",status="{}"}}'
 
 STORIES = (
+    Story(
+        "a queue is full for a moment, and later for good; a certificate nears its end and is replaced",
+        "1m",
+        {
+            _PROBLEMS.format("queue-full", "critical"): "1x2 stale _x30 1x30",
+            _PROBLEMS.format("certificate", "warning"): "1x30 stale",
+        },
+        {
+            ("2m", "TrimaranQueueFull"): [],
+            ("20m", "TrimaranQueueFull"): [],
+            ("20m", "TrimaranCertificateEnds"): [A],
+            ("50m", "TrimaranQueueFull"): [{}],
+            ("50m", "TrimaranCertificateEnds"): [],
+        },
+    ),
     Story(
         "leadership changes hands, and later nobody has it",
         "10s",

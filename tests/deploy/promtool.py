@@ -11,6 +11,8 @@ import sys
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+import pytest
+
 PACKAGE = "prometheus"
 OWN = Path(sys.prefix) / "bin" / "promtool"
 INSTALL_S = 300
@@ -19,6 +21,11 @@ INSTALL_S = 300
 def find() -> str | None:
     """The tool, or None."""
     return shutil.which("promtool") or (str(OWN) if OWN.exists() else None)
+
+
+def need() -> str:
+    """The tool; without it the test is skipped, and says how to get it."""
+    return find() or pytest.skip("this is tested with promtool: python -m tests.deploy.promtool")
 
 
 def install() -> None:

@@ -5,14 +5,13 @@ import subprocess
 from pathlib import Path
 from typing import Any
 
-import pytest
 import yaml
 
 from tests.deploy import promtool
 from tests.deploy.alert_stories import STORIES, Story
 
 ROOT = Path(__file__).parents[2]
-RULES = ROOT / "deploy" / "prometheus" / "trimaran-alerts.yml"
+RULES = ROOT / "api" / "monitoring" / "trimaran-alerts.yml"
 GROUPS: list[dict[str, Any]] = yaml.safe_load(RULES.read_text())["groups"]
 ALERTS: dict[str, dict[str, Any]] = {rule["alert"]: rule for group in GROUPS for rule in group["rules"]}
 
@@ -32,9 +31,7 @@ def test_what_they_look_at_is_measured() -> None:
 
 
 def test_they_fire_when_they_should(tmp_path: Path) -> None:
-    tool = promtool.find()
-    if tool is None:
-        pytest.skip("alerts are tested with promtool: python -m tests.deploy.promtool")
+    tool = promtool.need()
     subprocess.run([tool, "check", "rules", RULES], capture_output=True, check=True)
     bare = [{"name": "bare", "rules": [{**alert, "annotations": {}} for alert in ALERTS.values()]}]
     (tmp_path / "rules.yml").write_text(yaml.safe_dump({"groups": bare}))

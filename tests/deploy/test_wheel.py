@@ -103,6 +103,11 @@ def test_a_client_brings_few_libraries_and_no_upper_bounds(client: Path) -> None
     assert {specifier.operator for requirement in requirements for specifier in requirement.specifier} == {">="}
 
 
+async def test_dashboards_and_alerts_come_with_the_client(client: Path, tmp_path: Path) -> None:
+    assert (await call(client, "dashboards", "export", str(tmp_path)))[0] == 0
+    assert sorted(path.suffix for path in tmp_path.iterdir()) == [".json", ".json", ".json", ".yml"]
+
+
 async def test_a_client_uses_a_node_and_is_told_how_to_become_one(client: Path, server: Path, tmp_path: Path) -> None:
     for command in ("serve", "local", "bench", "certs", "recover"):
         code, said = await call(client, command)

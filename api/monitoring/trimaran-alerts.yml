@@ -1,5 +1,5 @@
-# What to be told of, for Prometheus (rule_files). The scrape job is called trimaran; several clusters have several jobs,
-# whose names then stand here in its place. Numbers of queues are told by whoever leads: `max by (queue)` is right
+# What to be told of, for Prometheus (rule_files). Some rules name the scrape job: choose it with
+# `trimaran dashboards export --job`. Numbers of queues are told by whoever leads: `max by (queue)` is right
 # whichever node that is, and over a change of leader.
 groups:
 - name: trimaran
@@ -77,6 +77,13 @@ groups:
     annotations:
       summary: "{{ $labels.instance }} has not read its disk again for three days"
       action: "Its log"
+  - alert: TrimaranCertificateEnds
+    expr: max by (job, instance) (trimaran_problems{code="certificate"}) > 0
+    for: 10m
+    labels: {severity: warning}
+    annotations:
+      summary: "A certificate of {{ $labels.instance }} expires soon, has expired, or cannot be used"
+      action: "trimaran doctor, asked of that node, says which. Replace its files"
 
   # --- it gets slow, or full ---
   - alert: TrimaranLittleRoom
@@ -122,6 +129,13 @@ groups:
       action: "Install the same on all"
 
   # --- queues ---
+  - alert: TrimaranQueueFull
+    expr: max by (job) (trimaran_problems{code="queue-full"}) > 0
+    for: 5m
+    labels: {severity: critical}
+    annotations:
+      summary: "Queues that are full and refuse messages: {{ $value }}"
+      action: "trimaran doctor says which. Have their consumers catch up, or raise their limits"
   - alert: TrimaranGivenUp
     expr: increase(max by (job, queue) (trimaran_queue_events_total{event="given_up"})[1h:1m]) > 0
     labels: {severity: warning}

@@ -1,0 +1,1 @@
+"""Monitoring by other tools: alerts for Prometheus, dashboards for Grafana, traces for OpenTelemetry."""

@@ -1,0 +1,258 @@
+"""The dashboards: the cluster at a glance, one queue, and the nodes.
+
+Numbers of queues come from whichever node leads. Around a change of leader Prometheus has them from two, so they are
+reduced by `max` before anything else is done with them.
+"""
+
+from __future__ import annotations
+
+from trimaran.api.monitoring.grafana import Dashboard, Panel
+
+JOB = 'job="$job"'
+QUEUE = f'{JOB},queue="$queue"'
+READY = f'{JOB},state="ready"'
+OLD_S = 900
+"""Age of a ready message from which on it is shown as a warning: when the alert TrimaranQueueOld fires."""
+
+
+def _series(metric: str, labels: str = JOB) -> str:
+    return f"trimaran_{metric}{{{labels}}}"
+
+
+def _rate(metric: str, labels: str = JOB) -> str:
+    return f"rate({_series(metric, labels)}[$__rate_interval])"
+
+
+def _p99(histogram: str, by: str, labels: str = JOB) -> str:
+    return f"histogram_quantile(0.99, sum by ({by}, le) ({_rate(f'{histogram}_bucket', labels)}))"
+
+
+def _events(events: str, labels: str) -> str:
+    """Query the counters of queues as one series each, whoever leads."""
+    return f'max by (queue, event) (trimaran_queue_events_total{{{labels},event=~"{events}"}})'
+
+
+def _per_second(events: str, labels: str = JOB) -> str:
+    return f"sum by (event) (rate({_events(events, labels)}[$__rate_interval:$__interval]))"
+
+
+def _messages(labels: str) -> str:
+    return f"sum by (state) (max by (queue, state) ({_series('queue_messages', labels)}))"
+
+
+def _numbers(labels: str) -> list[Panel]:
+    """Make the numbers that head both the overview and a queue."""
+    oldest = f"max({_series('queue_oldest_seconds', labels)})"
+    return [
+        Panel(
+            "Ready", "Messages that wait for a consumer.", "short", {"": _messages(f'{labels},state="ready"')}, "stat"
+        ),
+        Panel("Oldest", "How long the oldest ready message has waited.", "s", {"": oldest}, "stat", OLD_S),
+        Panel("Sent / s", "Messages accepted per second.", "short", {"": _per_second("sent", labels)}, "stat"),
+        Panel("Acked / s", "Messages finished per second.", "short", {"": _per_second("acked", labels)}, "stat"),
+        Panel(
+            "Given up, 1 h",
+            "Messages that became dead letters in the last hour. `trimaran redrive reasons` says why.",
+            "short",
+            {"": f"round(sum(increase({_events('given_up', labels)}[1h:1m])))"},
+            "stat",
+            warn_from=1,
+        ),
+    ]
+
+
+def _flow(labels: str) -> list[Panel]:
+    """Make the charts that both the overview and a queue have."""
+    return [
+        Panel(
+            "Messages per second",
+            "While more are sent than acked, the backlog grows.",
+            "short",
+            {"{{event}}": _per_second("sent|delivered|acked", labels)},
+        ),
+        Panel("Messages by state", "Leased: a consumer works on them.", "short", {"{{state}}": _messages(labels)}),
+        Panel(
+            "Failures per second",
+            "Deliveries that failed, and messages that left without an ack.",
+            "short",
+            {"{{event}}": _per_second("nacked|lease_ended|expired|given_up|dropped", labels)},
+        ),
+    ]
+
+
+def _by_node(title: str, description: str, unit: str, query: str) -> Panel:
+    return Panel(title, description, unit, {"{{instance}}": query})
+
+
+def _by_process(title: str, description: str, unit: str, query: str) -> Panel:
+    return Panel(title, description, unit, {"{{instance}} {{process}}": query})
+
+
+_CLUSTER = {"job": "trimaran_info"}
+_ROOM = _by_node(
+    "Room left", "Messages are refused when a majority has only its reserve.", "bytes", _series("room_bytes")
+)
+
+OVERVIEW = Dashboard(
+    "trimaran-overview",
+    "Trimaran: overview",
+    [
+        [
+            Panel(
+                "Leader",
+                "Without one, nothing is sent or received.",
+                "none",
+                {"{{node}}": f"{_series('info')} and on (instance) {_series('leader')} == 1"},
+                "stat",
+                empty="none",
+                shows="name",
+            ),
+            Panel(
+                "Nodes down",
+                "Nodes that do not answer, or are not ready for work.",
+                "short",
+                {"": f"count(up{{{JOB}}}) - (sum({_series('ready')}) or vector(0))"},
+                "stat",
+                warn_from=1,
+            ),
+            Panel(
+                "Problems",
+                "`trimaran doctor` says what they are, and what to do.",
+                "short",
+                {"": f'sum(max by (code) (trimaran_problems{{{JOB},severity!="note"}})) or 0 * max({_series("info")})'},
+                "stat",
+                warn_from=1,
+            ),
+            *_numbers(JOB),
+        ],
+        _flow(JOB),
+        [
+            Panel(
+                "Longest queues",
+                "The ten with the most ready messages.",
+                "short",
+                {"{{queue}}": f"topk(10, max by (queue) ({_series('queue_messages', READY)}) > 0)"},
+                empty="nothing waits",
+            ),
+            Panel(
+                "Longest waits",
+                "The ten queues whose oldest ready message has waited longest.",
+                "s",
+                {"{{queue}}": f"topk(10, max by (queue) ({_series('queue_oldest_seconds')}) > 0)"},
+                empty="nothing waits",
+            ),
+            Panel(
+                "Queues",
+                "Only the first 500 by name have metrics, and count in the panels about messages.",
+                "short",
+                {"all": f"max({_series('queues')})", "with metrics": f"max({_series('queues_told')})"},
+            ),
+        ],
+        [
+            Panel(
+                "Problems by kind",
+                "As the console and `trimaran doctor` report them.",
+                "short",
+                {"{{severity}}: {{code}}": f"max by (severity, code) ({_series('problems')})"},
+                empty="none",
+            ),
+            Panel(
+                "Refused requests",
+                "By the kind of error.",
+                "reqps",
+                {"{{problem}}": f"sum by (problem) ({_rate('http_refusals_total')})"},
+                empty="none",
+            ),
+            _ROOM,
+        ],
+    ],
+    _CLUSTER,
+)
+
+_BACKLOG = f'sum(max by (state) (trimaran_queue_messages{{{QUEUE},state=~"ready|leased"}}))'
+
+ONE_QUEUE = Dashboard(
+    "trimaran-queue",
+    "Trimaran: queue",
+    [
+        [
+            *_numbers(QUEUE),
+            Panel(
+                "Time to drain",
+                "Until nothing is ready or leased, at the pace of the last five minutes.",
+                "s",
+                {"": f"{_BACKLOG} == 0 or {_BACKLOG} / (-deriv({_BACKLOG}[5m:15s]) > 0)"},
+                "stat",
+                empty="not draining",
+            ),
+        ],
+        _flow(QUEUE),
+        [
+            Panel(
+                "Age of the oldest ready message",
+                "Delays and leases do not count.",
+                "s",
+                {"age": f"max({_series('queue_oldest_seconds', QUEUE)})"},
+            ),
+            Panel("Size", "Bodies and attributes.", "bytes", {"size": f"max({_series('queue_bytes', QUEUE)})"}),
+        ],
+    ],
+    _CLUSTER | {"queue": _series("queue_bytes")},
+)
+
+_WRITES = f'{JOB},route=~"POST .*/(messages|ack)|SQS (Send|Delete)Message.*"'
+
+NODES = Dashboard(
+    "trimaran-nodes",
+    "Trimaran: nodes",
+    [
+        [
+            _by_node("Who leads", "1 for the leader.", "short", _series("leader")),
+            _by_node("Raft term", "It rises with every election.", "none", _series("term")),
+            Panel(
+                "Followers' lag",
+                "Entries of the log that each lacks.",
+                "short",
+                {"{{peer}}": f"max by (peer) ({_series('peer_behind_entries')})"},
+            ),
+        ],
+        [
+            _by_node("Disk writes, p99", "A commit with its fsync.", "s", _p99("commit_seconds", "instance")),
+            _by_node(
+                "Replication, p99", "Until a majority has an entry.", "s", _p99("replication_seconds", "instance")
+            ),
+            _by_node(
+                "Sends and acks, p99", "From request to answer.", "s", _p99("http_request_seconds", "instance", _WRITES)
+            ),
+        ],
+        [
+            _by_process("CPU", "A process can use one core.", "percentunit", _rate("process_cpu_seconds_total")),
+            _by_process("Memory", "Resident.", "bytes", _series("process_resident_bytes")),
+            _by_process(
+                "Event loop lag, p99", "How late timers fire.", "s", _p99("event_loop_lag_seconds", "instance, process")
+            ),
+        ],
+        [
+            Panel(
+                "Requests",
+                "By status. 499: the client hung up.",
+                "reqps",
+                {"{{status}}": f"sum by (status) ({_rate('http_requests_total')})"},
+            ),
+            _by_node("Connections", "Of clients.", "short", f"sum by (instance) ({_series('http_connections')})"),
+            _by_node("Waiting receives", "Long polls, at the leader.", "short", _series("waiting_receives")),
+        ],
+        [
+            _ROOM,
+            _by_node(
+                "Damage found", "Since the node started. See `trimaran scrub`.", "short", _series("scrub_damages_total")
+            ),
+            Panel(
+                "Releases", "Nodes that run each.", "short", {"{{version}}": f"count by (version) ({_series('info')})"}
+            ),
+        ],
+    ],
+    _CLUSTER,
+)
+
+DASHBOARDS = (OVERVIEW, ONE_QUEUE, NODES)

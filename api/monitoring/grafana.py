@@ -1,0 +1,103 @@
+"""Dashboards in Grafana's JSON, made from rows of panels."""
+
+from __future__ import annotations
+
+from typing import Any, Literal, NamedTuple
+
+GRID_WIDTH = 24
+HEIGHTS = {"stat": 4, "timeseries": 8}
+SCHEMA_VERSION = 39
+"""That of Grafana 10.4. Later releases convert it when they load it."""
+DATASOURCE = {"type": "prometheus", "uid": "${datasource}"}
+"""A variable, not one of Grafana's `__inputs`: those stay empty when a dashboard is provisioned from a file."""
+
+
+class Panel(NamedTuple):
+    """A chart or a single number."""
+
+    title: str
+    description: str
+    unit: str
+    queries: dict[str, str]
+    """PromQL by legend."""
+    kind: Literal["stat", "timeseries"] = "timeseries"
+    warn_from: float | None = None
+    """A number from this value on is shown in orange."""
+    empty: str = "no data"
+    """Shown when the queries find nothing."""
+    shows: Literal["value", "name"] = "value"
+    """Whether a stat shows its number or its legend."""
+
+
+class Dashboard(NamedTuple):
+    """A page of panels. Those of a row share its width."""
+
+    uid: str
+    title: str
+    rows: list[list[Panel]]
+    variables: dict[str, str]
+    """What the viewer chooses: a label, and the series that have it."""
+
+
+def to_json(dashboard: Dashboard) -> dict[str, Any]:
+    """Describe a dashboard as Grafana imports it."""
+    panels: list[dict[str, Any]] = []
+    top = 0
+    for row in dashboard.rows:
+        width, height = GRID_WIDTH // len(row), max(HEIGHTS[panel.kind] for panel in row)
+        for column, panel in enumerate(row):
+            place = {"x": column * width, "y": top, "w": width, "h": height}
+            panels.append({"id": len(panels) + 1, "gridPos": place} | _panel(panel))
+        top += height
+    datasource = {"name": "datasource", "label": "Data source", "type": "datasource", "query": "prometheus"}
+    return {
+        "uid": dashboard.uid,
+        "title": dashboard.title,
+        "tags": ["trimaran"],
+        "schemaVersion": SCHEMA_VERSION,
+        "refresh": "30s",
+        "time": {"from": "now-1h", "to": "now"},
+        "graphTooltip": 1,  # one crosshair in all charts
+        "links": [{"type": "dashboards", "tags": ["trimaran"], "includeVars": True, "keepTime": True}],
+        "templating": {"list": [datasource, *(_variable(*each) for each in dashboard.variables.items())]},
+        "panels": panels,
+    }
+
+
+def _variable(label: str, series: str) -> dict[str, Any]:
+    return {
+        "name": label,
+        "label": label.capitalize(),
+        "type": "query",
+        "datasource": DATASOURCE,
+        "query": f"label_values({series}, {label})",
+        "refresh": 2,  # whenever the time range changes
+        "sort": 1,  # by name
+    }
+
+
+def _panel(panel: Panel) -> dict[str, Any]:
+    is_stat = panel.kind == "stat"
+    defaults: dict[str, Any] = {"unit": panel.unit, "min": 0, "noValue": panel.empty}
+    options: dict[str, Any]
+    if is_stat:
+        warning = [] if panel.warn_from is None else [{"color": "orange", "value": panel.warn_from}]
+        defaults["thresholds"] = {"mode": "absolute", "steps": [{"color": "text", "value": None}, *warning]}
+        options = {"graphMode": "none", "textMode": panel.shows, "reduceOptions": {"calcs": ["last"]}}
+    else:
+        defaults["custom"] = {"fillOpacity": 10, "showPoints": "never"}
+        options = {"tooltip": {"mode": "multi", "sort": "desc"}}
+    # A stat asks for the present alone: the last value of a range would show a leader long after it has gone.
+    targets = [
+        {"refId": chr(ord("A") + at), "expr": query, "legendFormat": legend, "instant": is_stat, "range": not is_stat}
+        for at, (legend, query) in enumerate(panel.queries.items())
+    ]
+    return {
+        "type": panel.kind,
+        "title": panel.title,
+        "description": panel.description,
+        "datasource": DATASOURCE,
+        "fieldConfig": {"defaults": defaults, "overrides": []},
+        "options": options,
+        "targets": targets,
+    }

@@ -1,0 +1,141 @@
+"""The exported dashboards ask for what a node measures, and show the right numbers."""
+
+from __future__ import annotations
+
+import json
+import re
+import subprocess
+from collections import defaultdict
+from pathlib import Path
+from typing import Any
+
+import pytest
+import yaml
+from prometheus_client.parser import text_string_to_metric_families
+from prometheus_client.samples import Sample
+
+from tests.api.asking import ask, send
+from tests.api.fake_client import gateway
+from tests.deploy import promtool
+from tests.deploy.test_alerts import ALERTS
+from trimaran.api.cli.main import run
+from trimaran.api.monitoring.dashboards import DASHBOARDS, OLD_S, ONE_QUEUE, OVERVIEW
+from trimaran.api.monitoring.grafana import GRID_WIDTH, Dashboard
+from trimaran.api.overview.problems import WAITS_MS
+
+CHOSEN = {"$job": "trimaran", "$queue": "orders", "$__rate_interval": "4m", "$__interval": "1m"}
+QUERIES = [each for board in DASHBOARDS for row in board.rows for panel in row for each in panel.queries.items()]
+
+
+def filled(query: str) -> str:
+    return re.sub(r"\$\w+", lambda variable: CHOSEN[variable[0]], query)
+
+
+def query_of(dashboard: Dashboard, title: str) -> str:
+    (query,) = [q for row in dashboard.rows for panel in row if panel.title == title for q in panel.queries.values()]
+    return query
+
+
+def evaluate(directory: Path, series: dict[str, str], expected: list[tuple[str, str, float | None]]) -> None:
+    """Have Prometheus's engine check what each query sums up to at its time; None: it finds nothing."""
+    checks = [
+        {
+            "expr": f"round(sum({filled(query)}))",
+            "eval_time": when,
+            "exp_samples": [] if value is None else [{"labels": "{}", "value": value}],
+        }
+        for query, when, value in expected
+    ]
+    given = [{"series": name, "values": values} for name, values in series.items()]
+    file = directory / "test.yml"
+    file.write_text(yaml.safe_dump({"tests": [{"interval": "1m", "input_series": given, "promql_expr_test": checks}]}))
+    done = subprocess.run([promtool.need(), "test", "rules", file], capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr + done.stdout
+
+
+@pytest.fixture
+async def scraped() -> list[Sample]:
+    """The metrics of a node with a full queue, which has refused a message."""
+    async with gateway() as node:
+        await ask(node, "PUT", "/v1/queues/orders", {"messages_max": 1})
+        await send(node, "orders", "x")
+        await ask(node, "POST", "/v1/queues/orders/messages", {"body": "too many"})
+        node.client.pass_time(1000)
+        async with node.http.get("/metrics") as answer:
+            return [each for family in text_string_to_metric_families(await answer.text()) for each in family.samples]
+
+
+def test_every_metric_and_label_that_is_named_exists(scraped: list[Sample]) -> None:
+    labels = defaultdict[str, set[str]](lambda: {"job", "instance"})
+    for sample in scraped:
+        labels[sample.name] |= sample.labels.keys()
+    variables = [("{{" + label + "}}", series) for board in DASHBOARDS for label, series in board.variables.items()]
+    alerts = [(alert["annotations"]["summary"], alert["expr"]) for alert in ALERTS.values()]
+    for legend, query in QUERIES + variables + alerts:
+        metrics = set(re.findall(r"trimaran_\w+", query))
+        assert metrics <= labels.keys(), query
+        named = re.findall(r'(\w+)[=!]~?=?"', query) + re.findall(r"{{(?: \$labels\.)?(\w+) ?}}", legend)
+        named += [label for group in re.findall(r"\b(?:by|on) \((.*?)\)", query) for label in group.split(", ")]
+        assert set(named) <= {label for metric in metrics for label in labels[metric]}, query
+        for label, values in re.findall(r'(event|state|step)=~?"(.*?)"', query):
+            assert set(values.split("|")) <= {sample.labels.get(label) for sample in scraped}, query
+
+
+def test_every_query_finds_something_in_the_metrics_of_a_node(scraped: list[Sample], tmp_path: Path) -> None:
+    series = {'up{job="trimaran",instance="a"}': "1x10"}
+    for sample in scraped:
+        labels = "".join(f',{name}="{value}"' for name, value in sample.labels.items())
+        series[f'{sample.name}{{job="trimaran",instance="a"{labels}}}'] = f"{sample.value:f}+0x10"
+    draining = query_of(ONE_QUEUE, "Time to drain")
+    evaluate(tmp_path, series, [(f"group({query})", "10m", None if query == draining else 1) for _, query in QUERIES])
+
+
+def test_numbers_stay_right_while_two_nodes_report_the_same_queue(tmp_path: Path) -> None:
+    """Node a leads until minute 10, b from then on. Each second 10 messages come, and the backlog shrinks by one."""
+    series = {}
+    for node, sent, ready in (("a", "0+600x10", "1200-60x10 stale"), ("b", "_x10 6000+600x10", "_x10 600-60x10")):
+        labels = f'job="trimaran",instance="{node}",queue="orders"'
+        series[f'trimaran_queue_events_total{{{labels},event="sent"}}'] = sent
+        series[f'trimaran_queue_messages{{{labels},state="ready"}}'] = ready
+    expected: list[tuple[str, str, float | None]] = [
+        (query_of(OVERVIEW, "Ready"), "10m", 600),
+        *((query_of(OVERVIEW, "Sent / s"), f"{minute}m", 10) for minute in range(9, 15)),
+        (f"({query_of(ONE_QUEUE, 'Time to drain')}) / 60", "15m", 5),
+        (query_of(ONE_QUEUE, "Time to drain"), "20m", 0),
+    ]
+    evaluate(tmp_path, series, expected)
+
+
+def test_a_cluster_that_is_down_does_not_look_well(tmp_path: Path) -> None:
+    series = {f'up{{job="trimaran",instance="{node}"}}': "0x5" for node in "abc"}
+    shown = {"Nodes down": 3, "Problems": None, "Leader": None}
+    evaluate(tmp_path, series, [(query_of(OVERVIEW, title), "5m", value) for title, value in shown.items()])
+
+
+def test_dashboard_alert_and_doctor_agree_on_what_is_old() -> None:
+    assert OLD_S * 1000 == WAITS_MS
+    assert ALERTS["TrimaranQueueOld"]["expr"].endswith(f"> {OLD_S}")
+
+
+def test_exported_dashboards_can_be_provisioned(tmp_path: Path) -> None:
+    assert run(["dashboards", "export", str(tmp_path / "new")]) == 0
+    boards: list[dict[str, Any]] = [json.loads(path.read_text()) for path in (tmp_path / "new").glob("*.json")]
+    assert len({board["uid"] for board in boards}) == 3
+    for board in boards:
+        declared = {variable["name"] for variable in board["templating"]["list"]}
+        assert set(re.findall(r"\$\{?([a-zA-Z]\w*)", json.dumps(board))) == declared
+        places = [panel["gridPos"] for panel in board["panels"]]
+        assert {sum(other["w"] for other in places if other["y"] == place["y"]) for place in places} == {GRID_WIDTH}
+    for _, query in QUERIES:
+        assert not re.search(r'\b(trimaran_\w++|up\b)(?!{job="\$job")', query), "it would mix clusters"
+
+
+def test_an_export_replaces_what_differs_only_by_force(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    export, alerts = ["dashboards", "export", str(tmp_path)], tmp_path / "trimaran-alerts.yml"
+    assert run(export) == run(export) == 0
+    assert run([*export, "--job", "queues"]) == 1
+    assert "--force" in capsys.readouterr().err
+    assert run([*export, "--job", "queues", "--force"]) == 0
+    assert set(re.findall(r'job="(.*?)"', alerts.read_text())) == {"queues"}
+    assert run([*export, "--job", 'a"}']) == 2
+    assert run(["dashboards", "export", str(alerts)]) == 1
