@@ -18,7 +18,7 @@ from pathlib import Path
 
 from trimaran.api.bench.connection import Connection
 from trimaran.api.bench.load import Plan
-from trimaran.api.cli.bench import run
+from trimaran.api.cli.bench.load import run
 from trimaran.api.node.certificates import CA_CERT, NODE_CERT, NODE_KEY, issue, make_authority
 from trimaran.api.node.local import LocalNode
 from trimaran.api.terminal.client import Client, path_of

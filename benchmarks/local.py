@@ -28,7 +28,7 @@ import msgspec
 
 from trimaran.api.access.sealing import SEAL_KEY, make
 from trimaran.api.bench.load import Plan
-from trimaran.api.cli.bench import run
+from trimaran.api.cli.bench.load import run
 from trimaran.api.terminal.client import Client, path_of
 from trimaran.api.terminal.output import say, say_table
 

@@ -49,7 +49,7 @@ COMMANDS = {
         "dashboards": ("dashboards:dashboards", "Get dashboards for Grafana and alerts for Prometheus."),
         "scrub": ("scrub:scrub", "Look for damage in everything stored."),
         "recover": ("recover:recover", "Go on when a majority of the nodes is lost for good."),
-        "bench": ("bench:bench", "Load a cluster, measure it, and check that nothing is lost."),
+        "bench": ("bench.load:bench", "Load a cluster, measure it, and check that nothing is lost."),
     },
     "Messages": {
         "send": ("messages:send", "Send a message, or a file of them."),

@@ -11,8 +11,8 @@ import msgspec
 from cyclopts import App, Parameter, validators
 
 from trimaran.api.bench.load import NUMBER_BYTES, Bench, BenchError, Format, Plan, Progress, Result, Verdict
-from trimaran.api.cli.bench_failover import failover
-from trimaran.api.cli.bench_sqs import sqs
+from trimaran.api.cli.bench.failover import failover
+from trimaran.api.cli.bench.sqs import sqs
 from trimaran.api.terminal.client import Client, path_of
 from trimaran.api.terminal.output import DEFAULT_URL, CommandError, Exit, Json, Url, complain, say, say_json, say_table
 from trimaran.storage.limits import BATCH_MESSAGES_MAX

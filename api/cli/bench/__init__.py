@@ -1,0 +1,1 @@
+"""`trimaran bench` and its subcommands."""
