@@ -51,7 +51,7 @@ test: $(VENV)/ready
 LOCK := uv pip compile --quiet --universal --python-version 3.11 --no-annotate --generate-hashes \
 	--custom-compile-command "make lock" pyproject.toml --extra server --group build $(UPGRADE)
 lock:
-	$(LOCK) --group dev --output-file requirements.lock
+	$(LOCK) --extra tracing --group dev --output-file requirements.lock
 	$(LOCK) --constraint requirements.lock --output-file requirements-node.lock
 
 bench: $(VENV)/ready

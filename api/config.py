@@ -13,6 +13,7 @@ import re
 import tomllib
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Annotated, Any, Literal, NamedTuple, get_args, get_origin
 
@@ -26,7 +27,7 @@ ELECTION_HEARTBEATS_MIN = 4
 """Heartbeats an election must wait at least: fewer, and two lost packets depose a healthy leader."""
 
 NODE_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,31}", re.ASCII)
-_PUBLIC_URL = re.compile(r"https?://[A-Za-z0-9._:\[\]-]+(/[A-Za-z0-9._~/-]*)?", re.ASCII)
+_URL = re.compile(r"https?://[A-Za-z0-9._:\[\]-]+(/[A-Za-z0-9._~/-]*)?", re.ASCII)
 _ANY_HOST = ("0.0.0.0", "::")
 
 
@@ -186,6 +187,14 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     ] = None
     tls_cert: Annotated[Path | None, _setting("This node's certificate: its common name is --node.")] = None
     tls_key: Annotated[Path | None, _setting("The key of --tls-cert.")] = None
+    otlp_url: Annotated[
+        str, _setting("Send traces to this collector, by OTLP over HTTP: http://HOST:4318. Needs trimaran[tracing].")
+    ] = ""
+    trace_percent: Annotated[
+        float,
+        # A span costs about as much as a request: all of them would halve what a gateway serves.
+        _setting("Share that is traced of requests and messages that come without a trace.", ge=0, le=100),
+    ] = 1
     log_format: Annotated[Literal["json", "console"], _setting("Log lines for programs or for people.")] = "json"
     log_level: Annotated[Literal["debug", "info", "warning", "error"], _setting("Least severe line logged.")] = "info"
 
@@ -250,8 +259,11 @@ def check(config: Config) -> None:
     if raft is not None and http.port == raft.port:
         raise ConfigError(f"--http {http} and --raft {raft} use the same port: give each its own")
     _check_peers(config, raft)
-    if config.public_url and not _PUBLIC_URL.fullmatch(config.public_url):
-        raise ConfigError(f"--public-url {config.public_url!r} is no URL: http(s)://HOST[:PORT][/PATH] is expected")
+    for name, url in (("--public-url", config.public_url), ("--otlp-url", config.otlp_url)):
+        if url and not _URL.fullmatch(url):
+            raise ConfigError(f"{name} {url!r} is no URL: http(s)://HOST[:PORT][/PATH] is expected")
+    if config.otlp_url:
+        _check_exporter()
     for names in (TLS_FILES, HTTPS_FILES):
         _check_files(config, names)
     if config.https_cert is None and not (http.is_loopback or config.plain_http or config.insecure_listen):
@@ -261,6 +273,13 @@ def check(config: Config) -> None:
             "one, or if you trust everybody on that network"
         )
     _check_order(config)
+
+
+def _check_exporter() -> None:
+    with suppress(ModuleNotFoundError):
+        if find_spec("opentelemetry.exporter.otlp.proto.http") is not None:
+            return
+    raise ConfigError("--otlp-url needs OpenTelemetry: pip install 'trimaran[tracing]'")
 
 
 def _check_peers(config: Config, raft: Address | None) -> None:

@@ -54,7 +54,7 @@ ACTION = web.RequestKey("action", str)
 """The request's item that holds its service and action."""
 _INVOCATION = "amz-sdk-invocation-id"
 """The header by which AWS's SDKs name a call, however often they repeat it."""
-_TRACE = "X-Amzn-Trace-Id"
+TRACE_HEADER = "X-Amzn-Trace-Id"
 _log = structlog.get_logger()
 
 
@@ -193,7 +193,7 @@ def base_url(request: web.Request) -> str:
 
 def _call(request: web.Request, body: bytes, submit: Submit) -> Call:
     """Make the call that the actions get from a request."""
-    trace, invocation = (_header(request, name) for name in (_TRACE, _INVOCATION))
+    trace, invocation = (_header(request, name) for name in (TRACE_HEADER, _INVOCATION))
     whole = b"" if invocation is None else _digest(request, body)
     signature = request.headers.get("Authorization") or f"Credential={request.query.get('X-Amz-Credential', '')}"
     pauses = not request.app[SETTINGS].sqs_without_pauses

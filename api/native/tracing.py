@@ -11,7 +11,7 @@ from msgspec import UNSET
 from trimaran.api.native.message_format import ATTRIBUTES_MAX, MessageIn, PackedMessageIn
 
 TRACEPARENT, TRACESTATE = "traceparent", "tracestate"
-_TRACEPARENT = re.compile(r"(?!ff)[0-9a-f]{2}-(?!0{32})[0-9a-f]{32}-(?!0{16})[0-9a-f]{16}-[0-9a-f]{2}", re.ASCII)
+TRACEPARENT_FORM = re.compile(r"(?!ff)[0-9a-f]{2}-(?!0{32})[0-9a-f]{32}-(?!0{16})[0-9a-f]{16}-[0-9a-f]{2}", re.ASCII)
 _TRACESTATE = re.compile(r"[ -~]{1,512}", re.ASCII)
 """As long as every implementation passes it on: https://www.w3.org/TR/trace-context/#tracestate-limits"""
 
@@ -19,7 +19,7 @@ _TRACESTATE = re.compile(r"[ -~]{1,512}", re.ASCII)
 def trace_of(request: web.Request) -> dict[str, str]:
     """The trace that the request is part of, as attributes. What is no traceparent is ignored, as the standard says."""
     parent = request.headers.get("traceparent")
-    if parent is None or not _TRACEPARENT.fullmatch(parent):
+    if parent is None or not TRACEPARENT_FORM.fullmatch(parent):
         return {}
     state = ",".join(request.headers.getall("tracestate", []))
     return {TRACEPARENT: parent, **({TRACESTATE: state} if _TRACESTATE.fullmatch(state) else {})}

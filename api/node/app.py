@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections import ChainMap
+from collections.abc import Sequence
 
 import msgspec
 from aiohttp import web
@@ -17,7 +18,7 @@ from trimaran.api.aws import endpoint
 from trimaran.api.console.pages import OPEN, add_console
 from trimaran.api.http.decoder import BESIDE, Beside
 from trimaran.api.http.drain import DRAIN, LINGER_S, Drain
-from trimaran.api.http.familiar import Heads
+from trimaran.api.http.familiar import Heads, Middleware
 from trimaran.api.http.meter import METER, Meter, measured
 from trimaran.api.http.problem import tell_problems
 from trimaran.api.http.request import SETTINGS, HttpSettings
@@ -38,9 +39,9 @@ MIDDLEWARES = (endpoint.face, measured, tell_problems, admit(ChainMap(RIGHTS, OP
 """What every request passes on its way to a handler."""
 
 
-def application(client: Client, settings: HttpSettings) -> web.Application:
-    """The application: every route of this node."""
-    app = web.Application(middlewares=MIDDLEWARES, client_max_size=settings.request_bytes_max)
+def application(client: Client, settings: HttpSettings, around: Sequence[Middleware] = ()) -> web.Application:
+    """The application: every route of this node. `around`: what requests pass before all else."""
+    app = web.Application(middlewares=(*around, *MIDDLEWARES), client_max_size=settings.request_bytes_max)
     app[CLIENT] = client
     app[BESIDE] = beside = Beside()
     app.on_cleanup.append(lambda _: beside.close())
@@ -63,11 +64,17 @@ def application(client: Client, settings: HttpSettings) -> web.Application:
 class HttpServer:
     """Serves the application on one address until closed."""
 
-    def __init__(self, client: Client, settings: HttpSettings, certificate: Certificate | None = None) -> None:
+    def __init__(
+        self,
+        client: Client,
+        settings: HttpSettings,
+        certificate: Certificate | None = None,
+        around: Sequence[Middleware] = (),
+    ) -> None:
         """With a `certificate`, HTTPS is served, and nothing else."""
-        app = application(client, settings)
+        app = application(client, settings, around)
         self._drain, self.meter = app[DRAIN], app[METER]
-        self._runner = GuardedRunner(app, settings, self._drain, self.meter, Heads(*MIDDLEWARES))
+        self._runner = GuardedRunner(app, settings, self._drain, self.meter, Heads(*app.middlewares))
         self._certificate = certificate
         self._patience = {"handshake_s": settings.header_timeout_ms / 1000, "unread_s": settings.body_timeout_ms / 1000}
         self._port: HttpsPort | None = None

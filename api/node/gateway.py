@@ -12,6 +12,7 @@ import structlog
 import uvloop
 
 from trimaran.api.config import Address, Config
+from trimaran.api.http.familiar import Middleware
 from trimaran.api.http.memory_budget import default_bytes
 from trimaran.api.http.request import HttpSettings, prepare
 from trimaran.api.node.app import HttpServer
@@ -39,12 +40,22 @@ _log = structlog.get_logger()
 
 async def run(config: Config, gateway: GatewayConfig) -> None:
     """Serve until SIGTERM. Raises `OSError` when the address cannot be had."""
+    if not config.otlp_url:
+        await _serve(config, gateway, Client)
+        return
+    from trimaran.api.monitoring import otlp, spans  # they need the extra `tracing`
+
+    with otlp.exporting(config.otlp_url, config.node) as tracer:
+        await _serve(config, gateway, spans.TracingClient, spans.Spans(tracer, config.trace_percent).middleware)
+
+
+async def _serve(config: Config, gateway: GatewayConfig, client_type: type[Client], *around: Middleware) -> None:
     loop = asyncio.get_running_loop()
     fail_on_surprise(loop)
     files = tls_files(config)
     tls = Tls(files, config.node) if files is not None else None
     certificate = https(config)
-    client = Client(config.node, f"unix:{gateway.socket}", tls, [certificate] if certificate is not None else [])
+    client = client_type(config.node, f"unix:{gateway.socket}", tls, [certificate] if certificate is not None else [])
     await client.start()
     connections_max, connections_per_address_max = _connections_max(config)
     server = HttpServer(
@@ -65,6 +76,7 @@ async def run(config: Config, gateway: GatewayConfig) -> None:
             sqs_without_pauses=config.sqs_without_pauses,
         ),
         certificate,
+        around,
     )
     prepare()
     keep_pauses_short()

@@ -11,6 +11,7 @@ import msgspec
 from aiohttp import ClientSession, TCPConnector
 
 from tests.cluster.routed import due, routed
+from trimaran.api.http.familiar import Middleware
 from trimaran.api.http.memory_budget import Traffic
 from trimaran.api.http.request import HttpSettings
 from trimaran.api.http.server import GuardedServer
@@ -239,9 +240,9 @@ class Gateway:
 
 
 @asynccontextmanager
-async def gateway(**settings: Any) -> AsyncIterator[Gateway]:
-    client = FakeClient()
-    server = HttpServer(client, HttpSettings(**settings))
+async def gateway(client: FakeClient | None = None, *around: Middleware, **settings: Any) -> AsyncIterator[Gateway]:
+    client = client or FakeClient()
+    server = HttpServer(client, HttpSettings(**settings), around=around)
     port = await server.start("127.0.0.1", 0)
     async with ClientSession(f"http://127.0.0.1:{port}", connector=TCPConnector(limit=50)) as http:
         try:

@@ -108,6 +108,11 @@ async def test_dashboards_and_alerts_come_with_the_client(client: Path, tmp_path
     assert sorted(path.suffix for path in tmp_path.iterdir()) == [".json", ".json", ".json", ".yml"]
 
 
+async def test_a_node_is_told_what_tracing_needs(server: Path, tmp_path: Path) -> None:
+    code, said = await call(server, "serve", "--data", str(tmp_path), "--otlp-url", "http://127.0.0.1:4318")
+    assert (code, "pip install 'trimaran[tracing]'" in said) == (2, True)
+
+
 async def test_a_client_uses_a_node_and_is_told_how_to_become_one(client: Path, server: Path, tmp_path: Path) -> None:
     for command in ("serve", "local", "bench", "certs", "recover"):
         code, said = await call(client, command)

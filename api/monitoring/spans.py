@@ -1,0 +1,198 @@
+"""A gateway's spans: one for a request, and "waited in QUEUE" for the messages that it delivers.
+
+Tracing is a middleware and a subclass of the cluster's client, so a gateway without it runs none of this. Spans are
+made when the request has ended: only then is it known whether its sender was let in, and got the messages.
+"""
+
+from __future__ import annotations
+
+import random
+import re
+import time
+from collections.abc import Callable, Iterator
+from contextvars import ContextVar
+from dataclasses import dataclass
+from itertools import groupby, islice
+from math import inf
+from typing import NamedTuple
+
+from aiohttp import web
+from aiohttp.typedefs import Handler
+from opentelemetry import trace
+from opentelemetry.context import Context
+from opentelemetry.trace import Link, SpanKind, StatusCode, TraceFlags, Tracer
+
+from trimaran.api.access.authentication import GRANT
+from trimaran.api.aws.endpoint import ACTION, TRACE_HEADER
+from trimaran.api.aws.sqs.message_format import TRACE
+from trimaran.api.http.meter import ABANDONED, PROBLEM
+from trimaran.api.native.tracing import TRACEPARENT, TRACEPARENT_FORM
+from trimaran.cluster.client.client import Client
+from trimaran.cluster.client.reply import Reply
+from trimaran.cluster.process import Rarely
+from trimaran.storage.block import StoredMessage, messages_in
+from trimaran.storage.operations.entry import Keyed, Operation
+from trimaran.storage.operations.receive import Delivery, Received
+from trimaran.storage.properties import decode_properties
+
+SPANS_PER_S_MAX = 1000
+"""Spans of one gateway. Clients decide what is sampled, and must not be able to spend its core on that."""
+SPANS_AT_ONCE_MAX = 200
+"""Spans in a burst: a receive of a thousand traced messages must not hold the loop."""
+X_RAY_CHARACTERS_MAX = 256
+"""Characters of an X-Ray header that are read: its ids come first, and a message's may be of any length."""
+
+_NS_PER_MS = 1_000_000
+_X_RAY_ROOT = re.compile(r"Root=1-([0-9a-f]{8})-([0-9a-f]{24})")
+_X_RAY_PARENT = re.compile(r"Parent=([0-9a-f]{16})")
+
+
+class Parent(NamedTuple):
+    """A span of a client, with ids in hex."""
+
+    trace_id: str
+    span_id: str
+    is_sampled: bool
+
+
+def read_parent(traceparent: object, x_ray: str) -> Parent | None:
+    """Read W3C's trace context, or else that of AWS X-Ray. What is malformed counts as absent."""
+    if isinstance(traceparent, str) and TRACEPARENT_FORM.fullmatch(traceparent):
+        _, trace_id, span_id, flags = traceparent.split("-")
+        return Parent(trace_id, span_id, bool(int(flags, 16) & TraceFlags.SAMPLED))
+    x_ray = x_ray[:X_RAY_CHARACTERS_MAX]
+    if (root := _X_RAY_ROOT.search(x_ray)) and (parent := _X_RAY_PARENT.search(x_ray)):
+        return Parent(root[1] + root[2], parent[1], "Sampled=1" in x_ray)
+    return None
+
+
+@dataclass(slots=True)
+class _Asked:
+    """What a request last asked of the cluster."""
+
+    destination: str = ""
+    reply: Reply | None = None
+
+
+_asked: ContextVar[_Asked] = ContextVar("asked")
+
+
+class TracingClient(Client):
+    """Notes for the current request's spans what it asks for, by whichever API."""
+
+    async def submit(self, operation: Operation, block: bytes = b"", *, timeout_ms: int) -> Reply:
+        """See `Client.submit`."""
+        inner = operation.operation if type(operation) is Keyed else operation
+        asked, destination = _asked.get(None), getattr(inner, "topic", "") or getattr(inner, "queue", "")
+        if asked is None or not destination:
+            return await super().submit(operation, block, timeout_ms=timeout_ms)
+        asked.destination = destination
+        asked.reply = await super().submit(operation, block, timeout_ms=timeout_ms)
+        return asked.reply
+
+
+class Spans:
+    """Records what clients have sampled, and `percent` of what comes without a trace."""
+
+    def __init__(self, tracer: Tracer, percent: float, monotonic: Callable[[], float] = time.monotonic) -> None:
+        self._tracer, self._share, self._monotonic = tracer, percent / 100, monotonic
+        self._allowed, self._counted_s = 0.0, -inf
+        self._left_out = Rarely("spans are left out")
+
+    @web.middleware
+    async def middleware(self, request: web.Request, handler: Handler) -> web.StreamResponse:
+        """Trace a request, however it ends."""
+        began_ns, asked, response = time.time_ns(), _Asked(), None
+        token = _asked.set(asked)
+        try:
+            response = await handler(request)
+            return response
+        finally:
+            _asked.reset(token)
+            if GRANT in request or ACTION in request:  # strangers write nothing into anybody's traces
+                links = self._record_request(request, response, asked.destination, began_ns)
+                if response is not None and response.status < 300 and asked.reply is not None:
+                    self._record_waits(asked.destination, asked.reply, links)
+            asked.reply = None  # timers that were set meanwhile keep the context, and would keep the bodies
+
+    def _record_request(
+        self, request: web.Request, response: web.StreamResponse | None, destination: str, began_ns: int
+    ) -> list[Link]:
+        """Record a request's span if it is sampled, and return a link to it."""
+        parent = read_parent(request.headers.get(TRACEPARENT), request.headers.get(TRACE_HEADER, ""))
+        if not self._takes(parent):
+            return []
+        status = ABANDONED if response is None else response.status
+        about: dict[str, str | int] = {"http.request.method": request.method, "http.response.status_code": status}
+        if ACTION in request:
+            name = request[ACTION]
+        else:
+            resource = request.match_info.route.resource
+            assert resource is not None, "it was let in for a route"
+            name, about["http.route"] = f"{request.method} {resource.canonical}", resource.canonical
+        if destination:
+            about |= _about(destination)
+        if response is not None and PROBLEM in response:
+            about["error.type"] = response[PROBLEM]
+        span = self._tracer.start_span(name, _context(parent), SpanKind.SERVER, about, start_time=began_ns)
+        if status >= 500:
+            span.set_status(StatusCode.ERROR)
+        span.end()
+        return [Link(span.get_span_context())]
+
+    def _record_waits(self, queue: str, reply: Reply, links: list[Link]) -> None:
+        """Record how long delivered messages waited, each in the trace of its sender."""
+        if not isinstance(reply.outcome, Received):
+            return
+        now_ns = time.time_ns()
+        for parent, delivery in _by_parent(reply.outcome, reply.block):
+            if not self._takes(parent):
+                continue
+            about = _about(queue) | {
+                "messaging.message.id": str(delivery.message_id),
+                "messaging.batch.message_count": delivery.count,
+                "messaging.trimaran.attempt": delivery.attempt,
+            }
+            sent_ns = min(delivery.sent_ms * _NS_PER_MS, now_ns)  # the cluster's clock may be ahead of this node's
+            name = f"waited in {queue}"
+            self._tracer.start_span(name, _context(parent), SpanKind.INTERNAL, about, links, sent_ns).end(now_ns)
+
+    def _takes(self, parent: Parent | None) -> bool:
+        """Decide whether a span is recorded. The SDK's samplers would cost as much for those that are not."""
+        if not (random.random() < self._share if parent is None else parent.is_sampled):
+            return False
+        now_s = self._monotonic()
+        self._allowed = min(SPANS_AT_ONCE_MAX, self._allowed + (now_s - self._counted_s) * SPANS_PER_S_MAX)
+        self._counted_s = now_s
+        if self._allowed < 1:
+            self._left_out.warn(per_s_max=SPANS_PER_S_MAX, at_once_max=SPANS_AT_ONCE_MAX, remedy="sample fewer traces")
+            return False
+        self._allowed -= 1
+        return True
+
+
+def _by_parent(received: Received, block: memoryview) -> Iterator[tuple[Parent | None, Delivery]]:
+    """Split deliveries into runs of messages that were sent by the same span."""
+    messages = messages_in(block, sum(delivery.count for delivery in received.deliveries))
+    for delivery in received.deliveries:
+        message_id = delivery.message_id
+        for parent, run in groupby(map(_parent_of, islice(messages, delivery.count))):
+            count = len(list(run))
+            yield parent, Delivery(message_id, count, delivery.attempt, delivery.sent_ms)
+            message_id += count
+
+
+def _parent_of(message: StoredMessage) -> Parent | None:
+    properties = decode_properties(message.properties)
+    return read_parent(properties.attributes.get(TRACEPARENT), properties.system.get(TRACE, ""))
+
+
+def _about(destination: str) -> dict[str, str | int]:
+    return {"messaging.system": "trimaran", "messaging.destination.name": destination}
+
+
+def _context(parent: Parent | None) -> Context:
+    if parent is None:
+        return Context()
+    remote = trace.SpanContext(int(parent.trace_id, 16), int(parent.span_id, 16), True, TraceFlags(TraceFlags.SAMPLED))
+    return trace.set_span_in_context(trace.NonRecordingSpan(remote), Context())
