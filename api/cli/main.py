@@ -46,6 +46,7 @@ COMMANDS = {
         "cluster": ("cluster:cluster", "Show who leads; add, remove and replace nodes."),
         "certs": ("certs:certs", "Make certificates for nodes."),
         "doctor": ("doctor:doctor", "Say what is wrong, and what to do."),
+        "top": ("top.command:top", "Watch problems, nodes and queues in the terminal."),
         "dashboards": ("dashboards:dashboards", "Get dashboards for Grafana and alerts for Prometheus."),
         "scrub": ("scrub:scrub", "Look for damage in everything stored."),
         "recover": ("recover:recover", "Go on when a majority of the nodes is lost for good."),

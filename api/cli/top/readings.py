@@ -1,0 +1,117 @@
+"""Readings of a cluster, one after another, and the rates between them. None of them needs a leader."""
+
+from __future__ import annotations
+
+import time
+from collections import deque
+from collections.abc import Callable, Iterator
+from datetime import datetime
+from math import inf
+from typing import Any, NamedTuple
+from urllib.parse import quote
+
+WINDOW_S = 10.0
+"""Rates are means over about so long: batches would make shorter ones jump."""
+PAGE = 250
+"""Queues that are asked for at a time: the node serves others between two pages."""
+REST = 10
+"""Queues are read again after so many times as long as reading them took: thousands must not keep a node busy."""
+
+
+class Row(NamedTuple):
+    """A queue. Rates are None until it has been read twice."""
+
+    name: str
+    ready: int
+    leased: int
+    delayed: int
+    dead: int
+    oldest_s: float | None
+    sent_per_s: float | None = None
+    acked_per_s: float | None = None
+    drain_s: float | None = None
+    """Time until nothing is ready or leased. inf: the backlog does not shrink. None: there is none."""
+
+
+class _Counters(NamedTuple):
+    at_s: float
+    sent: int
+    acked: int
+    backlog: int
+
+
+class Readings:
+    """The latest answers. One thread may `read` while another looks: each is replaced as a whole."""
+
+    def __init__(self, get: Callable[[str], Any], monotonic: Callable[[], float] = time.monotonic) -> None:
+        """get(path) returns a node's answer."""
+        self._get, self._monotonic = get, monotonic
+        self.cluster: dict[str, Any] = {}
+        self.problems: dict[str, Any] = {}
+        self.rows: list[Row] = []
+        self._counters: dict[tuple[str, str], deque[_Counters]] = {}
+        """By name and time of creation: a queue that is created anew counts from 0."""
+        self._heard_s = self._rows_s = self._due_s = monotonic()
+
+    @property
+    def silence_s(self) -> float:
+        """Time since a node last answered."""
+        return self._monotonic() - self._heard_s
+
+    @property
+    def rows_age_s(self) -> float:
+        """Time since the queues were read."""
+        return self._monotonic() - self._rows_s
+
+    def read(self, *, force: bool = False) -> None:
+        """Read the nodes and the problems; the queues if they are due, or by `force`. Raises what `get` raises."""
+        self.cluster, self.problems = self._ask("/v1/cluster"), self._ask("/v1/problems")
+        began_s = self._monotonic()
+        if began_s < self._due_s and not force:
+            return
+        rows, counters, pages_s = [], {}, list[float]()
+        for queue in self._queues(pages_s):
+            which = queue["queue"], queue["created"]
+            past = counters[which] = self._counters.get(which) or deque()
+            past.append(_Counters(self._heard_s, queue["counts"]["sent"], queue["counts"]["acked"], queue["backlog"]))
+            while len(past) > 2 and self._heard_s - past[1].at_s >= WINDOW_S:
+                past.popleft()
+            rows.append(_row(queue, past[0], past[-1]))
+        self.rows, self._counters, self._rows_s = rows, counters, self._monotonic()
+        self._due_s = began_s + REST * (sum(pages_s) - max(pages_s))  # one may have waited for a node that hangs
+
+    def _ask(self, path: str) -> Any:
+        answer = self._get(path)
+        self._heard_s = self._monotonic()
+        return answer
+
+    def _queues(self, pages_s: list[float]) -> Iterator[dict[str, Any]]:
+        """Yield all queues, and note how long each page took."""
+        after = ""
+        while True:
+            began_s = self._monotonic()
+            page = self._ask(f"/v1/queues?consistency=local&limit={PAGE}&after={quote(after)}")["queues"]
+            pages_s.append(self._heard_s - began_s)
+            if not page:
+                return
+            yield from page
+            after = page[-1]["queue"]
+
+
+def age_s(timestamp: str) -> float:
+    """Return how long ago a time of the API was."""
+    return max(0.0, time.time() - datetime.fromisoformat(timestamp).timestamp())
+
+
+def _row(queue: dict[str, Any], then: _Counters, now: _Counters) -> Row:
+    oldest_s = age_s(queue["oldest"]) if queue["oldest"] else None
+    row = Row(queue["queue"], queue["ready"], queue["leased"], queue["delayed"], queue["dead"], oldest_s)
+    seconds, shrunk = now.at_s - then.at_s, then.backlog - now.backlog
+    if not seconds or now.sent < then.sent or now.acked < then.acked:  # a node that is behind may have taken over
+        return row
+    drain_s = now.backlog * seconds / shrunk if shrunk > 0 else inf
+    return row._replace(
+        sent_per_s=(now.sent - then.sent) / seconds,
+        acked_per_s=(now.acked - then.acked) / seconds,
+        drain_s=drain_s if now.backlog else None,
+    )

@@ -1,0 +1,155 @@
+"""`trimaran top`: its numbers, its screen, and its life in a terminal."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import pty
+import termios
+from contextlib import suppress
+from math import inf
+from typing import Any
+
+import pytest
+
+from tests.api.asking import ask, send
+from tests.api.fake_client import gateway, unknown
+from tests.processes.nodes import PATIENCE_S, eventually
+from trimaran.api.cli.main import run
+from trimaran.api.cli.top.readings import PAGE, REST, WINDOW_S, Readings
+from trimaran.api.cli.top.screen import View, draw
+from trimaran.cluster.client.problems import Finding
+from trimaran.cluster.process import python
+
+
+class Node:
+    """Answers that a test makes up, with a clock. Each takes `answer_s`."""
+
+    def __init__(self) -> None:
+        self.now_s = self.answer_s = 0.0
+        self.queues: dict[str, dict[str, Any]] = {}
+        self.problems: list[dict[str, str]] = []
+        self.readings = Readings(self._get, lambda: self.now_s)
+
+    def put(self, name: str, sent: int, acked: int = 0, created: str = "first") -> None:
+        counts = {"ready": sent - acked, "backlog": sent - acked, "counts": {"sent": sent, "acked": acked}}
+        self.queues[name] = dict(counts, queue=name, created=created, leased=0, delayed=0, dead=0, oldest=None)
+
+    def rates(self, after_s: float, sent: int, acked: int, created: str = "first") -> tuple[float | None, ...]:
+        self.now_s += after_s
+        self.put("q", sent, acked, created)
+        self.readings.read()
+        row = self.readings.rows[0]
+        return row.sent_per_s, row.acked_per_s, row.drain_s
+
+    def screen(self, view: View, height: int = 24, trouble: str = "") -> list[str]:
+        return [text.plain for text in draw(self.readings, view, 80, height, trouble)]
+
+    def _get(self, path: str) -> Any:
+        self.now_s += self.answer_s
+        if path == "/v1/cluster":
+            return {"node": "n1", "nodes": [], "shards": [{"leader": "n1"}]}
+        if path == "/v1/problems":
+            return {"problems": self.problems, "more": {}}
+        after = path.rpartition("=")[2]
+        return {"queues": [queue for name, queue in self.queues.items() if name > after][:PAGE]}
+
+
+def test_rates_and_time_to_drain_are_of_the_last_seconds() -> None:
+    node = Node()
+    assert node.rates(0, 100, 0) == (None, None, None)
+    assert node.rates(2, 110, 30) == (5, 15, 8)
+    assert node.rates(2, 200, 40) == (25, 10, inf)
+    assert node.rates(WINDOW_S, 200, 200) == (0, 16, None)
+    assert node.rates(WINDOW_S, 190, 190) == (None, None, None), "as a node tells it that is behind"
+    assert node.rates(2, 500, 500, "anew") == (None, None, None)
+
+
+def test_ten_thousand_queues_are_sorted_and_read_seldom() -> None:
+    node = Node()
+    for number in range(10_000):
+        node.put(f"{'long' * 15}-{number:04}", number * 10**6)
+    node.answer_s = 0.025  # a second for all pages
+    node.readings.read()
+    screen = node.screen(View())
+    assert (len(screen), max(map(len, screen))) == (24, 80)
+    assert screen[5].split()[:2] == ["longlon~ong-9999", "10.0G"]
+    assert "-0000" in node.screen(View(order="name"))[5]
+    assert node.screen(View("-004"))[3].startswith("10 queues")
+    assert len(node.screen(View(), height=2)) == 2
+
+    node.queues, node.problems = {}, [{"severity": "critical", "what": "news", "remedy": ""}] * 30
+    node.readings.read()
+    assert len(node.readings.rows) == 10_000
+    assert {"critical: news", "and 27 more: trimaran doctor"} <= set(node.screen(View()))
+    node.now_s += REST
+    node.readings.read()
+    assert not node.readings.rows
+
+
+def test_hostile_texts_stay_text_on_their_line() -> None:
+    node, hostile = Node(), "[/red]\x1b[2J\x9b\u202e\r\n\t"
+    node.put("!\x1b[2J\n", 1)
+    node.problems = [{"severity": "note", "what": hostile, "remedy": hostile}]
+    node.readings.read()
+    screen = "".join(node.screen(View(), trouble=hostile))
+    assert screen.isprintable()
+    assert screen.count("[/red]") == 3
+
+
+def test_old_readings_do_not_say_that_all_is_well() -> None:
+    node = Node()
+    node.readings.read()
+    assert "All is well." in node.screen(View())
+    assert "All is well." not in node.screen(View(), trouble="no answer")
+
+
+async def test_it_prints_once_into_a_pipe_and_needs_no_leader(capsys: pytest.CaptureFixture[str]) -> None:
+    async with gateway() as node:
+        await ask(node, "PUT", "/v1/queues/jobs", {})
+        await send(node, "jobs", "x")
+        node.client.has_leader, node.client.fails_with = False, unknown()
+        node.client.found = [Finding("no-leader", "critical", "Nobody leads", "Wait.")]
+        command = ["top", "--url", f"http://127.0.0.1:{node.port}", "--every"]
+        assert await asyncio.to_thread(run, [*command, "100ms"]) == 0
+    said = capsys.readouterr().out
+    assert "n1 has no leader" in said
+    assert "critical: Nobody leads" in said
+    assert said.splitlines()[-1].split()[:7] == ["jobs", "1", "0", "0", "0", "0", "0"]
+    assert run([*command, "0"]) == 2
+
+
+@pytest.mark.processes
+async def test_in_a_terminal_it_follows_keys_outlives_its_node_and_cleans_up() -> None:
+    ours, its = pty.openpty()
+    before, shown = termios.tcgetattr(its), bytearray()
+    loop = asyncio.get_running_loop()
+    loop.add_reader(ours, lambda: shown.extend(os.read(ours, 65536)))
+
+    async def shows(text: bytes) -> None:
+        async def is_there() -> bool:
+            return text in shown
+
+        await eventually(is_there, f"{text!r} is shown")
+
+    async with gateway() as node:
+        command = python("trimaran.api.cli.main", "top", "--every", "100ms", "--url", f"http://127.0.0.1:{node.port}")
+        terminal = os.environ | {"TERM": "xterm", "COLUMNS": "80", "LINES": "24"}
+        process = await asyncio.create_subprocess_exec(*command, stdin=its, stdout=its, env=terminal)
+        try:
+            await shows(b"0 queues")
+            await ask(node, "PUT", "/v1/queues/jobs", {})
+            await shows(b"jobs")
+            os.write(ours, b"o")
+            await shows(b"\x1b[1m[o]ldest")
+            await node.stop()
+            await shows(b"Out of date")
+            os.write(ours, b"q")
+            assert await asyncio.wait_for(process.wait(), PATIENCE_S) == 0
+            assert termios.tcgetattr(its) == before
+        finally:
+            with suppress(ProcessLookupError):
+                process.kill()
+            loop.remove_reader(ours)
+            os.close(ours)
+            os.close(its)
