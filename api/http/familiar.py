@@ -58,15 +58,10 @@ class Heads:
         return head, data[end:]
 
     def learn(self, data: bytes, request: web.Request) -> None:
-        """These bytes, which were a whole request, have been answered."""
+        """These bytes, which are exactly this request (`is_exactly`), have been answered."""
         end = data.find(b"\r\n\r\n", 0, HEAD_BYTES_MAX) + 4
         body_bytes, message = len(data) - end, request._message
-        if (
-            end < 4
-            or body_bytes > BODY_BYTES_MAX
-            or not _is_plain(message)
-            or (request.content_length or 0) != body_bytes
-        ):
+        if end < 4 or body_bytes > BODY_BYTES_MAX:
             return
         if hash(data[:end]) not in self._seen:
             if len(self._seen) >= HEADS_MAX:
@@ -79,6 +74,18 @@ class Heads:
         for middleware in reversed(self._middlewares):
             handler = partial(_through, middleware, handler)
         self._known[data[:end]] = Head(message, body_bytes, request.match_info, handler)
+
+
+def is_exactly(data: bytes, request: web.BaseRequest) -> bool:
+    """Whether these bytes are all of a plain request, and nothing else.
+
+    That they look like one is not enough: they may be the end of a head that began earlier. Whoever could have them
+    kept under its meaning would have other people's bodies sent where he likes.
+    """
+    message = request._message
+    start = f"{message.method} {message.path} HTTP/1.1".encode(errors="surrogateescape")
+    head = b"\r\n".join((start, *map(b": ".join, message.raw_headers), b"\r\n"))
+    return data.startswith(head) and len(data) - len(head) == (request.content_length or 0) and _is_plain(message)
 
 
 def whole_answer(response: web.StreamResponse, body: bytes) -> bytes:

@@ -22,7 +22,7 @@ from aiohttp.payload import Payload
 from aiohttp.web_protocol import RequestHandler
 
 from trimaran.api.http.drain import Drain
-from trimaran.api.http.familiar import NOTHING_MORE, Head, Heads, whole_answer
+from trimaran.api.http.familiar import NOTHING_MORE, Head, Heads, is_exactly, whole_answer
 from trimaran.api.http.memory_budget import UNCOUNTED_BYTES, Hold, Traffic
 from trimaran.api.http.meter import Meter
 from trimaran.api.http.problem import CONTENT_TYPE, Problem, invalid, of_http
@@ -97,7 +97,7 @@ class _Connection(RequestHandler):
 
     __slots__ = (
         *("_address", "_came", "_drain", "_encrypted", "_grown", "_guard", "_head", "_head_s", "_unread", "_unread_s"),
-        *("_familiar", "_latest", "_next"),
+        *("_familiar", "_is_between", "_latest", "_next"),
         "hold",
     )
 
@@ -111,6 +111,8 @@ class _Connection(RequestHandler):
         self._unread_s = server.settings.body_timeout_ms / 1000
         self._latest = self._next = b""
         """The latest data, if it may be a whole request; and what has come while a familiar one is answered."""
+        self._is_between = True
+        """The parser is known to hold no beginning of a request: only then may it be passed by."""
         self._familiar: asyncio.Task[None] | None = None
         self._head: asyncio.TimerHandle | None = None
         self._drain: asyncio.TimerHandle | None = None
@@ -142,12 +144,12 @@ class _Connection(RequestHandler):
             cast(asyncio.Transport, self.transport).pause_reading()
             return
         is_idle = self._waiter is not None and not self._waiter.done() and (self._head is None or not self._came)
-        if is_idle and (known := self._guard.heads.find(data)) is not None:
+        if is_idle and self._is_between and (known := self._guard.heads.find(data)) is not None:
             _stop(self._head)
             self._head = None
             self._familiar = self._loop.create_task(self._answer(*known))
             return
-        self._latest = data if is_idle else b""
+        self._latest, self._is_between = data if is_idle else b"", False
         heads = self._request_count
         super().data_received(data)
         if self._request_count != heads:
@@ -254,8 +256,10 @@ class _Connection(RequestHandler):
                 self.transport.write(whole_answer(resp, body))
         else:
             answered = await super().finish_response(request, resp, start_time)
-        if self._latest and isinstance(request, web.Request) and resp.status < 300:
-            self._guard.heads.learn(self._latest, request)
+        if self._latest and is_exactly(self._latest, request):
+            self._is_between = True
+            if isinstance(request, web.Request) and resp.status < 300:
+                self._guard.heads.learn(self._latest, request)
         self._latest = b""
         if self.hold.size or self.hold.party is not self.hold.address:
             self.hold.end()

@@ -204,3 +204,30 @@ def test_no_value_of_a_header_becomes_another_header() -> None:
     assert familiar.whole_answer(web.Response(headers={"A": "b"}), b"x").endswith(b"\r\n\r\nx")
     with pytest.raises(AssertionError):
         familiar.whole_answer(web.Response(headers={"A": "b\r\nSet-Cookie: c"}), b"x")
+
+
+HEALTH = b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n"
+
+
+async def test_nobody_teaches_that_anothers_head_means_a_request_of_his_own(node: Gateway) -> None:
+    """The thief's head is left unfinished behind another request, so that the victim's bytes become its end."""
+    await ask(node, "PUT", "/v1/queues/loot", {})
+    victims = request("/v1/queues/jobs/messages", b'{"body":"secret"}')
+    async with connected(node.port) as streams:
+        thief = Talk(*streams)
+        for _ in range(3):
+            await thief.ask(HEALTH + b"POST /v1/queues/loot/messages HTTP/1.1\r\nX-Swallowed: ")
+            await thief.ask(victims.replace(b"secret", b"------"))
+    async with connected(node.port) as streams:
+        await Talk(*streams).ask(victims)
+    listed = await ask(node, "GET", "/v1/queues/jobs/messages")
+    assert [message["body"] for message in listed["messages"]] == ["secret"]
+
+
+async def test_the_end_of_a_head_is_not_taken_for_a_familiar_request(node: Gateway) -> None:
+    async with connected(node.port) as streams:
+        talk = Talk(*streams)
+        for _ in range(3):
+            await talk.ask(HEALTH)
+        await talk.ask(HEALTH + b"GET /v1/queues/jobs HTTP/1.1\r\nX-Swallowed: ")
+        assert b'"queue":"jobs"' in (await talk.ask(HEALTH))[1]
