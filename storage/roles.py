@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import fnmatch
 import re
+from collections.abc import Callable, Sequence
+from functools import lru_cache
 
-from trimaran.storage.limits import ACCESS_KEY_ID_MAX, ACCESS_PATTERN_STARS_MAX
+from trimaran.storage.limits import ACCESS_KEY_ID_MAX, ACCESS_KEYS_MAX, ACCESS_PATTERN_STARS_MAX
 
 ADMIN = "admin"
 ROLES = ("producer", "consumer", "manager", ADMIN)
@@ -35,3 +38,14 @@ def matches(pattern: str, name: str) -> bool:
             return False
         at = found + len(part)
     return True
+
+
+def matcher(patterns: Sequence[str]) -> Callable[[str], object]:
+    """Make a test whether any of the patterns matches a name; with none, all do. For going through many names."""
+    return _compile(tuple(patterns or [ALL_QUEUES])).match
+
+
+@lru_cache(maxsize=ACCESS_KEYS_MAX)
+def _compile(patterns: tuple[str, ...]) -> re.Pattern[str]:
+    """Compile patterns into one expression. Those of `fnmatch` try nothing twice, either."""
+    return re.compile("|".join(map(fnmatch.translate, patterns)))

@@ -64,7 +64,7 @@ async def search(request: web.Request) -> web.Response:
 async def _find_messages(request: web.Request, text: str) -> list[FoundMessage]:
     """Messages with this id or key, and those that a consumer of this name holds."""
     place = _PLACE.fullmatch(text)
-    message_id = int(place["id"]) if place is not None else 0
+    message_id, only_in = (int(place["id"]), place["queue"]) if place is not None else (0, None)
     wanted = SearchMessages(text, message_id if message_id <= MESSAGE_ID_MAX else 0)
     if request[GRANT].missing(wanted) is not None:
         return []  # who only sends sees no messages
@@ -72,12 +72,10 @@ async def _find_messages(request: web.Request, text: str) -> list[FoundMessage]:
     while len(found) < FOUND_MAX:
         look = (await look_on(request, wanted)).outcome
         assert isinstance(look, MessagesFound)
-        found += look.messages
+        found += [each for each in look.messages if each.by != "id" or only_in in (None, each.queue)]
         if look.is_complete:
             break
         wanted = msgspec.structs.replace(wanted, after=look.upto)
-    if place is not None and place["queue"]:
-        found = [each for each in found if each.by != "id" or each.queue == place["queue"]]
     return found[:FOUND_MAX]
 
 

@@ -9,7 +9,7 @@ from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.parties import GetParty, ListParties, PartyList
 from trimaran.storage.operations.refusals import PARTY_NOT_FOUND, Refused
 from trimaran.storage.records import Party
-from trimaran.storage.roles import matches
+from trimaran.storage.roles import matcher
 
 
 def answer(state: State, query: GetParty | ListParties) -> Outcome:
@@ -18,9 +18,10 @@ def answer(state: State, query: GetParty | ListParties) -> Outcome:
         found = state.get(party_key(query.kind, query.id))
         return Refused(PARTY_NOT_FOUND) if found is None else PartyList([records.decode_party(found)])
     parties: list[Party] = []
+    is_wanted = matcher(query.patterns)
     for _, record in state.scan(party_prefix(query.kind), query.after.encode()):
         party = records.decode_party(record)
-        if party.id == query.after or (query.patterns and not any(matches(each, party.id) for each in query.patterns)):
+        if party.id == query.after or not is_wanted(party.id):
             continue
         if len(parties) >= query.limit:
             break

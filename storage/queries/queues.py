@@ -21,7 +21,7 @@ from trimaran.storage.operations.queues import GetQueue, ListQueues, QueueInfo, 
 from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.refusals import QUEUE_NOT_FOUND, Refused
 from trimaran.storage.records import Queue
-from trimaran.storage.roles import matches
+from trimaran.storage.roles import matcher
 from trimaran.storage.rules import filter_indexes
 from trimaran.storage.work import rates
 
@@ -120,9 +120,10 @@ def _info_with_filter_indexes(state: State, queue: Queue) -> QueueInfo:
 def _list_queues(state: State, query: ListQueues) -> QueueList:
     queues: list[QueueInfo] = []
     bytes_left = LIST_BYTES_MAX
+    is_wanted = matcher(query.patterns)
     for key, number in state.scan(keys.QUEUE_NAMES, query.after.encode()):
         name = key[1:].decode()
-        if name == query.after or (query.patterns and not any(matches(each, name) for each in query.patterns)):
+        if name == query.after or not is_wanted(name):
             continue
         if len(queues) >= query.limit:
             break

@@ -10,7 +10,7 @@ from trimaran.storage.limits import RECEIVE_BYTES_MAX
 from trimaran.storage.operations.refusals import SCHEDULE_NOT_FOUND, Refused
 from trimaran.storage.operations.schedules import GetSchedule, ListSchedules, ScheduleInfo, ScheduleList
 from trimaran.storage.records import Schedule
-from trimaran.storage.roles import matches
+from trimaran.storage.roles import matcher
 
 
 def answer(state: State, query: GetSchedule | ListSchedules) -> ScheduleInfo | ScheduleList | Refused:
@@ -49,9 +49,10 @@ def due_schedules(state: State, now_ms: int, but: Container[str] = ()) -> Iterat
 def _list(state: State, query: ListSchedules) -> ScheduleList:
     schedules: list[Schedule] = []
     bytes_left = RECEIVE_BYTES_MAX
+    is_wanted = matcher(query.patterns)
     for key, record in state.scan(keys.SCHEDULES, query.after.encode()):
         name = key[1:].decode()
-        if name == query.after or (query.patterns and not any(matches(each, name) for each in query.patterns)):
+        if name == query.after or not is_wanted(name):
             continue
         bytes_left -= len(record)
         if len(schedules) >= query.limit or (schedules and bytes_left < 0):

@@ -27,7 +27,7 @@ from trimaran.storage.operations.topics import (
     Verdicts,
 )
 from trimaran.storage.records import Placed, Routed, Topic
-from trimaran.storage.roles import matches
+from trimaran.storage.roles import matcher
 
 TopicQuery = GetTopic | ListTopics | ListSubscriptions | PreviewPublish | GetRoutes
 
@@ -61,9 +61,10 @@ def _info(topic: Topic) -> TopicInfo:
 def _topics(state: State, query: ListTopics) -> TopicList:
     found: list[TopicInfo] = []
     bytes_left = RECEIVE_BYTES_MAX
+    is_wanted = matcher(query.patterns)
     for key, record in state.scan(keys.TOPICS, query.after.encode()):
         name = key[1:].decode()
-        if name == query.after or (query.patterns and not any(matches(each, name) for each in query.patterns)):
+        if name == query.after or not is_wanted(name):
             continue
         bytes_left -= len(record)
         if len(found) >= query.limit or (found and bytes_left < 0):

@@ -98,3 +98,22 @@ async def test_the_command_tells_what_was_found(shops: Gateway, capsys: pytest.C
     assert await asyncio.to_thread(run, ["find", "orders", "--url", url]) == 0
     assert "queues: orders, old-orders" in capsys.readouterr().out
     assert await asyncio.to_thread(run, ["find", "nothing", "--url", url]) == 1
+
+
+async def test_a_place_is_found_though_many_queues_before_it_have_that_id(node: Gateway) -> None:
+    for number in range(search.QUEUES_LOOKED_AT):
+        await ask(node, "PUT", f"/v1/queues/a{number}", {})
+        await send(node, f"a{number}", "x")
+    await send(node, "jobs", "x")
+    assert await find(node, "jobs/1") == {"messages": [("jobs", 1, "ready", "id")]}
+
+
+async def test_leases_of_one_chunk_are_looked_at_once_and_within_a_budget(
+    node: Gateway, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await send(node, "jobs", "a", "b")
+    for lease_ms in (5000, 6000):
+        await ask(node, "POST", "/v1/queues/jobs/receive", {"consumer": "worker", "lease_ms": lease_ms})
+    assert [place[1] for place in (await find(node, "worker"))["messages"]] == [1, 2]
+    monkeypatch.setattr(search, "HELD_BYTES_LOOKED_AT", 10)
+    assert await find(node, "worker") == {}

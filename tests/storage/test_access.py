@@ -23,7 +23,7 @@ from trimaran.storage.operations.refusals import Done, Refused
 from trimaran.storage.queries.access_keys import access_changed_index
 from trimaran.storage.queries.answer import answer
 from trimaran.storage.records import AccessKey
-from trimaran.storage.roles import is_pattern, matches
+from trimaran.storage.roles import is_pattern, matcher, matches
 
 ADMIN, OTHER = "TRIADMINADMINADMIN01", "TRIPRODUCERPRODUCE01"
 
@@ -109,3 +109,8 @@ def test_a_star_stands_for_any_characters(pattern: str, name: str) -> None:
 def test_patterns_look_like_names() -> None:
     assert all(map(is_pattern, ("*", "orders", "orders-*", "*.fifo", "a*b*c")))
     assert not any(map(is_pattern, ("", "a/b", "a b", "ä", "a?", "x" * 101)))
+
+
+@given(st.lists(st.text("ab.*", min_size=1, max_size=6), max_size=3), st.text("abB.", max_size=6))
+def test_many_names_are_matched_as_one_is(patterns: list[str], name: str) -> None:
+    assert bool(matcher(patterns)(name)) == (not patterns or any(matches(each, name) for each in patterns))
