@@ -67,7 +67,7 @@ def _step(work: UnitOfWork, timer: bytes, due_ms: int, kind: bytes, subject: byt
         case keys.TIMER_RANKS:
             return ranks_due(work, keys.read_u32(subject), steps_max)
         case keys.TIMER_HISTORY:
-            work.state.delete(keys.history_key(*keys.read_chunk_subject(subject)))
+            history.delete(work, keys.history_key(*keys.read_chunk_subject(subject)))
         case keys.TIMER_EXPIRY:
             return _expire(work, due_ms, *keys.read_chunk_subject(subject), steps_max)
         case _:

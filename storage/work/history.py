@@ -59,13 +59,12 @@ def note(
     work, queue = chunk.work, chunk.queue
     if what in _ORDINARY and not queue.settings.history_ms:
         return
-    history = _of(chunk)
+    history = _open(chunk)
     history.events.append(Event(first, count, work.now_ms, what, who, why, message_id))
     if len(history.events) > EVENTS_MAX:
         least = next((place for place, event in enumerate(history.events) if event.what not in ENDS), 0)
         del history.events[least]
         history.forgotten += 1
-    work.state.put(keys.history_key(queue.number, chunk.id), records.encode(history))
 
 
 def leave_notes(chunk: OpenChunk, segment: Segment, texts: dict[int, str], *, is_acked: bool) -> None:
@@ -74,7 +73,7 @@ def leave_notes(chunk: OpenChunk, segment: Segment, texts: dict[int, str], *, is
     start = chunk.id + segment.first
     left = [message_id for message_id in range(start, start + segment.count) if message_id in texts]
     if left:
-        work.state.put(keys.history_key(queue.number, chunk.id), records.encode(_of(chunk)))
+        _open(chunk)  # notes are kept as long as a history, so there must be one
     for message_id in left:
         while queue.notes_bytes >= NOTES_BYTES_MAX and work.forgets_left > 0:
             oldest = work.state.first(keys.gone_prefix(queue.number))
@@ -86,26 +85,38 @@ def leave_notes(chunk: OpenChunk, segment: Segment, texts: dict[int, str], *, is
             notes.put(work, queue, message_id, Note(texts[message_id], work.now_ms if is_acked else 0))
 
 
-def _of(chunk: OpenChunk) -> History:
-    """The history of a chunk that is there, as it is kept, or a new one."""
-    record = chunk.record
-    found = chunk.work.state.get(keys.history_key(chunk.queue.number, chunk.id))
-    if found is None:
-        return History(record.count, record.sent_ms, [], key="" if record.extras is None else record.extras.key)
-    history = records.decode_history(found)
+def _open(chunk: OpenChunk) -> History:
+    """Open the history of a chunk that is there, or begin one. The unit of work writes it."""
+    work, record, key = chunk.work, chunk.record, keys.history_key(chunk.queue.number, chunk.id)
+    history = _read(work, key)
+    if history is None:
+        history = History(record.count, record.sent_ms, [], key="" if record.extras is None else record.extras.key)
     history.count = record.count  # it may have grown in this very entry
+    work.histories[key] = history
     return history
+
+
+def _read(work: UnitOfWork, key: bytes) -> History | None:
+    if key in work.histories:
+        return work.histories[key]
+    found = work.state.get(key)
+    return None if found is None else records.decode_history(found)
+
+
+def delete(work: UnitOfWork, key: bytes) -> None:
+    """Delete a history, whether it was written or not."""
+    work.histories.pop(key, None)
+    work.state.delete(key)
 
 
 def cut(work: UnitOfWork, queue: Queue, chunk_id: int, pieces: list[tuple[int, int]], living: set[int]) -> None:
     """Cut the history of a chunk that was cut into `pieces`: where they began, and how many messages they had. `living`
     are those that still have messages."""
     key = keys.history_key(queue.number, chunk_id)
-    found = work.state.get(key)
-    if found is None:
+    history = _read(work, key)
+    if history is None:
         return
-    work.state.delete(key)
-    history = records.decode_history(found)
+    delete(work, key)
     for first, count in pieces:
         events = [
             Event(start - first, end - start, e.at_ms, e.what, e.who, e.why, e.of(start).message_id)
@@ -113,7 +124,7 @@ def cut(work: UnitOfWork, queue: Queue, chunk_id: int, pieces: list[tuple[int, i
             if (start := max(e.first, first)) < (end := min(first + count, e.first + e.count))
         ]
         piece = History(count, history.sent_ms, events, history.forgotten, history.key)
-        work.state.put(keys.history_key(queue.number, chunk_id + first), records.encode(piece))
+        work.histories[keys.history_key(queue.number, chunk_id + first)] = piece
         if first not in living:
             chunk_gone(work, queue, chunk_id + first)
 
@@ -121,13 +132,13 @@ def cut(work: UnitOfWork, queue: Queue, chunk_id: int, pieces: list[tuple[int, i
 def chunk_gone(work: UnitOfWork, queue: Queue, chunk_id: int) -> None:
     """Keep the history of a chunk whose last message has gone, if it is worth it."""
     key = keys.history_key(queue.number, chunk_id)
-    found = work.state.get(key)
-    if found is None:
+    history = _read(work, key)
+    if history is None:
         return
-    keeps_all, history = queue.settings.history_ms > 0, records.decode_history(found)
+    keeps_all = queue.settings.history_ms > 0
     has_ended = any(event.what in ENDS for event in history.events)
     if not (keeps_all or has_ended or notes.are_any(work, queue, chunk_id, history.count)):
-        work.state.delete(key)
+        delete(work, key)
         return
     work.state.put(keys.gone_key(queue.number, work.now_ms, chunk_id), PRESENT)
     if history.key:
@@ -170,14 +181,13 @@ def _forget(work: UnitOfWork, queue: Queue, gone_key: bytes) -> int:
     """Forget a history with its notes. Returns how many steps that was."""
     _, chunk_id = keys.read_gone(gone_key)
     key = keys.history_key(queue.number, chunk_id)
-    found = work.state.get(key)
-    assert found is not None, "what has gone with a history has one"
-    history = records.decode_history(found)
+    history = _read(work, key)
+    assert history is not None, "what has gone with a history has one"
     if queue.history_from_id:
         queue.history_from_id = max(queue.history_from_id, chunk_id + history.count)
     if history.key:
         work.state.delete(keys.gone_key_prefix(queue.number, history.key) + keys.u64(chunk_id))
-    work.state.delete(key)
+    delete(work, key)
     work.state.delete(gone_key)
     queue.histories -= 1
     return 1 + notes.forget(work, queue, chunk_id, history.count)

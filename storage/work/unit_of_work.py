@@ -2,7 +2,7 @@
 
 Keys that decide what exists and what comes next (chunks, marks, timers) are written at once, so that every look at the
 state is true. Only the contents of records that are touched again and again wait for the end: those of queues, chunks,
-groups and sessions.
+histories, groups and sessions.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from trimaran.storage.limits import (
     PIECES_MAX,
     SESSION_WINDOW_MS,
 )
-from trimaran.storage.records import Chunk, Group, Queue, Session, Shard, Topic
+from trimaran.storage.records import Chunk, Group, History, Queue, Session, Shard, Topic
 from trimaran.storage.work import usage
 from trimaran.storage.work.chunks import OpenChunk
 from trimaran.storage.work.groups import OpenGroup
@@ -67,6 +67,8 @@ class UnitOfWork:
         self.sessions: dict[int, OpenSession] = {}
         self.keys: dict[str, OpenKeys] = {}
         """The memory of Idempotency-Keys, by access key."""
+        self.histories: dict[bytes, History] = {}
+        """Histories that have changed and are not written yet, by their keys."""
         self._queues: dict[str, Queue] = {}
         self._counted_bytes: dict[str, int] = {}
         """Bytes of each known queue that were counted for quotas, if there are any."""
@@ -84,7 +86,8 @@ class UnitOfWork:
         self._groups.clear()
 
     def write_back(self) -> None:
-        """Write what waited of queues, groups, chunks and the shard."""
+        """Write what waited of queues, groups, chunks, histories and the shard."""
+        self._write_histories()
         if self.shard.quotas:
             self._count_bytes()
         put = self.state.put
@@ -96,6 +99,11 @@ class UnitOfWork:
         for queue in self._queues.values():
             put(keys.queue_key(queue.number), records.encode(queue))
         put(keys.SHARD_KEY, records.encode(self.shard))
+
+    def _write_histories(self) -> None:
+        for key, history in self.histories.items():
+            self.state.put(key, records.encode(history))
+        self.histories.clear()
 
     def note_ended(self, queue: Queue, first_id: int, count: int) -> None:
         """Tell those who wait for it that these messages have come to an end."""
@@ -117,6 +125,7 @@ class UnitOfWork:
         """Read records again from here on. Call it after `write_back`."""
         self._queues.clear()
         self._counted_bytes.clear()
+        self.histories.clear()
         self._chunks.clear()
         self._groups.clear()
 
@@ -178,6 +187,7 @@ class UnitOfWork:
 
     def remove_queue(self, queue: Queue) -> None:
         """Take a queue's number from its name. Timers clean what the number holds."""
+        self._write_histories()  # they may do so in this very entry
         self.state.delete(keys.queue_key(queue.number))
         self.tails.pop(queue.number, None)
         self.note_ended(queue, 0, queue.next_id)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from unittest.mock import patch
+
 import pytest
 
 from tests.costs import calls
@@ -98,3 +100,13 @@ def test_where_dead_letter_queues_lead_in_a_circle_nothing_is_kept_for_ever(name
         assert sum(shard.counts(name)[0] for name in names) == 1
     shard.after(60_000)
     assert sum(shard.counts(name)[0] for name in names) == 0
+
+
+def test_an_entry_writes_a_history_once() -> None:
+    shard = Shard()
+    shard.do(PutQueue("q", QueueSettings()))
+    shard.send(*"x" * 20)
+    shard.receive(20)
+    with patch.object(shard.store, "put", wraps=shard.store.put) as put:
+        shard.do(Nack("q", [claim(message_id) for message_id in range(1, 20, 2)], reason="why"))
+    assert [call.args[0] for call in put.call_args_list].count(keys.history_key(1, 1)) == 1
