@@ -9,6 +9,7 @@ from trimaran.storage import keys, records
 from trimaran.storage.block import StoredMessage
 from trimaran.storage.bodies import read_block
 from trimaran.storage.database.protocols import State
+from trimaran.storage.limits import CHUNK_MESSAGES_MAX, ENTRY_COST_MAX, ID_END
 from trimaran.storage.records import DEAD, Chunk, Queue, Segment
 from trimaran.storage.work.segments import slice_blocks
 
@@ -17,6 +18,10 @@ from trimaran.storage.work.segments import slice_blocks
 def _decode_queue(record: bytes) -> Queue:
     """Decode a queue's record, once for all that read it until it changes: a receive alone does so several times."""
     return records.decode_queue(record)
+
+
+_RECORD_BYTES = 512
+"""Bytes of a chunk that count as a record by themselves: ten segments."""
 
 
 def find_queue(state: State, name: str) -> Queue | None:
@@ -79,3 +84,18 @@ def read_messages(state: State, chunk: Chunk, first: int, end: int) -> Iterator[
         else:  # they take the place of the message's own
             for part in found:
                 yield StoredMessage(memoryview(bytes(part.body) + properties), part.body_bytes)
+
+
+def spread(state: State, name: str, message_id: int, count: int) -> int:
+    """Estimate over how many records a run of messages lies, without decoding any: 1 to `count`.
+
+    Messages with keys or groups have a chunk each. A large chunk counts as several: it has many segments.
+    """
+    number = state.get(keys.name_key(name))
+    if number is None or not 0 <= message_id < message_id + count <= ID_END:
+        return 1
+    prefix, last_id, found = keys.chunk_prefix(keys.read_u32(number)), message_id + count - 1, 0
+    while last_id >= message_id and found < ENTRY_COST_MAX and (chunk := state.floor(prefix, keys.u64(last_id))):
+        found += 1 + len(chunk[1]) * min(count, CHUNK_MESSAGES_MAX) // CHUNK_MESSAGES_MAX // _RECORD_BYTES
+        last_id = keys.read_u64(chunk[0][len(prefix) :]) - 1
+    return max(1, min(found, count))

@@ -34,7 +34,7 @@ from trimaran.storage.database.protocols import Store
 from trimaran.storage.filters.budget import Pieces
 from trimaran.storage.filters.subscriptions import MatchingTooLongError
 from trimaran.storage.limits import ENTRY_BYTES_MAX, ENTRY_COST_MAX, PUBLISH_STEPS_MAX
-from trimaran.storage.lookup import find_queue
+from trimaran.storage.lookup import find_queue, spread
 from trimaran.storage.machine import Result
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.checks import cost_of
@@ -45,6 +45,7 @@ from trimaran.storage.operations.receive import Received
 from trimaran.storage.operations.redrive import PreviewRedrive
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.send import Send
+from trimaran.storage.operations.settle import Claim
 from trimaran.storage.operations.topics import PreviewPublish
 from trimaran.storage.queries import redrive, topics
 from trimaran.storage.queries.answer import answer
@@ -157,7 +158,7 @@ class Leadership:
         cost_left = ENTRY_COST_MAX - len(chosen)
         while self._pending:
             request = next(iter(self._pending.values()))
-            cost = cost_of(request.operation, self._compares)
+            cost = cost_of(request.operation, self._compares, self._spread)
             if chosen and (bytes_left < len(request.raw) or cost_left < cost):
                 break
             del self._pending[request.session, request.seq]
@@ -181,7 +182,7 @@ class Leadership:
         self._matching.go_on()
         routed = self._router.routed
         while routed:
-            cost = cost_of(routed[0][0].operation, self._compares)
+            cost = cost_of(routed[0][0].operation, self._compares, self._spread)
             if chosen and (bytes_left < len(routed[0][0].raw) or cost_left < cost):
                 break
             request, refused = routed.popleft()
@@ -200,6 +201,9 @@ class Leadership:
         """Whether a queue compares what is sent to it with what was sent before."""
         queue = find_queue(self._store, name)
         return queue is not None and queue.settings.dedup_window_ms > 0 and queue.settings.dedup_by == "content"
+
+    def _spread(self, name: str, claim: Claim) -> int:
+        return spread(self._store, name, claim.message_id, claim.count)
 
     def applied(self, index: int, term: int, result: Result) -> None:
         """Answer the requests in an entry that was applied."""

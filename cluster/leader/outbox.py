@@ -28,8 +28,8 @@ class Outbox:
         self._messages: list[tuple[str, Message]] = []
         self._answers: dict[object, list[tuple[bytes, bytes, bytes]]] = {}
         self._changes: list[tuple[object, ChangeAnswer]] = []
-        self.block_bytes = 0
-        """Bytes of messages in the answers that wait."""
+        self.answer_bytes = 0
+        """Bytes of the answers that wait."""
 
     def send(self, node: str, message: Message) -> None:
         """Send a message to another replica: at once if it is urgent, else with `release`."""
@@ -46,7 +46,7 @@ class Outbox:
         """Answer a request, with the messages that belong to its outcome."""
         header = ITEM_HEADER.pack(request.session, request.seq, len(outcome), len(block))
         self._answers.setdefault(request.gateway, []).append((header, outcome, block))
-        self.block_bytes += len(block)
+        self.answer_bytes += len(outcome) + len(block)
 
     def tell(self, answers: Iterable[tuple[object, ChangeAnswer]]) -> None:
         """Answer those who asked for changes of the members."""
@@ -64,7 +64,7 @@ class Outbox:
 
     def release_outcomes(self) -> None:
         """Send the outcomes of requests. They tell of committed entries only, which a majority has on its disks."""
-        answers, self._answers, self.block_bytes = self._answers, {}, 0
+        answers, self._answers, self.answer_bytes = self._answers, {}, 0
         for gateway, items in answers.items():
             frame: list[bytes] = []
             size = 0

@@ -15,6 +15,9 @@ from trimaran.cluster.raft.engine import Engine
 from trimaran.cluster.raft.tuning import TICK_S
 from trimaran.storage.limits import ENTRY_RECEIVE_BYTES_MAX
 
+TICK_BYTES_MAX = 2 * 1024 * 1024
+"""Bytes of answers after which further reads wait for the next tick: they are copied again when they leave."""
+
 
 class Reads:
     """Holds the requests that the leader answers from its applied state, until they may be answered."""
@@ -59,6 +62,7 @@ class Reads:
             return
         confirmed_s, applied_index = self._engine.confirmed_since(), self._engine.applied_index
         give_up_s = self._monotonic() + TICK_S
+        bytes_max = min(ENTRY_RECEIVE_BYTES_MAX, self._outbox.answer_bytes + TICK_BYTES_MAX)
         asked, self._waiting = self._waiting, {}
         waiting: list[Request] = []
         for request in asked.values():
@@ -67,7 +71,7 @@ class Reads:
                 self._awaited_s = min(self._awaited_s, request.arrived_s)
             elif request.index > applied_index:
                 waiting.append(request)
-            elif self._outbox.block_bytes > ENTRY_RECEIVE_BYTES_MAX or self._monotonic() > give_up_s:
+            elif self._outbox.answer_bytes > bytes_max or self._monotonic() > give_up_s:
                 waiting.append(request)
                 self._is_put_off = True
             elif not self._answer(request):

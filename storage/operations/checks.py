@@ -9,7 +9,7 @@ from trimaran.storage import block
 from trimaran.storage.operations.entry import Keyed, Operation
 from trimaran.storage.operations.publish import Publish
 from trimaran.storage.operations.send import Send
-from trimaran.storage.operations.settle import Ack, Extend, Nack
+from trimaran.storage.operations.settle import Ack, Claim, Extend, Nack
 from trimaran.storage.operations.transactions import Transaction
 
 
@@ -33,11 +33,12 @@ def is_intact(operation: Operation, messages: memoryview) -> bool:
             return True
 
 
-def cost_of(operation: Operation, compares: Callable[[str], bool]) -> int:
+def cost_of(operation: Operation, compares: Callable[[str], bool], spread: Callable[[str, Claim], int]) -> int:
     """Estimate how many messages, or runs of them, an operation changes one by one: each takes some 50 µs.
 
-    `compares` says whether a queue compares the bodies that are sent to it with earlier ones. What receives take is
-    bounded when they are applied, for nobody knows before how it lies.
+    `compares` says whether a queue compares the bodies that are sent to it with earlier ones, `spread` over how many
+    records the messages of a claim lie. What receives take is bounded when they are applied, for nobody knows before
+    how it lies.
     """
     match operation:
         case Send():
@@ -47,11 +48,14 @@ def cost_of(operation: Operation, compares: Callable[[str], bool]) -> int:
             return max(1, sum(alone))
         case Publish():
             return max(1, len(operation.runs)) * sum(len(target.wanted) for target in operation.targets or ())
-        case Ack() | Nack() | Extend():
-            return len(operation.claims)
+        case Ack() | Extend():
+            records = [1 if claim.count == 1 else spread(operation.queue, claim) for claim in operation.claims]
+            return sum(records) + len(operation.notes)
+        case Nack():
+            return sum(claim.count for claim in operation.claims)
         case Transaction():
-            return sum(cost_of(step, compares) for step in operation.steps)
+            return sum(cost_of(step, compares, spread) for step in operation.steps)
         case Keyed():
-            return cost_of(operation.operation, compares)
+            return cost_of(operation.operation, compares, spread)
         case _:
             return 1

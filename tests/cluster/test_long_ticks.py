@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from unittest.mock import patch
+
 import pytest
 
 from tests.cluster.trio import STEP_S, Trio
@@ -9,13 +11,20 @@ from trimaran.cluster.leader import reads
 from trimaran.cluster.leader.dispatcher import Dispatcher, Request
 from trimaran.storage import machine
 from trimaran.storage.block import encode_block
-from trimaran.storage.limits import BATCH_MESSAGES_MAX, CHUNK_MESSAGES_MAX, ENTRY_COST_MAX, TIMER_STEPS_MAX
+from trimaran.storage.limits import (
+    BATCH_MESSAGES_MAX,
+    CHUNK_MESSAGES_MAX,
+    ENTRY_COST_MAX,
+    NOTE_BYTES_MAX,
+    TIMER_STEPS_MAX,
+)
 from trimaran.storage.operations.entry import encode_item
+from trimaran.storage.operations.messages import AwaitFate
 from trimaran.storage.operations.queues import GetQueue, PutQueue, QueueInfo
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.refusals import DAMAGED, Refused
 from trimaran.storage.operations.send import Send
-from trimaran.storage.operations.settle import Ack, Claim
+from trimaran.storage.operations.settle import Ack, Claim, Nack, Settled
 from trimaran.storage.operations.timers import TimersRun
 from trimaran.storage.operations.transactions import Transaction
 from trimaran.storage.options import Options, Run
@@ -69,6 +78,32 @@ def test_dear_operations_fill_an_entry_sooner(trio: Trio, entries: list[machine.
     trio.run(1.0)
     assert all(trio.answer(seq) is not None for seq in asked)
     assert max(len(entry.applied) for entry in entries) == ENTRY_COST_MAX // 100
+
+
+@pytest.mark.parametrize(("settle", "key", "together"), [(Ack, "", 5), (Ack, "k", 2), (Nack, "", 2)])
+def test_a_claim_costs_as_much_as_the_records_that_it_changes(
+    trio: Trio, entries: list[machine.Result], settle: type[Ack | Nack], key: str, together: int
+) -> None:
+    trio.do(Send("q", 500, [Run(500, Options(key=key))]), batch(500))
+    trio.do(Receive("q", 500, 60_000, 1))
+    asked = [trio.ask(settle("q", [Claim(1, first, 100)])) for first in range(1, 500, 100)]
+    trio.run(1.0)
+    assert [trio.answer(seq) for seq in asked] == [Settled([])] * 5
+    assert max(len(entry.applied) for entry in entries) == together
+
+
+def test_large_notes_are_told_over_several_ticks(trio: Trio, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(reads, "TICK_S", 60.0)
+    trio.do(Send("q", 1), batch(1))
+    trio.do(Receive("q", 1, 60_000, 1))
+    asked = [trio.ask(AwaitFate("q", 1, "", WAIT_MS)) for _ in range(100)]
+    trio.run(STEP_S)
+    outbox = trio.replicas["a"]._outbox
+    with patch.object(outbox, "_answer", wraps=outbox._answer) as frames:
+        trio.do(Ack("q", [Claim(1, 1, 1)], notes={1: "n" * NOTE_BYTES_MAX}))
+        trio.run(1.0)
+    assert None not in [trio.answer(seq) for seq in asked]
+    assert max(sum(map(len, call.args[1])) for call in frames.call_args_list) < 1.1 * reads.TICK_BYTES_MAX
 
 
 def test_leases_that_end_together_end_bit_by_bit(trio: Trio, entries: list[machine.Result]) -> None:
