@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 import secrets
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
 from typing import Annotated, NamedTuple
 
@@ -84,6 +84,13 @@ def _claims(pairs: list[tuple[int, int]]) -> list[Claim]:
         end = message_id + 1
     claims.append(Claim(held_under, first, end - first))
     return claims
+
+
+def in_pieces(claims: list[Claim], most: int) -> Iterator[list[Claim]]:
+    """Divide claims, in their order, into lists of `most` messages at most."""
+    pairs = ((claim.message_id + at, claim.token) for claim in claims for at in range(claim.count))
+    while piece := list(islice(pairs, most)):
+        yield _claims(piece)
 
 
 def not_held(claims: Iterable[Claim], outcome: Settled) -> set[tuple[int, int]]:

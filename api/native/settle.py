@@ -10,16 +10,21 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
+from trimaran.api.access.authentication import GRANT
 from trimaran.api.access.rights import Right
 from trimaran.api.http.fields import said, text
 from trimaran.api.http.problem import invalid
 from trimaran.api.http.request import Wish, answer, idempotency_key, queue_name, read
 from trimaran.api.native.message_options import Hold, check_text
-from trimaran.api.native.receipts import Lease, Receipts, not_held, read_receipt, read_receipts
+from trimaran.api.native.receipts import Lease, Receipts, in_pieces, not_held, read_receipt, read_receipts
 from trimaran.api.native.submit import submit
 from trimaran.api.openapi.route import KEY, Route
+from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.limits import NOTE_BYTES_MAX, REASON_BYTES_MAX
 from trimaran.storage.operations.settle import Ack, Claim, Extend, Nack, Settled
+
+NACKS_AT_ONCE = 200
+"""Messages that one operation nacks: one that moves to a dead-letter queue costs several times as much as an ack."""
 
 Reason = Annotated[str, text(REASON_BYTES_MAX, least=0)]
 Notes = Annotated[
@@ -153,9 +158,26 @@ async def settle(
     idempotency_key(request)  # is refused also where nothing is asked for
     if not claims:
         return set()
-    outcome = (await submit(request, operation(claims))).outcome
+    asked = operation(claims)
+    if type(asked) is Nack:
+        return await _nack_in_pieces(request, asked)
+    outcome = (await submit(request, asked)).outcome
     assert isinstance(outcome, Settled)
     return not_held(claims, outcome)
+
+
+async def _nack_in_pieces(request: web.Request, nack: Nack) -> set[tuple[int, int]]:
+    """Nack so many messages at a time that others are served in between."""
+    stale: set[tuple[int, int]] = set()
+    for piece, claims in enumerate(in_pieces(nack.claims, NACKS_AT_ONCE)):
+        try:
+            outcome = (await submit(request, msgspec.structs.replace(nack, claims=claims), piece=piece)).outcome
+        except ClusterError as error:
+            raise ClusterError("unknown" if piece else error.outcome, error.detail) from error
+        assert isinstance(outcome, Settled)
+        stale |= not_held(claims, outcome)
+        request[GRANT] = request[GRANT]._replace(throttle=None)  # for quotas it is one request, and was counted
+    return stale
 
 
 ROUTES = (

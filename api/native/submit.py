@@ -33,12 +33,13 @@ async def submit(
     block: bytes = b"",
     *,
     keyed: bool = True,
+    piece: int = 0,
     as_problem: Callable[[Refused], Problem] = refused,
 ) -> Reply:
     """Have the cluster carry out an operation. Raises `Problem` for refusals, and `ClusterError`.
 
     keyed: the request's Idempotency-Key, if there is one, stands for this operation. as_problem: makes the problem of a
-    refusal.
+    refusal. piece: which of several operations of one request this is; each is remembered by itself.
     """
     app, operation = request.app, admitted(request, operation)
     key = idempotency_key(request) if keyed and not is_query(operation) else None
@@ -46,7 +47,7 @@ async def submit(
         owner = request[GRANT].owner
         if isinstance(operation, CreateAccessKey):  # the first one may be asked for again with itself
             owner = ""
-        named, whole = await idempotency(request, key, owner)
+        named, whole = await idempotency(request, f"{key}\n{piece}" if piece else key, owner)
         if isinstance(operation, Receive):  # who goes away may ask without waiting for what it had by then
             asked = msgspec.structs.replace(operation, wait_ms=0, token=0)
             whole = hashlib.blake2b(msgspec.msgpack.encode(asked), digest_size=16).digest()

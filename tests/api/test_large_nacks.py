@@ -1,0 +1,51 @@
+"""A large nack is carried out in pieces, and stays one request for whoever sends it."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from tests.api.asking import ask, send
+from tests.api.fake_client import Gateway
+from trimaran.api.native.settle import NACKS_AT_ONCE
+from trimaran.cluster.client.errors import ClusterError
+from trimaran.storage.operations.settle import Nack
+
+COUNT = 2 * NACKS_AT_ONCE + 1
+NACK = "/v1/queues/jobs/nack"
+
+
+@pytest.fixture
+async def held(node: Gateway) -> list[str]:
+    await send(node, "jobs", *"x" * COUNT)
+    found = await ask(node, "POST", "/v1/queues/jobs/receive", {"max": COUNT})
+    return [message["receipt"] for message in found["messages"]]
+
+
+async def test_its_pieces_count_once_towards_a_quota(node: Gateway, held: list[str]) -> None:
+    await ask(node, "POST", "/v1/queues/jobs/ack", {"receipts": [held[0], held[-1]]})
+    assert (await ask(node, "PUT", "/v1/quotas/jobs", {"requests_per_s": 1})).status == 201
+    answer = await ask(node, "POST", NACK, {"receipts": held})
+    assert [result["status"] for result in answer["results"]] == ["stale", *["nacked"] * (COUNT - 2), "stale"]
+    pieces = [sum(claim.count for claim in each.claims) for each in node.client.asked if isinstance(each, Nack)]
+    assert pieces == [NACKS_AT_ONCE, NACKS_AT_ONCE, 1]
+
+
+async def test_one_that_fails_half_way_is_finished_under_its_key(
+    node: Gateway, held: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    submit = node.client.submit
+
+    async def once(*arguments: Any, timeout_ms: int) -> Any:
+        reply = await submit(*arguments, timeout_ms=timeout_ms)
+        node.client.fails_with = ClusterError("not_done", "nobody leads")
+        return reply
+
+    with monkeypatch.context() as failing:
+        failing.setattr(node.client, "submit", once)
+        assert (await ask(node, "POST", NACK, {"receipts": held}, Idempotency_Key="k"))["outcome"] == "unknown"
+    node.client.fails_with = None
+    again = await ask(node, "POST", NACK, {"receipts": held}, Idempotency_Key="k")
+    assert {result["status"] for result in again["results"]} == {"nacked"}
+    assert (await ask(node, "GET", "/v1/queues/jobs"))["counts"]["nacked"] == COUNT
