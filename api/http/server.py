@@ -241,15 +241,17 @@ class _Connection(RequestHandler):
         """Make problem documents of aiohttp's own refusals. A gateway that stops says so with every answer."""
         if resp.status >= 400 and isinstance(resp, web.HTTPException):
             resp = of_http(resp)
+        body = resp.body if isinstance(resp, web.Response) else None
+        size = body.size or 0 if isinstance(body, Payload) else len(body or b"")
+        if size > UNCOUNTED_BYTES and not self.hold.fits(max(self.hold.size, size), must=_is_owed(request)):
+            refusal = self.hold.refusal()
+            self._guard.meter.refused(refusal.slug)
+            resp, body = refusal.response(), None
         if self._guard.drain.begun.is_set():
             resp.force_close()
         elif self._grown and self._guard.grown > GROWN_MAX:
             resp.force_close()
             self._grown, self._guard.grown = False, self._guard.grown - 1
-        body = resp.body if isinstance(resp, web.Response) else None
-        size = body.size or 0 if isinstance(body, Payload) else len(body or b"")
-        if size > UNCOUNTED_BYTES:
-            self.hold.fits(max(self.hold.size, size), must=True)  # what it tells of has happened
         if self._familiar is not None and type(body) is bytes and size <= UNCOUNTED_BYTES and resp.keep_alive is None:
             answered: tuple[web.StreamResponse, bool] = resp, self.transport is None
             if self.transport is not None:
@@ -305,6 +307,11 @@ class _Connection(RequestHandler):
         response = Problem(status, "http", title, f"{title}.", remedy=remedy).response()
         response.force_close()
         return response
+
+
+def _is_owed(request: web.BaseRequest) -> bool:
+    """Whether an answer is sent though there is no room: it may tell of a change, or is the metrics that say so."""
+    return request.method != "GET" or "Action" in request.query or request.path == "/metrics"
 
 
 async def _refuse_fragment(_: web.BaseRequest) -> web.StreamResponse:

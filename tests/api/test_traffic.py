@@ -9,7 +9,7 @@ from contextlib import AsyncExitStack
 from aiohttp import ClientSession
 
 from tests.api.asking import ask, send
-from tests.api.fake_client import gateway
+from tests.api.fake_client import Gateway, gateway
 from tests.api.keys import basic
 from tests.api.served import Served, served
 from tests.api.test_server import PATIENCE_S, connected, until_closed
@@ -196,3 +196,15 @@ async def test_with_keys_neither_strangers_nor_who_reads_nothing_use_up_the_memo
             async with http.get("/v1/queues/jobs/messages") as answer:
                 assert (answer.status, len(await answer.read()) > 7 * MIB) == (200, True), "others have their share"
             assert node.memory("VmHWM") < idle + 2 * BUDGET
+
+
+async def test_what_only_reads_is_refused_when_its_answer_has_no_room(node: Gateway) -> None:
+    await ask(node, "PUT", "/v1/queues/jobs", {"tags": {f"{number}": "x" * 240 for number in range(40)}})
+    pot = node.traffic.small
+    pot.swap("127.0.0.1", 0, pot.share)  # as by answers that were not read
+    assert (await ask(node, "GET", "/v1/queues"))["type"] == "urn:trimaran:busy"
+    assert (await ask(node, "PATCH", "/v1/queues/jobs", {"lease_ms": 5000})).status == 200, "it has happened"
+    async with node.http.get("/metrics") as scraped:
+        assert 'problem="busy"} 1.0' in await scraped.text()
+    pot.swap("127.0.0.1", pot.share, 0)
+    assert (await ask(node, "GET", "/v1/queues")).status == 200
