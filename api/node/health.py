@@ -8,6 +8,7 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
+from trimaran.api.access.authentication import is_local
 from trimaran.api.access.rights import Right
 from trimaran.api.http.drain import DRAIN
 from trimaran.api.http.problem import SERVER
@@ -15,7 +16,7 @@ from trimaran.api.http.request import answer, choice
 from trimaran.api.native.submit import CLIENT
 from trimaran.api.openapi.route import Route, in_query
 from trimaran.api.overview.problems import ProblemFoundOut, problem_out
-from trimaran.cluster.client.problems import worst_first
+from trimaran.cluster.client.problems import Finding, worst_first
 
 
 class HealthOut(msgspec.Struct):
@@ -37,7 +38,7 @@ async def get_readiness(request: web.Request) -> web.Response:
 
     It is if a leader is known, its replica has caught up, and it is not stopping.
     ?for=send: besides, its disk has room. Without room it must still be drained. ?verbose=1 tells the cluster's
-    problems as well, but of no queue: anybody may ask.
+    problems as well, but of no queue, and to other machines only their codes: anybody may ask.
     """
     status = request.config_dict[CLIENT].status()
     troubles = [f"shard {shard.shard}: {shard.trouble}" for shard in status.shards if shard.trouble is not None]
@@ -47,15 +48,22 @@ async def get_readiness(request: web.Request) -> web.Response:
     if request.config_dict[DRAIN].begun.is_set():
         troubles.append("this node is stopping")
     health = HealthOut("not ready" if troubles else "ready")
-    if request.query.get("verbose") == "1":
+    if request.query.get("verbose") in ("", "1", "true"):
         health.troubles = troubles
-        health.problems = [problem_out(found) for found in worst_first(request.config_dict[CLIENT].problems())]
+        found = worst_first(request.config_dict[CLIENT].problems())
+        health.problems = [problem_out(each if is_local(request) else _without_names(each)) for each in found]
     if not troubles:
         return answer(request, health)
     health.outcome = "not_done"
     response = answer(request, health, 503)
     response.headers["Retry-After"] = "1"
     return response
+
+
+def _without_names(found: Finding) -> Finding:
+    """Leave out the sentences of a problem: they name nodes, their addresses and files."""
+    what, remedy = "Details are not told to other machines here", "Ask GET /v1/problems with an access key."
+    return Finding(found.code, found.severity, what, remedy, "trimaran doctor", since_ms=found.since_ms)
 
 
 async def get_root(request: web.Request) -> web.Response:

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections import Counter
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from functools import cache
@@ -29,10 +28,9 @@ from trimaran.api.http.problem import SERVER
 from trimaran.api.http.request import SETTINGS
 from trimaran.api.native.submit import CLIENT, look_on
 from trimaran.api.openapi.route import Route
-from trimaran.api.overview.problems import find_problems
+from trimaran.api.overview.problems import Problems, find_problems, without_queues
 from trimaran.cluster.client.client import Client
 from trimaran.cluster.client.errors import ClusterError
-from trimaran.cluster.client.problems import Finding
 from trimaran.cluster.client.status import Status
 from trimaran.cluster.metrics import LATENCY_S, GatewayMetrics, Histogram, ProcessMetrics, ShardMetrics
 from trimaran.cluster.raft.handover import Cause
@@ -65,7 +63,7 @@ class Scrape:
         gateways: dict[str, GatewayMetrics],
         queues: list[QueueInfo],
         now_ms: int,
-        problems: list[Finding],
+        problems: Problems,
     ) -> None:
         """`shard` is None when the replica did not answer. `now_ms`: the time to which ages are told."""
         self.node, self.status, self.shard, self.gateways = node, status, shard, gateways
@@ -78,7 +76,7 @@ class Scrape:
         yield _gauge("trimaran_replica_up", "1: the node's replica answers.", value=self.shard is not None)
         yield from self._cluster()
         problems = _family("trimaran_problems", "What GET /v1/problems tells, by kind.", "code", "severity")
-        for (code, severity), count in Counter((each.code, each.severity) for each in self.problems).items():
+        for (code, severity), count in self.problems.counts.items():
             problems.add_metric([code, severity], count)
         yield problems
         yield from self._processes()
@@ -316,10 +314,10 @@ async def _read(request: web.Request) -> bytes:
         shard, gateways = reported.shard, reported.gateways | gateways
         if shard.role == "leader":
             queues = await _read_queues(request, timeout_ms)
-    except ClusterError:
-        pass  # trimaran_replica_up says so
+        problems = await find_problems(request)
+    except ClusterError as error:
+        problems = without_queues(client, error)
     status = client.status()
-    problems = await find_problems(request) if shard is not None else client.problems()
     scrape = Scrape(status.node, status, shard, gateways, queues, shard.clock_ms if shard is not None else 0, problems)
     return await asyncio.to_thread(render, scrape)
 

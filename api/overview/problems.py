@@ -10,6 +10,7 @@ import asyncio
 import time
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
+from itertools import islice
 from typing import Annotated
 
 import msgspec
@@ -26,6 +27,7 @@ from trimaran.api.overview.queue_table import visible_queues
 from trimaran.cluster.client.client import Client
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.problems import Finding, Severity, worst_first
+from trimaran.cluster.passes import passes
 from trimaran.storage.operations.queues import QueueInfo
 from trimaran.storage.settings import MINUTE_MS
 
@@ -34,6 +36,8 @@ WAITS_MS = 15 * MINUTE_MS
 _GIVEN_UP = "See why. When the cause is gone, give them another chance."
 LOOK_S = 1.0
 """How much later than it began a problem may be noticed."""
+AT_ONCE = 250
+"""Problems that are put into words before others are served: 10,000 queues may have three each."""
 ALIKE_MAX = 10
 """Problems of one kind that are told: a thousand queues that nobody serves must not hide the one that is full."""
 
@@ -144,15 +148,53 @@ def _names(names: list[str]) -> str:
     return ", ".join(names[:3]) + (f" and {len(names) - 3} others" if len(names) > 3 else "")
 
 
-async def find_problems(request: web.Request) -> list[Finding]:
-    """Find all that is wrong and that the request's key may know, worst first. Raises `Problem`."""
-    found = [*request.config_dict[CLIENT].problems()]
+class Problems:
+    """The worst problems of each kind, and how many there are."""
+
+    def __init__(self, found: list[Finding]) -> None:
+        self.worst: list[Finding] = []
+        self.counts: Counter[tuple[str, Severity]] = Counter()
+        """By code and severity."""
+        self.add(found)
+
+    def add(self, found: list[Finding]) -> None:
+        """Count these, and keep those that are among the worst."""
+        self.counts.update((each.code, each.severity) for each in found)
+        ranked, alike = worst_first(self.worst + found), Counter[str]()
+        self.worst = []
+        for each in ranked:
+            alike[each.code] += 1
+            if alike[each.code] <= ALIKE_MAX:
+                self.worst.append(each)
+
+    @property
+    def more(self) -> dict[str, int]:
+        """The number of those that were not kept, by code."""
+        alike = Counter[str]()
+        for (code, _), count in self.counts.items():
+            alike[code] += count
+        return {code: count - ALIKE_MAX for code, count in alike.items() if count > ALIKE_MAX}
+
+
+async def find_problems(request: web.Request) -> Problems:
+    """Find all that is wrong and that the request's key may know. Raises `Problem`."""
     try:
-        found += queue_problems(await visible_queues(request), time.time_ns() // 1_000_000)
+        queues = await visible_queues(request)
     except ClusterError as error:
-        remedy = "Ask another node, or wait: GET /readyz?verbose=1 says what this one lacks."
-        found.append(Finding("queues-unknown", "note", f"Queues cannot be looked at here: {error.detail}", remedy))
-    return worst_first(found)
+        return without_queues(request.config_dict[CLIENT], error)
+    problems = Problems(request.config_dict[CLIENT].problems())
+    found = queue_problems(queues, time.time_ns() // 1_000_000)
+    while some := list(islice(found, AT_ONCE)):
+        problems.add(some)
+        await passes.next()
+    return problems
+
+
+def without_queues(client: Client, error: ClusterError) -> Problems:
+    """List what is wrong when the node's replica does not answer."""
+    remedy = "Ask another node, or wait: GET /readyz?verbose=1 says what this one lacks."
+    unknown = Finding("queues-unknown", "note", f"Queues cannot be looked at here: {error.detail}", remedy)
+    return Problems([*client.problems(), unknown])
 
 
 async def keep_dates(client: Client) -> None:
@@ -179,14 +221,8 @@ def problem_out(found: Finding) -> ProblemFoundOut:
 
 async def get_problems(request: web.Request) -> web.Response:
     """What is wrong, worst first, since when, and what to do."""
-    told: list[ProblemFoundOut] = []
-    counts: Counter[str] = Counter()
-    for found in await find_problems(request):
-        counts[found.code] += 1
-        if counts[found.code] <= ALIKE_MAX:
-            told.append(problem_out(found))
-    more = {code: count - ALIKE_MAX for code, count in counts.items() if count > ALIKE_MAX}
-    return answer(request, ProblemsOut(told, more))
+    problems = await find_problems(request)
+    return answer(request, ProblemsOut([problem_out(found) for found in problems.worst], problems.more))
 
 
 ROUTES = (Route("GET", "/v1/problems", get_problems, Right.OBSERVE, None, {200: ProblemsOut}),)

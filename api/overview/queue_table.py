@@ -10,6 +10,7 @@ from aiohttp import web
 
 from trimaran.api.access.authentication import admitted
 from trimaran.api.native.submit import look_on
+from trimaran.cluster.passes import passes
 from trimaran.storage.operations.queues import ListQueues, QueueInfo, QueueList
 
 PAGE = 250
@@ -45,6 +46,7 @@ class QueueTable:
                 self._reading.add_done_callback(self._done)
             if self._took_s < SLOW_S or age_s > OLD_S:
                 await asyncio.shield(self._reading)
+                await passes.next()  # all who waited wake together, and each goes through all queues
         return self._queues
 
     async def _read(self, request: web.Request) -> None:

@@ -79,7 +79,7 @@ def find_problems(nodes: list[NodeStatus], shard: ShardStatus) -> Iterator[Findi
         elif node.copy_percent is not None:
             what = f"{node.name} gets a copy of everything, and has {node.copy_percent} % of it"
             yield Finding(
-                "node-copying", "note", what, "Nothing is to be done. Stop no other node meanwhile.", node.name
+                "node-copying", "note", what, "Nothing is to be done. Stop no other node meanwhile.", node=node.name
             )
         elif behind > BEHIND_ENTRIES:
             what = f"{node.name} is behind: it lacks {behind} entries of the log"

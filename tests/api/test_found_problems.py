@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import html
+from collections.abc import Iterator
 from typing import Any
 
 import pytest
@@ -68,7 +70,7 @@ async def test_all_who_tell_what_is_wrong_tell_the_same(capsys: pytest.CaptureFi
         assert sorted(problem["code"] for problem in answer["problems"]) == sorted(codes)
         assert answer["problems"][0]["code"] == "queue-full", "the worst comes first"
 
-        ready = await ask(node, "GET", "/readyz?verbose=1")
+        ready = await ask(node, "GET", "/readyz?verbose")
         assert [problem["code"] for problem in ready["problems"]] == ["node-silent"], "anybody may ask: of no queue"
         async with node.http.get("/metrics") as scraped:
             text = await scraped.text()
@@ -76,6 +78,16 @@ async def test_all_who_tell_what_is_wrong_tell_the_same(capsys: pytest.CaptureFi
         assert await asyncio.to_thread(run, ["doctor", "--url", url]) == 1
         said = capsys.readouterr().out
         assert all(problem["what"] in said and problem["remedy"] in said for problem in answer["problems"])
+        async with node.http.get("/console") as page:
+            shown = html.unescape(await page.text())
+        places = [shown.index(problem["what"]) for problem in answer["problems"]]
+        assert places == sorted(places)
+        assert all(problem["remedy"] in shown for problem in answer["problems"])
+
+        far = await ask(node, "GET", "/readyz?verbose=1", X_Forwarded_For="192.0.2.1")
+        assert [problem["code"] for problem in far["problems"]] == ["node-silent"]
+        assert "n3" in str(ready.document)
+        assert "n3" not in str(far.document), "strangers learn no names"
 
 
 async def test_it_is_told_without_a_leader_and_without_a_replica(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -89,6 +101,9 @@ async def test_it_is_told_without_a_leader_and_without_a_replica(monkeypatch: py
         monkeypatch.setattr(node.client, "read_local", silent)
         (told,) = (await ask(node, "GET", "/v1/problems"))["problems"]
         assert told["code"] == "queues-unknown"
+        monkeypatch.setattr(node.client, "metrics", silent)
+        async with node.http.get("/metrics") as scraped:
+            assert 'trimaran_problems{code="queues-unknown"' in await scraped.text()
 
 
 async def test_a_key_is_told_of_the_queues_that_it_may_see() -> None:
@@ -115,6 +130,22 @@ async def test_of_many_alike_some_are_told_and_the_others_counted(
     assert answer["more"] == {"node-silent": 3}
     assert await asyncio.to_thread(run, ["doctor", "--url", f"http://127.0.0.1:{node.port}"]) == 1
     assert "and 3 more: node-silent" in capsys.readouterr().out
+
+
+async def test_others_are_served_while_many_problems_are_found(node: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
+    count, at_once = 4 * problems.AT_ONCE, list[int]()
+
+    def many(*_: object) -> Iterator[Finding]:
+        for number in range(count):
+            asyncio.get_running_loop().call_soon(at_once.clear)
+            at_once.append(number)
+            assert len(at_once) <= problems.AT_ONCE
+            yield Finding("queue-waits", "warning", str(number), "", since_ms=count - number)
+
+    monkeypatch.setattr(problems, "queue_problems", many)
+    answer = await ask(node, "GET", "/v1/problems")
+    assert answer["problems"][0]["what"] == str(count - 1), "the one that has lasted longest"
+    assert answer["more"] == {"queue-waits": count - problems.ALIKE_MAX}
 
 
 async def test_queues_are_read_again_only_after_a_rest(node: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:

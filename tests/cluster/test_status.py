@@ -52,6 +52,7 @@ def test_what_is_wrong_is_said_in_words(nodes: list[NodeStatus], leader: str | N
     found = list(find_problems(nodes, ShardStatus(0, leader, 3, 50_000, 50_000)))
     assert [each.what for each in found] == told
     assert all(each.remedy.endswith(".") for each in found), "each says what to do"
+    assert all(each.node == "n3" for each in found if each.what.startswith("n3"))
 
 
 def test_a_problem_is_dated_when_it_is_first_seen_and_begins_anew_when_it_comes_back() -> None:
