@@ -9,6 +9,7 @@ from pathlib import Path
 
 import aiohttp
 
+from tests.api.keys import basic
 from tests.processes.nodes import Cluster
 
 SHARD_MS_MAX = 100.0
@@ -32,7 +33,7 @@ class Watched(Cluster):
     """A single node. Nobody else needs the machine: what is measured is processor time."""
 
     def __init__(self, directory: Path, extra: tuple[str, ...] = ()) -> None:
-        super().__init__(directory, 1, extra)
+        super().__init__(directory, 1, ("--request-timeout-ms", "120000", *extra))  # for a busy machine
         self._files = directory / "holds"
         self._files.mkdir()
         (node,) = self.nodes.values()
@@ -56,6 +57,13 @@ class Watched(Cluster):
         """What is there in plain text."""
         async with self.http.get(self.url + path) as answer:
             return await answer.text()
+
+    async def key(self, role: str, *patterns: str) -> str:
+        """Make a tenant's access key, and return its Authorization header. From then on every request needs one."""
+        admin = await self.ok("n1", "POST", "/v1/keys", {"roles": ["admin"]})
+        wish = {"roles": [role], "queues": patterns}
+        made = await self.ok("n1", "POST", "/v1/keys", wish, Authorization=basic(admin["id"], admin["secret"]))
+        return basic(made["id"], made["secret"])
 
     def begin(self) -> None:
         """Forget what was measured until now."""

@@ -1,0 +1,16 @@
+"""A send that pushes 1,000 messages in as many groups into a dead-letter queue, and a transaction that nacks 1,000."""
+
+from __future__ import annotations
+
+from tests.holds.batches import BATCH, REASON, receive, unlike
+from tests.holds.watch import Watched
+
+
+async def attack(node: Watched) -> None:
+    settings = {"fifo": True, "dead_letter_queue": "dead", "messages_max": BATCH, "overflow": "dead_letter"}
+    await node.ok("n1", "PUT", "/v1/queues/dead", {"fifo": True})
+    await node.ok("n1", "PUT", "/v1/queues/q", settings)
+    for batch in range(2):
+        await node.ok("n1", "POST", "/v1/queues/q/messages", unlike(batch))
+    nack = {"queue": "q", "receipts": await receive(node, "q", BATCH), "reason": REASON, "give_up": True}
+    await node.ok("n1", "POST", "/v1/transactions", {"nacks": [nack]})

@@ -1,0 +1,21 @@
+"""Transactions with 250 of the largest notes, and twenty acks at once with 1,000 small ones."""
+
+from __future__ import annotations
+
+import asyncio
+
+from tests.holds.batches import BATCH, HOUR_MS, receive
+from tests.holds.watch import Watched
+
+
+async def attack(node: Watched) -> None:
+    await node.ok("n1", "PUT", "/v1/queues/q", {})
+    batches = []
+    for _ in range(20):
+        await node.ok("n1", "POST", "/v1/queues/q/messages", {"messages": [{"body": "x"}] * BATCH})
+        batches.append(await receive(node, "q", BATCH))
+    for receipts in (batch[:250] for batch in batches[:3]):
+        step = {"queue": "q", "receipts": receipts, "lease_ms": HOUR_MS, "notes": dict.fromkeys(receipts, "n" * 65536)}
+        await node.ok("n1", "POST", "/v1/transactions", {"extends": [step]})
+    acks = [{"receipts": receipts, "notes": dict.fromkeys(receipts, "n")} for receipts in batches]
+    await asyncio.gather(*(node.ok("n1", "POST", "/v1/queues/q/ack", ack) for ack in acks))

@@ -1,0 +1,19 @@
+"""Ten nacks at once of 1,000 messages in as many groups, into a dead-letter queue."""
+
+from __future__ import annotations
+
+import asyncio
+
+from tests.holds.batches import BATCH, REASON, receive, unlike
+from tests.holds.watch import Watched
+
+
+async def attack(node: Watched) -> None:
+    await node.ok("n1", "PUT", "/v1/queues/dead", {"fifo": True})
+    await node.ok("n1", "PUT", "/v1/queues/q", {"fifo": True, "attempts_max": 1, "dead_letter_queue": "dead"})
+    nacks = []
+    for batch in range(10):
+        await node.ok("n1", "POST", "/v1/queues/q/messages", unlike(batch))
+        nacks.append({"receipts": await receive(node, "q", BATCH), "reason": REASON})
+    node.begin()
+    await asyncio.gather(*(node.ok("n1", "POST", "/v1/queues/q/nack", nack) for nack in nacks))
