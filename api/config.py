@@ -192,7 +192,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     ] = ""
     trace_percent: Annotated[
         float,
-        # A span costs about as much as a request: all of them would halve what a gateway serves.
+        # Spans cost a gateway time, and a queue has many requests.
         _setting("Share that is traced of requests and messages that come without a trace.", ge=0, le=100),
     ] = 1
     log_format: Annotated[Literal["json", "console"], _setting("Log lines for programs or for people.")] = "json"

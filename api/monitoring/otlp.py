@@ -10,6 +10,7 @@ import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+import structlog
 from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
 from opentelemetry.sdk.resources import OTELResourceDetector, Resource
 from opentelemetry.sdk.trace import TracerProvider
@@ -33,9 +34,13 @@ class _Complaints(logging.Handler):
     def __init__(self) -> None:
         super().__init__()
         self._rarely = Rarely("spans cannot be exported")
+        self._context = structlog.contextvars.get_contextvars()
+        """The names of node and process, which the SDK's thread does not inherit."""
 
     def emit(self, record: logging.LogRecord) -> None:
-        self._rarely.warn(cause=record.getMessage(), remedy="see whether --otlp-url takes OTLP over HTTP")
+        self._rarely.warn(
+            cause=record.getMessage(), remedy="see whether --otlp-url takes OTLP over HTTP", **self._context
+        )
 
 
 @contextmanager

@@ -9,6 +9,7 @@ from collections.abc import Sequence
 
 import msgspec
 from aiohttp import web
+from aiohttp.typedefs import Middleware
 
 from trimaran.api.access.audit import AUDIT, Audit
 from trimaran.api.access.authentication import KEYS, KeyRing, admit
@@ -18,7 +19,7 @@ from trimaran.api.aws import endpoint
 from trimaran.api.console.pages import OPEN, add_console
 from trimaran.api.http.decoder import BESIDE, Beside
 from trimaran.api.http.drain import DRAIN, LINGER_S, Drain
-from trimaran.api.http.familiar import Heads, Middleware
+from trimaran.api.http.familiar import Heads
 from trimaran.api.http.meter import METER, Meter, measured
 from trimaran.api.http.problem import tell_problems
 from trimaran.api.http.request import SETTINGS, HttpSettings

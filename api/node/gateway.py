@@ -10,9 +10,9 @@ import sys
 import msgspec
 import structlog
 import uvloop
+from aiohttp.typedefs import Middleware
 
 from trimaran.api.config import Address, Config
-from trimaran.api.http.familiar import Middleware
 from trimaran.api.http.memory_budget import default_bytes
 from trimaran.api.http.request import HttpSettings, prepare
 from trimaran.api.node.app import HttpServer

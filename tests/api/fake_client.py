@@ -9,9 +9,9 @@ from typing import Any
 
 import msgspec
 from aiohttp import ClientSession, TCPConnector
+from aiohttp.typedefs import Middleware
 
 from tests.cluster.routed import due, routed
-from trimaran.api.http.familiar import Middleware
 from trimaran.api.http.memory_budget import Traffic
 from trimaran.api.http.request import HttpSettings
 from trimaran.api.http.server import GuardedServer

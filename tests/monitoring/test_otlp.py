@@ -70,3 +70,4 @@ async def test_spans_arrive_and_a_collector_that_fails_or_hangs_harms_nobody(tmp
             assert await asyncio.to_thread(node.process.wait, PATIENCE_S) == 0
     lines = [json.loads(line) for line in node.log.read_text().splitlines()]
     assert not [line for line in lines if line["level"] in ("error", "critical")]
+    assert {line["node"] for line in lines} == {"n1"}
