@@ -37,7 +37,7 @@ from trimaran.storage.properties import decode_properties
 
 SPANS_PER_S_MAX = 1000
 """Spans of one gateway. Clients decide what is sampled, and must not be able to spend its core on that."""
-SPANS_AT_ONCE_MAX = 200
+SPANS_AT_ONCE_MAX = 100
 """Spans in a burst: a receive of a thousand traced messages must not hold the loop."""
 X_RAY_CHARACTERS_MAX = 256
 """Characters of an X-Ray header that are read: its ids come first, and a message's may be of any length."""
@@ -120,7 +120,7 @@ class Spans:
     ) -> list[Link]:
         """Record a request's span if it is sampled, and return a link to it."""
         parent = read_parent(request.headers.get(TRACEPARENT), request.headers.get(TRACE_HEADER, ""))
-        if not self._takes(parent):
+        if not (self._is_sampled(parent) and self._spend()):
             return []
         status = ABANDONED if response is None else response.status
         about: dict[str, str | int] = {"http.request.method": request.method, "http.response.status_code": status}
@@ -146,8 +146,10 @@ class Spans:
             return
         now_ns = time.time_ns()
         for parent, delivery in _by_parent(reply.outcome, reply.block):
-            if not self._takes(parent):
+            if not self._is_sampled(parent):
                 continue
+            if not self._spend():
+                return
             about = _about(queue) | {
                 "messaging.message.id": str(delivery.message_id),
                 "messaging.batch.message_count": delivery.count,
@@ -157,10 +159,12 @@ class Spans:
             name = f"waited in {queue}"
             self._tracer.start_span(name, _context(parent), SpanKind.INTERNAL, about, links, sent_ns).end(now_ns)
 
-    def _takes(self, parent: Parent | None) -> bool:
+    def _is_sampled(self, parent: Parent | None) -> bool:
         """Decide whether a span is recorded. The SDK's samplers would cost as much for those that are not."""
-        if not (random.random() < self._share if parent is None else parent.is_sampled):
-            return False
+        return random.random() < self._share if parent is None else parent.is_sampled
+
+    def _spend(self) -> bool:
+        """Count a span, if the limits allow one more."""
         now_s = self._monotonic()
         self._allowed = min(SPANS_AT_ONCE_MAX, self._allowed + (now_s - self._counted_s) * SPANS_PER_S_MAX)
         self._counted_s = now_s

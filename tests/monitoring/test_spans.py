@@ -123,7 +123,7 @@ async def test_only_a_failure_of_the_cluster_is_an_error() -> None:
 async def test_clients_cannot_have_more_spans_made_than_the_limits_allow() -> None:
     async with traced() as (node, recorded):
         await ask(node, "POST", SEND, batch(*map(parent, range(1, 1001))))
-        for now_s, allowed in ((60, SPANS_AT_ONCE_MAX), (60.125, SPANS_PER_S_MAX / 8)):
+        for now_s, allowed in ((60, SPANS_AT_ONCE_MAX), (60.0625, SPANS_PER_S_MAX // 16)):
             recorded.now_s = now_s
             assert len((await ask(node, "POST", RECEIVE, {"max": 500}))["messages"]) == 500
             assert len(recorded.take()) == allowed
