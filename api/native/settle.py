@@ -23,7 +23,7 @@ from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.limits import NOTE_BYTES_MAX, REASON_BYTES_MAX
 from trimaran.storage.operations.settle import Ack, Claim, Extend, Nack, Settled
 
-NACKS_AT_ONCE = 200
+NACKS_AT_ONCE = 100
 """Messages that one operation nacks: one that moves to a dead-letter queue costs several times as much as an ack."""
 
 Reason = Annotated[str, text(REASON_BYTES_MAX, least=0)]

@@ -51,8 +51,8 @@ def cost_of(operation: Operation, compares: Callable[[str], bool], spread: Calla
         case Ack() | Extend():
             records = [1 if claim.count == 1 else spread(operation.queue, claim) for claim in operation.claims]
             return sum(records) + len(operation.notes)
-        case Nack():
-            return sum(claim.count for claim in operation.claims)
+        case Nack():  # each may change a dead-letter queue as well
+            return 2 * sum(claim.count for claim in operation.claims)
         case Transaction():
             return sum(cost_of(step, compares, spread) for step in operation.steps)
         case Keyed():

@@ -80,7 +80,7 @@ def test_dear_operations_fill_an_entry_sooner(trio: Trio, entries: list[machine.
     assert max(len(entry.applied) for entry in entries) == ENTRY_COST_MAX // 100
 
 
-@pytest.mark.parametrize(("settle", "key", "together"), [(Ack, "", 5), (Ack, "k", 2), (Nack, "", 2)])
+@pytest.mark.parametrize(("settle", "key", "together"), [(Ack, "", 5), (Ack, "k", 2), (Nack, "", 1)])
 def test_a_claim_costs_as_much_as_the_records_that_it_changes(
     trio: Trio, entries: list[machine.Result], settle: type[Ack | Nack], key: str, together: int
 ) -> None:

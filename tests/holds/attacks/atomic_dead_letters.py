@@ -7,8 +7,8 @@ from tests.holds.watch import Watched
 
 
 async def attack(node: Watched) -> None:
-    settings = {"fifo": True, "dead_letter_queue": "dead", "messages_max": BATCH, "overflow": "dead_letter"}
-    await node.ok("n1", "PUT", "/v1/queues/dead", {"fifo": True})
+    settings = {"fair": True, "dead_letter_queue": "dead", "messages_max": BATCH, "overflow": "dead_letter"}
+    await node.ok("n1", "PUT", "/v1/queues/dead", {"fair": True})
     await node.ok("n1", "PUT", "/v1/queues/q", settings)
     for batch in range(2):
         await node.ok("n1", "POST", "/v1/queues/q/messages", unlike(batch))

@@ -21,4 +21,5 @@ async def attack(node: Watched) -> None:
     await asyncio.gather(*(node.ok("n1", "GET", "/v1/search?text=q") for _ in range(20)))
     await node.text("/metrics")
     key = await node.key("consumer", *(f"*-*own{number}*" for number in range(16)))
-    await node.ok("n1", "GET", "/v1/queues", Authorization=key)
+    for _ in range(2):  # a pass is measured when it ends, which may be after its answer has come
+        await node.ok("n1", "GET", "/v1/queues", Authorization=key)
