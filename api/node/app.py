@@ -5,9 +5,11 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections import ChainMap
+from collections.abc import Sequence
 
 import msgspec
 from aiohttp import web
+from aiohttp.typedefs import Middleware
 
 from trimaran.api.access.audit import AUDIT, Audit
 from trimaran.api.access.authentication import KEYS, KeyRing, admit
@@ -40,9 +42,9 @@ MIDDLEWARES = (endpoint.face, measured, tell_problems, admit(ChainMap(RIGHTS, OP
 """What every request passes on its way to a handler."""
 
 
-def application(client: Client, settings: HttpSettings) -> web.Application:
-    """The application: every route of this node."""
-    app = web.Application(middlewares=MIDDLEWARES, client_max_size=settings.request_bytes_max)
+def application(client: Client, settings: HttpSettings, around: Sequence[Middleware] = ()) -> web.Application:
+    """The application: every route of this node. `around`: what requests pass before all else."""
+    app = web.Application(middlewares=(*around, *MIDDLEWARES), client_max_size=settings.request_bytes_max)
     app[CLIENT] = client
     app[BESIDE] = beside = Beside()
     app.on_cleanup.append(lambda _: beside.close())
@@ -67,11 +69,17 @@ def application(client: Client, settings: HttpSettings) -> web.Application:
 class HttpServer:
     """Serves the application on one address until closed."""
 
-    def __init__(self, client: Client, settings: HttpSettings, certificate: Certificate | None = None) -> None:
+    def __init__(
+        self,
+        client: Client,
+        settings: HttpSettings,
+        certificate: Certificate | None = None,
+        around: Sequence[Middleware] = (),
+    ) -> None:
         """With a `certificate`, HTTPS is served, and nothing else."""
-        app = application(client, settings)
+        app = application(client, settings, around)
         self._drain, self.meter = app[DRAIN], app[METER]
-        self._runner = GuardedRunner(app, settings, self._drain, self.meter, Heads(*MIDDLEWARES))
+        self._runner = GuardedRunner(app, settings, self._drain, self.meter, Heads(*app.middlewares))
         self._certificate = certificate
         self._patience = {"handshake_s": settings.header_timeout_ms / 1000, "unread_s": settings.body_timeout_ms / 1000}
         self._port: HttpsPort | None = None

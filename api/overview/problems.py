@@ -156,15 +156,51 @@ def _names(names: list[str]) -> str:
     return ", ".join(names[:3]) + (f" and {len(names) - 3} others" if len(names) > 3 else "")
 
 
-async def find_problems(request: web.Request) -> list[Finding]:
-    """Find all that is wrong and that the request's key may know, worst first. Raises `Problem`."""
-    found = [*request.config_dict[CLIENT].problems()]
+class Problems:
+    """The worst problems of each kind, and how many there are."""
+
+    def __init__(self, found: list[Finding]) -> None:
+        self.worst: list[Finding] = []
+        self.counts: Counter[tuple[str, Severity]] = Counter()
+        """By code and severity."""
+        self.add(found)
+
+    def add(self, found: list[Finding]) -> None:
+        """Count these, and keep those that are among the worst."""
+        self.counts.update((each.code, each.severity) for each in found)
+        ranked, alike = worst_first(self.worst + found), Counter[str]()
+        self.worst = []
+        for each in ranked:
+            alike[each.code] += 1
+            if alike[each.code] <= ALIKE_MAX:
+                self.worst.append(each)
+
+    @property
+    def more(self) -> dict[str, int]:
+        """The number of those that were not kept, by code."""
+        alike = Counter[str]()
+        for (code, _), count in self.counts.items():
+            alike[code] += count
+        return {code: count - ALIKE_MAX for code, count in alike.items() if count > ALIKE_MAX}
+
+
+async def find_problems(request: web.Request) -> Problems:
+    """Find all that is wrong and that the request's key may know. Raises `Problem`."""
     try:
-        found += await queue_problems(await visible_queues(request), time.time_ns() // 1_000_000)
+        queues = await visible_queues(request)
     except ClusterError as error:
-        remedy = "Ask another node, or wait: GET /readyz?verbose=1 says what this one lacks."
-        found.append(Finding("queues-unknown", "note", f"Queues cannot be looked at here: {error.detail}", remedy))
-    return worst_first(found)
+        return without_queues(request.config_dict[CLIENT], error)
+    problems = Problems(request.config_dict[CLIENT].problems())
+    async for some in in_turns(await queue_problems(queues, time.time_ns() // 1_000_000)):
+        problems.add(list(some))
+    return problems
+
+
+def without_queues(client: Client, error: ClusterError) -> Problems:
+    """List what is wrong when the node's replica does not answer."""
+    remedy = "Ask another node, or wait: GET /readyz?verbose=1 says what this one lacks."
+    unknown = Finding("queues-unknown", "note", f"Queues cannot be looked at here: {error.detail}", remedy)
+    return Problems([*client.problems(), unknown])
 
 
 async def keep_dates(client: Client) -> None:
@@ -191,15 +227,8 @@ def problem_out(found: Finding) -> ProblemFoundOut:
 
 async def get_problems(request: web.Request) -> web.Response:
     """What is wrong, worst first, since when, and what to do."""
-    told: list[ProblemFoundOut] = []
-    counts: Counter[str] = Counter()
-    async for some in in_turns(await find_problems(request)):
-        for found in some:
-            counts[found.code] += 1
-            if counts[found.code] <= ALIKE_MAX:
-                told.append(problem_out(found))
-    more = {code: count - ALIKE_MAX for code, count in counts.items() if count > ALIKE_MAX}
-    return answer(request, ProblemsOut(told, more))
+    problems = await find_problems(request)
+    return answer(request, ProblemsOut([problem_out(found) for found in problems.worst], problems.more))
 
 
 ROUTES = (Route("GET", "/v1/problems", get_problems, Right.OBSERVE, None, {200: ProblemsOut}),)

@@ -9,6 +9,7 @@ from typing import Any
 
 import msgspec
 from aiohttp import ClientSession, TCPConnector
+from aiohttp.typedefs import Middleware
 
 from tests.cluster.routed import due, routed
 from trimaran.api.http.memory_budget import Traffic
@@ -239,9 +240,9 @@ class Gateway:
 
 
 @asynccontextmanager
-async def gateway(**settings: Any) -> AsyncIterator[Gateway]:
-    client = FakeClient()
-    server = HttpServer(client, HttpSettings(**settings))
+async def gateway(client: FakeClient | None = None, *around: Middleware, **settings: Any) -> AsyncIterator[Gateway]:
+    client = client or FakeClient()
+    server = HttpServer(client, HttpSettings(**settings), around=around)
     port = await server.start("127.0.0.1", 0)
     async with ClientSession(f"http://127.0.0.1:{port}", connector=TCPConnector(limit=50)) as http:
         try:
