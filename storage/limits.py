@@ -247,8 +247,14 @@ UNIQUE_LOOKS_MAX = 4
 """Messages with the same key, the newest first, that a unique one is compared with: dead ones may be many, and a batch
 has a thousand keys."""
 
-GIVE_WAY_STEPS_MAX = 1000
-"""Chunks that a send to a full queue looks through for messages that may give way: bounds its work."""
+GIVE_WAY_STEPS_MAX = 1024
+"""Chunks that the sends of one entry look through for messages that may give way in full queues: bounds their work."""
+
+GIVE_WAY_OWN_CHUNKS = 2
+"""Chunks that each send looks through besides, so that an ordinary one never depends on what others have left."""
+
+DEAD_LETTER_STEPS = 4
+"""Steps that a chunk counts for if its messages move to a dead-letter queue, and are not just dropped."""
 
 WAIT_MS_MAX = 20_000
 """How long a receive may wait for messages: long polls end before proxies end them."""
@@ -270,6 +276,9 @@ QUEUE_PAUSE_MS = 60 * 1000
 
 TOPIC_DEDUP_MS = 5 * 60 * 1000
 """How long a plain queue without a window of its own knows the dedup ids of what comes by a fifo topic: as with SNS."""
+
+TRANSACTION_NACKS_MAX = 100
+"""Messages that one transaction nacks: each may move to a dead-letter queue, and all in one tick."""
 
 TRANSACTION_MESSAGES_MAX = BATCH_MESSAGES_MAX
 """Messages that one transaction settles and sends in all: as many as any other operation may touch."""

@@ -175,7 +175,11 @@ REFUSALS: dict[str, tuple[int, str, str]] = {
         "The last admin's key goes last",
         "Make another admin's key first, or revoke all others first.",
     ),
-    refusals.QUEUE_FULL: (507, "The queue is full", "Receive and ack messages, or raise its limits."),
+    refusals.QUEUE_FULL: (
+        507,
+        "The queue is full",
+        "Receive and ack messages, send fewer at once, or raise its limits.",
+    ),
     refusals.SETTING_FIXED: (
         409,
         "The setting of an existing queue cannot change",

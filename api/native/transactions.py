@@ -26,6 +26,7 @@ from trimaran.api.openapi.route import KEY, TRACEPARENT, Route
 from trimaran.storage.limits import (
     OPERATION_BYTES_MAX,
     TRANSACTION_MESSAGES_MAX,
+    TRANSACTION_NACKS_MAX,
     TRANSACTION_STEPS_MAX,
 )
 from trimaran.storage.operations import refusals
@@ -187,6 +188,10 @@ def _check_limits(steps: list[_Step], block_bytes: int) -> None:
     if messages > TRANSACTION_MESSAGES_MAX:
         detail = f"{messages} receipts and messages, at most {TRANSACTION_MESSAGES_MAX} are allowed"
         raise invalid("$", detail, "Make several transactions.", TRANSACTION_MESSAGES_MAX)
+    nacks = sum(count_messages(step.operation) for step in steps if isinstance(step.operation, Nack))
+    if nacks > TRANSACTION_NACKS_MAX:
+        detail = f"{nacks} receipts to nack, at most {TRANSACTION_NACKS_MAX} are allowed"
+        raise invalid("$.nacks", detail, "Nack the others by a request of their own.", TRANSACTION_NACKS_MAX)
     if block_bytes > OPERATION_BYTES_MAX - ENVELOPE_BYTES:
         raise too_large(OPERATION_BYTES_MAX)
 

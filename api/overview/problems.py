@@ -192,7 +192,7 @@ async def find_problems(request: web.Request) -> Problems:
         return without_queues(request.config_dict[CLIENT], error)
     problems = Problems(request.config_dict[CLIENT].problems())
     async for some in in_turns(await queue_problems(queues, time.time_ns() // 1_000_000)):
-        problems.add(list(some))
+        problems.add(some)
     return problems
 
 

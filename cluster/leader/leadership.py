@@ -158,7 +158,7 @@ class Leadership:
         cost_left = ENTRY_COST_MAX - len(chosen)
         while self._pending:
             request = next(iter(self._pending.values()))
-            cost = cost_of(request.operation, self._compares, self._spread)
+            cost = cost_of(request.operation, self._takes_singly, self._spread)
             if chosen and (bytes_left < len(request.raw) or cost_left < cost):
                 break
             del self._pending[request.session, request.seq]
@@ -182,7 +182,7 @@ class Leadership:
         self._matching.go_on()
         routed = self._router.routed
         while routed:
-            cost = cost_of(routed[0][0].operation, self._compares, self._spread)
+            cost = cost_of(routed[0][0].operation, self._takes_singly, self._spread)
             if chosen and (bytes_left < len(routed[0][0].raw) or cost_left < cost):
                 break
             request, refused = routed.popleft()
@@ -197,10 +197,13 @@ class Leadership:
         self._reads.ask_all(self.receives.lines.given_up(now_s))
         return chosen
 
-    def _compares(self, name: str) -> bool:
-        """Whether a queue compares what is sent to it with what was sent before."""
+    def _takes_singly(self, name: str) -> bool:
+        """Whether a queue compares each message with earlier ones, or may have to make room for each."""
         queue = find_queue(self._store, name)
-        return queue is not None and queue.settings.dedup_window_ms > 0 and queue.settings.dedup_by == "content"
+        if queue is None:
+            return False
+        settings = queue.settings
+        return settings.overflow != "reject" or (settings.dedup_window_ms > 0 and settings.dedup_by == "content")
 
     def _spread(self, name: str, claim: Claim) -> int:
         return spread(self._store, name, claim.message_id, claim.count)

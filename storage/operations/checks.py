@@ -33,16 +33,16 @@ def is_intact(operation: Operation, messages: memoryview) -> bool:
             return True
 
 
-def cost_of(operation: Operation, compares: Callable[[str], bool], spread: Callable[[str, Claim], int]) -> int:
+def cost_of(operation: Operation, takes_singly: Callable[[str], bool], spread: Callable[[str, Claim], int]) -> int:
     """Estimate how many messages, or runs of them, an operation changes one by one: each takes some 50 µs.
 
-    `compares` says whether a queue compares the bodies that are sent to it with earlier ones, `spread` over how many
+    `takes_singly` says whether a queue has work with each message that is sent to it, `spread` over how many
     records the messages of a claim lie. What receives take is bounded when they are applied, for nobody knows before
     how it lies.
     """
     match operation:
         case Send():
-            if compares(operation.queue):
+            if takes_singly(operation.queue):
                 return operation.count
             alone = (run.count if run.options.key or run.options.dedup_id else 1 for run in operation.runs)
             return max(1, sum(alone))
@@ -54,8 +54,8 @@ def cost_of(operation: Operation, compares: Callable[[str], bool], spread: Calla
         case Nack():  # each may change a dead-letter queue as well
             return 2 * sum(claim.count for claim in operation.claims)
         case Transaction():
-            return sum(cost_of(step, compares, spread) for step in operation.steps)
+            return sum(cost_of(step, takes_singly, spread) for step in operation.steps)
         case Keyed():
-            return cost_of(operation.operation, compares, spread)
+            return cost_of(operation.operation, takes_singly, spread)
         case _:
             return 1

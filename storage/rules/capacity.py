@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from trimaran.storage import keys
-from trimaran.storage.limits import GIVE_WAY_STEPS_MAX
+from trimaran.storage.limits import DEAD_LETTER_STEPS, GIVE_WAY_OWN_CHUNKS
 from trimaran.storage.operations.refusals import QUEUE_FULL, Refused
 from trimaran.storage.records import Queue
 from trimaran.storage.rules.blocks import Part
@@ -52,7 +52,10 @@ def _give_way(work: UnitOfWork, queue: Queue, count: int, size: int) -> list[tup
     excess_bytes = queue.bytes + size - settings.bytes_max if settings.bytes_max else 0
     leaving: list[tuple[OpenChunk, int, int]] = []
     left, left_bytes, start = 0, 0, 0
-    for _ in range(GIVE_WAY_STEPS_MAX):
+    steps = 1 if settings.overflow == "drop_oldest" else DEAD_LETTER_STEPS
+    for looked_at in range(GIVE_WAY_OWN_CHUNKS + work.give_way_left // steps):
+        if looked_at >= GIVE_WAY_OWN_CHUNKS:
+            work.give_way_left -= steps
         found = work.state.first(keys.chunk_prefix(queue.number), keys.u64(start))
         if found is None:
             return None

@@ -18,6 +18,7 @@ from trimaran.storage.keys import PRESENT
 from trimaran.storage.limits import (
     ENTRY_RECEIVE_BYTES_MAX,
     ENTRY_TAKES_MAX,
+    GIVE_WAY_STEPS_MAX,
     NOTES_FORGET_MAX,
     PIECES_MAX,
     SESSION_WINDOW_MS,
@@ -56,6 +57,8 @@ class UnitOfWork:
         """Runs of messages that they may take."""
         self.pieces_left = PIECES_MAX
         """Pieces that the entry's further operations may cut out of chunks, but for those that are changed."""
+        self.give_way_left = GIVE_WAY_STEPS_MAX
+        """Steps that the entry's further sends may take to make room in full queues."""
         self.forgets_left = NOTES_FORGET_MAX
         """Histories that may go for the entry's further notes."""
         self.serving: OpenGroup | None = None

@@ -6,6 +6,7 @@ import asyncio
 import html
 from collections.abc import Iterator
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -15,6 +16,7 @@ from tests.api.keys import basic, keyed_gateway, make_key
 from trimaran.api.cli.main import run
 from trimaran.api.overview import problems, queue_table
 from trimaran.api.overview.problems import WAITS_MS, queue_problems
+from trimaran.api.overview.turns import TURN_ITEMS
 from trimaran.cluster.client.problems import Finding
 from trimaran.storage.operations.queues import ListQueues, QueueInfo
 from trimaran.storage.settings import QueueSettings
@@ -133,16 +135,16 @@ async def test_of_many_alike_some_are_told_and_the_others_counted(
 
 
 async def test_others_are_served_while_many_problems_are_found(node: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
-    count, at_once = 4 * problems.AT_ONCE, list[int]()
+    count, at_once = 4 * TURN_ITEMS, list[int]()
 
     def many(*_: object) -> Iterator[Finding]:
         for number in range(count):
             asyncio.get_running_loop().call_soon(at_once.clear)
             at_once.append(number)
-            assert len(at_once) <= problems.AT_ONCE
+            assert len(at_once) <= TURN_ITEMS
             yield Finding("queue-waits", "warning", str(number), "", since_ms=count - number)
 
-    monkeypatch.setattr(problems, "queue_problems", many)
+    monkeypatch.setattr(problems, "queue_problems", AsyncMock(side_effect=many))
     answer = await ask(node, "GET", "/v1/problems")
     assert answer["problems"][0]["what"] == str(count - 1), "the one that has lasted longest"
     assert answer["more"] == {"queue-waits": count - problems.ALIKE_MAX}

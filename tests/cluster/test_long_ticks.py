@@ -15,6 +15,8 @@ from trimaran.storage.limits import (
     BATCH_MESSAGES_MAX,
     CHUNK_MESSAGES_MAX,
     ENTRY_COST_MAX,
+    GIVE_WAY_OWN_CHUNKS,
+    GIVE_WAY_STEPS_MAX,
     NOTE_BYTES_MAX,
     TIMER_STEPS_MAX,
 )
@@ -23,12 +25,13 @@ from trimaran.storage.operations.messages import AwaitFate
 from trimaran.storage.operations.queues import GetQueue, PutQueue, QueueInfo
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.refusals import DAMAGED, Refused
-from trimaran.storage.operations.send import Send
+from trimaran.storage.operations.send import Send, Sent
 from trimaran.storage.operations.settle import Ack, Claim, Nack, Settled
 from trimaran.storage.operations.timers import TimersRun
 from trimaran.storage.operations.transactions import Transaction
 from trimaran.storage.options import Options, Run
 from trimaran.storage.settings import QueueSettings
+from trimaran.storage.work.unit_of_work import UnitOfWork
 
 WAIT_MS = 20_000
 
@@ -156,3 +159,28 @@ def test_who_is_not_waited_for_any_more_is_never_proposed(trio: Trio) -> None:
     info = trio.do(GetQueue("q"))
     assert isinstance(info, QueueInfo)
     assert (info.ready, info.leased) == (1, 0)
+
+
+def fill_ring(trio: Trio, name: str, count: int, delay_ms: int = 0) -> None:
+    """Fill a queue that drops its oldest messages, with a chunk for each."""
+    trio.do(PutQueue(name, QueueSettings(messages_max=count, overflow="drop_oldest")))
+    runs = [Run(1, Options(key=str(number), delay_ms=delay_ms)) for number in range(count)]
+    assert isinstance(trio.do(Send(name, count, runs), batch(count)), Sent)
+
+
+def test_the_sends_of_an_entry_share_one_budget_for_making_room(trio: Trio) -> None:
+    fill_ring(trio, "stuck", 1000, delay_ms=600_000)
+    fill_ring(trio, "ordinary", 10)
+    with patch.object(UnitOfWork, "chunk", autospec=True, side_effect=UnitOfWork.chunk) as opened:
+        seqs = [trio.ask(Send(name, 1), batch(1)) for name in ["stuck"] * 20 + ["ordinary"]]
+        trio.run(STEP_S)
+    assert [type(trio.answer(seq)) for seq in seqs] == [Refused] * 20 + [Sent]
+    assert opened.call_count <= GIVE_WAY_STEPS_MAX + len(seqs) * GIVE_WAY_OWN_CHUNKS
+
+
+def test_large_sends_that_make_room_have_an_entry_each(trio: Trio) -> None:
+    for name in "ab":
+        fill_ring(trio, name, 1000)
+    seqs = [trio.ask(Send(name, 1000), batch(1000)) for name in "ab"]
+    trio.run(5 * STEP_S)
+    assert [type(trio.answer(seq)) for seq in seqs] == [Sent, Sent]

@@ -1,4 +1,4 @@
-"""A send that pushes 1,000 messages in as many groups into a dead-letter queue, and a transaction that nacks 1,000."""
+"""A send that pushes 256 messages in as many groups into a dead-letter queue, and a transaction that nacks 100."""
 
 from __future__ import annotations
 
@@ -10,7 +10,9 @@ async def attack(node: Watched) -> None:
     settings = {"fair": True, "dead_letter_queue": "dead", "messages_max": BATCH, "overflow": "dead_letter"}
     await node.ok("n1", "PUT", "/v1/queues/dead", {"fair": True})
     await node.ok("n1", "PUT", "/v1/queues/q", settings)
-    for batch in range(2):
-        await node.ok("n1", "POST", "/v1/queues/q/messages", unlike(batch))
-    nack = {"queue": "q", "receipts": await receive(node, "q", BATCH), "reason": REASON, "give_up": True}
+    await node.ok("n1", "POST", "/v1/queues/q/messages", unlike(0))
+    await node.ok("n1", "GET", "/v1/queues/q")
+    node.begin()
+    await node.ok("n1", "POST", "/v1/queues/q/messages", {"messages": unlike(1)["messages"][:256]})
+    nack = {"queue": "q", "receipts": await receive(node, "q", 100), "reason": REASON, "give_up": True}
     await node.ok("n1", "POST", "/v1/transactions", {"nacks": [nack]})
