@@ -80,6 +80,7 @@ class ReplicaMetrics(msgspec.Struct):
 
     commits: transactions with something in them, each with fsync. replications: from when an own entry was proposed to
     when it was applied. elections: its steps, by name. handovers: begun by this replica as leader, by cause.
+    saves: of the state.
     """
 
     commits: Histogram = msgspec.field(default_factory=Histogram)
@@ -87,6 +88,7 @@ class ReplicaMetrics(msgspec.Struct):
     operations: int = 0
     elections: dict[str, int] = {}
     handovers: dict[str, int] = {}
+    saves: Histogram = msgspec.field(default_factory=Histogram)
 
 
 class ShardMetrics(msgspec.Struct):
@@ -100,6 +102,9 @@ class ShardMetrics(msgspec.Struct):
     first_index: int = 0
     last_index: int = 0
     store_bytes: int = 0
+    file_bytes: dict[str, int] = {}
+    """`store_bytes`, by kind of file."""
+    moved_bytes: int = 0
     room_bytes: int = 0
     queues: int = 0
     given_up: int = 0

@@ -132,6 +132,7 @@ class Shard:
             identity=store_name(config.shard, config.node, config.cluster),
             migrating=lambda old, new: _log.info("migrating the store", from_format=old, to_format=new),
             migrated=lambda done, of: _log.info("migrating the store goes on", copied_bytes=done, of_bytes=of),
+            saved=self._metrics.saves.observe,
         )
 
     def _make(self, membership: Membership, store: DiskStore, tally: Tally, ailing: str | None) -> Replica:
@@ -319,7 +320,9 @@ class Shard:
         shard = self._lifecycle.measure(self._meter.read(), self._peers.reached())
         shard.replica = self._metrics
         shard.refused = sum(port.refused for port in self._ports)
-        shard.store_bytes = 0 if self._lifecycle.store is None else self._lifecycle.store.used_bytes
+        if (store := self._lifecycle.store) is not None:
+            shard.store_bytes, shard.file_bytes = store.used_bytes, store.file_bytes
+            shard.moved_bytes = store.moved_bytes
         return shard
 
     # --- incoming connections -----------------------------------------------------------------------------------------

@@ -97,6 +97,18 @@ class Scrape:
         yield _gauge("trimaran_commit_index", "The last entry known to be committed.", value=shard.commit_index)
         yield _gauge("trimaran_applied_index", "The last entry applied here.", value=shard.applied_index)
 
+    def _store(self, shard: ShardMetrics) -> Iterator[Metric]:
+        yield _gauge("trimaran_store_bytes", "Size of the store's files.", value=shard.store_bytes)
+        files = _family("trimaran_store_file_bytes", "Size of the store's files, by kind.", "kind")
+        for kind, size in shard.file_bytes.items():
+            files.add_metric([kind], size)
+        yield files
+        moved = _counter("trimaran_log_moved_bytes", "Bytes that compaction has copied out of mostly dead files.")
+        moved.add_metric([], shard.moved_bytes)
+        yield moved
+        yield _histogram("trimaran_save_seconds", "Saves of the queues' state.", (), [((), shard.replica.saves)])
+        yield _gauge("trimaran_room_bytes", "How much more fits into the store.", value=shard.room_bytes)
+
     def _shard(self, shard: ShardMetrics) -> Iterator[Metric]:
         yield _gauge("trimaran_role", "1 for the replica's role.", {"role": shard.role})
         steps = _counter("trimaran_elections", "Steps of elections by this replica.", "step")
@@ -109,8 +121,7 @@ class Scrape:
         yield handovers
         yield _gauge("trimaran_first_index", "The first entry that can be sent to a peer.", value=shard.first_index)
         yield _gauge("trimaran_last_index", "The last entry of the journal.", value=shard.last_index)
-        yield _gauge("trimaran_store_bytes", "Size of the store's file.", value=shard.store_bytes)
-        yield _gauge("trimaran_room_bytes", "How much more fits into the store.", value=shard.room_bytes)
+        yield from self._store(shard)
         yield _gauge("trimaran_snapshot_failing", "1: a copy could not be had.", value=shard.taking_trouble)
         connected = _family("trimaran_peer_connected", "1: the member is reached.", "peer")
         behind = _family("trimaran_peer_behind_entries", "Entries that it lacks, as the leader knows.", "peer")

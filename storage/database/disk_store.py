@@ -104,7 +104,7 @@ class DiskStore:
     `bytes_max` is what may be used of the disk; with less than `reserve_bytes` of room messages are refused.
     `identity` names the replica; a directory that was first opened under another one is refused.
     `migrating(old, new)` is called before a store of an older format is migrated, and
-    `migrated(done_bytes, all_bytes)` now and then meanwhile.
+    `migrated(done_bytes, all_bytes)` now and then meanwhile. `saved(seconds)` is called after each save.
     Raises `UnusableError` (`DirectoryInUseError`, `NewerFormatError`, `OlderFormatError`, `WrongIdentityError`), which
     leaves everything as it is, and `StorageFailure`.
     """
@@ -118,7 +118,9 @@ class DiskStore:
         identity: str = "",
         migrating: Callable[[int, int], None] = lambda old, new: None,
         migrated: Callable[[int, int], None] = lambda done_bytes, all_bytes: None,
+        saved: Callable[[float], None] = lambda seconds: None,
     ) -> None:
+        self._saved = saved
         self._directory, self._bytes_max, self._reserve_bytes = directory, bytes_max, reserve_bytes
         self._failure: BaseException | None = None
         self._writing = False
@@ -356,7 +358,9 @@ class DiskStore:
     def _save(self) -> None:
         log, begun_s = self._log, time.monotonic()
         self._state.save(Saved(*self.applied, log.frame, log.own_values, self._state.saved.taken))
-        self._saving.saved(time.monotonic() - begun_s)
+        took_s = time.monotonic() - begun_s
+        self._saving.saved(took_s)
+        self._saved(took_s)
 
     def _see_to_room(self) -> None:
         """Hold the reserves, and give back what the saved state does not need."""
@@ -371,6 +375,17 @@ class DiskStore:
     def used_bytes(self) -> int:
         """Size of all files."""
         return self._log.used_bytes + self._state.file_bytes
+
+    @property
+    def file_bytes(self) -> dict[str, int]:
+        """Size of the files, by kind."""
+        spare_bytes = self._log.spares.used_bytes
+        return {"log": self._log.used_bytes - spare_bytes, "spare": spare_bytes, "state": self._state.file_bytes}
+
+    @property
+    def moved_bytes(self) -> int:
+        """Bytes that compaction has written since the store was opened."""
+        return self._housekeeping.moved_bytes
 
     @_guarded
     def room_bytes(self) -> int:

@@ -41,6 +41,8 @@ class Housekeeping:
         self._filling: BackgroundTask[None] | None = None
         self._moving: tuple[BackgroundTask[None], Move] | None = None
         self._rested_bytes, self._rested_s = 0, 0.0
+        self.moved_bytes = 0
+        """Size of all files that moves have written."""
 
     def step(self, room_bytes: int) -> None:
         """Do what is due. `room_bytes`: how much the store may still grow. Raises `OSError`, `DamageError`."""
@@ -64,6 +66,8 @@ class Housekeeping:
             self._log.finish_move(move)
             if move.kept is None:
                 self._rested_bytes, self._rested_s = used_bytes + used_bytes // REST, monotonic() + REST_S
+            else:
+                self.moved_bytes += move.size
             return
         is_short = room_bytes < max(used_bytes // SHORT, 2 * self._reserve_bytes)
         if monotonic() >= self._rested_s if is_short else used_bytes > max(MOVE_BYTES_MIN, self._rested_bytes):
