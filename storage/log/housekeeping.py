@@ -6,6 +6,7 @@ tasks.
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from math import inf
 from time import monotonic
 
@@ -25,11 +26,23 @@ SHORT = 5
 """Room is short when less than a fifth of what the log has in files is left beside it, or less than twice what is kept
 free for acks: below that messages are refused."""
 
-REST = 8
-"""After a move that found nothing to gain the files must grow by an eighth before the next, …"""
+REST_SHORT_S = 10.0
+"""Pause after a round of moves that has looked at all files and found nothing to gain, if room is short, …"""
 
-REST_S = 10.0
-"""… or this time must pass, if room is short."""
+REST_S, REST_ROUNDS = 30.0, 4
+"""… and if it is not: so long at least, and so many times what the round took. Looking in vain then takes a hundredth
+of a core, whatever waits, and none while nothing is applied."""
+
+
+@dataclass(slots=True)
+class _Round:
+    """Moves in a row that have found nothing to gain. `index`: the saved state's when the first of them began."""
+
+    index: int
+    began_s: float
+    looks: int = 0
+    ended_s: float | None = None
+    """When all files had been looked at."""
 
 
 class Housekeeping:
@@ -40,7 +53,7 @@ class Housekeeping:
         self._log, self._living, self._reserve_bytes = log, living, reserve_bytes
         self._filling: BackgroundTask[None] | None = None
         self._moving: tuple[BackgroundTask[None], Move] | None = None
-        self._rested_bytes, self._rested_s = 0, 0.0
+        self._round: _Round | None = None
         self.moved_bytes = 0
         """Size of all files that moves have written."""
 
@@ -57,24 +70,41 @@ class Housekeeping:
             self._filling = BackgroundTask("log-spares", self._log.spares.fill, FILLING)
 
     def _see_to_move(self, room_bytes: int) -> None:
-        used_bytes = self._log.used_bytes
         if self._moving is not None:
             task, move = self._moving
-            if not _is_over(task):
-                return
-            self._moving = None
-            self._log.finish_move(move)
-            if move.kept is None:
-                self._rested_bytes, self._rested_s = used_bytes + used_bytes // REST, monotonic() + REST_S
-            else:
-                self.moved_bytes += move.size
+            if _is_over(task):
+                self._finish(move)
             return
+        used_bytes = self._log.used_bytes
         is_short = room_bytes < max(used_bytes // SHORT, 2 * self._reserve_bytes)
-        if monotonic() >= self._rested_s if is_short else used_bytes > max(MOVE_BYTES_MIN, self._rested_bytes):
+        if (is_short or used_bytes > MOVE_BYTES_MIN) and not self._rests(is_short=is_short):
             found = self._log.start_move(self._living, is_short=is_short)
             if found is not None:
+                if self._round is None or self._round.ended_s is not None:
+                    self._round = _Round(self._living.index, monotonic())
                 share = 0.5 if is_short else 0.05
                 self._moving = (BackgroundTask("log-move", found.run, Pace(inf, share)), found)
+
+    def _finish(self, move: Move) -> None:
+        assert self._round is not None
+        self._moving = None
+        self._log.finish_move(move)
+        if move.kept is not None:
+            self.moved_bytes += move.size
+            self._round = None
+            return
+        self._round.looks += 1
+        if self._round.looks >= move.looks_for_all:
+            self._round.ended_s = monotonic()
+
+    def _rests(self, *, is_short: bool) -> bool:
+        last = self._round
+        if last is None or last.ended_s is None:
+            return False
+        rested_s = monotonic() - last.ended_s
+        if is_short:
+            return rested_s < REST_SHORT_S
+        return rested_s < max(REST_S, REST_ROUNDS * (last.ended_s - last.began_s)) or self._living.index == last.index
 
     def close(self) -> None:
         """End what runs, and wait for it."""

@@ -55,6 +55,8 @@ class Move:
         self.size = size
         self.held: Set[Home] = sources.keys()
         """Files that must stay: until it is known which are moved, all."""
+        self.looks_for_all = -(-len(sources) // LOOKS_MAX)
+        """Number of moves after which each file has been counted."""
         self.kept: Kept | None = None
         """The new file, once it is whole. There is none if there was nothing to gain."""
 
