@@ -74,8 +74,9 @@ pictures: $(VENV)/ready
 	$(BIN)/python -m tests.console.pictures
 
 MINUTES ?= 10
+BACKLOG_GIB ?= 0
 soak: $(VENV)/ready
-	$(BIN)/python -m tests.chaos.soak --minutes $(MINUTES)
+	$(BIN)/python -m tests.chaos.soak --minutes $(MINUTES) --backlog-gib $(BACKLOG_GIB)
 
 EXAMPLES ?= 100
 fuzz: $(VENV)/ready

@@ -2,6 +2,7 @@
 
 Nobody may ask for an election, no request may fail, and nothing may be lost, come twice or be damaged, however long it
 goes on. Rounds of `trimaran bench`'s stream follow one another: single messages, small batches and large ones.
+With `--backlog-gib` the load is a paced backlog instead, and memory, latency and files are judged, too.
 """
 
 from __future__ import annotations
@@ -12,11 +13,15 @@ import os
 import sys
 import tempfile
 import time
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from itertools import cycle
 from pathlib import Path
 
+from benchmarks.sizes.traffic import GIB, MIB
 from tests.chaos.run import say
+from tests.chaos.soak_backlog import CYCLES, STAGES, Backlog, judge
 from tests.processes.nodes import Cluster
 from trimaran.api.bench.load import Bench, BenchError, Plan
 from trimaran.cluster.election_log import ELECTION_STEPS
@@ -25,7 +30,6 @@ QUEUE = "soak"
 CONNECTIONS = 64
 BATCHES = {1: 20_000, 10: 50_000, 100: 100_000}
 """Messages of a round, by how many are sent at once: each takes some ten seconds on two cores."""
-MIB = 1024 * 1024
 
 
 @dataclass(slots=True)
@@ -53,25 +57,44 @@ class Soak:
         """Load it for so long, and to the end of the last round."""
         began_s, soaked = time.monotonic(), self.soaked
         await self._cluster.ok("n1", "PUT", f"/v1/queues/{QUEUE}", {})
+        async with self._without_elections():
+            for batch, messages in cycle(BATCHES.items()):
+                await self._round(batch, max(batch, int(messages * self._scale)))
+                soaked.seconds = time.monotonic() - began_s
+                soaked.memory_mib.append(self._memory_mib())
+                say(
+                    f"[{soaked.seconds:5.0f} s] {soaked.messages:,} messages, {soaked.messages / soaked.seconds:,.0f} "
+                    f"a second, {soaked.memory_mib[-1]:.0f} MiB"
+                )
+                if soaked.seconds >= seconds or soaked.troubles:
+                    break
+        return soaked
+
+    async def run_backlog(self, seconds: float, peak_bytes: float) -> Backlog:
+        """Have a backlog grow to `peak_bytes` and shrink again, several times in so long."""
+        backlog = Backlog([node.url for node in self._cluster.nodes.values()], peak_bytes)
+        async with self._without_elections():
+            try:
+                await backlog.run(seconds)
+            except (BenchError, OSError) as error:
+                self.soaked.troubles.append(f"a request failed: {error}")
+            finally:
+                for flow in backlog.flows:
+                    flow.close()
+        return backlog
+
+    @asynccontextmanager
+    async def _without_elections(self) -> AsyncIterator[None]:
+        """Count it as trouble if anybody so much as asks for an election meanwhile."""
         terms = await self._terms()
         heard = {node.log: node.log.stat().st_size for node in self._cluster.nodes.values()}
-        for batch, messages in cycle(BATCHES.items()):
-            await self._round(batch, max(batch, int(messages * self._scale)))
-            soaked.seconds = time.monotonic() - began_s
-            soaked.memory_mib.append(self._memory_mib())
-            say(
-                f"[{soaked.seconds:5.0f} s] {soaked.messages:,} messages, {soaked.messages / soaked.seconds:,.0f} a "
-                f"second, {soaked.memory_mib[-1]:.0f} MiB"
-            )
-            if soaked.seconds >= seconds or soaked.troubles:
-                break
+        yield
         if (now := await self._terms()) != terms:
-            soaked.troubles.append(f"terms were {terms} and are {now}")
+            self.soaked.troubles.append(f"terms were {terms} and are {now}")
         for log, size in heard.items():
             said = log.read_bytes()[size:].decode(errors="replace").splitlines()
             asked = [line for line in said if any(step in line for step in ELECTION_STEPS.values())]
-            soaked.troubles += [f"{log.stem}: {line}" for line in asked]
-        return soaked
+            self.soaked.troubles += [f"{log.stem}: {line}" for line in asked]
 
     async def _round(self, batch: int, messages: int) -> None:
         urls = [node.url for node in self._cluster.nodes.values()]
@@ -110,27 +133,44 @@ class Soak:
         return pages * os.sysconf("SC_PAGE_SIZE") / MIB
 
 
-async def soak(directory: Path, seconds: float) -> Soaked:
-    """Start a cluster in `directory` and load it."""
-    async with Cluster(directory) as cluster:
-        await cluster.leader()
-        return await Soak(cluster).run(seconds)
-
-
-def main() -> int:
-    parser = argparse.ArgumentParser(prog="python -m tests.chaos.soak", description=__doc__)
-    parser.add_argument("--minutes", type=float, default=10)
-    with tempfile.TemporaryDirectory(prefix="trimaran-soak-") as directory:
-        soaked = asyncio.run(soak(Path(directory), 60 * parser.parse_args().minutes))
+async def _full_load(soak: Soak, seconds: float) -> list[str]:
+    soaked = await soak.run(seconds)
     say(
         f"{soaked.rounds} rounds, {soaked.messages:,} messages, {soaked.requests:,} requests in "
         f"{soaked.seconds / 60:.1f} minutes; the slowest message took {soaked.end_to_end_max_ms:,.0f} ms; memory "
         f"{soaked.memory_mib[0]:.0f} MiB after the first round, {soaked.memory_mib[-1]:.0f} MiB after the last"
     )
-    for trouble in soaked.troubles:
+    return soaked.troubles
+
+
+async def _paced_load(soak: Soak, seconds: float, peak_bytes: float) -> list[str]:
+    backlog = await soak.run_backlog(seconds, peak_bytes)
+    flows = backlog.flows
+    say(f"{sum(flow.acked for flow in flows):,} messages, {sum(flow.requests for flow in flows):,} requests")
+    findings = judge(backlog.samples) if len(backlog.samples) == CYCLES * 2 * STAGES else []
+    for finding, _ in findings:
+        say(finding)
+    return soak.soaked.troubles + [finding for finding, is_fine in findings if not is_fine]
+
+
+async def _troubles(directory: Path, seconds: float, peak_bytes: float) -> list[str]:
+    async with Cluster(directory) as cluster:
+        await cluster.leader()
+        soak = Soak(cluster)
+        return await (_paced_load(soak, seconds, peak_bytes) if peak_bytes else _full_load(soak, seconds))
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="python -m tests.chaos.soak", description=__doc__)
+    parser.add_argument("--minutes", type=float, default=10)
+    parser.add_argument("--backlog-gib", type=float, default=0, help="the peak; three times as much is on the disk")
+    options = parser.parse_args()
+    with tempfile.TemporaryDirectory(prefix="trimaran-soak-") as directory:
+        troubles = asyncio.run(_troubles(Path(directory), 60 * options.minutes, options.backlog_gib * GIB))
+    for trouble in troubles:
         say(f"TROUBLE {trouble}")
-    say("FAILED" if soaked.troubles else "no election, no failed request, nothing lost")
-    return 1 if soaked.troubles else 0
+    say("FAILED" if troubles else "no election, no failed request, nothing lost")
+    return 1 if troubles else 0
 
 
 if __name__ == "__main__":

@@ -1,0 +1,1 @@
+"""Behaviour at large sizes: backlogs, full disks, a wiped node, many idle consumers."""

@@ -1,0 +1,118 @@
+"""Paced, checked traffic of any length, and the nodes' metrics."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import time
+from collections.abc import AsyncIterator
+from itertools import count
+from typing import Any
+
+import msgspec
+
+from trimaran.api.bench.connection import Connection
+from trimaran.api.bench.load import BenchError
+
+KIB, MIB, GIB = 1 << 10, 1 << 20, 1 << 30
+NUMBER_BYTES = 8
+
+
+class RefusedError(BenchError):
+    """A request was answered with an error."""
+
+    def __init__(self, path: str, status: int, content: bytes) -> None:
+        super().__init__(f"{path} was refused with {status}: {content[:300]!r}")
+        self.status = status
+
+
+class Flow:
+    """The only producer and consumer of a queue, one request at a time. Nothing is tried twice.
+
+    Bodies are numbered and must come in order, so the check takes no memory however many wait.
+    """
+
+    def __init__(self, url: str, queue: str, body_bytes: int = KIB) -> None:
+        self._url, self._path = url, f"/v1/queues/{queue}"
+        self._tail = random.Random(queue).randbytes(body_bytes - NUMBER_BYTES)
+        self._connection: Connection | None = None
+        self.body_bytes = body_bytes
+        self.sent = self.acked = self.requests = 0
+
+    @classmethod
+    async def create(cls, url: str, queue: str, body_bytes: int = KIB) -> Flow:
+        """Create the queue."""
+        flow = cls(url, queue, body_bytes)
+        await flow.request("PUT", "", {})
+        return flow
+
+    @property
+    def waiting(self) -> int:
+        """Number of messages in the queue."""
+        return self.sent - self.acked
+
+    async def send(self, messages: int = 1) -> float:
+        """Send a batch, and return the seconds that it took."""
+        batch = [{"body": body} for body in self._bodies(self.sent, messages)]
+        began_s = time.perf_counter()
+        await self.request("POST", "/messages", {"messages": batch})
+        self.sent += messages
+        return time.perf_counter() - began_s
+
+    async def consume(self, messages: int = 1) -> float:
+        """Receive, check and ack a batch, and return the seconds that it took. Raises `BenchError`."""
+        began_s = time.perf_counter()
+        came = (await self.request("POST", "/receive", {"max": messages}))["messages"]
+        if not came or [each["body"] for each in came] != self._bodies(self.acked, len(came)):
+            raise BenchError(f"{self._path}: messages from number {self.acked} on are lost, doubled or damaged")
+        await self.request("POST", "/ack", {"receipts": [each["receipt"] for each in came]})
+        self.acked += len(came)
+        return time.perf_counter() - began_s
+
+    async def drain(self, batch: int = 1_000) -> None:
+        """Consume all that waits."""
+        while self.waiting:
+            await self.consume(batch)
+
+    def close(self) -> None:
+        """Close the connection; the next request opens another."""
+        if self._connection is not None:
+            self._connection.close()
+
+    def _bodies(self, first: int, messages: int) -> list[bytes]:
+        return [number.to_bytes(NUMBER_BYTES) + self._tail for number in range(first, first + messages)]
+
+    async def request(self, method: str, action: str, document: Any) -> Any:
+        """Make any request of the queue, unchecked. Raises `RefusedError`."""
+        if self._connection is None or not self._connection.is_open:
+            self._connection = await Connection.open(self._url)
+        path, content = self._path + action, msgspec.msgpack.encode(document)
+        answer = await self._connection.request(method, path, content, "application/msgpack")
+        self.requests += 1
+        if answer.status >= 300:
+            raise RefusedError(path, *answer)
+        return msgspec.msgpack.decode(answer.content)
+
+
+async def paced(per_s: float, steps: int | None = None) -> AsyncIterator[int]:
+    """Count at a steady rate, without end unless `steps` is given. Steps that are late are made up for."""
+    began_s = time.monotonic()
+    for step in count() if steps is None else range(steps):
+        await asyncio.sleep(began_s + step / per_s - time.monotonic())
+        yield step
+
+
+async def metrics(url: str) -> dict[str, float]:
+    """Fetch a node's metrics, by name and labels, without `trimaran_`."""
+    connection = await Connection.open(url)
+    try:
+        lines = (await connection.request("GET", "/metrics")).content.decode().splitlines()
+    finally:
+        connection.close()
+    samples = (line.rpartition(" ") for line in lines if line.startswith("trimaran_"))
+    return {name.removeprefix("trimaran_"): float(value) for name, _, value in samples}
+
+
+def family(found: dict[str, float], name: str) -> list[float]:
+    """Pick the values of one metric, whatever their labels."""
+    return [value for key, value in found.items() if key.partition("{")[0] == name]

@@ -1,0 +1,110 @@
+"""The soak's paced load: a backlog that grows and shrinks in cycles, and the judgement whether all stays flat.
+
+Beside it a slow queue gets a message with every batch and keeps it to the end, so that no file of the log dies by
+itself; and single messages go through a third queue, whose latency is measured.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+from statistics import median
+from typing import NamedTuple
+
+from benchmarks.sizes.traffic import GIB, KIB, MIB, Flow, family, metrics, paced
+from tests.chaos.run import say
+from trimaran.api.bench.load import Latency
+
+CYCLES = 3
+STAGES = 10
+"""Samples while the backlog grows, and as many while it shrinks."""
+BODY_BYTES, BATCH = 4 * KIB, 128
+PROBE_EVERY = 5
+"""Batches for each single message that is timed."""
+
+LATENCY_RATIO_MAX = 1.5
+"""Of the medians: beside a large backlog to a small one, and in the last cycle to the first."""
+MEMORY_RATIO_MAX = 1.2
+"""Of the peaks: in the last cycle to the first, in which caches fill."""
+PROCESS_BYTES_MAX = 200_000_000
+"""Resident memory of any process, whatever waits."""
+FILES_RATIO_MAX, FILES_SLACK_BYTES = 2.5, 2 * GIB
+"""Files at the end of a cycle, to what waits. The slack: compaction begins at 1 GiB, and follows the consumers."""
+
+
+class Sample(NamedTuple):
+    """The end of a stage. `file_bytes`: of the fullest node; `probes_s`: times to send, receive and ack a message."""
+
+    cycle: int
+    waiting_bytes: int
+    file_bytes: float
+    resident_bytes: list[float]
+    probes_s: list[float]
+
+
+class Backlog:
+    """The load on a cluster that is ready."""
+
+    def __init__(self, urls: list[str], peak_bytes: float) -> None:
+        self._urls = urls
+        self._batches = max(1, int(peak_bytes / (STAGES * BATCH * BODY_BYTES)))
+        self.flows: list[Flow] = []
+        self.samples: list[Sample] = []
+
+    async def run(self, seconds: float) -> None:
+        """Go through all cycles in so much time. Raises `BenchError` or `OSError` at the first request that fails."""
+        for url, queue in zip(self._urls, ("backlog", "slow", "probe"), strict=True):
+            self.flows.append(await Flow.create(url, queue, BODY_BYTES))
+        backlog, slow, probe = self.flows
+        steps, began_s = CYCLES * 2 * STAGES * self._batches, time.monotonic()
+        probes_s: list[float] = []
+        async for step in paced(steps / seconds, steps):
+            cycle, stage = divmod(step // self._batches, 2 * STAGES)
+            if step % self._batches % PROBE_EVERY == 0:
+                probes_s.append(await probe.send() + await probe.consume())
+            if stage < STAGES:
+                await backlog.send(BATCH)
+                await slow.send()
+            else:
+                await backlog.consume(BATCH)
+            if (step + 1) % self._batches == 0:
+                await self._sample(cycle, probes_s, time.monotonic() - began_s)
+                probes_s = []
+        await backlog.drain()
+        await slow.drain()
+
+    async def _sample(self, cycle: int, probes_s: list[float], seconds: float) -> None:
+        nodes = [await metrics(url) for url in self._urls]
+        waiting = sum(flow.waiting for flow in self.flows) * BODY_BYTES
+        files, moved = (max(node[name] for node in nodes) for name in ("store_bytes", "log_moved_bytes_total"))
+        resident = [each for node in nodes for each in family(node, "process_resident_bytes")]
+        self.samples.append(Sample(cycle, waiting, files, resident, probes_s))
+        took = Latency.of(probes_s)
+        say(
+            f"[{seconds:5.0f} s] GiB: {waiting / GIB:.2f} waiting, {files / GIB:.2f} of files, {moved / GIB:.2f} "
+            f"moved; memory {sum(resident) / MIB:.0f} MiB, largest {max(resident) / MIB:.0f}; p50 {took.p50_ms:.1f} "
+            f"ms, p99 {took.p99_ms:.0f}, max {took.max_ms:.0f}; load {os.getloadavg()[0]:.1f}"
+        )
+
+
+def judge(samples: list[Sample]) -> list[tuple[str, bool]]:
+    """Return each finding of a whole run, and whether it is within its limit."""
+    first, last = ([each for each in samples if each.cycle == cycle] for cycle in (0, CYCLES - 1))
+    by_size, half = sorted(samples, key=lambda each: each.waiting_bytes), len(samples) // 2
+    small_ms, large_ms, first_ms, last_ms = (
+        1000 * median(took for each in part for took in each.probes_s)
+        for part in (by_size[:half], by_size[half:], first, last)
+    )
+    first_mib, last_mib = (max(sum(each.resident_bytes) for each in part) / MIB for part in (first, last))
+    largest = max(max(each.resident_bytes) for each in samples)
+    ends = {each.cycle: each for each in samples}.values()
+    return [
+        (f"latency by backlog: {small_ms:.1f} ms, then {large_ms:.1f}", large_ms <= LATENCY_RATIO_MAX * small_ms),
+        (f"latency by time: {first_ms:.1f} ms, then {last_ms:.1f}", last_ms <= LATENCY_RATIO_MAX * first_ms),
+        (f"memory by time: {first_mib:.0f} MiB, then {last_mib:.0f}", last_mib <= MEMORY_RATIO_MAX * first_mib),
+        (f"largest process: {largest / MIB:.0f} MiB", largest <= PROCESS_BYTES_MAX),
+        (
+            f"files after each cycle: {', '.join(f'{end.file_bytes / GIB:.2f}' for end in ends)} GiB",
+            all(end.file_bytes <= FILES_RATIO_MAX * end.waiting_bytes + FILES_SLACK_BYTES for end in ends),
+        ),
+    ]
