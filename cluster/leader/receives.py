@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable
-from math import inf
+from math import ceil, inf
 
 from trimaran.cluster.leader.dispatcher import Dispatcher, Request
 from trimaran.cluster.leader.filter_indexes import WAIT_S, Indexing
@@ -20,6 +20,10 @@ from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.send import Send
 from trimaran.storage.queries.queues import Takeable, takeable
 from trimaran.storage.queries.shard import is_key_remembered, is_remembered
+
+LONG_WAIT_MS, GRAIN_S = 10_000, 0.1
+"""Waits from this length on end at whole multiples of the grain, a hundredth later at most. Each empty answer needs a
+round of heartbeats, and those that end together share one."""
 
 
 class Receives:
@@ -125,7 +129,8 @@ class Receives:
         if wait_ms < 0:
             queue = find_queue(self._state, receive.queue)
             wait_ms = 0 if queue is None else queue.settings.wait_ms
-        return request.arrived_s + wait_ms / 1000
+        deadline_s = request.arrived_s + wait_ms / 1000
+        return ceil(deadline_s / GRAIN_S) * GRAIN_S if wait_ms >= LONG_WAIT_MS else deadline_s
 
     def is_remembered(self, request: Request) -> bool:
         """Whether it had its effect before, and is asked again."""

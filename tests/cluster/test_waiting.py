@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.cluster.trio import Trio
+from tests.cluster.trio import STEP_S, Trio
 from trimaran.storage.block import encode_block
 from trimaran.storage.operations.entry import Keyed
 from trimaran.storage.operations.parties import GetParty, ListParties, PartyList, PutParty
@@ -231,3 +231,17 @@ def test_who_waits_behind_a_refused_send_waits_on() -> None:
     trio.do(Ack("q", [Claim(9, 1, 1)]))
     trio.do(Send("q", 1), encode_block([(b"x", b"")]))
     assert bodies(trio, asked) == [1]
+
+
+@pytest.mark.parametrize(("wait_ms", "late_s", "moments"), [(1_010, 0.0, [20]), (10_000, 0.1, [4, 5])])
+def test_long_waits_end_together_and_none_ends_early(wait_ms: int, late_s: float, moments: list[int]) -> None:
+    trio = ready(QueueSettings(), 0)
+    due_s, ended_s = {}, {}
+    for token in range(1, 21):
+        due_s[trio.ask(Receive("q", 1, 0, token, wait_ms))] = trio.now_s + wait_ms / 1000
+        trio.run(STEP_S)
+    while trio.now_s < max(due_s.values()) + 1:
+        trio.run(STEP_S)
+        ended_s |= {seq: trio.now_s for seq in due_s if trio.answer(seq) is not None}
+    assert all(0 <= round(ended_s[seq] - due_s[seq], 6) <= late_s + 2 * STEP_S for seq in due_s)
+    assert len(set(ended_s.values())) in moments
