@@ -164,7 +164,11 @@ class Cluster:
         self.http = aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=self.answer_s, sock_connect=1))
         for node in self.nodes.values():
             node.start()
-        await self.ready(*self.nodes)
+        try:
+            await self.ready(*self.nodes)
+        except BaseException:
+            await self.__aexit__()
+            raise
         return self
 
     async def __aexit__(self, *_: object) -> None:
