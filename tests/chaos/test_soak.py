@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from pathlib import Path
+from typing import Any
 
 import pytest
 
+from tests.chaos import soak_backlog
 from tests.chaos.soak import Soak
+from tests.chaos.soak_backlog import Sample, judge
 from tests.processes.nodes import Cluster, eventually
 
 pytestmark = pytest.mark.processes
@@ -33,3 +36,35 @@ async def test_a_soak_is_content_until_a_leader_is_lost(tmp_path: Path) -> None:
         assert "terms were" in troubles
         assert "asks for pre-votes" in troubles
         assert "requests failed" in troubles
+
+
+async def test_a_backlog_grows_and_shrinks_and_a_strange_message_is_noticed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(soak_backlog, "STAGES", 1)
+    async with Cluster(tmp_path) as cluster:
+        await cluster.leader()
+        samples = (await Soak(cluster).run_backlog(0.01, 0)).samples
+        assert [each.waiting_bytes // soak_backlog.BODY_BYTES for each in samples] == [129, 1, 130, 2, 131, 3]
+
+        await cluster.ok("n1", "POST", "/v1/queues/backlog/messages", {"messages": [{"body": "strange"}]})
+        soak = Soak(cluster)
+        await soak.run_backlog(0.01, 0)
+        assert "lost, doubled or damaged" in soak.soaked.troubles[0]
+
+
+@pytest.mark.parametrize(
+    ("finding", "places", "change"),
+    [
+        ("latency by backlog", [0, 2, 4], {"probes_s": [0.016]}),
+        ("latency by time", [4, 5], {"probes_s": [0.016]}),
+        ("memory by time", [5], {"resident_bytes": [130e6]}),
+        ("largest process", [2], {"resident_bytes": [210e6]}),
+        ("files after each cycle", [3], {"file_bytes": 3e9}),
+    ],
+)
+def test_what_is_not_flat_is_noticed(finding: str, places: list[int], change: dict[str, Any]) -> None:
+    samples = [Sample(cycle, size, size, [100e6], [0.01]) for cycle in range(3) for size in (6 << 30, 0)]
+    for place in places:
+        samples[place] = samples[place]._replace(**change)
+    assert [said.partition(":")[0] for said, is_fine in judge(samples) if not is_fine] == [finding]
