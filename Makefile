@@ -57,6 +57,9 @@ lock:
 bench: $(VENV)/ready
 	$(BIN)/python -m benchmarks.local $(BENCH)
 
+bench-sizes: $(VENV)/ready
+	$(BIN)/python -m benchmarks.sizes $(SIZES)
+
 bench-versus: $(VENV)/ready
 	$(BIN)/python -m benchmarks.versus $(VERSUS)
 

@@ -69,6 +69,13 @@ class Flow:
         self.acked += len(came)
         return time.perf_counter() - began_s
 
+    async def discard(self, messages: int) -> int:
+        """Receive and ack a batch, whoever has sent it, and return its size."""
+        came = (await self.request("POST", "/receive", {"max": messages}))["messages"]
+        if came:
+            await self.request("POST", "/ack", {"receipts": [each["receipt"] for each in came]})
+        return len(came)
+
     async def drain(self, batch: int = 1_000) -> None:
         """Consume all that waits."""
         while self.waiting:

@@ -1,0 +1,53 @@
+"""Measure real nodes at large sizes. They keep their data in the directory that TMPDIR names.
+
+python -m benchmarks.sizes                                  # all, with their defaults; 25 GB should be free
+python -m benchmarks.sizes store --gib 40
+"""
+
+from __future__ import annotations
+
+import argparse
+import gc
+import inspect
+import os
+import signal
+
+import uvloop
+
+from benchmarks.sizes import backlog, full_disks, long_polls, store, waiting, wiped_node
+from trimaran.api.bench.load import BenchError
+from trimaran.api.terminal.output import say
+
+PROGRAMS = {
+    "backlog": backlog,
+    "store": store,
+    "waiting": waiting,
+    "long-polls": long_polls,
+    "wiped-node": wiped_node,
+    "full-disks": full_disks,
+}
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    commands = parser.add_subparsers(dest="program")
+    for name, program in PROGRAMS.items():
+        command = commands.add_parser(name, help=program.__doc__, description=program.run.__doc__)
+        for each in inspect.signature(program.run).parameters.values():
+            flag = f"--{each.name.replace('_', '-')}"
+            command.add_argument(flag, type=type(each.default), default=each.default, help="default: %(default)s")
+    options = vars(parser.parse_args())
+    chosen = options.pop("program")
+    signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))  # no node or mount is left behind
+    gc.disable()  # the client's own pauses would count as the cluster's
+    for name in [chosen] if chosen else PROGRAMS:
+        say(f"==> {name}")
+        try:
+            uvloop.run(PROGRAMS[name].run(**options))
+        except BenchError as error:
+            raise SystemExit(str(error)) from None
+        say(f"load of the machine: {os.getloadavg()[0]:.1f} on {os.cpu_count()} cores")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,71 @@
+"""Thousands of consumers that wait: what they cost, and how soon one of them gets a message."""
+
+from __future__ import annotations
+
+import asyncio
+import resource
+import time
+from collections import defaultdict
+
+from benchmarks.sizes.nodes import cpu_s, greatest, started, summary
+from benchmarks.sizes.traffic import Flow, paced
+from tests.processes.nodes import Cluster
+from trimaran.api.bench.load import Latency
+from trimaran.api.terminal.output import say, say_table
+
+WAIT_S = 20
+WAKE_UPS, WAKE_UPS_PER_S = 300, 20
+
+
+class Consumers:
+    """Long polls on a cluster, each made again when it ends."""
+
+    def __init__(self, cluster: Cluster, group: asyncio.TaskGroup) -> None:
+        self.cluster, self._group = cluster, group
+        self._urls = [node.url for node in cluster.nodes.values()]
+        self._arrivals: asyncio.Queue[float] = asyncio.Queue()
+        self._producers: list[Flow] = []
+        self.tasks: list[asyncio.Task[None]] = []
+
+    async def start(self, polls: int, queues: int) -> None:
+        """Begin them one after the other, so that they end evenly."""
+        self._producers = [await Flow.create(self._urls[each % 3], f"q{each}") for each in range(queues)]
+        async for each in paced(polls / WAIT_S, polls):
+            self.tasks.append(self._group.create_task(self._poll(Flow(self._urls[each % 3], f"q{each % queues}"))))
+
+    async def wake_up(self, number: int) -> float:
+        """Send a message, and return the seconds until a consumer had it."""
+        began_s = time.perf_counter()
+        await self._producers[number % len(self._producers)].send()
+        return await self._arrivals.get() - began_s
+
+    async def _poll(self, flow: Flow) -> None:
+        while True:
+            for message in (await flow.request("POST", "/receive", {"wait_ms": 1000 * WAIT_S}))["messages"]:
+                arrived_s = time.perf_counter()
+                await flow.request("POST", "/ack", {"receipts": [message["receipt"]]})
+                self._arrivals.put_nowait(arrived_s)
+
+
+async def run(polls: int = 9_000, queues: int = 100) -> None:
+    """Compare a cluster with `polls` on `queues` to one with three polls."""
+    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+    async with started() as quiet, started() as crowded, asyncio.TaskGroup() as group:
+        both = few, many = Consumers(quiet, group), Consumers(crowded, group)
+        await asyncio.gather(few.start(3, 1), many.start(polls, queues))
+        before_s = {each: cpu_s(each.cluster) for each in both}
+        await asyncio.sleep(WAIT_S)
+        percent = {each: 100 * (cpu_s(each.cluster) - before_s[each]) / WAIT_S for each in both}
+        took_s: dict[Consumers, list[float]] = defaultdict(list)
+        async for number in paced(2 * WAKE_UPS_PER_S, 2 * WAKE_UPS):
+            took_s[both[number % 2]].append(await both[number % 2].wake_up(number // 2))
+        rows = []
+        for each in both:
+            took, waiting = Latency.of(took_s[each]), round(await greatest(each.cluster, "waiting_receives"))
+            rows.append((waiting, *(f"{one:.1f}" for one in (percent[each], took.p50_ms, took.p99_ms, took.max_ms))))
+        columns = ("waiting", "% of a core, all nodes", "wake-up p50 ms", "p99 ms", "max ms")
+        say_table(columns, rows, numbers=columns)
+        say(await summary(crowded))
+        for task in (*few.tasks, *many.tasks):
+            task.cancel()

@@ -1,0 +1,57 @@
+"""Clusters to measure, and what their processes use."""
+
+from __future__ import annotations
+
+import os
+import tempfile
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+from benchmarks.sizes.traffic import MIB, family, metrics
+from tests.processes.nodes import Cluster
+from trimaran.api.terminal.output import say
+
+
+class PatientCluster(Cluster):
+    """A cluster whose slow start is a figure, and no failure. If a measurement fails it shows the logs."""
+
+    start_s = 180.0
+
+    async def __aexit__(self, *raised: object) -> None:
+        await super().__aexit__()
+        if any(raised):
+            for node in self.nodes.values():
+                say(node.log.read_text()[-3000:])
+
+
+@asynccontextmanager
+async def started(nodes: int = 3) -> AsyncIterator[Cluster]:
+    """Start a cluster in a temporary directory."""
+    with tempfile.TemporaryDirectory(prefix="trimaran-sizes-") as directory:
+        async with PatientCluster(Path(directory), nodes) as cluster:
+            yield cluster
+
+
+async def leader_url(cluster: Cluster) -> str:
+    """Find the leading node: clusters are compared through the same way in."""
+    return cluster.nodes[await cluster.leader()].url
+
+
+def cpu_s(cluster: Cluster) -> float:
+    """Sum up the processor time of all shards and gateways."""
+    stats = [Path(f"/proc/{pid}/stat").read_text() for node in cluster.nodes.values() for pid in node.children()]
+    return sum(int(ticks) for stat in stats for ticks in stat.rpartition(")")[2].split()[11:13]) / os.sysconf(
+        "SC_CLK_TCK"
+    )
+
+
+async def greatest(cluster: Cluster, name: str) -> float:
+    """Return the greatest value that any node has for a metric."""
+    return max([max(family(await metrics(node.url), name)) for node in cluster.nodes.values()])
+
+
+async def summary(cluster: Cluster) -> str:
+    """Describe files, memory and elections in a line."""
+    files, memory, term = [await greatest(cluster, name) for name in ("store_bytes", "process_resident_bytes", "term")]
+    return f"{files / MIB:,.0f} MiB of files on a node, largest process {memory / MIB:.0f} MiB, term {term:.0f}"
