@@ -120,7 +120,7 @@ class Log(Core):
         last = min(self.commit_index, index + self._tuning.apply_entries)
         if index == last:
             return
-        while index < last and payload_bytes < self._tuning.apply_bytes and self._monotonic() <= give_up_s:
+        while index < last and payload_bytes < self._tuning.apply_bytes:
             index += 1
             entry = self._journal.entry(index)
             payload_bytes += len(entry.payload)
@@ -131,6 +131,8 @@ class Log(Core):
             self._set_applied_index(index)
             if entry.payload[0] == MARK_KIND:
                 self._marked(index, entry.payload)
+                break
+            if self._monotonic() > give_up_s:  # only now: a process may be kept waiting before the first entry, too
                 break
         self._journal.set_applied(index, entry.term)
 

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import pytest
 
+from tests.cluster.bench import Bench
 from tests.cluster.trio import STEP_S, Trio
 from trimaran.cluster.leader import reads
 from trimaran.cluster.leader.dispatcher import Dispatcher, Request
+from trimaran.cluster.raft.tuning import Tuning
 from trimaran.storage import machine
 from trimaran.storage.block import encode_block
 from trimaran.storage.limits import BATCH_MESSAGES_MAX, CHUNK_MESSAGES_MAX, ENTRY_COST_MAX, TIMER_STEPS_MAX
@@ -121,3 +123,13 @@ def test_who_is_not_waited_for_any_more_is_never_proposed(trio: Trio) -> None:
     info = trio.do(GetQueue("q"))
     assert isinstance(info, QueueInfo)
     assert (info.ready, info.leased) == (1, 0)
+
+
+def test_a_tick_whose_time_is_over_before_it_has_applied_anything_applies_one_entry() -> None:
+    """A busy machine may keep a process waiting between any two looks at the clock."""
+    bench = Bench(tuning=Tuning(apply_s=-1.0))
+    bench.connect("b", "c")
+    bench.tick(("b", bench.append((1, 0), (1, "x"), (1, "y"), term=1, commit=3)))
+    assert bench.applied == [(2, 1, "x")]
+    bench.tick()
+    assert bench.applied == [(2, 1, "x"), (3, 1, "y")]
