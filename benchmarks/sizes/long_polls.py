@@ -14,6 +14,8 @@ from trimaran.api.bench.load import Latency
 from trimaran.api.terminal.output import say, say_table
 
 WAIT_S = 20
+DIALLED_AT_ONCE = 150
+"""Connections that are made, and seen to be accepted, before the next: a port's queue of them is short."""
 WAKE_UPS, WAKE_UPS_PER_S = 300, 20
 
 
@@ -29,9 +31,14 @@ class Consumers:
 
     async def start(self, polls: int, queues: int) -> None:
         """Begin them one after the other, so that they end evenly."""
-        self._producers = [await Flow.create(self._urls[each % 3], f"q{each}") for each in range(queues)]
+        self._producers = [Flow(self._urls[each % 3], f"q{each}") for each in range(queues)]
+        await asyncio.gather(*(flow.request("PUT", "", {}) for flow in self._producers))
+        flows = [Flow(self._urls[each % 3], f"q{each % queues}") for each in range(polls)]
+        for first in range(0, polls, DIALLED_AT_ONCE):
+            connections = await asyncio.gather(*(flow.connect() for flow in flows[first : first + DIALLED_AT_ONCE]))
+            await asyncio.gather(*(each.request("GET", "/healthz") for each in connections))
         async for each in paced(polls / WAIT_S, polls):
-            self.tasks.append(self._group.create_task(self._poll(Flow(self._urls[each % 3], f"q{each % queues}"))))
+            self.tasks.append(self._group.create_task(self._poll(flows[each])))
 
     async def wake_up(self, number: int) -> float:
         """Send a message, and return the seconds until a consumer had it."""
@@ -57,14 +64,15 @@ async def run(polls: int = 9_000, queues: int = 100) -> None:
         before_s = {each: cpu_s(each.cluster) for each in both}
         await asyncio.sleep(WAIT_S)
         percent = {each: 100 * (cpu_s(each.cluster) - before_s[each]) / WAIT_S for each in both}
+        say(f"idle, % of a core: {percent[few]:.1f} with 3 polls, {percent[many]:.1f} with {polls:,}")
         took_s: dict[Consumers, list[float]] = defaultdict(list)
         async for number in paced(2 * WAKE_UPS_PER_S, 2 * WAKE_UPS):
             took_s[both[number % 2]].append(await both[number % 2].wake_up(number // 2))
         rows = []
         for each in both:
             took, waiting = Latency.of(took_s[each]), round(await greatest(each.cluster, "waiting_receives"))
-            rows.append((waiting, *(f"{one:.1f}" for one in (percent[each], took.p50_ms, took.p99_ms, took.max_ms))))
-        columns = ("waiting", "% of a core, all nodes", "wake-up p50 ms", "p99 ms", "max ms")
+            rows.append((waiting, *(f"{one:.1f}" for one in (took.p50_ms, took.p99_ms, took.max_ms))))
+        columns = ("waiting", "wake-up p50 ms", "p99 ms", "max ms")
         say_table(columns, rows, numbers=columns)
         say(await summary(crowded))
         for task in (*few.tasks, *many.tasks):

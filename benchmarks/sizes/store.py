@@ -29,7 +29,7 @@ from trimaran.storage.settings import QueueSettings
 
 BATCH = 1_000
 TURNS, BATCHES_IN_A_TURN = 20, 25
-FILLING_BYTES, FILLING_BATCH = 16 * KIB, 32
+FILLING_BYTES, FILLING_BATCH = 64 * KIB, 16
 BYTES_MAX = 1024 * GIB
 
 

@@ -81,6 +81,12 @@ class Flow:
         while self.waiting:
             await self.consume(batch)
 
+    async def connect(self) -> Connection:
+        """Open the connection, unless it is open."""
+        if self._connection is None or not self._connection.is_open:
+            self._connection = await Connection.open(self._url)
+        return self._connection
+
     def close(self) -> None:
         """Close the connection; the next request opens another."""
         if self._connection is not None:
@@ -91,10 +97,9 @@ class Flow:
 
     async def request(self, method: str, action: str, document: Any) -> Any:
         """Make any request of the queue, unchecked. Raises `RefusedError`."""
-        if self._connection is None or not self._connection.is_open:
-            self._connection = await Connection.open(self._url)
+        connection = await self.connect()
         path, content = self._path + action, msgspec.msgpack.encode(document)
-        answer = await self._connection.request(method, path, content, "application/msgpack")
+        answer = await connection.request(method, path, content, "application/msgpack")
         self.requests += 1
         if answer.status >= 300:
             raise RefusedError(path, *answer)

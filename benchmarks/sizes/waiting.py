@@ -54,6 +54,7 @@ async def run(messages: int = 10_000_000, batch: int = 250, body_bytes: int = 10
         for cluster in clusters.values():
             await cluster.ok("n1", "PUT", f"/v1/queues/{QUEUE}", {})
         await measure(full, Flow.send, (batch, 16, messages))
+        say(f"filled: {await summary(full)}")
         found: dict[tuple[str, int, str], list[tuple[float, float]]] = defaultdict(list)
         for load in TURNS * LOADS:
             for what, work in (("send", Flow.send), ("receive and ack", Flow.discard)):
