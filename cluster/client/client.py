@@ -79,6 +79,7 @@ class Client(Questions):
         self._calls: dict[int, _Call] = {}
         self._unsent: list[_Call] = []
         self._flushing = False
+        self._last_leader: Leader | None = None
         self._merging = Merging(self._schedule_flush)
         self._givebacks: set[asyncio.Task[None]] = set()
 
@@ -253,9 +254,11 @@ class Client(Questions):
 
     def _on_leader(self, leader: Leader) -> None:
         super()._on_leader(leader)
-        queued = {call.seq for call in self._unsent}
-        again = [c for c in self._calls.values() if c.sent_to not in (None, leader) and c.seq not in queued]
-        self._unsent = again + self._unsent
+        if leader != self._last_leader:  # reports come all the time, and thousands of receives may wait
+            self._last_leader = leader
+            queued = {call.seq for call in self._unsent}
+            again = [c for c in self._calls.values() if c.sent_to not in (None, leader) and c.seq not in queued]
+            self._unsent = again + self._unsent
         self._schedule_flush()
 
     # --- answers ------------------------------------------------------------------------------------------------------
