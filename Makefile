@@ -57,6 +57,9 @@ lock:
 bench: $(VENV)/ready
 	$(BIN)/python -m benchmarks.local $(BENCH)
 
+bench-sizes: $(VENV)/ready
+	$(BIN)/python -m benchmarks.sizes $(SIZES)
+
 bench-versus: $(VENV)/ready
 	$(BIN)/python -m benchmarks.versus $(VERSUS)
 
@@ -77,8 +80,9 @@ pictures: $(VENV)/ready
 	$(BIN)/python -m tests.console.pictures
 
 MINUTES ?= 10
+BACKLOG_GIB ?= 0
 soak: $(VENV)/ready
-	$(BIN)/python -m tests.chaos.soak --minutes $(MINUTES)
+	$(BIN)/python -m tests.chaos.soak --minutes $(MINUTES) --backlog-gib $(BACKLOG_GIB)
 
 EXAMPLES ?= 100
 fuzz: $(VENV)/ready

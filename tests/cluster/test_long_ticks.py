@@ -6,9 +6,11 @@ from unittest.mock import patch
 
 import pytest
 
+from tests.cluster.bench import Bench
 from tests.cluster.trio import STEP_S, Trio
 from trimaran.cluster.leader import reads
 from trimaran.cluster.leader.dispatcher import Dispatcher, Request
+from trimaran.cluster.raft.tuning import Tuning
 from trimaran.storage import machine
 from trimaran.storage.block import encode_block
 from trimaran.storage.limits import (
@@ -184,3 +186,13 @@ def test_large_sends_that_make_room_have_an_entry_each(trio: Trio) -> None:
     seqs = [trio.ask(Send(name, 1000), batch(1000)) for name in "ab"]
     trio.run(5 * STEP_S)
     assert [type(trio.answer(seq)) for seq in seqs] == [Sent, Sent]
+
+
+def test_a_tick_whose_time_is_over_before_it_has_applied_anything_applies_one_entry() -> None:
+    """A busy machine may keep a process waiting between any two looks at the clock."""
+    bench = Bench(tuning=Tuning(apply_s=-1.0))
+    bench.connect("b", "c")
+    bench.tick(("b", bench.append((1, 0), (1, "x"), (1, "y"), term=1, commit=3)))
+    assert bench.applied == [(2, 1, "x")]
+    bench.tick()
+    assert bench.applied == [(2, 1, "x"), (3, 1, "y")]
