@@ -35,7 +35,7 @@ class ChangeRecord(msgspec.Struct, frozen=True, omit_defaults=True):
     on: str
     """The names of what was to be changed."""
     status: int
-    """What was answered, as HTTP has it."""
+    """The answer's HTTP status."""
     refusal: str = ""
     """The kind of problem that was answered."""
     times: int = 1

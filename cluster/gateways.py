@@ -207,7 +207,7 @@ class Gateways:
         self._digests.begin_again()
 
     def _answer_local_reads(self) -> None:
-        """Answer from what is applied here. Who asks much waits for the next tick, and others do not wait for him."""
+        """Answer from what is applied here. Reads beyond the time of one tick wait for the next."""
         give_up_s = time.monotonic() + TICK_S
         while self._local_reads and time.monotonic() <= give_up_s:
             gateway, question = self._local_reads.popleft()

@@ -83,7 +83,7 @@ class Plan(msgspec.Struct, array_like=True, frozen=True):
     overlap: Literal["allow", "skip"] = "allow"
     """Whether to send while the message of the time before is still in the queue."""
     catch_up: Literal["none", "one", "all"] = "one"
-    """What becomes of times that were missed: none are sent, or the last one, or all."""
+    """The rule for times that were missed: none are sent, or the last one, or all."""
     paused: bool = False
     """Nothing is sent."""
     topic: str = ""

@@ -17,7 +17,7 @@ from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.operations.entry import Management, Operation
 
 GATHER_S = 0.5
-"""What happens within so long is handed in at once, and equal records as one: nobody fills the log by asking again."""
+"""Time for which records are gathered. Equal ones become one, so that repeated requests cannot fill the log."""
 REFUSED_MAX = 20
 """Different refusals of one access key within so long; of others it is told how many there were, and not on what: names
 can be made up, and the log has room for some 100,000 records."""
@@ -28,13 +28,13 @@ _CHANGES = frozenset(get_args(Management))
 
 
 class Change(NamedTuple):
-    """What a request wants to change, and whose key it has."""
+    """The change that a request asks for, and its access key."""
 
     key: str
     what: str
     on: str
     part: str = ""
-    """What of it, such as a message's id: told if the change came alone. Of many it is told how many they were."""
+    """The part that is changed, such as a message's id. Of many like changes only the number is kept."""
 
 
 CHANGE = web.RequestKey("change", Change)

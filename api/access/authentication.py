@@ -113,7 +113,7 @@ class KeyRing:
         return self._known
 
     async def withhold(self, grant: Grant, operation: Operation, outcome: Outcome) -> bool:
-        """Keep an answer from whoever waited for it while his key was revoked, and give back what a receive has got.
+        """Withhold the answer to a request whose key was revoked while it waited, and give back what a receive has got.
         Returns whether that was so."""
         asked = operation.operation if isinstance(operation, Keyed) else operation
         if grant.key is None or not isinstance(asked, Receive | AwaitFate) or self._client.access_index() is None:
@@ -231,7 +231,7 @@ def admit(rights: Mapping[tuple[str, str], Right]) -> Middleware:
 
 
 async def let_in(request: web.Request, right: Right, handler: Handler) -> web.StreamResponse:
-    """Have a request answered whose sender is known, if he has the right that its route needs.
+    """Answer a request whose sender is known, if its key has the right that its route needs.
 
     What is to be changed is noted for the audit log. Raises `Problem` and `ClusterError`.
     """
@@ -397,7 +397,7 @@ def _unknown(detail: str, remedy: str = "") -> Problem:
 
 
 async def refuse_sign_in(request: web.Request, known: Known, key_id: str, key: AccessKey | None) -> None:
-    """Somebody could not prove that the key is his: wait until he may be told.
+    """Wait until a failed sign-in may be answered.
 
     That is as long if there is such a key as if there is none, for which the cluster was asked once more.
     """

@@ -33,7 +33,7 @@ class SignIns:
         self._rarely = Rarely("sign-ins failed")
 
     async def failed(self, request: web.Request, key_id: str) -> None:
-        """Somebody has named this key, and could not prove that it is his. Returns when he may be told."""
+        """Count a failed sign-in with this key. Returns when it may be answered."""
         address, shown = hold_of(request).address, key_id[:40].encode(errors="replace").decode()
         request.app[METER].refused("failed-sign-in")
         self._rarely.warn(address=address, key=shown)

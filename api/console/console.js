@@ -9,7 +9,7 @@ let rounds = 0;
 let shownRound = 0;
 let shownAt = new Date();
 
-/** Whether somebody is about to use what is in there: it must not change under his hands. */
+/** Whether somebody is about to use what is in there: it must not change under their hands. */
 function isInUse(part) {
   const selection = getSelection();
   return (

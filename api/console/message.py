@@ -133,7 +133,7 @@ async def _lives(visit: Visit, queue: str, history: dict[str, Any]) -> list[tupl
 
 
 def _life(lives: list[tuple[str, dict[str, Any]]], message: dict[str, Any] | None) -> list[dict[str, Any]]:
-    """What happened, the first thing first, and how long it was until the next."""
+    """List the events in order, each with the time until the next."""
     by = f" by {message['producer']}" if message is not None and "producer" in message else ""
     life = [{"at": lives[0][1]["timestamp"], "text": f"Sent{by} to {lives[0][0]}", "kind": "", "link": None}]
     for here, history in lives:

@@ -45,7 +45,7 @@ PAGES: tuple[Page, ...] = (
     *sign_in.PAGES,
 )
 OPEN = {(method, page.path): Right.OPEN for page in PAGES for method in ("GET", "POST")}
-"""Pages find out for themselves who looks, and have him sign in; what they show is asked for with his rights."""
+"""Pages find out for themselves who looks, and ask for a sign-in; they call the API with the visitor's rights."""
 FILES = {"console.css": "text/css", "console.js": "text/javascript"}
 OPEN |= {("GET", f"/console/{name}"): Right.OPEN for name in FILES}
 _FOR_EVER = HEADERS | {"Cache-Control": "public, max-age=31536000, immutable"}

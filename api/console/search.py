@@ -13,7 +13,7 @@ _PLACE = re.compile(r"([A-Za-z0-9_.-]+)\s*/\s*([0-9]{1,16})", re.ASCII)
 
 
 async def show(visit: Visit) -> web.Response:
-    """What was found."""
+    """The results of a search."""
     text = visit.request.query.get("text", "").strip()
     place = _PLACE.fullmatch(text)
     if place is not None:  # its page tells what became of it, also when it has gone

@@ -1,4 +1,4 @@
-"""A visit to a page: who looks, what the API answers him, and how the page is sent."""
+"""A visit to a page: who looks, what the API answers, and how the page is sent."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ class Visit:
     def __init__(self, request: web.Request) -> None:
         self.request = request
         self.form: dict[str, str] = {}
-        """What a form has sent."""
+        """The fields that a form has sent."""
         self.is_stale = False
         """Whether something was read from this node's own replica because nobody else could be asked."""
 

@@ -135,4 +135,4 @@ def version(place: Path) -> str:
 
 _FILTERS = (span, age, ago, clock, number, size, one_line, json_text, amount, around)
 FILTERS: dict[str, Callable[..., object]] = {each.__name__: each for each in _FILTERS}
-"""What templates call by these names."""
+"""Functions for templates, by name."""

@@ -94,7 +94,7 @@ class Beside:
     async def read(
         self, request: web.Request, kind: type[_T], function: Callable[..., Any], data: bytes, *more: str
     ) -> _T:
-        """What `function`, of a module's own, makes of the data: a `kind`. Raises what it raises, and `ClusterError`.
+        """Decode the data into a `kind` by `function`, a module's own. Raises what it raises, and `ClusterError`.
 
         It may raise a `Problem`, a `Refusal`, and errors of msgspec.
         """

@@ -19,7 +19,7 @@ from trimaran.cluster.process import die_with
 VALUES_MAX = 200_000
 """Values of one request: a thousand messages with 64 attributes, and a type for each, have fewer."""
 MEMORY_BYTES_MAX = 512 * 1024 * 1024
-"""What a request may take here: any that is in order takes a tenth."""
+"""Memory for one request: a valid one takes a tenth of it at most."""
 
 
 def work(asked: bytes, data: bytes) -> tuple[str, bytes]:

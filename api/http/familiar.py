@@ -25,14 +25,14 @@ HEAD_BYTES_MAX = 2048
 BODY_BYTES_MAX = UNCOUNTED_BYTES
 """With a larger body, the way to the handler does not count, but the body does."""
 NOTHING_MORE = EMPTY_PAYLOAD
-"""What is left to read of a request that is there."""
+"""The body stream of a request that has arrived whole."""
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 Middleware = Callable[[web.Request, Handler], Awaitable[web.StreamResponse]]
 
 
 class Head(NamedTuple):
-    """What a head says, and who answers."""
+    """A parsed head, and its handler."""
 
     message: RawRequestMessage
     body_bytes: int

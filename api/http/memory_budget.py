@@ -21,13 +21,13 @@ from trimaran.storage.operations.entry import Operation
 from trimaran.storage.operations.receive import Receive
 
 UNCOUNTED_BYTES = 8 * 1024
-"""What each connection may hold without being counted: most requests need no more, and connections have a limit."""
+"""Bytes that each connection may hold uncounted: most requests need no more, and connections have a limit."""
 SMALL_BYTES = 64 * 1024
-"""What is small: a request to receive or to ack, a message or some."""
+"""Size of a small request: a receive, an ack, or a few messages."""
 SMALL_PART = 8
-"""What is small has an eighth of the budget for itself."""
+"""Small requests have an eighth of the budget for themselves."""
 UNREAD_PART = 4
-"""What nobody has looked at yet has a quarter: the first 256 KiB of each of so many bodies that begin at once. They are
+"""Unread bytes have a quarter: the first 256 KiB of each of so many bodies that begin at once. They are
 soon read or refused, so an address may have half of that."""
 SHARE_PART = 4
 """Of the other parts, a party has a quarter."""
@@ -78,7 +78,7 @@ class Pot:
 
 
 class Traffic:
-    """What one gateway may have under way, in bytes. `unread` is what has come and nobody has looked at."""
+    """One gateway's budget of bytes under way. `unread` is what has come and nobody has looked at."""
 
     def __init__(self, bytes_max: int) -> None:
         self.bytes_max = bytes_max
@@ -92,7 +92,7 @@ class Traffic:
 
 
 class Hold:
-    """What the request that a connection is at holds: `size` bytes, in the name of `party`."""
+    """The share of a connection's current request: `size` bytes, in the name of `party`."""
 
     __slots__ = ("_pot", "_traffic", "address", "party", "size")
 
@@ -114,7 +114,7 @@ class Hold:
         return found
 
     def claim(self, key_id: str) -> None:
-        """Somebody says that it is this key's. Until that is proven it is the share of nobody but him."""
+        """Note that the request names this key. Until that is proven it has a share of its own."""
         self.pass_to(f"{self.address} {key_id}")
 
     def pass_to(self, party: str) -> None:
@@ -137,7 +137,7 @@ class Hold:
         return pot.held >= pot.share and (pot.parties.get(self.party, 0) >= pot.share or pot.held >= pot.most)
 
     def refusal(self) -> Problem:
-        """What is said when there is no room."""
+        """Make the refusal for when the budget is spent."""
         return Problem(
             503,
             "busy",
@@ -156,7 +156,7 @@ class Holder(Protocol):
 
 
 def hold_of(request: web.BaseRequest) -> Hold:
-    """What the request's connection holds."""
+    """Return the share that the request's connection holds."""
     return cast(Holder, request.protocol).hold
 
 

@@ -39,7 +39,7 @@ _DESCRIPTION = msgspec.Raw(msgspec.json.encode(document(ROUTES)))
 
 
 MIDDLEWARES = (endpoint.face, measured, tell_problems, admit(ChainMap(RIGHTS, OPEN)))
-"""What every request passes on its way to a handler."""
+"""The steps of every request on its way to a handler."""
 
 
 def application(client: Client, settings: HttpSettings, around: Sequence[Middleware] = ()) -> web.Application:

@@ -80,7 +80,7 @@ def make_authority(directory: Path, *, days: int = CA_DAYS, now: datetime | None
 
 
 def issue_by_secret(directory: Path, node: str, secret: bytes) -> None:
-    """Make this node's files in `directory`, signed by an authority that whoever has `secret` finds by himself.
+    """Make this node's files in `directory`, signed by an authority that is derived from `secret`.
 
     So nodes know one another by the secret that they share, without showing it. Raises `CertificateError`.
     """

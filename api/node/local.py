@@ -121,7 +121,7 @@ def local_cluster(nodes: int, data: Path, http_port: int) -> list[LocalNode]:
     peers = ",".join(f"{name}=127.0.0.1:{port + RAFT_PORT_OFFSET}" for name, port in ports.items())
     own_folder(data)
     make(data / SEAL_KEY)
-    # Who tries it makes and deletes queues as fast as he likes.
+    # People who try it out create and delete queues in quick succession.
     extra = ("--seal-key", str(data / SEAL_KEY), "--sqs-without-pauses")
     return [LocalNode(name, data, port, peers if nodes > 1 else "", extra) for name, port in ports.items()]
 

@@ -1,1 +1,1 @@
-"""What is going on over all queues: problems, and the queues themselves."""
+"""Views over all queues: problems, and the queues themselves."""

@@ -59,7 +59,7 @@ class ProblemFoundOut(msgspec.Struct, kw_only=True):
 
 
 class ProblemsOut(msgspec.Struct):
-    """What is wrong, worst first; nothing: all is well."""
+    """The problems, worst first; none if all is well."""
 
     problems: list[ProblemFoundOut]
     more: Annotated[dict[str, Count], said("So many others of a code are not told here.")]
@@ -226,7 +226,7 @@ def problem_out(found: Finding) -> ProblemFoundOut:
 
 
 async def get_problems(request: web.Request) -> web.Response:
-    """What is wrong, worst first, since when, and what to do."""
+    """List what is wrong, worst first, since when, and what to do."""
     problems = await find_problems(request)
     return answer(request, ProblemsOut([problem_out(found) for found in problems.worst], problems.more))
 

@@ -19,7 +19,7 @@ from trimaran.storage.operations.refusals import Refused
 PAGE = 100
 """Queues that are read at a time: the replica goes on to serve between two pages."""
 REST = 20
-"""What was read is good for so many times as long as reading it took: a replica is busy with it for a twentieth of its
+"""A table is good for so many times as long as reading it took: a replica is busy with it for a twentieth of its
 time at most, however many people look."""
 TOOK_S_MAX = 1.0
 """Reading that takes longer has waited for something else: one stall must not leave the table old for minutes."""

@@ -48,7 +48,7 @@ class FoundMessageOut(msgspec.Struct):
 
 
 class SearchOut(msgspec.Struct):
-    """What was found."""
+    """The results of a search."""
 
     queues: Annotated[list[str], said("Whose names contain the text.")]
     messages: list[FoundMessageOut]

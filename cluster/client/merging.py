@@ -48,7 +48,7 @@ Mergeable = Send | Ack | Receive
 
 
 class Part:
-    """What one request asks, and who waits for the answer: a reply, or None if it must be asked for alone."""
+    """One request's operation, and its future answer: a reply, or None if it must be asked for alone."""
 
     __slots__ = ("answer", "block", "merged", "messages", "operation")
 
@@ -56,7 +56,7 @@ class Part:
         self.operation, self.block, self.answer = operation, block, answer
         self.messages = _messages_in(operation)
         self.merged: Merged | None = None
-        """What it was sent in."""
+        """The merged operation in which it was sent."""
 
     def give_up(self, detail: str) -> None:
         """Tell who waits that there will be no answer."""
@@ -230,7 +230,7 @@ class Merging:
 
 
 def _line_of(operation: Mergeable) -> tuple[object, ...]:
-    """What operations have in common that can be merged."""
+    """Name the line of an operation: those of one line can be merged."""
     if type(operation) is Send:
         return (Send, operation.queue, bool(operation.counted))
     if type(operation) is Receive:

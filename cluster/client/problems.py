@@ -27,7 +27,7 @@ class Finding(msgspec.Struct, frozen=True):
     what: str
     """A sentence, without its full stop. It may begin with a name."""
     remedy: str
-    """What to do, in sentences."""
+    """Advice for the operator, in sentences."""
     command: str = ""
     """The command that helps, or that tells more."""
     node: str = ""

@@ -1,4 +1,4 @@
-"""What the cluster answers to an operation."""
+"""The cluster's answer to an operation."""
 
 from __future__ import annotations
 

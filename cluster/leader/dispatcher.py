@@ -41,7 +41,7 @@ class Request:
 
     @property
     def asked(self) -> Operation:
-        """What is asked for, perhaps under an idempotency key."""
+        """The operation itself, without any idempotency key around it."""
         return self.operation.operation if type(self.operation) is Keyed else self.operation
 
     @property

@@ -3,7 +3,7 @@
 Work is done in pieces (`storage.filters.budget`), and waits in lines: one for each topic that is published to, one for
 dry runs of a topic, one for what consumers' filters want, and so on. A tick has one budget for all. First in it comes
 whose turn it is of those that wait, so that everybody gets on; then whoever has come since, since most need next to
-nothing; then the others in turn. So who asks for much waits for himself.
+nothing; then the others in turn. So much work delays only its own line.
 """
 
 from __future__ import annotations

@@ -6,7 +6,7 @@ lie around. So the identity of a cluster is random. It is made when the cluster 
 * Each node makes a random number with its store, and keeps it before it says anything. It says it in every hello.
 * A founding needs all nodes (`cluster.raft.trust`), so who campaigns in one has heard them all. The identity is a
   digest of all their numbers: two who campaign at once come to the same. It is kept in the transaction of the
-  candidacy, and said anew on all connections before anybody is asked for his vote.
+  candidacy, and said anew on all connections before anybody is asked for a vote.
 * Any other empty node is *blank* until it first votes for somebody or follows a leader. Then it takes the identity of
   that one, in the same transaction, and leaves everybody of another cluster. Being connected does not bind it to
   anybody: otherwise the first old disk that speaks to it would have it.

@@ -2,7 +2,7 @@
 
 A folder that is made here is its owner's alone, whatever the umask. One that is there already must belong to this user
 or to root, who may do everything anyway, and not be open to everybody's writing: whoever else made it first would read
-the keys that are put there, or have put there his own. The folders above it are their owners' to keep.
+the keys that are put there, or have put their own there. The folders above it are their owners' to keep.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ class UnsafeError(OSError):
 
 
 def own_folder(path: Path) -> None:
-    """Make a folder for this user alone, or check that the one that is there is his. Raises `OSError`."""
+    """Make a folder for this user alone, or check that this user owns the one that is there. Raises `OSError`."""
     _make_folders(path)
     _check_owner(path, path.lstat())  # of a link, who made it counts as well as where it leads
     found = path.stat()

@@ -1,4 +1,4 @@
-"""What the saved state needs of the log: it knows which chunks have their bodies in which entries."""
+"""The parts of the log that the saved state needs: it knows which chunks have their bodies in which entries."""
 
 from __future__ import annotations
 

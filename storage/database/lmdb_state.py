@@ -32,7 +32,7 @@ from trimaran.storage.log.opening import Saved
 from trimaran.storage.log.spares import is_full
 
 HOT = frozenset(b"mns")
-"""What the keys of records begin with that nearly every entry reads and writes: of the shard, queues and sessions."""
+"""First bytes of the keys that nearly every entry reads and writes: of the shard, queues and sessions."""
 
 RESIDENT_BYTES_MAX = 48 * 1024 * 1024
 """Mapped pages that may count as this process's memory before they are let go of."""
@@ -82,7 +82,7 @@ class LmdbState:
         self._resident = Resident(self.path, RESIDENT_BYTES_MAX)
         try:
             self.saved = get_saved(self._txn, self.tables)
-            """What it knew of the log when it was last saved."""
+            """The log's position at the last save."""
         except DamageError:
             self.close()
             raise
@@ -92,7 +92,7 @@ class LmdbState:
         """Hot records as they are now. They are put into the map before anybody looks for them in order."""
         self._page_bytes = self._txn.stat(self._state)["psize"]
         self.reserved_bytes = 0
-        """What `reserve` has found behind the last page."""
+        """Bytes that `reserve` has found behind the last page."""
 
     @property
     def transaction(self) -> Transaction:

@@ -94,7 +94,7 @@ class Bodies(NamedTuple):
     upto: int
     """… up to this one."""
     saved: int
-    """What was dead in the giver's state when this entry was the last applied one is left out."""
+    """The giver's last applied entry: bodies that were dead by then are left out."""
     data: bytes
 
 
@@ -175,7 +175,7 @@ class Copy(Protocol):
 
 
 class Install(Protocol):
-    """What is being taken from other replicas to take the place of this one's state: first bodies, then a state.
+    """A transfer from other replicas that replaces this one's state: first bodies, then a state.
 
     Bodies never change and are named by index, so they may come from any replica, in any number of tries, and what has
     come stays when the process ends. Only the state must be of one moment.

@@ -22,7 +22,7 @@ FILES_MAX = 64
 
 
 class Given(msgspec.Struct, frozen=True, array_like=True):
-    """What is given of one entry."""
+    """The given parts of one entry."""
 
     index: int
     seal: Seal

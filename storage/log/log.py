@@ -107,7 +107,7 @@ class Log:
         self._dropping = Dropping(found.homes)
         self._move: Move | None = None
         self.taking = Taking(files, found.numbers, found.taken, segment_bytes, self.spares.give)
-        """What other replicas gave for a state that has not come yet."""
+        """Bodies that other replicas gave for a state that has not come yet."""
         self._segment = found.newest
         self._is_full = True  # nothing is appended to what was there before
         self._since, self.first_index = found.since, found.first_index
@@ -337,7 +337,7 @@ class Log:
         return list(pairwise(self._homes.bounds))
 
     def give(self, living: Living, after: int, size: int) -> Giving:
-        """What another replica needs of the entries after `after`, to be read in the background."""
+        """Prepare to read, in the background, what another replica needs of the entries after `after`."""
         return Giving(self._homes, living, self.first_index, after, size)
 
     def leads_to(self, index: int, term: int) -> bool:

@@ -92,7 +92,7 @@ class Opened:
     unreadable: list[str] = field(default_factory=list)
     """Files that do not even say what they hold. They are left alone."""
     taken: list[Kept] = field(default_factory=list)
-    """What came from other replicas for a state that has not come yet."""
+    """Bodies that came from other replicas for a state that has not come yet."""
     unused: list[tuple[str, int]] = field(default_factory=list)
     """Spares, and what was about to become a segment when the process ended, with their bytes."""
 

@@ -57,7 +57,7 @@ class _Begun:
 
 
 class Taking:
-    """What was taken, in order: the files `taken`, and what is being written."""
+    """The bodies taken so far, in order: the files `taken`, and what is being written."""
 
     def __init__(
         self,

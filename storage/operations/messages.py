@@ -164,7 +164,7 @@ class MessageHistory(msgspec.Struct, array_like=True, frozen=True, tag=35):
     forgotten: int
     """So many older events of it and its neighbours are not kept any more."""
     fate: Fate | None = None
-    """What became of it, if it is not there."""
+    """The message's fate, if it is not there."""
 
 
 class MessageFate(msgspec.Struct, array_like=True, frozen=True, tag=56):
@@ -177,7 +177,7 @@ class MessageFate(msgspec.Struct, array_like=True, frozen=True, tag=56):
     """Why it is dead."""
     note: str | None = None
     fate: Fate | None = None
-    """What became of it, if it is not there."""
+    """The message's fate, if it is not there."""
 
     @property
     def is_end(self) -> bool:

@@ -23,13 +23,13 @@ class Refused(msgspec.Struct, array_like=True, frozen=True, tag=1):
     step: int = 0
     """The offending step of a transaction."""
     detail: str = ""
-    """What the code alone cannot say."""
+    """Details that the code alone cannot give."""
     stale: list[int] = []
     """Messages that were not held under their claim's token any more."""
     queue: str = ""
     """The offending queue of several."""
     fate: Fate | None = None
-    """What became of the message that was asked for."""
+    """The fate of the message that was asked for."""
     used: int = 0
     """How much there is of what a quota limits."""
 

@@ -46,7 +46,7 @@ class FoundMessage(msgspec.Struct, array_like=True, frozen=True):
     """As in `MessageInfo`."""
     sent_ms: int
     by: str
-    """What of it was searched for: "id", "key", "consumer" or "content"."""
+    """The field that matched: "id", "key", "consumer" or "content"."""
     excerpt: str = ""
     """Its content around the text."""
 

@@ -40,7 +40,7 @@ class Ack(Command, frozen=True, tag=6):
     late: bool = True
     """Also those whose lease has ended, if nobody has received them since."""
     notes: dict[int, str] = {}
-    """What came of them, by id. It is kept as long as their history."""
+    """Results of the messages, by id: kept as long as their history."""
 
     @property
     def is_valid(self) -> bool:

@@ -94,7 +94,7 @@ class Redrive(msgspec.Struct, array_like=True):
     held: int = 0
     """Messages that were wanted, but leased."""
     targets: list[Moved] = []
-    """What it has moved, by queue; of an undo what it moves back."""
+    """Messages that it has moved, by queue; of an undo, those that it moves back."""
     due_ms: int = 0
     """When it takes its next step; 0: never."""
     served_us: int = 0

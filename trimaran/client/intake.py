@@ -1,4 +1,4 @@
-"""Fetches messages of several queues for one consumer, who takes them at his own pace: what adapters are made of."""
+"""Fetches messages of several queues for one consumer, which takes them at its own pace: what adapters are made of."""
 
 from __future__ import annotations
 
