@@ -46,7 +46,7 @@ from trimaran.cluster.network.wire import (
 from trimaran.cluster.raft.tuning import TICK_S
 from trimaran.cluster.replica.lifecycle import Lifecycle
 from trimaran.cluster.replica.repair import Patient
-from trimaran.storage.database.protocols import BackgroundRead, DamageError
+from trimaran.storage.base.protocols import BackgroundRead, DamageError
 
 REPORT_S = 0.2
 """Pause between two reports if nothing changes."""

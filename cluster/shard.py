@@ -44,9 +44,9 @@ from trimaran.cluster.replica.repair import Absent, Patient
 from trimaran.cluster.replica.replica import Replica
 from trimaran.cluster.replica.scrub import ScrubSettings, Tally
 from trimaran.cluster.shard_config import ShardConfig
-from trimaran.storage.database.disk import UnusableError
+from trimaran.storage.base.disk import UnusableError
+from trimaran.storage.base.protocols import DamageError, StorageFailure
 from trimaran.storage.database.disk_store import DiskStore
-from trimaran.storage.database.protocols import DamageError, StorageFailure
 
 TRANSFER_S = 1.0
 """Time for which a stopping leader tries to hand over before it goes anyway."""

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from itertools import pairwise
 
+from trimaran.storage.base.protocols import State
 from trimaran.storage.block import ROW_BYTES, BadChecksumError, StoredMessage, messages_at, table
-from trimaran.storage.database.protocols import State
 from trimaran.storage.records import Blocks, Chunk
 from trimaran.storage.work.segments import slice_blocks
 

@@ -6,9 +6,9 @@ from collections.abc import Iterator
 from functools import lru_cache
 
 from trimaran.storage import keys, records
+from trimaran.storage.base.protocols import State
 from trimaran.storage.block import StoredMessage
 from trimaran.storage.bodies import read_block
-from trimaran.storage.database.protocols import State
 from trimaran.storage.limits import CHUNK_MESSAGES_MAX, ENTRY_COST_MAX, ID_END
 from trimaran.storage.records import DEAD, Chunk, Queue, Segment
 from trimaran.storage.work.segments import slice_blocks

@@ -29,7 +29,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from trimaran.storage.database.protocols import State
+from trimaran.storage.base.protocols import State
 from trimaran.storage.operations.entry import (
     Forget,
     Item,

@@ -3,6 +3,9 @@
 import ast
 import re
 import tomllib
+from collections import defaultdict
+from collections.abc import Iterator
+from graphlib import TopologicalSorter
 from pathlib import Path
 
 import pytest
@@ -44,6 +47,31 @@ def test_imports_point_down(path: Path) -> None:
     assert not {".".join(name.split(".")[:2]) for name in imports(path)} & above
     assert "tests" not in tops(path)
     assert len(path.read_text().splitlines()) <= LINES_MAX
+
+
+def loaded(node: ast.AST) -> Iterator[str]:
+    """Names that are imported when the code runs, and not for their types alone."""
+    if isinstance(node, ast.Import):
+        yield from (name.name for name in node.names)
+    elif isinstance(node, ast.ImportFrom):
+        yield from (f"{node.module}.{name.name}" for name in node.names)
+    elif not isinstance(node, ast.expr) and not (isinstance(node, ast.If) and "TYPE_CHECKING" in ast.dump(node.test)):
+        for child in ast.iter_child_nodes(node):
+            yield from loaded(child)
+
+
+def test_imports_run_in_no_circle_among_files_or_among_the_folders_of_a_floor() -> None:
+    places = {path: path.relative_to(ROOT).with_suffix("").parts for path in SOURCES}
+    modules = {".".join(("trimaran", *place)).removesuffix(".__init__"): place for place in places.values()}
+    files, folders = defaultdict(set), defaultdict(set)
+    for path, place in places.items():
+        for name in loaded(ast.parse(path.read_text())):
+            if other := modules.get(name) or modules.get(name.rpartition(".")[0]):
+                files[place].add(other)
+                folders[place[:2]] |= {other[:2]} - {place[:2]}
+    assert ("storage", "log") in folders["storage", "database"]
+    for graph in (files, folders):
+        TopologicalSorter(graph).prepare()  # raises `CycleError`, which names the circle
 
 
 def test_the_unit_of_work_knows_no_rules() -> None:

@@ -44,8 +44,8 @@ def recover(
     """
     from trimaran.cluster.replica.identity import IdentityError
     from trimaran.cluster.replica.recovery import NothingFoundError, survivor
-    from trimaran.storage.database.disk import UnusableError
-    from trimaran.storage.database.protocols import StorageFailure
+    from trimaran.storage.base.disk import UnusableError
+    from trimaran.storage.base.protocols import StorageFailure
 
     try:
         with survivor(data) as node:

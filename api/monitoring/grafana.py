@@ -36,7 +36,7 @@ class Dashboard(NamedTuple):
     title: str
     rows: list[list[Panel]]
     variables: dict[str, str]
-    """What the viewer chooses: a label, and the series that have it."""
+    """A choice for the viewer: a label, and the series that have it."""
 
 
 def to_json(dashboard: Dashboard) -> dict[str, Any]:

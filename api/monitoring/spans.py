@@ -68,7 +68,7 @@ def read_parent(traceparent: object, x_ray: str) -> Parent | None:
 
 @dataclass(slots=True)
 class _Asked:
-    """What a request last asked of the cluster."""
+    """The last operation that a request asked for."""
 
     destination: str = ""
     reply: Reply | None = None

@@ -30,7 +30,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from trimaran.api.access.sealing import SEAL_KEY
 from trimaran.api.access.sealing import make as make_seal_key
 from trimaran.api.terminal.output import CommandError
-from trimaran.storage.database.files import own_folder, write_whole
+from trimaran.storage.base.files import own_folder, write_whole
 
 CA_DAYS = 3650
 """An authority outlives many certificates: to replace it, every node must be visited twice."""

@@ -19,7 +19,7 @@ from trimaran.cluster.process import configure_logging, worker
 from trimaran.cluster.replica.identity import Identity, IdentityError, take_directory
 from trimaran.cluster.shard_config import ShardConfig
 from trimaran.cluster.supervisor import Child, supervise
-from trimaran.storage.database.files import own_folder
+from trimaran.storage.base.files import own_folder
 
 STOP_SPARE_S = 2.0
 """How much longer than a request a process may take to stop: for what comes before and after the last answer."""

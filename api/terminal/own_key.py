@@ -7,7 +7,7 @@ import os
 from pathlib import Path
 
 from trimaran.api.terminal.output import UsageError
-from trimaran.storage.database.files import write_whole
+from trimaran.storage.base.files import write_whole
 
 VARIABLE = "TRIMARAN_KEY"
 

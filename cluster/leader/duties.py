@@ -11,7 +11,7 @@ from math import inf
 from trimaran.cluster.leader.filter_indexes import Indexing
 from trimaran.cluster.leader.matching import Matching
 from trimaran.cluster.leader.schedules import Occurrences
-from trimaran.storage.database.protocols import State
+from trimaran.storage.base.protocols import State
 from trimaran.storage.filters.budget import Pieces
 from trimaran.storage.limits import TIMER_STEPS_MAX
 from trimaran.storage.operations.entry import Operation, encode_item

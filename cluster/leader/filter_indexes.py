@@ -6,7 +6,7 @@ import msgspec
 
 from trimaran.cluster.leader.dispatcher import Request
 from trimaran.cluster.leader.matching import Matching
-from trimaran.storage.database.protocols import State
+from trimaran.storage.base.protocols import State
 from trimaran.storage.filters.budget import Pieces
 from trimaran.storage.filters.indexer import Indexer
 from trimaran.storage.lookup import find_queue

@@ -30,7 +30,7 @@ from trimaran.cluster.metrics import ReplicaMetrics
 from trimaran.cluster.raft.clock import ClusterClock
 from trimaran.cluster.raft.engine import Engine
 from trimaran.cluster.raft.tuning import Tuning
-from trimaran.storage.database.protocols import Store
+from trimaran.storage.base.protocols import Store
 from trimaran.storage.filters.budget import Pieces
 from trimaran.storage.filters.subscriptions import MatchingTooLongError
 from trimaran.storage.limits import ENTRY_BYTES_MAX, ENTRY_COST_MAX, PUBLISH_STEPS_MAX

@@ -13,7 +13,7 @@ from math import ceil, inf
 from trimaran.cluster.leader.dispatcher import Dispatcher, Request
 from trimaran.cluster.leader.filter_indexes import WAIT_S, Indexing
 from trimaran.cluster.raft.clock import ClusterClock
-from trimaran.storage.database.protocols import State
+from trimaran.storage.base.protocols import State
 from trimaran.storage.lookup import find_queue
 from trimaran.storage.operations.entry import Keyed
 from trimaran.storage.operations.receive import Receive

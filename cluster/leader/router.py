@@ -13,8 +13,8 @@ import msgspec
 
 from trimaran.cluster.leader.dispatcher import Request
 from trimaran.cluster.leader.matching import Matching
+from trimaran.storage.base.protocols import State
 from trimaran.storage.block import BadChecksumError, is_whole, join, messages_between
-from trimaran.storage.database.protocols import State
 from trimaran.storage.filters.budget import Pieces
 from trimaran.storage.filters.subscriptions import MatchingTooLongError, Table, find_topic, table_of
 from trimaran.storage.limits import PUBLISH_STEPS_MAX

@@ -16,8 +16,8 @@ from trimaran.cluster.leader.cron import Schedule as Timing
 from trimaran.cluster.leader.cron import ScheduleError, next_runs, parse_cron, parse_every
 from trimaran.cluster.leader.matching import Matching
 from trimaran.cluster.leader.router import Router
+from trimaran.storage.base.protocols import State
 from trimaran.storage.block import encode_block
-from trimaran.storage.database.protocols import State
 from trimaran.storage.filters.budget import Pieces
 from trimaran.storage.limits import SCHEDULE_CATCH_UP_MAX, SCHEDULE_LATE_MS
 from trimaran.storage.operations.entry import encode_item

@@ -58,7 +58,7 @@ from trimaran.cluster.raft.replication import Replication
 from trimaran.cluster.raft.taking import Taking
 from trimaran.cluster.raft.trust import Trust
 from trimaran.cluster.raft.tuning import Tuning
-from trimaran.storage.database.protocols import Store
+from trimaran.storage.base.protocols import Store
 
 ADOPTED_META, REMOVED_META, _DATA_META = "cluster", "removed", "data"
 """Meta values: the cluster that the replica belongs to, until its log says so; not empty when the replica was removed;

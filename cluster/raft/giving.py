@@ -15,8 +15,8 @@ from typing import NamedTuple
 
 from trimaran.cluster.raft.messages import Ask, BodiesHead, Message, Piece, StateHead
 from trimaran.cluster.raft.tuning import Tuning
+from trimaran.storage.base.protocols import BodiesRead, Copy, CopyError, Store
 from trimaran.storage.database.migrations import FORMAT
-from trimaran.storage.database.protocols import BodiesRead, Copy, CopyError, Store
 
 ALIVE_S = 1.0
 """Pause between two signs of life while something is prepared."""

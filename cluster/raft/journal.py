@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import struct
 
-from trimaran.storage.database.protocols import Logged, Store
+from trimaran.storage.base.protocols import Logged, Store
 from trimaran.storage.operations.entry import ENTRY_HEADER, ENTRY_KIND
 
 NO_OP = 1

@@ -24,7 +24,7 @@ from collections.abc import Iterable, Mapping, Set
 import msgspec
 
 from trimaran.cluster.raft.journal import Journal
-from trimaran.storage.database.protocols import Store
+from trimaran.storage.base.protocols import Store
 from trimaran.storage.keys import MEMBERSHIP_KEY
 
 MEMBERSHIP_KIND = 2

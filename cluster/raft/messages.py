@@ -16,7 +16,7 @@ from typing import ClassVar
 import msgspec
 
 from trimaran.cluster.raft.membership import Membership
-from trimaran.storage.database.protocols import Hole, Patch
+from trimaran.storage.base.protocols import Hole, Patch
 
 
 class Part(msgspec.Struct, array_like=True, frozen=True):
@@ -172,7 +172,7 @@ class Ask(msgspec.Struct, array_like=True, frozen=True, tag=11):
 
 
 class BodiesHead(msgspec.Struct, array_like=True, frozen=True, tag=1):
-    """Tells what a piece is of: bodies, in `size` bytes (`storage.database.protocols.Bodies`).
+    """Tells what a piece is of: bodies, in `size` bytes (`storage.base.protocols.Bodies`).
 
     is_end: when they were read, the giver's saved state had no more.
     """

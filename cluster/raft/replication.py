@@ -19,7 +19,7 @@ from trimaran.cluster.raft.journal import Journal
 from trimaran.cluster.raft.messages import Append, Behind, CatchingUp, Message, Part
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.raft.window import MEASURED_BYTES_MIN, Window
-from trimaran.storage.database.protocols import Logged
+from trimaran.storage.base.protocols import Logged
 
 
 class _Sent(NamedTuple):

@@ -26,8 +26,8 @@ import structlog
 from trimaran.cluster.raft.messages import Ask, BodiesHead, Message, Piece, StateHead, Unfit
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.raft.window import MEASURED_BYTES_MIN, Window
+from trimaran.storage.base.protocols import Bodies, CopyError, Install, Store
 from trimaran.storage.database.migrations import FORMAT
-from trimaran.storage.database.protocols import Bodies, CopyError, Install, Store
 
 RETRY_S = (5.0, 600.0)
 """Pause after something could not be had, from the first time to the last: each is twice the one before."""

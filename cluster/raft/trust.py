@@ -62,7 +62,7 @@ from __future__ import annotations
 
 from collections.abc import Set
 
-from trimaran.storage.database.protocols import Store
+from trimaran.storage.base.protocols import Store
 
 _FOUNDER = b"0"
 _BORN = b"1"

@@ -40,10 +40,10 @@ from trimaran.cluster.replica.repair import (
 )
 from trimaran.cluster.replica.replica import Replica
 from trimaran.cluster.replica.scrub import Tally
+from trimaran.storage.base.disk import ASIDE, set_aside
+from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.block import BadChecksumError
-from trimaran.storage.database.disk import ASIDE, set_aside
 from trimaran.storage.database.disk_store import DiskStore
-from trimaran.storage.database.protocols import DamageError
 from trimaran.storage.operations.refusals import Refused
 
 DOUBT_S = 60.0

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Set
 from math import inf
 
 from trimaran.cluster.raft.messages import AskPatches, Message, Patches
-from trimaran.storage.database.protocols import Hole, Holes, Patch
+from trimaran.storage.base.protocols import Hole, Holes, Patch
 from trimaran.storage.log.format import decode_seal
 
 BATCH_ENTRIES = 128

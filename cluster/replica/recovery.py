@@ -34,9 +34,9 @@ from trimaran.cluster.raft.membership import Membership, Memberships, configured
 from trimaran.cluster.raft.trust import is_trusted, vouch
 from trimaran.cluster.replica.identity import Identity, read, store_name
 from trimaran.cluster.replica.repair import read_members, read_note, write_members
-from trimaran.storage.database.disk import STORE
+from trimaran.storage.base.disk import STORE
+from trimaran.storage.base.protocols import Store
 from trimaran.storage.database.disk_store import DiskStore
-from trimaran.storage.database.protocols import Store
 from trimaran.storage.queries.shard import clock_ms
 
 _CACHE_BYTES = 1024 * 1024

@@ -13,7 +13,7 @@ from math import inf
 from trimaran.cluster.raft.messages import Message, Piece
 from trimaran.cluster.raft.taking import Taking
 from trimaran.cluster.raft.tuning import Tuning
-from trimaran.storage.database.protocols import Store
+from trimaran.storage.base.protocols import Store
 
 SILENCE_S = 60.0
 """Time in which a giver must have made its copy. One that is behind this replica may never have a state for it."""

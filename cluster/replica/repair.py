@@ -50,8 +50,8 @@ from trimaran.cluster.network.wire import AskChange, MemberReport, Report
 from trimaran.cluster.raft.membership import Membership
 from trimaran.cluster.raft.messages import Ailing, Message, Spared
 from trimaran.cluster.replica.scrub import Tally
-from trimaran.storage.database.disk import sync_directory
-from trimaran.storage.database.files import write_whole
+from trimaran.storage.base.disk import sync_directory
+from trimaran.storage.base.files import write_whole
 
 ROUND_S = 1.0
 """How often an ailing replica asks: answers of an earlier round count for nothing."""

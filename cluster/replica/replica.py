@@ -32,7 +32,7 @@ from trimaran.cluster.replica.repair import REPLICA_DAMAGED
 from trimaran.cluster.replica.scrub import Scrub, ScrubSettings, Tally
 from trimaran.cluster.replica.staleness import Staleness
 from trimaran.storage import machine
-from trimaran.storage.database.protocols import Store
+from trimaran.storage.base.protocols import Store
 from trimaran.storage.operations.checks import is_intact
 from trimaran.storage.operations.entry import ENTRY_HEADER, decode_items
 from trimaran.storage.operations.refusals import Refused

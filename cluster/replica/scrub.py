@@ -31,10 +31,10 @@ import structlog
 from trimaran.cluster.network.wire import ScrubReport
 from trimaran.cluster.raft.journal import MARK_KIND
 from trimaran.cluster.raft.messages import Digest, Message
-from trimaran.storage.database.background import Pace
-from trimaran.storage.database.digests import Span, SpanDigest
+from trimaran.storage.base.background import Pace
+from trimaran.storage.base.digests import Span, SpanDigest
+from trimaran.storage.base.protocols import BackgroundRead, DamageError, Store
 from trimaran.storage.database.migrations import FORMAT
-from trimaran.storage.database.protocols import BackgroundRead, DamageError, Store
 
 SPAN_RECORDS = 20_000
 """Records of a span: they are read in a third of a second, for so long no page of that commit is used again."""

@@ -13,7 +13,7 @@ import struct
 
 from isal.isal_zlib import crc32
 
-from trimaran.storage.database.protocols import DamageError
+from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.keys import u64
 
 _CRC = struct.Struct("<I")

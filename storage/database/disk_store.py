@@ -23,10 +23,9 @@ from math import inf
 from pathlib import Path
 from typing import Any, Concatenate, ParamSpec, TypeVar, cast
 
-from trimaran.storage.database import migrations
-from trimaran.storage.database.background import FULL, BackgroundTask, Pace
-from trimaran.storage.database.digests import PROMPT, WHOLE, Span, SpanDigest
-from trimaran.storage.database.disk import (
+from trimaran.storage.base.background import FULL, BackgroundTask, Pace
+from trimaran.storage.base.digests import PROMPT, WHOLE, Span, SpanDigest
+from trimaran.storage.base.disk import (
     ASIDE,
     LOG,
     STATE,
@@ -37,7 +36,9 @@ from trimaran.storage.database.disk import (
     lock_directory,
     sync_directory,
 )
-from trimaran.storage.database.files import own_folder
+from trimaran.storage.base.files import own_folder
+from trimaran.storage.base.protocols import Bodies, DamageError, Hole, Logged, Patch, StorageFailure
+from trimaran.storage.database import migrations
 from trimaran.storage.database.holes import LogHoles
 from trimaran.storage.database.lmdb_living import SavedLiving
 from trimaran.storage.database.lmdb_state import LmdbState, shrink
@@ -51,7 +52,6 @@ from trimaran.storage.database.lmdb_tables import (
     put_meta,
 )
 from trimaran.storage.database.older_stores import migrate
-from trimaran.storage.database.protocols import Bodies, DamageError, Hole, Logged, Patch, StorageFailure
 from trimaran.storage.database.reading import start_check, start_digest
 from trimaran.storage.database.saving import Saving
 from trimaran.storage.database.state_copies import CopyFile, IncomingState, remove_incoming, start_copy
@@ -99,7 +99,7 @@ def _guarded(method: Callable[Concatenate[DiskStore, _P], _T]) -> Callable[Conca
 
 
 class DiskStore:
-    """Implements `Store` and `Holes` (`storage.database.protocols`) in a directory on a local file system.
+    """Implements `Store` and `Holes` (`storage.base.protocols`) in a directory on a local file system.
 
     `bytes_max` is what may be used of the disk; with less than `reserve_bytes` of room messages are refused.
     `identity` names the replica; a directory that was first opened under another one is refused.
@@ -162,7 +162,7 @@ class DiskStore:
             self._living = SavedLiving(self._state.tables)
             self._holes = LogHoles(self._log, self._state, self._save)
             self.damage = self._check_log()
-            """What was found damaged at the start, and is needed. The store can still be mended, and help others."""
+            """Damage to needed entries, found at the start. The store can still be mended, and help others."""
         except BaseException:
             self._state.close()
             raise

@@ -13,9 +13,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 
+from trimaran.storage.base.protocols import DamageError, Hole, Patch
 from trimaran.storage.database.lmdb_living import SavedLiving
 from trimaran.storage.database.lmdb_state import LmdbState
-from trimaran.storage.database.protocols import DamageError, Hole, Patch
 from trimaran.storage.log.format import Span, decode_seal, encode_seal, seal_of
 from trimaran.storage.log.giving import Given
 from trimaran.storage.log.log import Log
@@ -23,7 +23,7 @@ from trimaran.storage.log.segment import UNKNOWN
 
 
 class LogHoles:
-    """Implements `storage.database.protocols.Holes` for a log and its state."""
+    """Implements `storage.base.protocols.Holes` for a log and its state."""
 
     def __init__(self, log: Log, state: LmdbState, save: Callable[[], None]) -> None:
         """`save` saves the state at once, and with it where the contiguous log begins."""

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from trimaran.storage import keys, records
+from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.bodies import Range, living_ranges
 from trimaran.storage.database.checksums import check_value
 from trimaran.storage.database.lmdb_tables import Cursor, Tables, Transaction, get_saved
-from trimaran.storage.database.protocols import DamageError
 from trimaran.storage.keys import ENTRIES, u64
 
 _BATCH = 100

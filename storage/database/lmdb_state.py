@@ -14,8 +14,9 @@ import os
 from collections.abc import Iterator
 from pathlib import Path
 
+from trimaran.storage.base.disk import Resident, free_bytes, sync_directory
+from trimaran.storage.base.protocols import KEY_BYTES_MAX, DamageError
 from trimaran.storage.database.checksums import add_checksum, check_value
-from trimaran.storage.database.disk import Resident, free_bytes, sync_directory
 from trimaran.storage.database.lmdb_tables import (
     FILE,
     INCOMING,
@@ -27,7 +28,6 @@ from trimaran.storage.database.lmdb_tables import (
     put_saved,
     used_bytes,
 )
-from trimaran.storage.database.protocols import KEY_BYTES_MAX, DamageError
 from trimaran.storage.log.opening import Saved
 from trimaran.storage.log.spares import is_full
 

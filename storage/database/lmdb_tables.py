@@ -15,9 +15,9 @@ from typing import NamedTuple, TypeAlias
 import lmdb
 import msgspec
 
+from trimaran.storage.base.protocols import DamageError, StorageFailure
 from trimaran.storage.database.checksums import add_checksum, check_value
 from trimaran.storage.database.lmdb_pages import is_cut_short
-from trimaran.storage.database.protocols import DamageError, StorageFailure
 from trimaran.storage.log.opening import Saved
 
 FILE = "data.mdb"

@@ -15,9 +15,9 @@ from typing import Generic, TypeVar
 import msgspec
 from isal.isal_zlib import crc32
 
-from trimaran.storage.database.background import Pace
-from trimaran.storage.database.digests import PROMPT, WHOLE, Span, SpanDigest, digest_span
-from trimaran.storage.database.protocols import KEY_BYTES_MAX, Bodies, DamageError, Logged, StorageFailure
+from trimaran.storage.base.background import Pace
+from trimaran.storage.base.digests import PROMPT, WHOLE, Span, SpanDigest, digest_span
+from trimaran.storage.base.protocols import KEY_BYTES_MAX, Bodies, DamageError, Logged, StorageFailure
 from trimaran.storage.keys import ENTRIES, read_entry_key, u64
 from trimaran.storage.log.format import encode_seal, seal_of
 
@@ -88,7 +88,7 @@ class _Table(Generic[_K, _V]):
 
 
 class MemoryStore:
-    """Implements `storage.database.protocols.Store`. `bytes_max` is what `room_bytes` counts down from."""
+    """Implements `storage.base.protocols.Store`. `bytes_max` is what `room_bytes` counts down from."""
 
     is_lost = False
     due_s = inf
@@ -397,7 +397,7 @@ def _needed(records: Iterable[bytes]) -> list[int]:
 
 
 class MemoryBodies:
-    """Implements `storage.database.protocols.BodiesRead`; ready at once."""
+    """Implements `storage.base.protocols.BodiesRead`; ready at once."""
 
     ready = True
 
@@ -409,7 +409,7 @@ class MemoryBodies:
 
 
 class MemoryCopy:
-    """Implements `storage.database.protocols.Copy`; ready at once."""
+    """Implements `storage.base.protocols.Copy`; ready at once."""
 
     ready = True
 
@@ -433,7 +433,7 @@ class MemoryCopy:
 
 
 class MemoryInstall:
-    """Implements `storage.database.protocols.Install`."""
+    """Implements `storage.base.protocols.Install`."""
 
     def __init__(self, store: MemoryStore) -> None:
         self._store = store
@@ -499,7 +499,7 @@ class MemoryInstall:
 
 
 class MemoryRead:
-    """Implements `storage.database.protocols.BackgroundRead`; ready at once."""
+    """Implements `storage.base.protocols.BackgroundRead`; ready at once."""
 
     ready = True
 

@@ -9,7 +9,7 @@ A store of another format is refused, and so is a state from a replica that has 
 
 from __future__ import annotations
 
-from trimaran.storage.database.disk import UnusableError
+from trimaran.storage.base.disk import UnusableError
 
 FORMAT = 3
 """Version of the files and of the records (`storage.records`)."""

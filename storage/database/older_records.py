@@ -15,8 +15,8 @@ from collections.abc import Callable, Iterator
 import msgspec
 
 from trimaran.storage import keys, records
+from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.block import ROW_BYTES, table
-from trimaran.storage.database.protocols import DamageError
 from trimaran.storage.log.format import Seal, encode_seal
 from trimaran.storage.records import RANK_DEFAULT
 

@@ -18,8 +18,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
-from trimaran.storage.database.checksums import check_value
-from trimaran.storage.database.disk import (
+from trimaran.storage.base.disk import (
     ASIDE,
     LOG,
     STATE,
@@ -30,7 +29,9 @@ from trimaran.storage.database.disk import (
     free_bytes,
     sync_directory,
 )
-from trimaran.storage.database.files import own_folder
+from trimaran.storage.base.files import own_folder
+from trimaran.storage.base.protocols import DamageError
+from trimaran.storage.database.checksums import check_value
 from trimaran.storage.database.lmdb_living import SavedLiving
 from trimaran.storage.database.lmdb_state import LmdbState
 from trimaran.storage.database.lmdb_tables import (
@@ -47,7 +48,6 @@ from trimaran.storage.database.lmdb_tables import (
 )
 from trimaran.storage.database.migrations import FORMAT
 from trimaran.storage.database.older_records import convert
-from trimaran.storage.database.protocols import DamageError
 from trimaran.storage.keys import read_u64, u64
 from trimaran.storage.log.files import Folder
 from trimaran.storage.log.format import KEPT_ROW_BYTES, RANGE_BYTES, Seal, entry_crc

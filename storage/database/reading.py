@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from trimaran.storage.database.background import BackgroundTask, Pace, Pause, in_steps
+from trimaran.storage.base.background import BackgroundTask, Pace, Pause, in_steps
+from trimaran.storage.base.digests import Span, SpanDigest, digest_span
+from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.database.checksums import check_value
-from trimaran.storage.database.digests import Span, SpanDigest, digest_span
 from trimaran.storage.database.lmdb_living import SavedLiving
 from trimaran.storage.database.lmdb_tables import Error, Tables, Transaction, failure, get_saved
-from trimaran.storage.database.protocols import DamageError
 from trimaran.storage.log.homes import Home
 from trimaran.storage.log.log import Log
 

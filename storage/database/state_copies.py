@@ -17,10 +17,11 @@ from typing import TypeVar
 
 from isal.isal_zlib import crc32
 
+from trimaran.storage.base.background import FULL, BackgroundTask, Pause, in_steps
+from trimaran.storage.base.disk import UnusableError, free_bytes, sync_directory
+from trimaran.storage.base.protocols import Bodies, CopyError, DamageError, StorageFailure
 from trimaran.storage.database import migrations
-from trimaran.storage.database.background import FULL, BackgroundTask, Pause, in_steps
 from trimaran.storage.database.checksums import check_value
-from trimaran.storage.database.disk import UnusableError, free_bytes, sync_directory
 from trimaran.storage.database.lmdb_state import LmdbState
 from trimaran.storage.database.lmdb_tables import (
     IDENTITY_META,
@@ -36,7 +37,6 @@ from trimaran.storage.database.lmdb_tables import (
     put_saved,
     used_bytes,
 )
-from trimaran.storage.database.protocols import Bodies, CopyError, DamageError, StorageFailure
 from trimaran.storage.keys import ENTRIES, read_entry_key
 from trimaran.storage.log.format import decode_seal
 from trimaran.storage.log.homes import Homes
@@ -77,7 +77,7 @@ def start_copy(tables: Tables, directory: Path) -> CopyFile:
 
 
 class CopyFile:
-    """Implements `storage.database.protocols.Copy` as an unnamed file, which is gone with the process."""
+    """Implements `storage.base.protocols.Copy` as an unnamed file, which is gone with the process."""
 
     def __init__(self, directory: Path, applied: tuple[int, int], fill: Callable[[int], None]) -> None:
         """Begin to make the copy: `fill` writes it to a descriptor, in a thread."""
@@ -168,7 +168,7 @@ def remove_incoming(folder: Path) -> None:
 
 
 class IncomingState:
-    """Implements `storage.database.protocols.Install`: bodies go to the log, the state into a file beside this one's.
+    """Implements `storage.base.protocols.Install`: bodies go to the log, the state into a file beside this one's.
 
     One is enough for the life of a store: it begins again whenever a state is not what it should be.
     """

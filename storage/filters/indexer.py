@@ -11,8 +11,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from trimaran.storage import keys, records
+from trimaran.storage.base.protocols import State
 from trimaran.storage.block import StoredMessage
-from trimaran.storage.database.protocols import State
 from trimaran.storage.filters.budget import READ_BYTES, Budget
 from trimaran.storage.filters.compiler import compile_filter
 from trimaran.storage.filters.conditions import FilterError

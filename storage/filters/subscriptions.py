@@ -11,8 +11,8 @@ filter.
 from __future__ import annotations
 
 from trimaran.storage import keys, records
+from trimaran.storage.base.protocols import State
 from trimaran.storage.block import StoredMessage, messages_between
-from trimaran.storage.database.protocols import State
 from trimaran.storage.filters.budget import READ_BYTES, Budget, Pieces
 from trimaran.storage.filters.compiler import compile_filter
 from trimaran.storage.filters.conditions import FilterError

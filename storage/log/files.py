@@ -14,8 +14,8 @@ from functools import lru_cache
 from pathlib import Path
 from typing import Protocol
 
-from trimaran.storage.database.disk import sync_directory
-from trimaran.storage.database.protocols import DamageError
+from trimaran.storage.base.disk import sync_directory
+from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.log.format import PAGE_BYTES
 
 OPEN_MAX = 64

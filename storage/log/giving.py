@@ -10,8 +10,8 @@ from collections.abc import Iterator
 
 import msgspec
 
-from trimaran.storage.database.background import Pause, in_steps
-from trimaran.storage.database.protocols import Bodies, DamageError
+from trimaran.storage.base.background import Pause, in_steps
+from trimaran.storage.base.protocols import Bodies, DamageError
 from trimaran.storage.log.format import Part, Seal
 from trimaran.storage.log.homes import Home, Homes
 from trimaran.storage.log.living import Living

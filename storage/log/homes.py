@@ -5,7 +5,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
 
-from trimaran.storage.database.protocols import DamageError
+from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.log.format import Seal
 from trimaran.storage.log.kept import Kept
 from trimaran.storage.log.segment import Segment

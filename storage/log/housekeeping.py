@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from math import inf
 from time import monotonic
 
-from trimaran.storage.database.background import BackgroundTask, Pace
+from trimaran.storage.base.background import BackgroundTask, Pace
 from trimaran.storage.log.living import Living
 from trimaran.storage.log.log import Log
 from trimaran.storage.log.moving import Move

@@ -8,8 +8,8 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Callable, Iterator
 
-from trimaran.storage.database.background import Pause, in_steps, no_pause
-from trimaran.storage.database.protocols import DamageError
+from trimaran.storage.base.background import Pause, in_steps, no_pause
+from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.log.files import File, Files, read, read_whole
 from trimaran.storage.log.format import (
     KEPT_ROW_BYTES,

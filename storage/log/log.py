@@ -27,7 +27,7 @@ from typing import Concatenate, ParamSpec, TypeVar
 
 import msgspec
 
-from trimaran.storage.database.protocols import DamageError, Logged, StorageFailure
+from trimaran.storage.base.protocols import DamageError, Logged, StorageFailure
 from trimaran.storage.log.dropping import Dropping
 from trimaran.storage.log.files import Files
 from trimaran.storage.log.format import (
@@ -205,7 +205,7 @@ class Log:
             self.first_index = index
 
     def saved(self, index: int, term: int) -> Saved:
-        """What a state must know of the log that is saved now, and has applied this entry."""
+        """Describe the log for a state that is saved now, and has applied this entry."""
         before = (self.first_index - 1, self._before_term)
         return Saved(index, term, self.frame, self.own_values, self._taken_state, before)
 

@@ -12,8 +12,8 @@ from __future__ import annotations
 from collections.abc import Set
 from operator import itemgetter
 
-from trimaran.storage.database.background import Pause, in_steps
-from trimaran.storage.database.protocols import DamageError
+from trimaran.storage.base.background import Pause, in_steps
+from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.log.files import Files
 from trimaran.storage.log.format import KEPT_ROW_BYTES, PAGE_BYTES, RANGE_BYTES, Span
 from trimaran.storage.log.homes import Home

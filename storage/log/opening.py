@@ -25,7 +25,7 @@ from dataclasses import dataclass, field
 from itertools import count
 from typing import NamedTuple
 
-from trimaran.storage.database.protocols import DamageError
+from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.log.files import Files
 from trimaran.storage.log.format import Head, Seal
 from trimaran.storage.log.homes import Homes

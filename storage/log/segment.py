@@ -12,8 +12,8 @@ from typing import NamedTuple
 
 import msgspec
 
-from trimaran.storage.database.background import Pause, in_steps, no_pause
-from trimaran.storage.database.protocols import DamageError
+from trimaran.storage.base.background import Pause, in_steps, no_pause
+from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.log.files import File, Files, read, read_whole
 from trimaran.storage.log.format import (
     FRAMES_PLACE,

@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Iterable
 from itertools import count
 
-from trimaran.storage.database.background import Pause
+from trimaran.storage.base.background import Pause
 from trimaran.storage.log.files import Files
 from trimaran.storage.log.format import up_to_page
 

@@ -11,8 +11,8 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from itertools import count
 
-from trimaran.storage.database.background import FULL, BackgroundTask, Pause
-from trimaran.storage.database.protocols import Bodies, CopyError
+from trimaran.storage.base.background import FULL, BackgroundTask, Pause
+from trimaran.storage.base.protocols import Bodies, CopyError
 from trimaran.storage.log.files import File, Files
 from trimaran.storage.log.format import KEPT_ROW_BYTES, PAGE_BYTES, Span
 from trimaran.storage.log.giving import Given, decode_given

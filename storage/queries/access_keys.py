@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from trimaran.storage import keys, records
-from trimaran.storage.database.protocols import State
+from trimaran.storage.base.protocols import State
 from trimaran.storage.operations.access_keys import AccessKeyList
 from trimaran.storage.work import usage
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from trimaran.storage.database.protocols import State
+from trimaran.storage.base.protocols import State
 from trimaran.storage.operations.access_keys import AccessKeyQuery
 from trimaran.storage.operations.entry import Outcome, Query
 from trimaran.storage.operations.messages import MessageQuery

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import json
 
+from trimaran.storage.base.protocols import State
 from trimaran.storage.block import StoredMessage
-from trimaran.storage.database.protocols import State
 from trimaran.storage.limits import ID_END, KEY_BYTES_MAX, fits
 from trimaran.storage.lookup import find_queue, read_messages, segments_after, state_of
 from trimaran.storage.operations.refusals import MALFORMED, QUEUE_NOT_FOUND, Refused

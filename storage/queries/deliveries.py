@@ -7,8 +7,8 @@ from itertools import repeat
 from operator import attrgetter
 
 from trimaran.storage import keys
+from trimaran.storage.base.protocols import State
 from trimaran.storage.block import StoredMessage, join
-from trimaran.storage.database.protocols import State
 from trimaran.storage.lookup import find_chunk, find_queue, read_messages
 from trimaran.storage.operations.receive import Delivery, Received
 from trimaran.storage.records import Chunk, Queue

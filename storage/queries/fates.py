@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from trimaran.storage import keys, records
-from trimaran.storage.database.protocols import State
+from trimaran.storage.base.protocols import State
 from trimaran.storage.limits import ID_END
 from trimaran.storage.lookup import find_message, find_queue, state_of
 from trimaran.storage.operations.messages import AwaitFate, Fate, MessageFate, MessageHistory

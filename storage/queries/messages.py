@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from trimaran.storage import keys, records
+from trimaran.storage.base.protocols import State
 from trimaran.storage.block import StoredMessage, join
-from trimaran.storage.database.protocols import State
 from trimaran.storage.limits import BATCH_MESSAGES_MAX, ID_END, KEY_BYTES_MAX, RECEIVE_BYTES_MAX
 from trimaran.storage.lookup import find_message, find_queue, read_messages, segments_after, state_of
 from trimaran.storage.operations.entry import Outcome

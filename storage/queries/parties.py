@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from trimaran.storage import records
-from trimaran.storage.database.protocols import State
+from trimaran.storage.base.protocols import State
 from trimaran.storage.keys import party_key, party_prefix
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.parties import GetParty, ListParties, PartyList

@@ -7,7 +7,7 @@ from typing import NamedTuple
 import msgspec
 
 from trimaran.storage import keys, records
-from trimaran.storage.database.protocols import State
+from trimaran.storage.base.protocols import State
 from trimaran.storage.limits import (
     BATCH_MESSAGES_MAX,
     FILTER_INDEX_WINDOW_MS,

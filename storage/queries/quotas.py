@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from trimaran.storage.database.protocols import State
+from trimaran.storage.base.protocols import State
 from trimaran.storage.operations.quotas import QuotaList
 from trimaran.storage.work.usage import table, used_by
 

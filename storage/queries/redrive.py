@@ -12,8 +12,8 @@ from collections.abc import Callable, Sequence
 from functools import lru_cache
 
 from trimaran.storage import keys, records
+from trimaran.storage.base.protocols import State
 from trimaran.storage.block import StoredMessage
-from trimaran.storage.database.protocols import State
 from trimaran.storage.filters.budget import READ_BYTES, Budget
 from trimaran.storage.filters.compiler import compile_filter
 from trimaran.storage.filters.conditions import FilterError

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Container, Iterator
 
 from trimaran.storage import keys, records
-from trimaran.storage.database.protocols import State
+from trimaran.storage.base.protocols import State
 from trimaran.storage.limits import RECEIVE_BYTES_MAX
 from trimaran.storage.operations.refusals import SCHEDULE_NOT_FOUND, Refused
 from trimaran.storage.operations.schedules import GetSchedule, ListSchedules, ScheduleInfo, ScheduleList

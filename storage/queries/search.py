@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from itertools import islice
 
 from trimaran.storage import keys, records
-from trimaran.storage.database.protocols import State
+from trimaran.storage.base.protocols import State
 from trimaran.storage.limits import ID_END, KEY_BYTES_MAX, fits
 from trimaran.storage.lookup import find_message, find_queue, state_of
 from trimaran.storage.operations.refusals import MALFORMED, QUEUE_NOT_FOUND, Refused

@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 
 from trimaran.storage import keys, records
-from trimaran.storage.database.protocols import State
+from trimaran.storage.base.protocols import State
 
 
 def next_timer_ms(state: State) -> int | None:

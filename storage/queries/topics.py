@@ -5,8 +5,8 @@ from __future__ import annotations
 import msgspec
 
 from trimaran.storage import keys, records
+from trimaran.storage.base.protocols import State
 from trimaran.storage.block import StoredMessage
-from trimaran.storage.database.protocols import State
 from trimaran.storage.filters.budget import Budget, Pieces, finish
 from trimaran.storage.filters.subscriptions import find_topic, table_of
 from trimaran.storage.limits import BATCH_MESSAGES_MAX, ID_END, RECEIVE_BYTES_MAX

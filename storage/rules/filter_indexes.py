@@ -16,7 +16,7 @@ from hashlib import blake2b
 from itertools import islice
 
 from trimaran.storage import keys, records
-from trimaran.storage.database.protocols import State
+from trimaran.storage.base.protocols import State
 from trimaran.storage.keys import PRESENT
 from trimaran.storage.limits import FILTER_INDEX_WINDOW_MS, FILTER_INDEXES_MAX, ID_END, TAKEABLE_CHUNKS_MAX
 from trimaran.storage.operations.entry import Outcome

@@ -6,8 +6,8 @@ import struct
 
 import msgspec
 
+from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.block import ROW_BYTES, table
-from trimaran.storage.database.protocols import DamageError
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.messages import CancelMessage, ChangeMessage, MessageOperation
 from trimaran.storage.operations.refusals import (

@@ -8,7 +8,7 @@ from __future__ import annotations
 import msgspec
 
 from trimaran.storage import keys, records
-from trimaran.storage.database.protocols import State
+from trimaran.storage.base.protocols import State
 from trimaran.storage.limits import QUOTAS_MAX
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.quotas import DeleteQuota, PutQuota, QuotaOperation, QuotaPut

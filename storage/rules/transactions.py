@@ -7,7 +7,7 @@ from typing import TypeVar
 
 import msgspec
 
-from trimaran.storage.database.protocols import State
+from trimaran.storage.base.protocols import State
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.refusals import MALFORMED, STALE_RECEIPT, Refused
 from trimaran.storage.operations.send import Send, Sent
@@ -42,23 +42,23 @@ class Undo:
         self._state.delete(key)
 
     def first(self, prefix: bytes, start: bytes = b"") -> tuple[bytes, bytes] | None:
-        """See `storage.database.protocols.State`."""
+        """See `storage.base.protocols.State`."""
         return self._state.first(prefix, start)
 
     def floor(self, prefix: bytes, end: bytes) -> tuple[bytes, bytes] | None:
-        """See `storage.database.protocols.State`."""
+        """See `storage.base.protocols.State`."""
         return self._state.floor(prefix, end)
 
     def scan(self, prefix: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
-        """See `storage.database.protocols.State`."""
+        """See `storage.base.protocols.State`."""
         return self._state.scan(prefix, start)
 
     def read(self, index: int, offset: int, size: int) -> bytes:
-        """See `storage.database.protocols.State`."""
+        """See `storage.base.protocols.State`."""
         return self._state.read(index, offset, size)
 
     def seal(self, index: int) -> bytes:
-        """See `storage.database.protocols.State`."""
+        """See `storage.base.protocols.State`."""
         return self._state.seal(index)
 
     def take_back(self) -> None:

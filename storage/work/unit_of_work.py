@@ -13,7 +13,7 @@ from typing import NamedTuple
 import msgspec
 
 from trimaran.storage import keys, records
-from trimaran.storage.database.protocols import State
+from trimaran.storage.base.protocols import State
 from trimaran.storage.keys import PRESENT
 from trimaran.storage.limits import (
     ENTRY_RECEIVE_BYTES_MAX,

@@ -13,7 +13,7 @@ from functools import lru_cache
 from typing import TYPE_CHECKING, Literal
 
 from trimaran.storage import keys, records
-from trimaran.storage.database.protocols import State
+from trimaran.storage.base.protocols import State
 from trimaran.storage.operations.refusals import QUOTA_EXCEEDED, SHARE_EXCEEDED, Refused
 from trimaran.storage.records import Quota, Usage
 from trimaran.storage.roles import KEY_ID, matches

@@ -43,8 +43,8 @@ def own_clock() -> None:
 
 def goes_on() -> None:
     """A commit that failed is taken for done, as the kernel and LMDB would after a failed sync."""
+    from trimaran.storage.base.protocols import StorageFailure
     from trimaran.storage.database.disk_store import DiskStore
-    from trimaran.storage.database.protocols import StorageFailure
 
     real = DiskStore.commit
 

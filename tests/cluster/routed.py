@@ -6,7 +6,7 @@ from trimaran.cluster.leader.dispatcher import Request
 from trimaran.cluster.leader.matching import Matching
 from trimaran.cluster.leader.router import Router
 from trimaran.cluster.leader.schedules import Occurrences
-from trimaran.storage.database.protocols import State
+from trimaran.storage.base.protocols import State
 from trimaran.storage.operations.refusals import Refused
 
 

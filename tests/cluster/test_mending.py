@@ -14,9 +14,9 @@ from tests.storage.harness import quick_directory
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.replica import health, mending
 from trimaran.cluster.replica.repair import Patient, read_note
+from trimaran.storage.base.disk import ASIDE, LOG, STORE, set_aside
+from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.block import ROW_BYTES, encode_block, messages_in
-from trimaran.storage.database.disk import ASIDE, LOG, STORE, set_aside
-from trimaran.storage.database.protocols import DamageError
 from trimaran.storage.operations.messages import ChangeMessage
 from trimaran.storage.operations.queues import DeleteQueue, PutQueue
 from trimaran.storage.operations.receive import Receive, Received

@@ -27,7 +27,7 @@ from trimaran.cluster.raft.messages import (
     decode_message,
     encode_message,
 )
-from trimaran.storage.database.protocols import Hole, Patch
+from trimaran.storage.base.protocols import Hole, Patch
 
 URGENT = [
     Append(3, 7, 2, [(3, b"\0payload"), (3, b"\1")], 6, 1_700_000_000_000, 12.5),

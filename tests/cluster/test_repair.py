@@ -23,10 +23,10 @@ from trimaran.cluster.replica.lifecycle import Change, Lifecycle
 from trimaran.cluster.replica.repair import ROUND_S, Note, Patient, Repair, read_note, write_members
 from trimaran.cluster.replica.replica import Replica
 from trimaran.cluster.replica.scrub import ScrubSettings, Tally
+from trimaran.storage.base.disk import ASIDE, STORE
+from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.block import BadChecksumError, encode_block
-from trimaran.storage.database.disk import ASIDE, STORE
 from trimaran.storage.database.disk_store import STATE, DiskStore
-from trimaran.storage.database.protocols import DamageError
 from trimaran.storage.keys import ACCESS, SHARD_KEY
 from trimaran.storage.operations.access_keys import CreateAccessKey
 from trimaran.storage.operations.entry import encode_item

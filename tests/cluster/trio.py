@@ -10,8 +10,8 @@ from trimaran.cluster.raft.messages import Message
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.replica.replica import NO_SCRUB, Replica
 from trimaran.cluster.replica.scrub import ScrubSettings, Tally
+from trimaran.storage.base.protocols import Store
 from trimaran.storage.database.memory_store import MemoryStore
-from trimaran.storage.database.protocols import Store
 from trimaran.storage.operations.entry import ITEM_HEADER, Operation, Outcome, decode_outcome, encode_item
 
 START_MS = 1_700_000_000_000

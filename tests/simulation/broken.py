@@ -32,8 +32,8 @@ from trimaran.cluster.raft.replication import Follower
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.replica.repair import Repair
 from trimaran.storage import keys
+from trimaran.storage.base.protocols import Logged
 from trimaran.storage.database.memory_store import MemoryStore
-from trimaran.storage.database.protocols import Logged
 from trimaran.storage.limits import ID_END
 from trimaran.storage.work.segments import isolate
 from trimaran.storage.work.sessions import OpenSession

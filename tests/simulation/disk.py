@@ -14,10 +14,10 @@ from math import inf
 from typing import Any
 
 from tests.simulation.clockwork import Killed, Process
-from trimaran.storage.database.background import Pace
-from trimaran.storage.database.digests import SpanDigest
+from trimaran.storage.base.background import Pace
+from trimaran.storage.base.digests import SpanDigest
+from trimaran.storage.base.protocols import Bodies, DamageError, Hole, Logged, Patch, StorageFailure
 from trimaran.storage.database.memory_store import MemoryBodies, MemoryCopy, MemoryInstall, MemoryRead, MemoryStore
-from trimaran.storage.database.protocols import Bodies, DamageError, Hole, Logged, Patch, StorageFailure
 from trimaran.storage.keys import ENTRIES, u64
 
 

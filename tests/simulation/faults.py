@@ -13,7 +13,7 @@ from tests.simulation.clockwork import Killed
 from tests.simulation.disk import Trouble
 from tests.simulation.machines import RESTART_S, Machine, World
 from tests.simulation.plan import Event
-from trimaran.storage.database.protocols import StorageFailure
+from trimaran.storage.base.protocols import StorageFailure
 
 MACHINES_MAX = 5
 VOTERS_MIN = 3

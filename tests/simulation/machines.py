@@ -61,7 +61,7 @@ from trimaran.cluster.replica.replica import Replica
 from trimaran.cluster.shard import Shard
 from trimaran.cluster.shard_config import ShardConfig
 from trimaran.storage import machine as rules
-from trimaran.storage.database.protocols import StorageFailure
+from trimaran.storage.base.protocols import StorageFailure
 from trimaran.storage.filters import indexer
 from trimaran.storage.operations.entry import ITEM_HEADER, Operation, decode_outcome
 from trimaran.storage.operations.send import Send

@@ -24,8 +24,8 @@ from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.leader.leadership import Leadership
 from trimaran.cluster.replica.replica import Replica
 from trimaran.storage import keys, limits, machine, records
+from trimaran.storage.base.protocols import StorageFailure
 from trimaran.storage.block import messages_in
-from trimaran.storage.database.protocols import StorageFailure
 from trimaran.storage.lookup import find_queue
 from trimaran.storage.operations.entry import Change, Operation, Outcome, decode_outcome
 from trimaran.storage.operations.filter_indexes import StepIndexing

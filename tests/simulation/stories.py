@@ -18,8 +18,8 @@ from tests.simulation.machines import BrokenError, Machine, World
 from tests.simulation.plan import Event
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.raft.tuning import Tuning
+from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.block import encode_block
-from trimaran.storage.database.protocols import DamageError
 from trimaran.storage.operations.entry import Keyed
 from trimaran.storage.operations.queues import GetQueue, PutQueue
 from trimaran.storage.operations.receive import Receive, Received

@@ -11,10 +11,10 @@ from tempfile import TemporaryDirectory
 from typing import Any, TypeVar
 
 from trimaran.storage import records
+from trimaran.storage.base.protocols import BackgroundRead, BodiesRead, Copy, Install, Logged, Store
 from trimaran.storage.block import ROW_BYTES
 from trimaran.storage.database.disk_store import DiskStore
 from trimaran.storage.database.memory_store import MemoryStore
-from trimaran.storage.database.protocols import BackgroundRead, BodiesRead, Copy, Install, Logged, Store
 from trimaran.storage.database.saving import Saving
 from trimaran.storage.keys import chunk_key, entry_key, read_entry_key
 from trimaran.storage.records import Blocks, Chunk, Segment

@@ -24,8 +24,8 @@ from tests.storage.naive_filter_indexes import FILTER_INDEXES_MAX, WINDOW_MS
 from tests.storage.naive_parties import PARTIES_MAX
 from tests.storage.naive_redrive import REDRIVES_MAX, as_told
 from trimaran.storage import keys, machine, records
+from trimaran.storage.base.protocols import Store
 from trimaran.storage.block import encode_block, messages_in
-from trimaran.storage.database.protocols import Store
 from trimaran.storage.filters.budget import Budget, finish
 from trimaran.storage.filters.indexer import Indexer
 from trimaran.storage.filters.subscriptions import find_topic, table_of

@@ -6,8 +6,8 @@ import threading
 
 import pytest
 
-from trimaran.storage.database import background
-from trimaran.storage.database.background import FULL, PAUSE_S, BackgroundTask, Pace, Pause, StoppedError
+from trimaran.storage.base import background
+from trimaran.storage.base.background import FULL, PAUSE_S, BackgroundTask, Pace, Pause, StoppedError
 
 
 class Clock:

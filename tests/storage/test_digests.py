@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from tests.storage.harness import KINDS, Place, body, finished, keep, tick
-from trimaran.storage.database.background import FULL
-from trimaran.storage.database.digests import STEP_RECORDS, Span, SpanDigest
-from trimaran.storage.database.protocols import DamageError, Store
+from trimaran.storage.base.background import FULL
+from trimaran.storage.base.digests import STEP_RECORDS, Span, SpanDigest
+from trimaran.storage.base.protocols import DamageError, Store
 
 
 @pytest.fixture(params=KINDS)

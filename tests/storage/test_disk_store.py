@@ -35,15 +35,15 @@ from tests.storage.harness import (
     tick,
     whole,
 )
+from trimaran.storage.base.background import FULL, Pause, no_pause
+from trimaran.storage.base.disk import DirectoryInUseError, WrongIdentityError, set_aside
+from trimaran.storage.base.protocols import Bodies, CopyError, StorageFailure
 from trimaran.storage.block import ROW_BYTES
 from trimaran.storage.database import checksums, disk_store, lmdb_living, lmdb_state, lmdb_tables, state_copies
-from trimaran.storage.database.background import FULL, Pause, no_pause
-from trimaran.storage.database.disk import DirectoryInUseError, WrongIdentityError, set_aside
 from trimaran.storage.database.disk_store import DiskStore
 from trimaran.storage.database.lmdb_living import SavedLiving
 from trimaran.storage.database.lmdb_tables import FORMAT_META, open_tables, put_format
 from trimaran.storage.database.migrations import FORMAT, NewerFormatError
-from trimaran.storage.database.protocols import Bodies, CopyError, StorageFailure
 from trimaran.storage.log import dropping, housekeeping, log, taking
 from trimaran.storage.log.giving import encode_given
 from trimaran.storage.log.moving import Move
@@ -270,7 +270,7 @@ COMMITS = """
     import os, sys
     from pathlib import Path
     from trimaran.storage.database.disk_store import DiskStore
-    from trimaran.storage.database.protocols import StorageFailure
+    from trimaran.storage.base.protocols import StorageFailure
     store = DiskStore(Path(sys.argv[1]), bytes_max=1 << 24)
     os.write(1, b"open;")
     for index in range(1, 6):

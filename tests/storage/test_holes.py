@@ -14,11 +14,11 @@ import pytest
 
 from tests.simulation.files import CrashError
 from tests.storage.harness import body, keep, kept, let_go, quick_directory, tick
+from trimaran.storage.base.background import FULL, no_pause
+from trimaran.storage.base.protocols import DamageError, Patch
 from trimaran.storage.database import disk_store
-from trimaran.storage.database.background import FULL, no_pause
 from trimaran.storage.database.disk_store import DiskStore
 from trimaran.storage.database.lmdb_state import LmdbState
-from trimaran.storage.database.protocols import DamageError, Patch
 from trimaran.storage.keys import entry_key
 from trimaran.storage.log.files import Folder, FolderFile
 from trimaran.storage.log.format import PAGE_BYTES

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.storage.harness import body, keep, let_go, tick
-from trimaran.storage.database.background import FULL
+from trimaran.storage.base.background import FULL
 from trimaran.storage.database.disk_store import DiskStore
 from trimaran.storage.log import housekeeping, moving
 

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
+from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.database.lmdb_pages import is_cut_short
 from trimaran.storage.database.lmdb_state import LmdbState
-from trimaran.storage.database.protocols import DamageError
 from trimaran.storage.log.opening import NOTHING
 
 PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")

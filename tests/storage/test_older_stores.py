@@ -20,13 +20,13 @@ import pytest
 from tests.storage.harness import dump, quick_directory, tick
 from tests.storage.life import SMALL, check_records
 from trimaran.storage import machine, records
+from trimaran.storage.base.disk import UnusableError, WrongIdentityError, set_aside
+from trimaran.storage.base.protocols import DamageError, Logged
 from trimaran.storage.block import messages_in
 from trimaran.storage.database import disk_store, older_stores
 from trimaran.storage.database.checksums import add_checksum
-from trimaran.storage.database.disk import UnusableError, WrongIdentityError, set_aside
 from trimaran.storage.database.disk_store import DiskStore
 from trimaran.storage.database.memory_store import MemoryStore
-from trimaran.storage.database.protocols import DamageError, Logged
 from trimaran.storage.keys import u64
 from trimaran.storage.log.format import entry_crc
 from trimaran.storage.lookup import read_messages

@@ -26,7 +26,7 @@ from tests.storage.harness import (
     tick,
     whole,
 )
-from trimaran.storage.database.protocols import KEY_BYTES_MAX, Logged, StorageFailure, Store
+from trimaran.storage.base.protocols import KEY_BYTES_MAX, Logged, StorageFailure, Store
 
 
 @pytest.fixture(params=KINDS)

@@ -29,7 +29,7 @@ from tests.storage.harness import (
     take_bodies,
     whole,
 )
-from trimaran.storage.database.protocols import Store
+from trimaran.storage.base.protocols import Store
 
 KEYS = st.sampled_from([b"a", b"a\x00", b"a\x00\xff", b"a\xff", b"b", b"b" * 400, b"\xff", b"\xff\xff"])
 PARTS = st.sampled_from([b"", b"a", b"a\x00", b"a\xff", b"b", b"bb", b"e", b"\xff", b"\xff\xff\xff"])

@@ -13,7 +13,7 @@ from trimaran.api.cli.top.readings import Readings, Row, age_s
 from trimaran.api.terminal.output import printable
 
 Order = Literal["ready", "leased", "dead", "sent", "acked", "oldest", "name"]
-"""What queues can be sorted by. Each begins with another letter, which is its key."""
+"""Orders of the queues. Each begins with another letter, which is its key."""
 _COLUMNS = {
     "ready": "ready",
     "leased": "leased",
@@ -30,7 +30,7 @@ _STYLES = {"critical": "bold red", "warning": "yellow", "note": ""}
 
 
 class View(NamedTuple):
-    """What the user has chosen to see."""
+    """The view that the user has chosen."""
 
     part: str = ""
     """Only queues with this in their names."""

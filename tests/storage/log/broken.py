@@ -11,8 +11,8 @@ import msgspec
 from tests.simulation.files import MemoryFile, MemoryFiles
 from tests.storage.log import lives
 from tests.storage.log.replica import Replica, State
-from trimaran.storage.database.background import Pause
-from trimaran.storage.database.protocols import StorageFailure
+from trimaran.storage.base.background import Pause
+from trimaran.storage.base.protocols import StorageFailure
 from trimaran.storage.log import homes, opening, segment, taking
 from trimaran.storage.log.dropping import Dropping
 from trimaran.storage.log.format import FRAMES_PLACE, Frame, Head, Span, decode_frame

@@ -13,7 +13,7 @@ from random import Random
 from time import sleep
 
 from tests.simulation.files import MemoryFiles
-from trimaran.storage.database.background import no_pause
+from trimaran.storage.base.background import no_pause
 from trimaran.storage.log.files import Files
 from trimaran.storage.log.format import seal_of
 from trimaran.storage.log.giving import Given

@@ -12,8 +12,8 @@ import pytest
 
 from tests.simulation.files import MemoryFiles
 from tests.storage.log.replica import Replica
-from trimaran.storage.database.background import FULL, BackgroundTask
-from trimaran.storage.database.protocols import DamageError
+from trimaran.storage.base.background import FULL, BackgroundTask
+from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.log.files import Files, Folder, read
 
 

@@ -8,8 +8,8 @@ import pytest
 
 from tests.simulation.files import MemoryFiles
 from tests.storage.log.replica import State
-from trimaran.storage.database.background import no_pause
-from trimaran.storage.database.protocols import DamageError, Logged, StorageFailure
+from trimaran.storage.base.background import no_pause
+from trimaran.storage.base.protocols import DamageError, Logged, StorageFailure
 from trimaran.storage.log.format import FRAMES_PLACE
 from trimaran.storage.log.log import Log
 

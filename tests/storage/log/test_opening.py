@@ -8,7 +8,7 @@ import pytest
 
 from tests.simulation.files import MemoryFile, MemoryFiles
 from tests.storage.log.replica import State
-from trimaran.storage.database.protocols import DamageError, Logged
+from trimaran.storage.base.protocols import DamageError, Logged
 from trimaran.storage.log.format import FRAMES_PLACE, PAGE_BYTES, Seal, entry_crc
 from trimaran.storage.log.log import Log
 from trimaran.storage.log.opening import NOTHING, Saved, Taken

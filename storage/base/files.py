@@ -13,7 +13,7 @@ import secrets
 import stat
 from pathlib import Path
 
-from trimaran.storage.database.disk import sync_directory
+from trimaran.storage.base.disk import sync_directory
 
 
 class UnsafeError(OSError):

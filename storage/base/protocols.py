@@ -16,8 +16,8 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import NamedTuple, Protocol
 
-from trimaran.storage.database.background import Pace
-from trimaran.storage.database.digests import PROMPT, WHOLE, Span, SpanDigest
+from trimaran.storage.base.background import Pace
+from trimaran.storage.base.digests import PROMPT, WHOLE, Span, SpanDigest
 
 KEY_BYTES_MAX = 400
 """Bytes of a key of the state: what LMDB takes, with room to spare."""

@@ -17,7 +17,7 @@ from collections.abc import Iterable
 from itertools import islice
 from typing import NamedTuple
 
-from trimaran.storage.database.background import Pace, Pause
+from trimaran.storage.base.background import Pace, Pause
 
 PROMPT = Pace(64 * 1024 * 1024, 0.5)
 """Pace of a digest that somebody waits for: some seconds for a million messages."""

@@ -10,7 +10,7 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 
-from trimaran.storage.database.background import Pause, no_pause
+from trimaran.storage.base.background import Pause, no_pause
 
 STORE = "store"
 """Name of the folder of a store, in the replica's directory."""
