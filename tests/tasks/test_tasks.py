@@ -381,11 +381,20 @@ async def test_a_queue_that_is_deleted_is_there_again() -> None:
         assert await (await seven.aenqueue()).result(timeout=10) == 7
 
 
-async def test_traces_go_on_from_who_enqueues_to_who_runs() -> None:
+async def test_a_send_that_is_repeated_in_another_trace_is_the_same() -> None:
+    parents = [f"00-{digit * 32}-{digit * 16}-01" for digit in "12"]
+    async with node() as client:
+        queue = await client.queue("q").create()
+        for parent in parents:
+            await queue.send("x", once="import", attributes={"traceparent": parent, "shop": 7})
+        assert [told["attributes"] for told in await queue.look()] == [{"traceparent": parents[0], "shop": 7}]
+
+
+async def test_traces_go_on_from_who_enqueues_to_who_runs(monkeypatch: pytest.MonkeyPatch) -> None:
     spans = InMemorySpanExporter()
     provider = TracerProvider()
     provider.add_span_processor(SimpleSpanProcessor(spans))
-    trace.set_tracer_provider(provider)
+    monkeypatch.setattr(trace, "get_tracer_provider", lambda: provider)  # one that is set would stay for all tests
     app = App()
 
     @app.task

@@ -127,14 +127,16 @@ class Nodes:
         once: str | None = None,
         keyed: bool = True,
         only_new: bool = False,
+        trace: dict[str, str] | None = None,
         answer_s: float = ANSWER_S,
     ) -> Answer:
         """Have it done. Raises `Refused` and `NoAnswer`.
 
         once: names the request, whoever repeats it. keyed: it must not take effect twice; what settles leases cannot.
         only_new: refuse it if there is one already. answer_s: how long a silent node is waited for.
+        trace: headers of W3C's trace context.
         """
-        headers = {"If-None-Match": "*"} if only_new else {}
+        headers = ({"If-None-Match": "*"} if only_new else {}) | (trace or {})
         if keyed and method != "GET":
             headers["Idempotency-Key"] = str(uuid4()) if once is None else _name(once)
         try:

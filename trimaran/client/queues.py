@@ -247,10 +247,18 @@ class AsyncQueue(Generic[T]):
             for start in range(0, len(receipts), RECEIPTS_MAX):
                 await self.post("nack", wish | {"receipts": receipts[start : start + RECEIPTS_MAX]}, keyed=False)
 
-    async def post(self, verb: str, wish: Any = None, *, once: str | None = None, keyed: bool = True) -> Answer:
+    async def post(
+        self,
+        verb: str,
+        wish: Any = None,
+        *,
+        once: str | None = None,
+        keyed: bool = True,
+        trace: dict[str, str] | None = None,
+    ) -> Answer:
         """Ask for one of the things that can be done with a queue."""
         try:
-            return await self.client.nodes.ask("POST", f"{self.path}/{verb}", wish, once=once, keyed=keyed)
+            return await self.client.nodes.ask("POST", f"{self.path}/{verb}", wish, once=once, keyed=keyed, trace=trace)
         except NotFound as refused:
             if refused.kind != "queue-not-found":
                 raise
@@ -275,7 +283,13 @@ class AsyncQueue(Generic[T]):
         return await self._send_all(messages, None)
 
     async def _send_all(self, messages: Sequence[dict[str, Any]], once: str | None) -> list[int]:
-        answer = await self.post("messages", {"messages": messages}, once=once)
+        trace: dict[str, str] = {}
+        if once is not None and "traceparent" in messages[0].get("attributes", ()):
+            # Each repetition is another span. As headers the trace reaches the messages, and the body stays the same.
+            attributes = dict(messages[0]["attributes"])
+            trace = {name: str(attributes.pop(name)) for name in ("traceparent", "tracestate") if name in attributes}
+            messages = [message | {"attributes": attributes} for message in messages]
+        answer = await self.post("messages", {"messages": messages}, once=once, trace=trace)
         return [told["message_id"] for told in answer.document["messages"]]
 
     async def _ack_together(self, acks: Sequence[Ack]) -> list[bool | None]:
