@@ -53,14 +53,18 @@ class Outbox:
         self._changes.extend(answers)
 
     def release(self) -> None:
-        """Send everything: the tick is durable."""
+        """Send what makes a promise: the tick is durable."""
         messages, self._messages = self._messages, []
         for node, message in messages:
             self._post(node, message)
-        self.release_outcomes()
         changes, self._changes = self._changes, []
         for asker, answer in changes:
             self._tell(asker, answer)
+
+    @property
+    def has_outcomes(self) -> bool:
+        """Whether outcomes wait for `release_outcomes`."""
+        return bool(self._answers)
 
     def release_outcomes(self) -> None:
         """Send the outcomes of requests. They tell of committed entries only, which a majority has on its disks."""

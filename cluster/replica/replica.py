@@ -247,6 +247,7 @@ class Replica:
     def tick(self) -> None:
         """Do all there is to do now, and make it durable. Storage errors and broken invariants end the process."""
         engine, now_s = self.engine, self._monotonic()
+        self._outbox.release_outcomes()
         self._store.begin()
         if now_s - self._steered_s >= STEER_S:
             self._steer(now_s)
@@ -259,13 +260,13 @@ class Replica:
             self._lead(leadership, now_s)
         self._update_staleness()
         engine.replicate()
-        if is_fit:
-            known, self._access_index = self._access_index, access_changed_index(self._store)
-            if leadership is not None:
-                # Who revokes a key hears of it together with the gateways, which are told after the tick.
-                if known == self._access_index:
-                    self._outbox.release_outcomes()
-                leadership.look_ahead()
+        access_index = access_changed_index(self._store) if is_fit else self._access_index
+        # Gateways are told of changed keys after this tick. Whoever changed them hears of it only then, in the next.
+        if access_index == self._access_index:
+            self._outbox.release_outcomes()
+        self._access_index = access_index
+        if leadership is not None and is_fit:
+            leadership.look_ahead()
         self._commit()
         engine.synced()
         self._outbox.release()
@@ -458,6 +459,8 @@ class Replica:
 
     def next_wakeup(self) -> float:
         """Monotonic time in seconds at which `tick` must run even if nothing arrives."""
+        if self._outbox.has_outcomes:
+            return self._monotonic()
         wakeup_s = min(self.engine.next_wakeup(), self._health.next_s, self._store.due_s)
         if self._leadership is None or self._health.is_unfit:
             return wakeup_s

@@ -7,7 +7,9 @@ from math import inf
 import pytest
 
 from tests.cluster.trio import Trio
+from tests.storage.test_access import ADMIN
 from trimaran.storage.block import encode_block
+from trimaran.storage.operations.access_keys import CreateAccessKey
 from trimaran.storage.operations.queues import GetQueue, PutQueue
 from trimaran.storage.operations.send import Send, Sent
 from trimaran.storage.settings import QueueSettings
@@ -86,3 +88,14 @@ def test_an_outcome_does_not_wait_for_the_sync_of_the_next_entry(trio: Trio, mon
     monkeypatch.setattr(store, "commit", look_and_commit)
     acknowledge(trio)
     assert answered == [True, False]
+
+
+def test_gateways_can_be_told_of_a_new_key_before_its_maker_is_answered(trio: Trio) -> None:
+    leader, seq = trio.replicas[trio.leader], trio.ask(CreateAccessKey(ADMIN, b"sealed", ["admin"], ["*"]))
+    leader.tick()
+    acknowledge(trio)
+    assert leader.report().access_index
+    assert trio.answer(seq) is None
+    assert leader.next_wakeup() == trio.now_s
+    leader.tick()
+    assert trio.answer(seq) is not None
