@@ -42,6 +42,9 @@ class File(Protocol):
     def truncate(self, size: int) -> None:
         """Cut the file to `size` bytes."""
 
+    def evict(self) -> None:
+        """Drop from the page cache what the disk has of the file."""
+
     def sync(self) -> None:
         """Make everything written durable. After an error nothing is known, and a second try would prove nothing."""
 
@@ -123,6 +126,10 @@ class FolderFile:
     def truncate(self, size: int) -> None:
         """Cut the file to `size` bytes."""
         os.ftruncate(self._descriptor, size)
+
+    def evict(self) -> None:
+        """Drop from the page cache what the disk has of the file."""
+        os.posix_fadvise(self._descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
 
     def sync(self) -> None:
         """Make everything written durable."""

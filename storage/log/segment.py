@@ -78,6 +78,7 @@ class Segment:
     @staticmethod
     def begin(file: File, head: Head) -> None:
         """Write the head of a file that is about to become a segment, twice, and make it durable."""
+        file.evict()  # the old contents are cached in large pieces, and each small frame would make a whole one dirty
         file.pwritev([encode_record(head, 0, place) for place in HEAD_PLACES], 0)
         file.sync()
 

@@ -42,6 +42,9 @@ class MemoryFile:
         self.dirty.update(range(place // SECTOR_BYTES, -(-end // SECTOR_BYTES)))
         self._files.step("write")
 
+    def evict(self) -> None:
+        """Do nothing: it changes no contents."""
+
     def truncate(self, size: int) -> None:
         self._resize(size)
         self._files.step("truncate")
