@@ -277,6 +277,9 @@ QUEUE_PAUSE_MS = 60 * 1000
 TOPIC_DEDUP_MS = 5 * 60 * 1000
 """How long a plain queue without a window of its own knows the dedup ids of what comes by a fifo topic: as with SNS."""
 
+TRANSACTION_NOTE_BYTES_MAX = 1024 * 1024
+"""Bytes of all notes of one transaction: they are written into the state, all in one tick."""
+
 TRANSACTION_NACKS_MAX = 100
 """Messages that one transaction nacks: each may move to a dead-letter queue, and all in one tick."""
 

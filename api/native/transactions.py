@@ -27,6 +27,7 @@ from trimaran.storage.limits import (
     OPERATION_BYTES_MAX,
     TRANSACTION_MESSAGES_MAX,
     TRANSACTION_NACKS_MAX,
+    TRANSACTION_NOTE_BYTES_MAX,
     TRANSACTION_STEPS_MAX,
 )
 from trimaran.storage.operations import refusals
@@ -192,6 +193,11 @@ def _check_limits(steps: list[_Step], block_bytes: int) -> None:
     if nacks > TRANSACTION_NACKS_MAX:
         detail = f"{nacks} receipts to nack, at most {TRANSACTION_NACKS_MAX} are allowed"
         raise invalid("$.nacks", detail, "Nack the others by a request of their own.", TRANSACTION_NACKS_MAX)
+    noted = [step.operation for step in steps if isinstance(step.operation, Ack | Extend)]
+    note_bytes = sum(len(note.encode()) for operation in noted for note in operation.notes.values())
+    if note_bytes > TRANSACTION_NOTE_BYTES_MAX:
+        detail = f"notes take {note_bytes} bytes, at most {TRANSACTION_NOTE_BYTES_MAX} are allowed"
+        raise invalid("$", detail, "Send large results as messages.", TRANSACTION_NOTE_BYTES_MAX)
     if block_bytes > OPERATION_BYTES_MAX - ENVELOPE_BYTES:
         raise too_large(OPERATION_BYTES_MAX)
 

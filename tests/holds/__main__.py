@@ -7,12 +7,13 @@ import sys
 import tempfile
 from pathlib import Path
 
+from tests.costs import slowness
 from tests.holds.attacks import attacks
 from tests.holds.watch import Watched
 
 
 async def main(part: str) -> None:
-    sys.stdout.write("| attack | shard | gateway |\n|---|---|---|\n")
+    sys.stdout.write("| attack | shard | gateway | slowness |\n|---|---|---|---|\n")
     for name, attack in attacks().items():
         if part not in name:
             continue
@@ -21,7 +22,8 @@ async def main(part: str) -> None:
                 node.begin()
                 await attack(node)
                 longest = node.longest()
-                sys.stdout.write(f"| {name} | {longest.shard_ms:.0f} ms | {longest.gateway_ms:.0f} ms |\n")
+                sys.stdout.write(f"| {name} | {longest.shard_ms:.0f} ms | {longest.gateway_ms:.0f} ms ")
+                sys.stdout.write(f"| {min(slowness() for _ in range(5)):.1f} |\n")
                 sys.stdout.flush()
 
 

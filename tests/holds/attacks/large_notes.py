@@ -1,4 +1,4 @@
-"""Transactions with 250 of the largest notes, and twenty acks at once with 1,000 small ones."""
+"""Transactions with 16 and with 250 (refused) of the largest notes, and twenty acks at once with 1,000 small ones."""
 
 from __future__ import annotations
 
@@ -14,8 +14,9 @@ async def attack(node: Watched) -> None:
     for _ in range(20):
         await node.ok("n1", "POST", "/v1/queues/q/messages", {"messages": [{"body": "x"}] * BATCH})
         batches.append(await receive(node, "q", BATCH))
-    for receipts in (batch[:250] for batch in batches[:3]):
+    for receipts in (batch[:count] for batch in batches[:3] for count in (16, 250)):
         step = {"queue": "q", "receipts": receipts, "lease_ms": HOUR_MS, "notes": dict.fromkeys(receipts, "n" * 65536)}
-        await node.ok("n1", "POST", "/v1/transactions", {"extends": [step]})
+        status, _ = await node.call("n1", "POST", "/v1/transactions", {"extends": [step]})
+        assert status == (200 if len(receipts) == 16 else 400)
     acks = [{"receipts": receipts, "notes": dict.fromkeys(receipts, "n")} for receipts in batches]
     await asyncio.gather(*(node.ok("n1", "POST", "/v1/queues/q/ack", ack) for ack in acks))
