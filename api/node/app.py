@@ -78,7 +78,7 @@ class HttpServer:
     ) -> None:
         """With a `certificate`, HTTPS is served, and nothing else."""
         app = application(client, settings, around)
-        self._drain, self.meter = app[DRAIN], app[METER]
+        self._drain, self.meter, self.tables = app[DRAIN], app[METER], app[TABLES]
         self._runner = GuardedRunner(app, settings, self._drain, self.meter, Heads(*app.middlewares))
         self._certificate = certificate
         self._patience = {"handshake_s": settings.header_timeout_ms / 1000, "unread_s": settings.body_timeout_ms / 1000}

@@ -89,7 +89,7 @@ async def _serve(config: Config, gateway: GatewayConfig, client_type: type[Clien
     await server.start(address.host, address.port)
     duties = [forever(look_again_when_quiet(lambda: client.submitted)), forever(keep_dates(client))]
     if gateway.number == 0:
-        duties.append(forever(FlowRecorder(client, FlowHistory(config.data / FLOW_FILE)).run()))
+        duties.append(forever(FlowRecorder(client, FlowHistory(config.data / FLOW_FILE), server.tables).run()))
     if config.gateways > 1:
         duties.append(forever(hand_in(client, server.meter)))
     _log.info("gateway started", http=config.http)

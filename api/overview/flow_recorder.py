@@ -1,4 +1,4 @@
-"""Taking samples of all queues from the node's own replica. One gateway of each node does it.
+"""Samples of all queues from the node's own replica. One gateway of each node does it.
 
 Rates are differences of counters that the queues have anyway: sending, receiving and acking do nothing for them.
 """
@@ -12,6 +12,7 @@ from collections.abc import AsyncIterator
 import structlog
 
 from trimaran.api.overview.flow_history import ALL_QUEUES, STEP_S, FlowHistory, Measured, series_of
+from trimaran.api.overview.queue_table import QueueTables
 from trimaran.cluster.client.client import Client
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.operations.queues import ListQueues, QueueInfo, QueueList
@@ -27,8 +28,8 @@ _log = structlog.get_logger()
 class FlowRecorder:
     """Compares all queues with how they were the last time, and adds that to the history."""
 
-    def __init__(self, client: Client, history: FlowHistory) -> None:
-        self._client, self._history = client, history
+    def __init__(self, client: Client, history: FlowHistory, tables: QueueTables) -> None:
+        self._client, self._history, self._tables = client, history, tables
         self._totals: dict[int, tuple[int, int]] | None = None
         """How many messages had come and gone by the last time, by series; None: that is not known."""
         self._last_s = 0.0
@@ -70,13 +71,15 @@ class FlowRecorder:
             await self._history.add(now_s, covered_ms, measured | {ALL_QUEUES: whole})
 
     async def _queues(self) -> AsyncIterator[QueueInfo]:
-        after = ""
+        after, queues = "", list[QueueInfo]()
         while True:
             look = await self._client.read_local(ListQueues(after, PAGE, oldest=True), timeout_ms=1000 * STEP_S)
             if not isinstance(look.outcome, QueueList):
                 raise ClusterError("not_done", "this node's replica cannot list its queues")
             if not look.outcome.queues:
+                self._tables.offer(queues)
                 return
+            queues += look.outcome.queues
             for queue in look.outcome.queues:
                 yield queue
             after = look.outcome.queues[-1].queue

@@ -27,6 +27,8 @@ SLOW_S = 0.05
 """Whoever asks for what takes longer to read gets it as it was, and it is read for the next."""
 OLD_S = 20.0
 """But not if it was due to be read so long ago: nobody has looked since, and much may have changed."""
+MANY = 2000
+"""Number of queues from which on a page that is some seconds old is better than one that waits for them."""
 TABLES_MAX = 16
 """Tables that are kept: one for all keys that may see the same queues."""
 
@@ -53,6 +55,10 @@ class QueueTable:
                 await asyncio.shield(self._reading)
                 await passes.next()  # all who waited wake together, and each goes through all queues
         return self._queues
+
+    def take(self, queues: list[QueueInfo]) -> None:
+        """Keep queues that somebody else has just read, for as long as a table is ever kept."""
+        self._queues, self._read_s, self._took_s = queues, time.monotonic(), TOOK_S_MAX
 
     async def _read(self, request: web.Request) -> None:
         began_s = time.monotonic()
@@ -87,6 +93,11 @@ async def _read_all(request: web.Request, patterns: list[str]) -> list[QueueInfo
 
 class QueueTables(dict[tuple[str, ...], QueueTable]):
     """A table for each set of patterns for names that keys have."""
+
+    def offer(self, queues: list[QueueInfo]) -> None:
+        """Take all queues as they were read for the charts, if they are many: then no page has to wait for them."""
+        if len(queues) >= MANY:
+            self.setdefault((), QueueTable(())).take(queues)
 
 
 TABLES = web.AppKey("queue_tables", QueueTables)

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncIterator, Iterable
 from itertools import islice
 from typing import TypeVar
+
+from trimaran.cluster.passes import passes
 
 TURN_ITEMS = 200
 """Queues, or pieces of a page, in one turn: about half a millisecond."""
@@ -17,4 +18,4 @@ async def in_turns(items: Iterable[_T]) -> AsyncIterator[list[_T]]:
     rest = iter(items)
     while some := list(islice(rest, TURN_ITEMS)):
         yield some
-        await asyncio.sleep(0)
+        await passes.next()

@@ -215,7 +215,7 @@ class Gateway:
     """A served application: `client` behind it, `http` in front of it, `port` for raw sockets."""
 
     def __init__(self, client: FakeClient, server: HttpServer, port: int, http: ClientSession) -> None:
-        self.client, self.port, self.http = client, port, http
+        self.client, self.port, self.http, self.tables = client, port, http, server.tables
         self.stop, self.drain, self._server = server.close, server._drain, server
 
     def connect(self, transport: asyncio.BaseTransport) -> asyncio.Protocol:

@@ -20,7 +20,7 @@ class Recorded:
 
     def __init__(self, node: Gateway, path: Path) -> None:
         self.node, self.path, self.history = node, path, FlowHistory(path)
-        self._recorder = FlowRecorder(node.client, self.history)
+        self._recorder = FlowRecorder(node.client, self.history, node.tables)
 
     async def step(self, sent: int = 0, acked: int = 0) -> None:
         """Send and ack so many jobs, let a step of time pass, and take a sample."""

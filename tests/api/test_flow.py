@@ -12,7 +12,7 @@ import pytest
 from tests.api.asking import ask, receipts
 from tests.api.keys import basic, make_key
 from tests.api.recorded import Recorded
-from trimaran.api.overview import flow_history, flow_recorder
+from trimaran.api.overview import flow_history, flow_recorder, queue_table
 from trimaran.api.overview.flow_history import TIERS, FlowHistory
 from trimaran.cluster.client.errors import ClusterError
 
@@ -140,3 +140,15 @@ async def test_a_key_sees_the_flow_of_its_queues_alone(recorded: Recorded) -> No
     make_key(recorded.node, own, "secret", "producer", "jobs")
     for path, status in ((JOBS, 200), ("/v1/queues/other", 403), ("/v1", 403)):
         assert (await ask(recorded.node, "GET", f"{path}/flow", Authorization=basic(own, "secret"))).status == status
+
+
+async def test_pages_use_the_queues_of_the_last_sample_if_there_are_many(
+    recorded: Recorded, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(queue_table, "MANY", 1)
+    monkeypatch.setattr(queue_table, "REST", 1_000_000)
+    await recorded.step()
+    await ask(recorded.node, "PUT", "/v1/queues/jobs-2", {})
+    assert (await ask(recorded.node, "GET", "/v1/search?text=jobs"))["queues"] == ["jobs"]
+    await recorded.step()
+    assert (await ask(recorded.node, "GET", "/v1/search?text=jobs"))["queues"] == ["jobs", "jobs-2"]

@@ -114,7 +114,7 @@ async def shop() -> AsyncIterator[Gateway]:
     with TemporaryDirectory(prefix="trimaran-") as place:
         path, end_s = Path(place) / "flow.db", int(time.time())
         async with keyed_gateway(flow_file=path) as node:
-            await play(node, FlowRecorder(node.client, FlowHistory(path)), end_s)
+            await play(node, FlowRecorder(node.client, FlowHistory(path), node.tables), end_s)
             lose_a_node(node)
             with patch("time.time", lambda: end_s):  # however long the play took
                 yield node
