@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from pathlib import Path
 
 from tests.chaos.disks import flip
@@ -107,14 +108,17 @@ class FlippedBits(Damage):
     """Bits flip under a running follower. A scrub that begins at once must find it."""
 
     name = "flipped-bits"
-    how = "a bit flipped in every tenth page of a running follower's data.mdb, then a scrub; it must repair itself"
+    how = "a bit flipped in every tenth page of a running follower's store, then a scrub; it must repair itself"
 
     async def inject(self) -> str:
         leader = await self.fleet.leader_now()
         name = self.rng.choice([name for name in self.names if name != leader])
         await self.prepare(name)
         self.process = self.node.process
-        flip(self.file, self.rng, share=0.1)
+        # The state alone has so few pages in use that all may be missed.
+        for path in (self.file, *sorted(self.file.parents[1].glob("log/*.log"))):
+            with suppress(FileNotFoundError):  # a segment may be dropped meanwhile
+                flip(path, self.rng, share=0.1)
         await self.fleet.call(name, "POST", "/v1/cluster/scrub")
         return f"{self.name} at {name}"
 
