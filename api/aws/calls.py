@@ -110,7 +110,7 @@ _OF_OTHERS = (
         refusals.PARTY_NOT_FOUND,
         refusals.PARTY_LIMIT,
         refusals.FILTER_NOT_ALLOWED,
-        refusals.SELECTOR_LIMIT,
+        refusals.FILTER_LIMIT,
     ),
 )
 """Refusals of what no client of SQS can ask for; for those of SNS, see `api.aws.sns.calls`."""

@@ -217,7 +217,7 @@ REFUSALS: dict[str, tuple[int, str, str]] = {
         "A queue whose groups decide the order takes no filters",
         "Receive without a filter, or have a topic route what you want to another queue (docs/topics.md).",
     ),
-    refusals.SELECTOR_LIMIT: (
+    refusals.FILTER_LIMIT: (
         429,
         "Consumers ask with too many different filters",
         "Use one of the filters that GET /v1/queues/{queue} tells, exactly as it is; unused ones go after ten minutes.",

@@ -22,7 +22,7 @@ from trimaran.storage.limits import FILTER_INDEX_WINDOW_MS, FILTER_INDEXES_MAX, 
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.filter_indexes import Matched, StepIndexing
 from trimaran.storage.operations.receive import Receive
-from trimaran.storage.operations.refusals import FILTER_NOT_ALLOWED, SELECTOR_LIMIT, Done, Refused
+from trimaran.storage.operations.refusals import FILTER_LIMIT, FILTER_NOT_ALLOWED, Done, Refused
 from trimaran.storage.records import ConsumerFilter, FilterIndex, Queue
 from trimaran.storage.work.bitmaps import bits_of, cut, ready_bits
 from trimaran.storage.work.numbers import filter_number
@@ -94,7 +94,7 @@ def _add(work: UnitOfWork, queue: Queue, receive: Receive) -> FilterIndex | Refu
     if len(queue.filter_indexes) >= FILTER_INDEXES_MAX:
         spared = _spared(queue, receive.owner)
         if spared is None:
-            return Refused(SELECTOR_LIMIT, FILTER_INDEXES_MAX)
+            return Refused(FILTER_LIMIT, FILTER_INDEXES_MAX)
         _let_go(work, queue, spared)
     number, until_id = filter_number(work, queue), queue.next_id
     found = work.state.first(keys.chunk_prefix(queue.number))

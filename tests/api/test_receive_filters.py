@@ -107,7 +107,7 @@ async def test_too_many_filters_are_refused_and_the_problem_says_what_to_do(node
     for number in range(limits.FILTER_INDEXES_MAX):
         assert (await receive(node, filter={"colour": [str(number)]})).status == 200
     refused = await receive(node, filter=RED)
-    assert (refused.status, refused["type"]) == (429, "urn:trimaran:selector-limit")
+    assert (refused.status, refused["type"]) == (429, "urn:trimaran:filter-limit")
     assert refused["limit"] == limits.FILTER_INDEXES_MAX
     assert "GET /v1/queues/{queue}" in refused["remedy"]
     assert len((await ask(node, "GET", "/v1/queues/q"))["filters"]) == limits.FILTER_INDEXES_MAX

@@ -150,7 +150,7 @@ def test_too_many_filters_are_refused_to_whoever_asks_with_another() -> None:
     for number in range(limits.FILTER_INDEXES_MAX):
         trio.do(asked(1 + number, wanted=f'{{"colour": ["{number}"]}}'))
     outcome = trio.do(asked(99, WAIT_MS))
-    assert outcome == Refused(refusals.SELECTOR_LIMIT, limits.FILTER_INDEXES_MAX)
+    assert outcome == Refused(refusals.FILTER_LIMIT, limits.FILTER_INDEXES_MAX)
     trio.now_s += limits.FILTER_INDEX_WINDOW_MS / 1000
     trio.run(2.0)
     assert ids(trio.do(asked(100))) == []

@@ -27,7 +27,7 @@ from trimaran.storage.operations.queues import (
     QueueList,
 )
 from trimaran.storage.operations.receive import Receive, Received
-from trimaran.storage.operations.refusals import SELECTOR_LIMIT, Refused
+from trimaran.storage.operations.refusals import FILTER_LIMIT, Refused
 from trimaran.storage.operations.send import Send, Sent
 from trimaran.storage.operations.settle import Ack, Claim, Extend, Nack, Settled
 from trimaran.storage.settings import QueueSettings
@@ -127,7 +127,7 @@ class Client:
         token = self.rng.getrandbits(62) | 1
         receive = Receive(queue, self.rng.choice((1, 2, 10)), lease_ms, token, wait_ms, filter=filter_id)
         reply = await (self.persist(receive) if keyed else self.ask(receive, b"", self.rng.choice((1000, 10_000))))
-        if reply is not None and isinstance(reply.outcome, Refused) and reply.outcome.code == SELECTOR_LIMIT:
+        if reply is not None and isinstance(reply.outcome, Refused) and reply.outcome.code == FILTER_LIMIT:
             self.filter_id = self.rng.choice(list(FILTERS))
         if reply is None or not isinstance(reply.outcome, Received):
             return queue, []

@@ -99,7 +99,7 @@ class Indexing:
             others = Counter(each.owner for each in queue.filter_indexes)
             lavish = [each for each in queue.filter_indexes if others[each.owner] == max(others.values()) > mine + 1]
             if not lavish:
-                return Refused(refusals.SELECTOR_LIMIT, FILTER_INDEXES_MAX)
+                return Refused(refusals.FILTER_LIMIT, FILTER_INDEXES_MAX)
             self.forget(queue, [min(lavish, key=lambda each: each.used_ms)])
         self._keys += 1
         since = queue.messages[0].message_id if queue.messages else queue.next_id

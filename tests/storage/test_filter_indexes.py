@@ -220,10 +220,10 @@ def test_one_access_keys_filters_leave_room_for_those_of_others() -> None:
     for number in range(limits.FILTER_INDEXES_MAX // 2):
         assert isinstance(ask("B", number), Received)
     for owner in "AB":
-        assert ask(owner, 99) == Refused(refusals.SELECTOR_LIMIT, limits.FILTER_INDEXES_MAX)
+        assert ask(owner, 99) == Refused(refusals.FILTER_LIMIT, limits.FILTER_INDEXES_MAX)
     assert isinstance(ask("C", 1), Received)
     assert isinstance(ask("A", limits.FILTER_INDEXES_MAX - 1), Received), "what it asked with lately is still known"
-    assert ask("A", 0) == Refused(refusals.SELECTOR_LIMIT, limits.FILTER_INDEXES_MAX)
+    assert ask("A", 0) == Refused(refusals.FILTER_LIMIT, limits.FILTER_INDEXES_MAX)
     check_records(shard.store)
 
 
@@ -232,7 +232,7 @@ def test_only_so_many_filters_are_asked_with_and_those_unused_are_forgotten_with
     for number in range(limits.FILTER_INDEXES_MAX):
         shard.received(wanted=f'{{"colour": ["{number}", "red"]}}')
     outcome = shard.do(shard.asked())
-    assert outcome == Refused(refusals.SELECTOR_LIMIT, limits.FILTER_INDEXES_MAX)
+    assert outcome == Refused(refusals.FILTER_LIMIT, limits.FILTER_INDEXES_MAX)
     shard.send(*[RED, BLUE] * 5)
     shard.index_messages()
     shard.send(RED)
