@@ -131,13 +131,11 @@ def live_through(batch: int, singles: int, rounds: int) -> None:
         items = [encode_item(7, seq + number, each, blocks) for number, each in enumerate(operations, 1)]
         seq += len(operations)
         entry = encode_entry(now_ms, [*items, encode_item(7, 0, Forget(max(1, seq - 200)))])
-        store.begin()
         index = store.last_index + 1
         store.append(index, 1, entry)
-        result = machine.apply(store, index, entry)
-        store.commit()
-        return result
+        return machine.apply(store, index, entry)
 
+    store.begin()  # and no commit: how the store in memory saves is no work of the rules
     apply([PutQueue("orders", QueueSettings())])
     for done in range(rounds):
         apply([Send("orders", batch)] * singles, block)
