@@ -86,7 +86,7 @@ soak: $(VENV)/ready
 
 EXAMPLES ?= 100
 fuzz: $(VENV)/ready
-	FUZZ_EXAMPLES=$(EXAMPLES) $(BIN)/python -m pytest tests/api/test_schemathesis.py
+	FUZZ_EXAMPLES=$(EXAMPLES) $(BIN)/python -m pytest tests/api/test_schemathesis.py tests/api/test_hot_path_fuzzed.py
 
 clean:
 	rm -rf $(VENV) build dist *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis trimaran-data

@@ -176,7 +176,7 @@ class KeyRing:
     async def _fetch_once(self) -> None:
         reply = await self._client.submit(ListAccessKeys(), timeout_ms=self._timeout_ms)
         assert isinstance(reply.outcome, AccessKeyList)
-        if reply.outcome.changed_index >= self._known.changed_index:
+        if reply.outcome.changed_index > self._known.changed_index:  # else the requests counted so far stay counted
             self._known = self._read(reply.outcome)
             sealed = {key.sealed for key in reply.outcome.keys}
             self._opened = {each: key for each, key in self._opened.items() if each in sealed}
@@ -274,7 +274,11 @@ def admitted(request: web.Request, operation: _O, *, here: bool = False) -> _O:
 
     Raises `Problem` if it may not; and `ClusterError` when it is not known for sure who asks.
     """
-    grant = request[GRANT]
+    return granted(request[GRANT], operation, here=here)
+
+
+def granted(grant: Grant, operation: _O, *, here: bool = False) -> _O:
+    """The operation as somebody with these rights may have it done. Raises as `admitted`."""
     if grant.error is not None and not here:
         raise grant.error
     need = grant.missing(operation)
@@ -321,7 +325,7 @@ async def identify(request: web.Request, right: Right) -> Grant:
     known = await ring.known(here=here)
     if not known.keys:
         if is_local(request) or (request.app[SETTINGS].insecure_listen and not _has(request, _BROWSED)):
-            return Grant(None, known.error, known.throttle)
+            return Grant(None, known.error, known.throttle, known.changed_index)
         raise _unknown(
             "There are no access keys yet, and without them only programs on the same machine are served, which ask "
             "for it by its address or as localhost.",
@@ -333,7 +337,7 @@ async def identify(request: web.Request, right: Right) -> Grant:
         if request.method != "GET" or right not in _TOLD:
             refuse_foreign(request)  # browsers remember a secret, and send it for any page
         key = await _prove(request, known, *_basic(authorization))
-        return Grant(key, known.error, known.throttle)
+        return Grant(key, known.error, known.throttle, known.changed_index)
     if scheme == sigv4.ALGORITHM.lower():
         return Grant(await _signed(request, ring, known), known.error, known.throttle)
     raise _unknown("The Authorization is of another kind." if authorization else "The request comes without a key.")

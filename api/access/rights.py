@@ -209,12 +209,14 @@ class Grant(NamedTuple):
     """The rights of whoever asks: all that `key` allows, or everything if there is no key.
 
     error: why it may be out of date. Nothing but what this node holds itself may then be told. throttle: counts
-    requests, if quotas limit any.
+    requests, if quotas limit any. access_index: it holds for every request with the same head and client address, as
+    long as this entry is the last that changed keys or quotas; None: for this request alone.
     """
 
     key: AccessKey | None
     error: ClusterError | None = None
     throttle: Throttle | None = None
+    access_index: int | None = None
 
     @property
     def owner(self) -> str:

@@ -224,12 +224,12 @@ def _submit(request: web.Request, grant: Grant, service: str, action: str) -> Su
             request[CHANGE] = Change(grant.owner, f"{service.upper()} {action}", changed)
         operation = admitted(grant, operation, service, action)
         if isinstance(operation, Receive):
-            check_room(request)
+            check_room(hold_of(request))
         reply = await carry_out(operation, block, once)
         if await app[KEYS].withhold(grant, operation, reply.outcome):
             raise common("InvalidClientTokenIdException", "The security token included in the request is invalid.")
         if len(reply.block) > UNCOUNTED_BYTES:
-            make_room(request, reply, client, operation if once is None else None)
+            make_room(hold_of(request), reply, client, operation if once is None else None)
         return reply
 
     async def carry_out(operation: Operation, block: bytes, once: Once | None) -> Reply:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar
 
 import msgspec
@@ -40,15 +40,14 @@ class Drain:
         for poll in list(self.polls):
             poll.cancel()
 
-    async def poll(self, operation: _W, submit: Callable[[_W], Coroutine[Any, Any, Reply]]) -> Reply:
+    async def poll(self, operation: _W, submit: Callable[[_W], Awaitable[Reply]]) -> Reply:
         """Submit what may wait. If the gateway stops meanwhile, it is asked again, and does not wait.
 
         A receive may have taken messages by then. Under a key it gets them so; others are given back. Raises
         `ClusterError`: its outcome is unknown if that cannot be asked.
         """
-        at_once = msgspec.structs.replace(operation, wait_ms=0)
         if not operation.wait_ms or self.begun.is_set():
-            return await submit(at_once)
+            return await submit(msgspec.structs.replace(operation, wait_ms=0))
         task = asyncio.current_task()
         assert task is not None
         self.polls.add(task)
@@ -60,7 +59,7 @@ class Drain:
         finally:
             self.polls.discard(task)
         try:
-            return await submit(at_once)
+            return await submit(msgspec.structs.replace(operation, wait_ms=0))
         except ClusterError as error:
             raise ClusterError("unknown", error.detail) from None
 

@@ -160,22 +160,18 @@ def hold_of(request: web.BaseRequest) -> Hold:
     return cast(Holder, request.protocol).hold
 
 
-def check_room(request: web.BaseRequest) -> None:
+def check_room(hold: Hold) -> None:
     """Refuse to fetch messages for a party that does not read those that it has got. Raises `Problem`."""
-    hold = hold_of(request)
     if hold.is_spent:
         raise hold.refusal()
 
 
-def make_room(
-    request: web.BaseRequest, reply: Reply, client: Client | None = None, operation: Operation | None = None
-) -> None:
+def make_room(hold: Hold, reply: Reply, client: Client | None = None, operation: Operation | None = None) -> None:
     """Count messages that have come for an answer. Raises `Problem` if there is no room.
 
     Those that were leased are given back then by the client; but not under an idempotency key: whoever has it may ask
     again, and gets this very lease.
     """
-    hold = hold_of(request)
     if not hold.fits(hold.size + len(reply.block)):
         if client is not None and isinstance(operation, Receive):
             client.give_back(operation, reply.outcome)

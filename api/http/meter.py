@@ -76,10 +76,11 @@ async def measure(
         meter.answered(name(request), status, time.monotonic() - begun_s)
 
 
-def _route(request: web.Request) -> str:
+def route_of(request: web.Request) -> str:
+    """Name the route under which a request is counted."""
     resource = request.match_info.route.resource
     return UNROUTED if resource is None else f"{request.method} {resource.canonical}"
 
 
-measured = web.middleware(partial(measure, name=_route))
+measured = web.middleware(partial(measure, name=route_of))
 """Counts requests by their routes."""

@@ -347,29 +347,25 @@ async def tell_problems(request: web.Request, handler: Any) -> web.StreamRespons
     try:
         response: web.StreamResponse = await handler(request)
         return response
-    except Problem as problem:
-        return problem.response()
-    except ClusterError as error:
-        title = "The cluster cannot answer now"
-        return Problem(
-            503,
-            "cluster-trouble",
-            title,
-            f"{error.detail}.",
-            outcome=error.outcome,
-            remedy=REMEDIES[error.outcome],
-        ).response()
     except web.HTTPException as error:
         if error.status < 400:
             raise
         return of_http(error)
     except Exception as error:
-        number = secrets.token_hex(8)
-        _log.error("a request failed unexpectedly", id=number, method=request.method, exc_info=error)
-        remedy = "Report it with the id; the node's log tells more."
-        return Problem(
-            500, "unexpected", "The node made a mistake", f"Error {number}.", id=number, remedy=remedy
-        ).response()
+        return problem_of(error, request.method).response()
+
+
+def problem_of(error: Exception, method: str) -> Problem:
+    """Find the problem to tell of what a handler has raised."""
+    if isinstance(error, Problem):
+        return error
+    if isinstance(error, ClusterError):
+        title, remedy = "The cluster cannot answer now", REMEDIES[error.outcome]
+        return Problem(503, "cluster-trouble", title, f"{error.detail}.", outcome=error.outcome, remedy=remedy)
+    number = secrets.token_hex(8)
+    _log.error("a request failed unexpectedly", id=number, method=method, exc_info=error)
+    remedy = "Report it with the id; the node's log tells more."
+    return Problem(500, "unexpected", "The node made a mistake", f"Error {number}.", id=number, remedy=remedy)
 
 
 REMEDIES = {

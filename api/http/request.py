@@ -28,9 +28,9 @@ from trimaran.storage.settings import QUEUE_NAME, TOPIC_NAME
 JSON, MSGPACK = "application/json", "application/msgpack"
 APPLIED_INDEX, STALENESS_MS = "Trimaran-Applied-Index", "Trimaran-Staleness-Ms"
 """Headers of a local read: up to where the answering replica has applied the log, and how stale that may be."""
-_JSON_HEADERS, _MSGPACK_HEADERS = (
-    CIMultiDict({"Content-Type": kind, "Cache-Control": "no-store", "Server": SERVER}) for kind in (JSON, MSGPACK)
-)
+ANSWER_HEADERS = {
+    kind: CIMultiDict({"Content-Type": kind, "Cache-Control": "no-store", "Server": SERVER}) for kind in (JSON, MSGPACK)
+}
 _IDEMPOTENCY_KEY = re.compile(r"[!-~]{1,255}", re.ASCII)
 _LIMIT = re.compile(r"(?:<=|>=) (-?\d+)$")
 _PATH = re.compile(r"\$[^`]*")
@@ -187,7 +187,7 @@ async def read_either(request: web.Request, kind: type[_W], packed: type[_P]) ->
     """The request's body as a `kind`, in msgpack as a `packed`. Nothing at all is taken for {}. Raises `Problem`."""
     data, form = await read_bytes(request, getattr(kind, "wish_bytes_max", WISH_BYTES_MAX)), media_type(request)
     if not data:
-        return parse(b"{}", kind)
+        return parse(data, kind)
     if form != JSON and form != MSGPACK:
         # Anything else is refused, not guessed: what a browser sends to a foreign site without asking is not JSON.
         said = request.headers.get("Content-Type", "A body without a Content-Type")[:_SAID_BACK_MAX]
@@ -213,7 +213,9 @@ def parse_as(data: bytes, name: str, form: str) -> msgspec.Struct:
 
 
 def parse(data: bytes, kind: type[_W], form: str = JSON) -> _W:
-    """The data as a `kind`; in JSON no member stands twice. Raises `Problem`."""
+    """The data as a `kind`; in JSON no member stands twice. Nothing at all is taken for {}. Raises `Problem`."""
+    if not data:
+        return _decoded(b"{}", kind, msgspec.json)
     if form == MSGPACK:
         return _decoded(data, kind, msgspec.msgpack)
     wish = _decoded(data, kind, msgspec.json)
@@ -324,14 +326,24 @@ def wants_msgpack(request: web.Request) -> bool:
     return MSGPACK in accept or ("*/*" in accept and media_type(request) == MSGPACK)
 
 
+def answer_type(request: web.Request) -> str:
+    """The media type in which the client wants its answer."""
+    return MSGPACK if wants_msgpack(request) else JSON
+
+
+def encode(document: Any, form: str) -> bytes | Pieces:
+    """Encode the document of an answer, unless that was done in pieces."""
+    if form == MSGPACK:
+        return msgspec.msgpack.encode(document)
+    return document if type(document) is Pieces else msgspec.json.encode(document)
+
+
 def answer(
     request: web.Request, document: Any, status: int = 200, headers: Mapping[str, str] | None = None
 ) -> web.Response:
     """`document` in the form the client wants, perhaps with further headers."""
-    if wants_msgpack(request):
-        response = web.Response(status=status, body=msgspec.msgpack.encode(document), headers=_MSGPACK_HEADERS)
-    else:
-        response = answer_json(document, status)
+    form = answer_type(request)
+    response = web.Response(status=status, body=encode(document, form), headers=ANSWER_HEADERS[form])
     if headers:
         response.headers.update(headers)
     return response
@@ -339,5 +351,4 @@ def answer(
 
 def answer_json(document: Any, status: int = 200) -> web.Response:
     """`document` as JSON, whatever the client wants."""
-    body = document if isinstance(document, Pieces) else msgspec.json.encode(document)
-    return web.Response(status=status, body=body, headers=_JSON_HEADERS)
+    return web.Response(status=status, body=encode(document, JSON), headers=ANSWER_HEADERS[JSON])

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import ipaddress
 import socket
+import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine
 from http import HTTPStatus
@@ -19,14 +20,16 @@ import structlog
 from aiohttp import web
 from aiohttp.http_writer import StreamWriter
 from aiohttp.payload import Payload
+from aiohttp.streams import EMPTY_PAYLOAD
 from aiohttp.web_protocol import RequestHandler
 
 from trimaran.api.http.drain import Drain
-from trimaran.api.http.familiar import NOTHING_MORE, Head, Heads, is_exactly, whole_answer
+from trimaran.api.http.hot_path import Shortcut, Shortcuts, is_exactly, whole_answer
 from trimaran.api.http.memory_budget import UNCOUNTED_BYTES, Hold, Traffic
-from trimaran.api.http.meter import Meter
-from trimaran.api.http.problem import CONTENT_TYPE, Problem, invalid, of_http
-from trimaran.api.http.request import HttpSettings
+from trimaran.api.http.meter import ABANDONED, Meter
+from trimaran.api.http.problem import CONTENT_TYPE, Problem, invalid, of_http, problem_of
+from trimaran.api.http.request import ANSWER_HEADERS, HttpSettings, encode
+from trimaran.cluster.passes import passes
 from trimaran.cluster.process import Rarely
 
 _log = structlog.get_logger()
@@ -53,10 +56,16 @@ class GuardedServer(web.Server):
     """
 
     def __init__(
-        self, plain: web.Server, settings: HttpSettings, drain: Drain, meter: Meter, heads: Heads, **options: Any
+        self,
+        plain: web.Server,
+        settings: HttpSettings,
+        drain: Drain,
+        meter: Meter,
+        shortcuts: Shortcuts,
+        **options: Any,
     ) -> None:
         super().__init__(plain.request_handler, request_factory=plain.request_factory, **options)
-        self.heads = heads
+        self.shortcuts = shortcuts
         self.settings, self.drain, self.meter = settings, drain, meter
         self.traffic = Traffic(settings.under_way_bytes_max)
         self.clients: set[RequestHandler] = set()
@@ -97,7 +106,7 @@ class _Connection(RequestHandler):
 
     __slots__ = (
         *("_address", "_came", "_drain", "_encrypted", "_grown", "_guard", "_head", "_head_s", "_unread", "_unread_s"),
-        *("_familiar", "_is_between", "_latest", "_next"),
+        *("_hot", "_is_between", "_latest", "_next", "_remote"),
         "hold",
     )
 
@@ -110,16 +119,18 @@ class _Connection(RequestHandler):
         self._head_s = server.settings.header_timeout_ms / 1000
         self._unread_s = server.settings.body_timeout_ms / 1000
         self._latest = self._next = b""
-        """The latest data, if it may be a whole request; and what has come while a familiar one is answered."""
+        """The latest data, if it may be a whole request; and what has come while one is on the hot path."""
         self._is_between = True
         """The parser is known to hold no beginning of a request: only then may it be passed by."""
-        self._familiar: asyncio.Task[None] | None = None
+        self._hot: asyncio.Task[None] | None = None
         self._head: asyncio.TimerHandle | None = None
         self._drain: asyncio.TimerHandle | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Refuse what is too much; give the first head its time."""
-        address = _address(transport.get_extra_info("peername"))
+        peername = transport.get_extra_info("peername")
+        self._remote = str(peername[0]) if isinstance(peername, tuple) else ""
+        address = _address(peername)
         problem = self._guard.admit(address)
         if problem is not None:
             stream = cast(asyncio.Transport, transport)  # uvloop's is one without saying so
@@ -139,15 +150,16 @@ class _Connection(RequestHandler):
         if not data:  # aiohttp asks itself whether there is more
             super().data_received(data)
             return
-        if self._familiar is not None:  # its answer comes first
+        if self._hot is not None:  # its answer comes first
             self._next += data
             cast(asyncio.Transport, self.transport).pause_reading()
             return
         is_idle = self._waiter is not None and not self._waiter.done() and (self._head is None or not self._came)
-        if is_idle and self._is_between and (known := self._guard.heads.find(data)) is not None:
+        may_pass = is_idle and self._is_between and not (self._paused or self._force_close)
+        if may_pass and (known := self._guard.shortcuts.find(self._remote, data)) is not None:
             _stop(self._head)
             self._head = None
-            self._familiar = self._loop.create_task(self._answer(*known))
+            self._hot = self._loop.create_task(self._take_shortcut(*known))
             return
         self._latest, self._is_between = data if is_idle else b"", False
         heads = self._request_count
@@ -165,32 +177,61 @@ class _Connection(RequestHandler):
         if self._came > UNCOUNTED_BYTES and not self._force_close:
             self._count(len(data))
 
-    async def _answer(self, head: Head, body: bytes) -> None:
-        """Answer a familiar request, as `start` does all others."""
-        assert self._manager is not None
-        assert self._request_factory is not None
-        assert self._familiar is not None
-        self._manager.requests_count += 1
-        writer = StreamWriter(self, self._loop)
-        request = cast(web.Request, self._request_factory(head.message, NOTHING_MORE, self, writer, self._familiar))
-        request._read_bytes, request._match_info = body, head.match_info
+    async def _take_shortcut(self, shortcut: Shortcut, body: bytes) -> None:
+        """Serve a request on the hot path, and count it as `api.http.meter.measure` counts all others."""
+        guard, begun_s, status = self._guard, time.monotonic(), ABANDONED
+        self._request_in_progress = self._keepalive = True
         try:
-            response, is_lost = await self._handle_request(request, None, cast(_Handler, head.handler))
-            if is_lost or response.keep_alive is False:
-                self.force_close()
-        except Exception as error:
-            _log.error("a request failed unexpectedly", exc_info=error)
-            self.force_close()
+            if passes.is_late():
+                await passes.next()
+            if shortcut.party:
+                self.hold.pass_to(shortcut.party)
+            try:
+                encoded = encode(await shortcut.serve(body, self.hold), shortcut.media_type)
+            except Exception as error:
+                problem = problem_of(error, shortcut.message.method)
+                status = problem.status
+                guard.meter.refused(problem.slug)
+                await self._respond(shortcut, problem.response())
+                return
+            status = shortcut.status
+            if type(encoded) is not bytes or len(encoded) > UNCOUNTED_BYTES or guard.drain.begun.is_set():
+                headers = ANSWER_HEADERS[shortcut.media_type]
+                await self._respond(shortcut, web.Response(status=status, body=encoded, headers=headers))
+            elif self.transport is not None and not self.transport.is_closing():
+                self.transport.write(whole_answer(shortcut, encoded))
+                self.hold.end()
         finally:
-            request._task = self._familiar = None  # type: ignore[assignment]
+            guard.meter.answered(shortcut.route, status, time.monotonic() - begun_s)
+            self._leave_hot_path()
+
+    async def _respond(self, shortcut: Shortcut, response: web.Response) -> None:
+        """Have aiohttp send an answer that is not small and plain."""
+        if self._request_factory is None or self._hot is None:  # the connection is lost
+            return
+        writer = StreamWriter(self, self._loop)
+        request = self._request_factory(shortcut.message, EMPTY_PAYLOAD, self, writer, self._hot)
+        sent, is_lost = await self.finish_response(request, response, None)
+        if is_lost or not sent.keep_alive:
+            self.force_close()
+
+    def _leave_hot_path(self) -> None:
+        """Do what aiohttp does after a request, and go on with what has come meanwhile."""
+        self._hot, self._request_in_progress = None, False
+        if self._handler_waiter is not None and not self._handler_waiter.done():
+            self._handler_waiter.set_result(None)
+        if self.transport is None:
+            return
         self._next_keepalive_close_time = self._loop.time() + self._keepalive_timeout
-        if self._next and self.transport is not None:
+        if self._keepalive_handle is None:
+            self._keepalive_handle = self._loop.call_at(self._next_keepalive_close_time, self._process_keepalive)
+        if self._next:
             data, self._next = self._next, b""
             self.transport.resume_reading()
             self.data_received(data)
 
     def _process_keepalive(self) -> None:
-        if self._familiar is not None:
+        if self._hot is not None:
             self._next_keepalive_close_time = self._loop.time() + self._keepalive_timeout
         super()._process_keepalive()
 
@@ -246,22 +287,17 @@ class _Connection(RequestHandler):
         if size > UNCOUNTED_BYTES and not self.hold.fits(max(self.hold.size, size), must=_is_owed(request)):
             refusal = self.hold.refusal()
             self._guard.meter.refused(refusal.slug)
-            resp, body = refusal.response(), None
+            resp = refusal.response()
         if self._guard.drain.begun.is_set():
             resp.force_close()
         elif self._grown and self._guard.grown > GROWN_MAX:
             resp.force_close()
             self._grown, self._guard.grown = False, self._guard.grown - 1
-        if self._familiar is not None and type(body) is bytes and size <= UNCOUNTED_BYTES and resp.keep_alive is None:
-            answered: tuple[web.StreamResponse, bool] = resp, self.transport is None
-            if self.transport is not None:
-                self.transport.write(whole_answer(resp, body))
-        else:
-            answered = await super().finish_response(request, resp, start_time)
+        answered = await super().finish_response(request, resp, start_time)
         if self._latest and is_exactly(self._latest, request):
             self._is_between = True
             if isinstance(request, web.Request) and resp.status < 300:
-                self._guard.heads.learn(self._latest, request)
+                self._guard.shortcuts.learn(self._remote, self._latest, request)
         self._latest = b""
         if self.hold.size or self.hold.party is not self.hold.address:
             self.hold.end()
@@ -284,8 +320,8 @@ class _Connection(RequestHandler):
         """The timers have nothing left to guard."""
         _stop(self._head)
         _stop(self._drain)
-        if self._familiar is not None:
-            self._familiar.cancel()
+        if self._hot is not None:
+            self._hot.cancel()
         super().connection_lost(exc)
         if self._address is not None:
             self.hold.end()
@@ -356,9 +392,11 @@ def _stop(timer: asyncio.TimerHandle | None) -> None:
 class GuardedRunner(web.AppRunner):
     """Runs an application behind a `GuardedServer`."""
 
-    def __init__(self, app: web.Application, settings: HttpSettings, drain: Drain, meter: Meter, heads: Heads) -> None:
+    def __init__(
+        self, app: web.Application, settings: HttpSettings, drain: Drain, meter: Meter, shortcuts: Shortcuts
+    ) -> None:
         super().__init__(app, access_log=None, shutdown_timeout=settings.request_timeout_ms / 1000)
-        self._settings, self._drain, self._meter, self._heads = settings, drain, meter, heads
+        self._settings, self._drain, self._meter, self._shortcuts = settings, drain, meter, shortcuts
 
     async def _make_server(self) -> web.Server:
         plain = await super()._make_server()
@@ -367,7 +405,7 @@ class GuardedRunner(web.AppRunner):
             self._settings,
             self._drain,
             self._meter,
-            self._heads,
+            self._shortcuts,
             handler_cancellation=True,  # a client that goes away ends its long poll
             access_log=None,
             auto_decompress=False,

@@ -5,12 +5,11 @@ from __future__ import annotations
 from typing import Annotated, Any
 
 import msgspec
-from aiohttp import web
 from msgspec import UNSET, UnsetType
 
 from trimaran.api.http.fields import Id, said
 from trimaran.api.http.problem import invalid
-from trimaran.api.http.request import MSGPACK, media_type
+from trimaran.api.http.request import MSGPACK
 from trimaran.storage.filters.compiler import compile_filter
 from trimaran.storage.filters.conditions import FilterError
 from trimaran.storage.filters.filter import On
@@ -20,11 +19,11 @@ FilterIn = Annotated[msgspec.Raw, said("Only what it matches: see docs/filters.m
 """A filter in a request: JSON within JSON, or within msgpack."""
 
 
-def read_consumer_filter(request: web.Request, given: msgspec.Raw | UnsetType, on: On) -> str:
+def read_consumer_filter(form: str, given: msgspec.Raw | UnsetType, on: On) -> str:
     """The filter of a receive; empty: none. Those that differ in white space alone are one. Raises `Problem`."""
     if given is UNSET or bytes(given) in (b"null", b"\xc0"):
         return ""
-    text = msgspec.json.format(read_filter(request, given, on, "$.filter"), indent=-1)
+    text = msgspec.json.format(read_filter(form, given, on, "$.filter"), indent=-1)
     size = len(text.encode())
     if size > CONSUMER_FILTER_BYTES_MAX:
         detail = f"the filter has {size} bytes, at most {CONSUMER_FILTER_BYTES_MAX} are allowed for a receive"
@@ -41,10 +40,10 @@ def _refuse_extension(code: int, _: memoryview) -> Any:
     raise TypeError(f"there is an extension of the type {code}")
 
 
-def read_filter(request: web.Request, given: msgspec.Raw, on: On, field: str) -> str:
-    """The filter's JSON, checked. Raises `Problem`, which says where the fault is."""
+def read_filter(form: str, given: msgspec.Raw, on: On, field: str) -> str:
+    """The filter's JSON, checked. `form`: the request's media type. Raises `Problem`, which says where the fault is."""
     raw = bytes(given)
-    if media_type(request) == MSGPACK:
+    if form == MSGPACK:
         try:
             raw = msgspec.json.encode(msgspec.msgpack.decode(raw, ext_hook=_refuse_extension))
         except (msgspec.MsgspecError, TypeError, ValueError, RecursionError) as error:

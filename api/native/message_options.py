@@ -99,7 +99,7 @@ def check_text(text: str, bytes_max: int, field: str, *, empty: bool = False) ->
 
 def read_runs(messages: Sequence[OptionsIn], fields: Iterable[str]) -> list[Run]:
     """The options of a send's messages, one after another; none if no message has any. Raises `Problem`."""
-    given = [_given(message) for message in messages]
+    given = list(map(_given, messages))
     if given.count(_NONE) == len(given):  # as most are
         return []
     options = [

@@ -6,8 +6,8 @@ so that nobody can ack what was not delivered to them, and a receipt of another 
 
 from __future__ import annotations
 
+import os
 import re
-import secrets
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
 from typing import Annotated, NamedTuple
@@ -27,12 +27,17 @@ _RECEIPT = re.compile(rf"{_RECEIPT_VERSION}[0-9a-f]{{16}}[1-9a-f][0-9a-f]{{0,15}
 
 def new_token() -> int:
     """A lease's token: what nobody can guess."""
-    return secrets.randbits(63) | 1
+    return int.from_bytes(os.urandom(8)) >> 1 | 1
+
+
+def lease_part(token: int) -> str:
+    """The beginning of all receipts of a lease."""
+    return f"{_RECEIPT_VERSION}{token:016x}"
 
 
 def receipt(message_id: int, token: int) -> str:
     """The receipt of a message that was delivered under a lease."""
-    return f"{_RECEIPT_VERSION}{token:016x}{message_id:x}"
+    return f"{lease_part(token)}{message_id:x}"
 
 
 def read_receipt(text: str) -> tuple[int, int] | None:
@@ -61,7 +66,10 @@ class Settling(NamedTuple):
 
 def read_receipts(receipts: Sequence[str]) -> Settling:
     """Claims for the receipts, each asked for once, runs of one lease put together."""
-    known = [read_receipt(text) for text in receipts]
+    known = list(map(read_receipt, receipts))
+    tokens = dict(filter(None, known))
+    if known and len(tokens) == len(known):  # as usual: each is the receipt of another message
+        return Settling(known, [_claims(tokens.items())])
     rounds: list[list[tuple[int, int]]] = []
     leases_of: dict[int, int] = {}
     for message_id, token in dict.fromkeys(pair for pair in known if pair is not None):
@@ -73,7 +81,7 @@ def read_receipts(receipts: Sequence[str]) -> Settling:
     return Settling(known, [_claims(pairs) for pairs in rounds])
 
 
-def _claims(pairs: list[tuple[int, int]]) -> list[Claim]:
+def _claims(pairs: Iterable[tuple[int, int]]) -> list[Claim]:
     claims: list[Claim] = []
     first, held_under, end = 0, 0, 0
     for message_id, token in pairs:
@@ -95,10 +103,12 @@ def in_pieces(claims: list[Claim], most: int) -> Iterator[list[Claim]]:
 
 def not_held(claims: Iterable[Claim], outcome: Settled) -> set[tuple[int, int]]:
     """Message id and token of each claimed message that was no longer held."""
+    if not outcome.stale:
+        return set()
     if outcome.of_claims:
         stale = iter(outcome.stale)
         by_claim = zip(claims, outcome.of_claims, strict=True)
         return {(message_id, claim.token) for claim, count in by_claim for message_id in islice(stale, count)}
     missed = set(outcome.stale)
     held = ((id_, claim.token) for claim in claims for id_ in range(claim.message_id, claim.message_id + claim.count))
-    return {pair for pair in held if pair[0] in missed} if missed else set()
+    return {pair for pair in held if pair[0] in missed}

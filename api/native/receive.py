@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Annotated, Any, NotRequired, TypedDict
 
 import msgspec
@@ -13,19 +15,20 @@ from trimaran.api.http.decoder import AT_ONCE_BYTES
 from trimaran.api.http.drain import DRAIN
 from trimaran.api.http.encoder import in_pieces
 from trimaran.api.http.fields import Id, Time, said, text
-from trimaran.api.http.memory_budget import check_room
-from trimaran.api.http.request import Wish, answer, queue_name, read, wants_msgpack
+from trimaran.api.http.memory_budget import Hold, check_room, hold_of
+from trimaran.api.http.request import Wish, answer, media_type, queue_name, read, wants_msgpack
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.filters import FilterIn, GivenUpOut, given_up, read_consumer_filter
 from trimaran.api.native.message_format import MessageOut, decode_part, unquote_json
 from trimaran.api.native.message_options import check_text, options_out
-from trimaran.api.native.receipts import Lease, new_token, receipt
+from trimaran.api.native.receipts import Lease, lease_part, new_token
 from trimaran.api.native.submit import submit
 from trimaran.api.openapi.route import KEY, Route
+from trimaran.cluster.client.reply import Reply
 from trimaran.storage.block import messages_in
 from trimaran.storage.filters.filter import On
 from trimaran.storage.limits import BATCH_MESSAGES_MAX, CONSUMER_BYTES_MAX, WAIT_MS_MAX
-from trimaran.storage.operations.receive import Delivery, Receive, Received
+from trimaran.storage.operations.receive import Receive, Received
 
 Consumer = Annotated[str, text(CONSUMER_BYTES_MAX, least=0)]
 
@@ -62,41 +65,51 @@ class ReceivedOut(TypedDict):
 async def receive_messages(request: web.Request) -> web.Response:
     """Lease messages."""
     name, wish = queue_name(request), await read(request, ReceiveIn)
+    poll = partial(
+        request.config_dict[DRAIN].poll, receive_of(name, wish, media_type(request)), partial(submit, request)
+    )
+    return answer(request, await receive(poll, wish, hold_of(request), raw=wants_msgpack(request)))
+
+
+def receive_of(queue: str, wish: ReceiveIn, form: str) -> Receive:
+    """The operation for a wish that came in this media type. Raises `Problem`."""
     lease_ms = 0 if wish.lease_ms is UNSET else wish.lease_ms
     check_text(wish.consumer, CONSUMER_BYTES_MAX, "$.consumer", empty=True)
     wait_ms = -1 if wish.wait_ms is UNSET else wish.wait_ms
-    wanted = read_consumer_filter(request, wish.filter, wish.filter_on)
-    operation = Receive(name, wish.max, lease_ms, new_token(), wait_ms, wish.consumer, wanted, wish.filter_on)
-    check_room(request)
-    reply = await request.config_dict[DRAIN].poll(operation, lambda asked: submit(request, asked))
-    assert isinstance(reply.outcome, Received)
-    messages = delivered(reply.outcome, reply.block, raw=wants_msgpack(request))
-    if wish.body_json and not wants_msgpack(request):
+    wanted = read_consumer_filter(form, wish.filter, wish.filter_on)
+    return Receive(queue, wish.max, lease_ms, new_token(), wait_ms, wish.consumer, wanted, wish.filter_on)
+
+
+async def receive(poll: Callable[[], Awaitable[Reply]], wish: ReceiveIn, hold: Hold, *, raw: bool) -> object:
+    """Poll for messages if there is room for them, and return the answer's document. `raw`: it can carry bytes."""
+    check_room(hold)
+    outcome, block = await poll()
+    assert isinstance(outcome, Received)
+    messages = delivered(outcome, block, raw=raw) if outcome.deliveries else []
+    if wish.body_json and not raw:
         await unquote_json(messages)
-    is_large = len(reply.block) > AT_ONCE_BYTES and not wants_msgpack(request)
-    about: dict[str, Any] = {"indexing": True} if reply.outcome.indexing else {}
-    if reply.outcome.given_up_id:
-        about["given_up"] = given_up(reply.outcome.given_up_id)
-    return answer(request, await in_pieces("messages", messages, about) if is_large else {"messages": messages} | about)
+    about: dict[str, Any] = {"indexing": True} if outcome.indexing else {}
+    if outcome.given_up_id:
+        about["given_up"] = given_up(outcome.given_up_id)
+    if len(block) > AT_ONCE_BYTES and not raw:
+        return await in_pieces("messages", messages, about)
+    return {"messages": messages, **about}
 
 
 def delivered(outcome: Received, block: memoryview, *, raw: bool) -> list[dict[str, Any]]:
     """Received messages as clients see them."""
-    found = messages_in(block, sum(delivery.count for delivery in outcome.deliveries))
+    found = messages_in(block, sum([delivery.count for delivery in outcome.deliveries]))
     messages: list[dict[str, Any]] = []
+    lease = lease_part(outcome.token)
     for delivery in outcome.deliveries:
-        same = {"attempt": delivery.attempt, "timestamp": timestamp(delivery.sent_ms)}
-        for position, message_id in enumerate(_ids(delivery)):
-            lease = {"message_id": message_id, "receipt": receipt(message_id, outcome.token)}
-            message = lease | decode_part(next(found), raw=raw) | same
+        first_id, sent = delivery.message_id, timestamp(delivery.sent_ms)
+        for message_id, part in zip(range(first_id, first_id + delivery.count), found, strict=False):
+            message = {"message_id": message_id, "receipt": f"{lease}{message_id:x}", **decode_part(part, raw=raw)}
+            message["attempt"], message["timestamp"] = delivery.attempt, sent
             if delivery.about is not None:
-                message |= options_out(delivery.about, position)
+                message |= options_out(delivery.about, message_id - first_id)
             messages.append(message)
     return messages
-
-
-def _ids(run: Delivery) -> range:
-    return range(run.message_id, run.message_id + run.count)
 
 
 ROUTES = (

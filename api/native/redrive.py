@@ -20,6 +20,7 @@ from trimaran.api.http.request import (
     answer,
     choice,
     integer,
+    media_type,
     path_number,
     queue_name,
     read_either,
@@ -165,7 +166,7 @@ def _filter(request: web.Request, given: DeadFilterIn | None) -> RedriveFilter:
     for name, on in _FILTERS_ON.items():
         raw = UNSET if given is None else getattr(given, name)
         if raw is not UNSET:
-            texts[name] = read_filter(request, raw, on, f"$.filter.{name}")
+            texts[name] = read_filter(media_type(request), raw, on, f"$.filter.{name}")
     return RedriveFilter(**texts)
 
 

@@ -17,13 +17,13 @@ from trimaran.api.http.times import timestamp
 from trimaran.api.native.cloud_events import EVENT, CloudEvent, is_event, read_events
 from trimaran.api.native.message_format import Batch, MessageIn, PackedMessageIn, encode_message
 from trimaran.api.native.message_options import read_runs
-from trimaran.api.native.submit import ENVELOPE_BYTES, submit
+from trimaran.api.native.submit import ENVELOPE_BYTES, Submit, submit
 from trimaran.api.native.tracing import carry, trace_of
 from trimaran.api.openapi.route import KEY, TRACEPARENT, Route
 from trimaran.cluster.passes import passes
 from trimaran.storage.block import encode_block
 from trimaran.storage.limits import OPERATION_BYTES_MAX
-from trimaran.storage.operations.send import Send, Sent, SentRun
+from trimaran.storage.operations.send import Send, Sent
 from trimaran.storage.options import Run
 
 AT_ONCE = 64
@@ -66,21 +66,32 @@ class SentOut(msgspec.Struct):
 async def send_messages(request: web.Request) -> web.Response:
     """Send one message or a batch, all or none."""
     name = queue_name(request)
-    batch, place = await _read_batch(request)
-    runs, block = await encode_batch(batch, place, trace_of(request))
+    if is_event(request):
+        batch: Sequence[MessageIn | PackedMessageIn]
+        batch, place = await read_events(request)
+    else:
+        batch, place = batch_of(await read_either(request, SendIn, PackedSendIn))
+    return answer(request, await send(partial(submit, request), name, batch, place, trace_of(request)), 201)
+
+
+async def send(
+    ask: Submit,
+    queue: str,
+    batch: Sequence[MessageIn | PackedMessageIn],
+    place: str,
+    trace: Mapping[str, str] | None = None,
+) -> SentOut:
+    """Send the messages of a request. `place` and `trace`: see `encode_batch`."""
+    runs, block = await encode_batch(batch, place, trace)
     if len(block) > OPERATION_BYTES_MAX - ENVELOPE_BYTES:
         raise too_large(OPERATION_BYTES_MAX)
-    as_problem = partial(refused, place=place)
-    sent = (await submit(request, Send(name, len(batch), runs), block, as_problem=as_problem)).outcome
+    sent = (await ask(Send(queue, len(batch), runs), block, as_problem=partial(refused, place=place))).outcome
     assert isinstance(sent, Sent)
-    return answer(request, SentOut(sent_messages(sent)), 201)
+    return SentOut(sent_messages(sent))
 
 
-async def _read_batch(request: web.Request) -> tuple[Sequence[MessageIn | PackedMessageIn], str]:
-    """Messages to send, and where each stands in the request."""
-    if is_event(request):
-        return await read_events(request)
-    wish = await read_either(request, SendIn, PackedSendIn)
+def batch_of(wish: SendIn | PackedSendIn) -> tuple[Sequence[MessageIn | PackedMessageIn], str]:
+    """Messages to send, and where each stands in the request. Raises `Problem`."""
     if wish.messages is UNSET:
         return [wish], "$"
     if msgspec.structs.astuple(wish).count(UNSET) < len(wish.__struct_fields__) - 1:
@@ -99,9 +110,9 @@ async def encode_batch(
     if trace:
         carry(trace, batch)
     places = _places(place, len(batch))
-    encoded: list[tuple[bytes, bytes]] = []
-    for first in range(0, len(batch), AT_ONCE):
-        if first and passes.is_late():
+    encoded = list(map(encode_message, batch[:AT_ONCE], places))
+    for first in range(AT_ONCE, len(batch), AT_ONCE):
+        if passes.is_late():
             await passes.next()
         piece = slice(first, first + AT_ONCE)
         encoded += map(encode_message, batch[piece], places[piece])
@@ -116,8 +127,10 @@ def _places(place: str, count: int) -> tuple[str, ...]:
 def sent_messages(sent: Sent) -> list[SentMessageOut]:
     """Each message of a send with its id, in their order."""
     at = timestamp(sent.at_ms)
+    if not sent.runs:
+        return [SentMessageOut(message_id, at) for message_id in range(sent.message_id, sent.message_id + sent.count)]
     out: list[SentMessageOut] = []
-    for run in sent.runs or [SentRun(sent.message_id, sent.count, False)]:
+    for run in sent.runs:
         ids = range(run.message_id, run.message_id + run.count)
         if run.duplicate:
             out += [SentMessageOut(message_id, duplicate=True) for message_id in ids]

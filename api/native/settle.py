@@ -16,8 +16,8 @@ from trimaran.api.http.fields import said, text
 from trimaran.api.http.problem import invalid
 from trimaran.api.http.request import Wish, answer, idempotency_key, queue_name, read
 from trimaran.api.native.message_options import Hold, check_text
-from trimaran.api.native.receipts import Lease, Receipts, in_pieces, not_held, read_receipt, read_receipts
-from trimaran.api.native.submit import submit
+from trimaran.api.native.receipts import Lease, Receipts, Settling, in_pieces, not_held, read_receipt, read_receipts
+from trimaran.api.native.submit import Submit, submit
 from trimaran.api.openapi.route import KEY, Route
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.limits import NOTE_BYTES_MAX, REASON_BYTES_MAX
@@ -85,7 +85,17 @@ class ResultsOut(msgspec.Struct):
 async def ack_messages(request: web.Request) -> web.Response:
     """Ack messages: they are done, and go."""
     name, wish = queue_name(request), await read(request, AckIn)
-    return await _settle(request, wish.receipts, "acked", partial(ack_of, name, wish))
+    idempotency_key(request)  # is refused also where nothing is asked for
+    return answer(request, await ack(partial(submit, request), name, wish))
+
+
+async def ack(ask: Submit, queue: str, wish: AckIn) -> ResultsOut:
+    """Ack the messages of a request."""
+    settling = read_receipts(wish.receipts)
+    claims = settling.claims
+    outcome = (await ask(ack_of(queue, wish, claims))).outcome if claims else Settled([])
+    assert isinstance(outcome, Settled)
+    return _results(wish.receipts, settling, not_held(claims, outcome), "acked")
 
 
 async def nack_messages(request: web.Request) -> web.Response:
@@ -144,11 +154,15 @@ async def _settle(
 ) -> web.Response:
     settling = read_receipts(receipts)
     stale = await settle(request, settling.claims, operation)
+    return answer(request, _results(receipts, settling, stale, done))
+
+
+def _results(receipts: list[str], settling: Settling, stale: set[tuple[int, int]], done: _Done) -> ResultsOut:
     results = [
         ResultOut(text, "invalid" if pair is None else "stale" if pair in stale else done)
         for text, pair in zip(receipts, settling.known, strict=True)
     ]
-    return answer(request, ResultsOut(results))
+    return ResultsOut(results)
 
 
 async def settle(

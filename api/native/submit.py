@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from typing import Protocol
 
 import msgspec
 from aiohttp import web
 
-from trimaran.api.access.authentication import GRANT, KEYS, admitted, revoked
+from trimaran.api.access.authentication import GRANT, KEYS, admitted, granted, revoked
 from trimaran.api.http.decoder import AT_ONCE_BYTES
-from trimaran.api.http.memory_budget import UNCOUNTED_BYTES, make_room
+from trimaran.api.http.memory_budget import UNCOUNTED_BYTES, Hold, hold_of, make_room
 from trimaran.api.http.problem import Problem, refused
 from trimaran.api.http.request import APPLIED_INDEX, SETTINGS, STALENESS_MS, choice, idempotency, idempotency_key
 from trimaran.cluster.client.client import Client
@@ -25,6 +26,49 @@ from trimaran.storage.operations.refusals import Refused
 CLIENT = web.AppKey("client", Client)
 ENVELOPE_BYTES = 1024
 """Room for the rest of an operation beside its block: names, digests, headers."""
+
+
+class Submit(Protocol):
+    """`submit`, on behalf of one request."""
+
+    def __call__(
+        self, operation: Operation, block: bytes = b"", *, as_problem: Callable[[Refused], Problem] = refused
+    ) -> Awaitable[Reply]:
+        """Have the cluster carry out an operation."""
+
+
+class Asker:
+    """The sender of a request that was let in. It keeps nothing of the request or its connection."""
+
+    __slots__ = ("_client", "_grant", "_keys", "_timeout_ms")
+
+    def __init__(self, request: web.Request) -> None:
+        app, self._grant = request.app, request[GRANT]
+        self._client, self._keys, self._timeout_ms = app[CLIENT], app[KEYS], app[SETTINGS].request_timeout_ms
+
+    def submit(
+        self,
+        hold: Hold,
+        operation: Operation,
+        block: bytes = b"",
+        *,
+        as_problem: Callable[[Refused], Problem] = refused,
+    ) -> Awaitable[Reply]:
+        """Do as `submit` does, for a further request of the same sender, which has no Idempotency-Key."""
+        return self.carry_out(hold, granted(self._grant, operation), block, as_problem)
+
+    async def carry_out(
+        self, hold: Hold, operation: Operation, block: bytes, as_problem: Callable[[Refused], Problem]
+    ) -> Reply:
+        """Have the cluster carry out an operation that was admitted. Raises as `submit`."""
+        reply = await self._client.submit(operation, block, timeout_ms=self._timeout_ms)
+        if type(reply.outcome) is Refused:
+            raise as_problem(reply.outcome)
+        if self._grant.key is not None and await self._keys.withhold(self._grant, operation, reply.outcome):
+            raise revoked()
+        if len(reply.block) > UNCOUNTED_BYTES:
+            make_room(hold, reply, self._client, operation)
+        return reply
 
 
 async def submit(
@@ -41,7 +85,7 @@ async def submit(
     keyed: the request's Idempotency-Key, if there is one, stands for this operation. as_problem: makes the problem of a
     refusal. piece: which of several operations of one request this is; each is remembered by itself.
     """
-    app, operation = request.app, admitted(request, operation)
+    operation = admitted(request, operation)
     key = idempotency_key(request) if keyed and not is_query(operation) else None
     if key is not None:
         owner = request[GRANT].owner
@@ -54,14 +98,7 @@ async def submit(
         operation = Keyed(named, whole, under_key(operation, named), owner)  # type: ignore[arg-type]
     if len(block) > AT_ONCE_BYTES:
         await asyncio.sleep(0)  # it took a while to put together, and is copied on its way
-    reply = await app[CLIENT].submit(operation, block, timeout_ms=app[SETTINGS].request_timeout_ms)
-    if isinstance(reply.outcome, Refused):
-        raise as_problem(reply.outcome)
-    if await app[KEYS].withhold(request[GRANT], operation, reply.outcome):
-        raise revoked()
-    if len(reply.block) > UNCOUNTED_BYTES:
-        make_room(request, reply, app[CLIENT], operation)
-    return reply
+    return await Asker(request).carry_out(hold_of(request), operation, block, as_problem)
 
 
 async def query(
@@ -81,7 +118,7 @@ async def query(
         problem.headers = headers
         raise problem
     reply = Reply(look.outcome, memoryview(look.block))
-    make_room(request, reply)
+    make_room(hold_of(request), reply)
     return reply, headers
 
 

@@ -12,7 +12,7 @@ from msgspec import UNSET, UnsetType
 from trimaran.api.access.rights import Right
 from trimaran.api.http.fields import Count, QueueName, RoutingKey, Time, said
 from trimaran.api.http.problem import SERVER, invalid, refused
-from trimaran.api.http.request import Wish, answer, check_queue, integer, queue_name, read, read_either
+from trimaran.api.http.request import Wish, answer, check_queue, integer, media_type, queue_name, read, read_either
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.filters import FilterIn, read_filter
 from trimaran.api.native.submit import query, submit
@@ -175,7 +175,7 @@ async def put_subscription(request: web.Request) -> web.Response:
         check_queue(spare, "$.dead_letter_queue")
     pattern, text = _pattern(wish.pattern), ""
     if wish.filter is not UNSET and bytes(wish.filter) not in (b"null", b"\xc0"):
-        text = read_filter(request, wish.filter, wish.filter_on, "$.filter")
+        text = read_filter(media_type(request), wish.filter, wish.filter_on, "$.filter")
     wanted = PutSubscription(topic, name, wish.queue, pattern, text, wish.filter_on, dead_letter_queue=spare or "")
     outcome = (await submit(request, wanted)).outcome
     assert isinstance(outcome, TopicPut)

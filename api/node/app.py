@@ -19,11 +19,12 @@ from trimaran.api.aws import endpoint
 from trimaran.api.console.pages import OPEN, add_console
 from trimaran.api.http.decoder import BESIDE, Beside
 from trimaran.api.http.drain import DRAIN, LINGER_S, Drain
-from trimaran.api.http.familiar import Heads
+from trimaran.api.http.hot_path import Shortcuts
 from trimaran.api.http.meter import METER, Meter, measured
 from trimaran.api.http.problem import tell_problems
 from trimaran.api.http.request import SETTINGS, HttpSettings
 from trimaran.api.http.server import GuardedRunner, GuardedServer
+from trimaran.api.native.shortcuts import shortcut_for
 from trimaran.api.native.submit import CLIENT
 from trimaran.api.node import metrics
 from trimaran.api.node.https import Certificate, HttpsPort
@@ -79,7 +80,9 @@ class HttpServer:
         """With a `certificate`, HTTPS is served, and nothing else."""
         app = application(client, settings, around)
         self._drain, self.meter, self.tables = app[DRAIN], app[METER], app[TABLES]
-        self._runner = GuardedRunner(app, settings, self._drain, self.meter, Heads(*app.middlewares))
+        # What stands around the middlewares wants to see every request.
+        shortcuts = Shortcuts((lambda _: None) if around else shortcut_for, settings.request_bytes_max)
+        self._runner = GuardedRunner(app, settings, self._drain, self.meter, shortcuts)
         self._certificate = certificate
         self._patience = {"handshake_s": settings.header_timeout_ms / 1000, "unread_s": settings.body_timeout_ms / 1000}
         self._port: HttpsPort | None = None

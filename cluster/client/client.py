@@ -17,9 +17,10 @@ from typing import Literal, TypeVar
 
 import structlog
 
+from trimaran.cluster.client.deadlines import Deadlines
 from trimaran.cluster.client.errors import ALONE, ClusterError
 from trimaran.cluster.client.links import Leader
-from trimaran.cluster.client.merging import Mergeable, Merged, Merging, Part
+from trimaran.cluster.client.merging import Merged, Merging, Part
 from trimaran.cluster.client.questions import Questions
 from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.network.tls import Tls, Watched
@@ -81,6 +82,7 @@ class Client(Questions):
         self._flushing = False
         self._last_leader: Leader | None = None
         self._merging = Merging(self._schedule_flush)
+        self._deadlines = Deadlines(self._time_out)
         self._givebacks: set[asyncio.Task[None]] = set()
 
     async def start(self) -> None:
@@ -117,35 +119,28 @@ class Client(Questions):
         self._refuse_if_hopeless()
         timeout_s = timeout_ms / 1000
         if self._merging.can_merge(operation, block):
-            began_s = time.monotonic()
-            reply = await self._submit_merged(operation, block, timeout_s)
-            if reply is not None:
+            began_s, part = time.monotonic(), self._merging.add(operation, block)
+            waiting = self._deadlines.add(part, timeout_s)
+            try:
+                reply = await part.answer
+                if passes.is_late():  # many were answered together
+                    await passes.next()
+            except (asyncio.CancelledError, ClusterError):
+                self._leave(part)
+                raise
+            finally:
+                del waiting[part]
+            if reply is not None:  # else it must be asked for alone
                 return reply
             timeout_s -= time.monotonic() - began_s
         return await self._submit_alone(operation, block, timeout_s)
 
-    async def _submit_merged(self, operation: Mergeable, block: bytes, timeout_s: float) -> Reply | None:
-        """Submit together with others. Returns None if it must be asked for alone."""
-        part = self._merging.add(operation, block)
-        timer = asyncio.get_running_loop().call_later(timeout_s, part.give_up, TIMED_OUT)
-        try:
-            reply = await part.answer
-            if passes.is_late():  # many were answered together
-                await passes.next()
-            return reply
-        except (asyncio.CancelledError, ClusterError):
-            self._leave(part)
-            raise
-        finally:
-            timer.cancel()
-
     async def _submit_alone(self, operation: Operation, block: bytes, timeout_s: float) -> Reply:
-        loop = asyncio.get_running_loop()
-        answer: asyncio.Future[Reply] = loop.create_future()
+        answer: asyncio.Future[Reply] = asyncio.get_running_loop().create_future()
         call = self._begin(operation, block, answer)
         self._schedule_flush()
         patience_s = timeout_s + _wait_ms(operation.operation if type(operation) is Keyed else operation) / 1000
-        timer = loop.call_later(patience_s, self._give_up, call, TIMED_OUT)
+        waiting = self._deadlines.add(call, patience_s)
         try:
             reply = await answer
             if passes.is_late():  # many were answered together
@@ -155,7 +150,13 @@ class Client(Questions):
             self._abandon(call)
             raise
         finally:
-            timer.cancel()
+            del waiting[call]
+
+    def _time_out(self, waiter: _Call | Part) -> None:
+        if isinstance(waiter, Part):
+            waiter.give_up(TIMED_OUT)
+        elif waiter.seq in self._calls:  # else its answer is there, and it waits for its turn to take it
+            self._give_up(waiter, TIMED_OUT)
 
     def _begin(self, operation: Operation, block: bytes, answer: asyncio.Future[Reply] | Merged) -> _Call:
         """Give an operation its id. It leaves with the next flush."""

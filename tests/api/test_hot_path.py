@@ -5,16 +5,17 @@ from __future__ import annotations
 import asyncio
 import re
 from collections.abc import AsyncIterator
+from functools import partial
 
 import pytest
-from aiohttp import web
 
-from tests.api.asking import ask, receipts, send
-from tests.api.fake_client import Gateway, gateway
-from tests.api.keys import SEAL, make_key
+from tests.api.asking import ask, send
+from tests.api.fake_client import Gateway, gateway, unknown
+from tests.api.keys import basic, keyed_gateway, make_key
 from tests.api.test_server import PATIENCE_S, connected, until_closed
-from trimaran.api.access import sealing
-from trimaran.api.http import familiar
+from trimaran.api.access import authentication
+from trimaran.api.access.request_rates import Throttle
+from trimaran.api.http import hot_path
 from trimaran.api.http.server import GuardedServer
 from trimaran.storage.operations.access_keys import RevokeAccessKey
 
@@ -36,7 +37,7 @@ async def node() -> AsyncIterator[Gateway]:
 def known(node: Gateway) -> int:
     server = node._server._runner.server
     assert isinstance(server, GuardedServer)
-    return len(server.heads._known)
+    return len(server.shortcuts._known)
 
 
 class Talk:
@@ -172,38 +173,82 @@ async def test_a_gateway_that_stops_says_so(node: Gateway) -> None:
         assert await until_closed(streams[0]) == b""
 
 
-async def test_a_key_that_was_revoked_is_refused_though_its_head_is_known() -> None:
-    sealing.make(SEAL)
-    async with gateway(seal_key=SEAL) as node:
-        for key_id in ("THEADMINOFTESTS1", "THEOTHEROFTESTS2"):
-            make_key(node, key_id, "secret", "admin")
-        authorization = "Authorization: Basic VEhFT1RIRVJPRlRFU1RTMjpzZWNyZXQ="
-        asked = request("/v1/queues/jobs/purge", b"", authorization)
-        async with connected(node.port) as streams:
-            talk = Talk(*streams)
-            assert [(await talk.ask(asked))[0][0][9:12] for _ in range(3)] == [b"404"] * 3
-            node.client._apply(RevokeAccessKey("THEOTHEROFTESTS2"))
-            assert (await talk.ask(asked))[0][0] == b"HTTP/1.1 401 Unauthorized"
+SEND = partial(request, "/v1/queues/jobs/messages", b'{"body":"x"}')
+ADMIN, OTHER = "THEADMINOFTESTS1", "THEOTHEROFTESTS2"
 
 
-async def test_heads_that_never_come_again_cost_nothing(node: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(familiar, "HEADS_MAX", 4)
+@pytest.fixture
+async def locked() -> AsyncIterator[Gateway]:
+    async with keyed_gateway() as opened:
+        await ask(opened, "PUT", "/v1/queues/jobs", {})
+        for key_id in (ADMIN, OTHER):
+            make_key(opened, key_id, "secret", "admin")
+        yield opened
+
+
+async def statuses(node: Gateway, *asked: bytes) -> list[int]:
     async with connected(node.port) as streams:
-        talk = Talk(*streams)
-        for number in range(10):
-            await talk.ask(request("/v1/queues/jobs/purge", b"", f"X-Number: {number}"))
-        assert known(node) == 0
-        for number in range(10):
-            for _ in range(2):
-                await talk.ask(request("/v1/queues/jobs/purge", b"", f"X-Number: {number}"))
-        assert 0 < known(node) <= 4
-    assert await receipts(node, "jobs") == []
+        return [int((await Talk(*streams).ask(each))[0][0][9:12]) for each in asked]
 
 
-def test_no_value_of_a_header_becomes_another_header() -> None:
-    assert familiar.whole_answer(web.Response(headers={"A": "b"}), b"x").endswith(b"\r\n\r\nx")
-    with pytest.raises(AssertionError):
-        familiar.whole_answer(web.Response(headers={"A": "b\r\nSet-Cookie: c"}), b"x")
+async def test_a_key_that_was_revoked_is_refused_though_its_head_is_known(locked: Gateway) -> None:
+    asked = SEND(f"Authorization: {basic(OTHER, 'secret')}")
+    assert await statuses(locked, asked, asked) == [201, 201]
+    assert known(locked) == 1
+    locked.client._apply(RevokeAccessKey(OTHER))
+    assert await statuses(locked, asked) == [401]
+
+
+async def test_the_first_key_locks_out_even_who_waited_while_it_was_made() -> None:
+    waits = request("/v1/queues/jobs/receive", b'{"wait_ms":20000}')
+    async with keyed_gateway() as node, connected(node.port) as streams:
+        await ask(node, "PUT", "/v1/queues/jobs", {})
+        await Talk(*streams).say(waits)
+        await asyncio.wait_for(node.client.waiting.wait(), PATIENCE_S)
+        make_key(node, ADMIN, "secret", "admin")
+        await statuses(node, *[SEND(f"Authorization: {basic(ADMIN, 'secret')}")] * 2)
+        await Talk(*streams).hear()
+        assert await statuses(node, waits) == [401]
+
+
+async def test_a_quota_counts_requests_on_both_paths_and_no_wrong_key_resets_it(
+    locked: Gateway, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(authentication, "Throttle", partial(Throttle, monotonic=lambda: 100.0))
+    key = f"Authorization: {basic(OTHER, 'secret')}"
+    hot, usual = SEND(key), SEND(key, "Idempotency-Key: k")
+    assert await statuses(locked, hot) == [201]
+    await ask(locked, "PUT", "/v1/quotas/jobs", {"requests_per_s": 4}, Authorization=basic(ADMIN, "secret"))
+    assert await statuses(locked, hot, hot, usual, hot, hot, usual) == [201, 201, 201, 201, 429, 429]
+    assert await statuses(locked, SEND(f"Authorization: {basic('NOBODY', 'x')}"), usual) == [401, 429]
+
+
+async def test_requests_and_refusals_are_counted(node: Gateway) -> None:
+    assert await statuses(node, SEND(), SEND()) == [201, 201]
+    node.client.fails_with = unknown()
+    assert await statuses(node, SEND()) == [503]
+    counted = node._server.meter.read(0)
+    assert counted.requests["POST /v1/queues/{queue}/messages"] == {201: 2, 503: 1}
+    assert counted.refusals == {"cluster-trouble": 1}
+
+
+async def test_a_connection_that_never_left_the_hot_path_ends_when_it_is_idle(node: Gateway) -> None:
+    await statuses(node, SEND())
+    async with connected(node.port) as streams:
+        await ask(node, "GET", "/healthz")  # by now the connection waits for its first request
+        await Talk(*streams).ask(SEND())
+        assert await until_closed(streams[0]) == b""
+
+
+async def test_bodies_of_any_length_share_a_shortcut(node: Gateway) -> None:
+    await statuses(node, *(request("/v1/queues/jobs/messages", b'{"body":"%b"}' % (b"x" * n)) for n in (1, 99, 999)))
+    assert known(node) == 1
+
+
+async def test_only_so_many_shortcuts_are_kept(node: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(hot_path, "SHORTCUTS_MAX", 4)
+    await statuses(node, *(SEND(f"X-Number: {number}") for number in range(10)))
+    assert known(node) == 4
 
 
 HEALTH = b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n"
@@ -224,10 +269,9 @@ async def test_nobody_teaches_that_anothers_head_means_a_request_of_his_own(node
     assert [message["body"] for message in listed["messages"]] == ["secret"]
 
 
-async def test_the_end_of_a_head_is_not_taken_for_a_familiar_request(node: Gateway) -> None:
+async def test_the_end_of_a_head_is_not_taken_for_a_known_request(node: Gateway) -> None:
     async with connected(node.port) as streams:
         talk = Talk(*streams)
-        for _ in range(3):
-            await talk.ask(HEALTH)
+        await talk.ask(SEND())
         await talk.ask(HEALTH + b"GET /v1/queues/jobs HTTP/1.1\r\nX-Swallowed: ")
-        assert b'"queue":"jobs"' in (await talk.ask(HEALTH))[1]
+        assert b'"queue":"jobs"' in (await talk.ask(SEND()))[1]

@@ -1,0 +1,74 @@
+"""Shortcuts for sends, receives and acks (`api.http.hot_path`).
+
+A shortcut only keeps what a head has said. The body goes to the functions that the route's handler calls.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable
+from functools import partial
+
+from aiohttp import web
+
+from trimaran.api.access.authentication import GRANT
+from trimaran.api.http.drain import DRAIN
+from trimaran.api.http.memory_budget import Hold
+from trimaran.api.http.meter import route_of
+from trimaran.api.http.request import JSON, MSGPACK, answer_type, media_type, parse, queue_name
+from trimaran.api.native import receive, send, settle
+from trimaran.api.native.submit import CLIENT, Asker
+from trimaran.api.native.tracing import TRACEPARENT
+
+_OF_ONE_REQUEST = ("Idempotency-Key", TRACEPARENT, "ce-specversion")
+"""Headers that say something about this very request or its messages."""
+
+
+class _Shortcut:
+    status = 200
+
+    def __init__(self, request: web.Request) -> None:
+        self.message, self.route, self.media_type = request._message, route_of(request), answer_type(request)
+        self._queue, self._form, self._asker = queue_name(request), media_type(request), Asker(request)
+        self._client, self._drain = request.app[CLIENT], request.app[DRAIN]
+        self._access_index, self.party = request[GRANT].access_index, request[GRANT].owner
+
+    def is_current(self) -> bool:
+        return self._client.access_index() == self._access_index
+
+
+class _Send(_Shortcut):
+    status = 201
+
+    def serve(self, body: bytes, hold: Hold) -> Awaitable[object]:
+        wish = parse(body, send.SendIn) if self._form == JSON else parse(body, send.PackedSendIn, MSGPACK)
+        return send.send(partial(self._asker.submit, hold), self._queue, *send.batch_of(wish))
+
+
+class _Receive(_Shortcut):
+    def serve(self, body: bytes, hold: Hold) -> Awaitable[object]:
+        wish = parse(body, receive.ReceiveIn, self._form)
+        operation = receive.receive_of(self._queue, wish, self._form)
+        poll = partial(self._drain.poll, operation, partial(self._asker.submit, hold))
+        return receive.receive(poll, wish, hold, raw=self.media_type == MSGPACK)
+
+
+class _Ack(_Shortcut):
+    def serve(self, body: bytes, hold: Hold) -> Awaitable[object]:
+        return settle.ack(partial(self._asker.submit, hold), self._queue, parse(body, settle.AckIn, self._form))
+
+
+_KINDS: dict[object, type[_Send | _Receive | _Ack]] = {
+    send.send_messages: _Send,
+    receive.receive_messages: _Receive,
+    settle.ack_messages: _Ack,
+}
+
+
+def shortcut_for(request: web.Request) -> _Send | _Receive | _Ack | None:
+    """Make the shortcut for a request that was served, if its head means the same with any other body."""
+    kind = _KINDS.get(request.match_info.handler)
+    if kind is None or GRANT not in request or request[GRANT].access_index is None:
+        return None
+    if any(name in request.headers for name in _OF_ONE_REQUEST) or media_type(request) not in (JSON, MSGPACK):
+        return None
+    return kind(request)
