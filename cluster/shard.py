@@ -231,7 +231,12 @@ class Shard:
     # --- ticking ------------------------------------------------------------------------------------------------------
 
     def _tick_soon(self) -> None:
-        """Tick at the end of this pass of the loop, once, with all that arrives in it."""
+        """Have a whole tick at the end of this pass of the loop."""
+        self._wakeup_s = -inf
+        self._work_soon()
+
+    def _work_soon(self) -> None:
+        """Tick at the end of this pass of the loop, once, with all that arrives in it. A short tick may do."""
         if not self._scheduled:
             self._scheduled = True
             asyncio.get_running_loop().call_soon(self._tick)
@@ -241,6 +246,12 @@ class Shard:
         if self._closed:
             return
         try:
+            if time.monotonic() < self._wakeup_s and (due_s := self._lifecycle.short_tick()) > time.monotonic():
+                if due_s < self._wakeup_s:
+                    self._wake_at(due_s)
+                if self._replica.engine.is_leader and self._replica.has_work:  # it is a majority by itself
+                    self._work_soon()
+                return
             change = self._lifecycle.tick()
         except StorageFailure as error:
             fail("storage failed", error, code=exit_code(error))
@@ -261,17 +272,19 @@ class Shard:
         """
         if not self._replica.receive_now(node, message):
             self._lifecycle.deliver(node, message)
-            self._tick_soon()
-        elif not self._scheduled:
-            self._tick_by(self._replica.next_wakeup())
+            self._work_soon()
+        elif not self._scheduled and self._replica.has_work:
+            self._work_soon()
 
     def _tick_by(self, wakeup_s: float) -> None:
         """Tick at this time at the latest."""
-        if wakeup_s < self._wakeup_s:
+        if wakeup_s <= time.monotonic():
+            self._work_soon()
+        elif wakeup_s < self._wakeup_s:
             self._wake_at(wakeup_s)
 
     def _wake_at(self, wakeup_s: float) -> None:
-        """Tick at this time, and not at the one set before."""
+        """Have a whole tick at this time, and not at the one set before."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

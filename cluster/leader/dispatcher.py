@@ -91,6 +91,10 @@ class Dispatcher:
         """Time at which the next waiting receive gives up; inf: none waits."""
         return self._deadlines[0][0] if self._deadlines else inf
 
+    def may_give_up(self, now_s: float) -> bool:
+        """Whether `given_up` may find anybody."""
+        return bool(self._over) or self.next_deadline_s <= now_s
+
     def has_line(self, queue: str) -> bool:
         """Whether anyone waits for the queue's messages."""
         return queue in self._lines

@@ -41,15 +41,20 @@ from trimaran.storage.operations.checks import cost_of
 from trimaran.storage.operations.entry import Forget, encode_entry, encode_item, encode_outcome, is_query
 from trimaran.storage.operations.messages import MessageFate
 from trimaran.storage.operations.parties import PartyList
-from trimaran.storage.operations.receive import Received
+from trimaran.storage.operations.publish import Publish
+from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.redrive import PreviewRedrive
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.send import Send
-from trimaran.storage.operations.settle import Claim
+from trimaran.storage.operations.settle import Ack, Claim, Extend, Nack
 from trimaran.storage.operations.topics import PreviewPublish
+from trimaran.storage.operations.transactions import Transaction
 from trimaran.storage.queries import redrive, topics
 from trimaran.storage.queries.answer import answer
 from trimaran.storage.queries.deliveries import Deliverer
+
+_FLOW = frozenset({Send, Receive, Ack, Nack, Extend, Publish, Transaction})
+"""Operations that move messages, and change nothing else that a replica has to look after at once."""
 
 
 @dataclass(slots=True)
@@ -82,6 +87,10 @@ class Leadership:
         """Requests that wait for an entry, by session and seq. One that is asked again replaces itself."""
         self._forgets: dict[int, bytes | memoryview] = {}
         self._proposals: dict[int, _Proposal] = {}
+        self._flowing: set[int] = set()
+        """Those of the proposals that only move messages."""
+        self._looked_index = 0
+        """The applied index at which the duties were last looked up."""
         self._due_ms = inf
         self.lingers_until_s = -inf
         """Time until which nothing is proposed, unless the entries under way are applied before (`Tuning.linger_s`)."""
@@ -131,16 +140,30 @@ class Leadership:
 
     # --- the entry ----------------------------------------------------------------------------------------------------
 
+    @property
+    def only_flows(self) -> bool:
+        """Whether all entries that are not applied yet only move messages, so that short ticks may apply them."""
+        return self._engine.last_index - self._engine.applied_index == len(self._flowing)
+
+    def find_new_timers(self) -> None:
+        """Look up the duties again: moving messages sets timers, for which short ticks do not look."""
+        if self._looked_index != self._engine.applied_index:
+            self._looked_index = self._engine.applied_index
+            self._duties.changed()
+
     def propose(self, now_s: float) -> None:
         """Put all that can be done now into one entry, with what is due by the clock."""
         if now_s < self.lingers_until_s:
             return
-        is_full = not self._disk_space.suffices(self._engine.membership.voters, now_s)
         at_ms = self._clock.now_ms()
+        if not (self._is_asked or self._duties.next_ms() <= at_ms or self.receives.are_due(now_s, at_ms)):
+            return
+        is_full = not self._disk_space.suffices(self._engine.membership.voters, now_s)
         requests = self._due_requests(now_s, at_ms, is_full)
         items: list[bytes | memoryview] = list(self._duties.due(at_ms, STORE_FULL if is_full else ""))
         if not (requests or items):
             return
+        is_flow = not items and _FLOW.issuperset([type(request.asked) for request in requests])
         items.extend(self._forgets.values())
         self._forgets.clear()
         owners: list[Request | None] = [None] * len(items)
@@ -148,8 +171,15 @@ class Leadership:
         owners.extend(requests)
         index = self._engine.propose(encode_entry(at_ms, items))
         self._proposals[index] = _Proposal(owners, self._monotonic())
-        if not (self._pending or self._matching.is_due or self._router.routed):
+        if is_flow:
+            self._flowing.add(index)
+        if not self._is_asked:
             self.lingers_until_s = now_s + self._tuning.linger_s
+
+    @property
+    def _is_asked(self) -> bool:
+        """Whether requests wait for an entry, or for the matching before it."""
+        return bool(self._pending or self._matching.is_due or self._router.routed)
 
     def _due_requests(self, now_s: float, at_ms: int, is_full: bool) -> list[Request]:
         """Return the requests to propose now, in order of arrival. Receives for which nothing is ready wait instead."""
@@ -192,8 +222,9 @@ class Leadership:
             chosen.append(request)
             bytes_left -= len(request.raw)
             cost_left -= cost
-        sends = [asked for request in chosen if type(asked := request.asked) is Send]
-        chosen += self.receives.served_by(sends, cost_left)
+        if self.receives.lines:
+            sends = [asked for request in chosen if type(asked := request.asked) is Send]
+            chosen += self.receives.served_by(sends, cost_left)
         self._reads.ask_all(self.receives.lines.given_up(now_s))
         return chosen
 
@@ -211,8 +242,11 @@ class Leadership:
     def applied(self, index: int, term: int, result: Result) -> None:
         """Answer the requests in an entry that was applied."""
         self.receives.applied(result.more_ready)
-        self._reads.ask_all(self.endings.ended(result.ended))
-        self._duties.changed()
+        if result.ended:
+            self._reads.ask_all(self.endings.ended(result.ended))
+        if index not in self._flowing or self._indexing.is_due:
+            self._duties.changed()
+        self._flowing.discard(index)
         proposal = self._proposals.pop(index, None)
         if not self._proposals:
             self.lingers_until_s = -inf
@@ -243,6 +277,11 @@ class Leadership:
                 self.receives.park(request, receive)
 
     # --- reads --------------------------------------------------------------------------------------------------------
+
+    @property
+    def has_reads_due(self) -> bool:
+        """Whether `answer_reads` would answer a query that has waited."""
+        return self._reads.are_due
 
     def answer_reads(self) -> None:
         """Answer queries, and whoever has waited for long enough."""
@@ -301,8 +340,7 @@ class Leadership:
         now_s = self._monotonic()
         if self._reads.are_due:
             return now_s
-        is_asked = self._pending or self._matching.is_due or self._router.routed
-        if is_asked and self._engine.may_propose and self._engine.confirmed_since() > -inf:
+        if self._is_asked and self._engine.may_propose and self._engine.confirmed_since() > -inf:
             return max(now_s, self.lingers_until_s)
         wakeup_s = min(self.receives.lines.next_deadline_s, self.endings.next_deadline_s)
         if self._due_ms < inf and self._clock.anchored:

@@ -68,6 +68,8 @@ class Outbox:
 
     def release_outcomes(self) -> None:
         """Send the outcomes of requests. They tell of committed entries only, which a majority has on its disks."""
+        if not self._answers:
+            return
         answers, self._answers, self.answer_bytes = self._answers, {}, 0
         for gateway, items in answers.items():
             frame: list[bytes] = []

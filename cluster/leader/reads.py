@@ -40,7 +40,7 @@ class Reads:
     @property
     def are_due(self) -> bool:
         """Whether some wait only because the last tick had answered enough, or were confirmed since."""
-        return self._is_put_off or self._awaited_s <= self._engine.confirmed_since()
+        return self._is_put_off or (self._awaited_s < inf and self._awaited_s <= self._engine.confirmed_since())
 
     def ask(self, request: Request) -> None:
         """Take a request that reads."""

@@ -6,7 +6,6 @@ its receives has it looked at in the next tick: an entry, a receive that took le
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Callable, Iterable
 from math import ceil, inf
 
@@ -41,7 +40,13 @@ class Receives:
     @property
     def next_ms(self) -> float:
         """Cluster time at which a queue must be looked at again; 0: at once; inf: not by the clock."""
-        return 0 if any(map(self.lines.has_line, self._more_ready)) else min(self._revisits.values(), default=inf)
+        if self._more_ready and any(map(self.lines.has_line, self._more_ready)):
+            return 0
+        return min(self._revisits.values()) if self._revisits else inf
+
+    def are_due(self, now_s: float, now_ms: int) -> bool:
+        """Whether a waiting receive may be woken, or has waited for long enough."""
+        return self.next_ms <= now_ms or self.lines.may_give_up(now_s)
 
     def applied(self, more_ready: set[str]) -> None:
         """Look at these queues again in the next tick: an applied entry may have added to them."""
@@ -56,7 +61,8 @@ class Receives:
     def woken(self, most: int) -> list[Request]:
         """Take out the receives for which there are messages by now, `most` of them, and claim these for them."""
         self._found.clear()
-        now_ms, woken = self._clock.now_ms(), list[Request]()
+        now_ms = self._clock.now_ms()
+        woken: list[Request] = []
         for queue in [queue for queue, at_ms in self._revisits.items() if at_ms <= now_ms]:
             del self._revisits[queue]
             self._more_ready.add(queue)
@@ -75,10 +81,11 @@ class Receives:
 
         So they need no entry of their own. Who gets nothing, because a send was refused, waits on.
         """
-        coming, served = Counter[str](), list[Request]()
+        coming: dict[str, int] = {}
+        served: list[Request] = []
         for send in sends:
             if not send.runs and self.lines.has_line(send.queue):
-                coming[send.queue] += send.count
+                coming[send.queue] = coming.get(send.queue, 0) + send.count
         for name, messages in coming.items():
             queue = find_queue(self._state, name)
             if queue is not None and queue.settings.delivers_at_once:

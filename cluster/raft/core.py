@@ -304,7 +304,7 @@ class Core(_Stock):
     # --- what PySyncObj is told ---------------------------------------------------------------------------------------
 
     def _let_time_pass(self) -> None:
-        """Begin an election, commit, apply, compact and send heartbeats, whatever is due."""
+        """Begin an election, commit, apply and send heartbeats, whatever is due."""
         _clock.read = self._monotonic
         self.doTick(0.0)
 
@@ -343,10 +343,6 @@ class Core(_Stock):
         """Apply entries up to the commit index, as many as fit into a tick."""
         raise NotImplementedError
 
-    def _compact(self) -> None:
-        """Drop entries that nobody needs any more."""
-        raise NotImplementedError
-
     def confirm(self) -> None:
         """Send a heartbeat to every follower with the next `replicate`."""
         raise NotImplementedError
@@ -371,7 +367,7 @@ class Core(_Stock):
         return False
 
     def _SyncObj__tryLogCompaction(self) -> None:
-        self._compact()
+        """Do nothing: the engine drops entries by itself."""
 
     def _SyncObj__sendAppendEntries(self) -> None:
         """Send heartbeats, which are due."""

@@ -190,7 +190,7 @@ class Engine(LeaderRole):
 
     def next_wakeup(self) -> float:
         """Monotonic time in seconds at which `tick` must run even if nothing arrives."""
-        if self.commit_index > self.applied_index or self._can_commit() or self._handover.is_new:
+        if self.commit_index > self.applied_index or self.can_commit() or self._handover.is_new:
             return self._monotonic()
         if self.is_leader:
             wakeup_s = self._next_heartbeat_s
@@ -299,6 +299,7 @@ class Engine(LeaderRole):
             self._store.set_meta(*self._unsaved.popitem())
         self._hand_over()
         self._let_time_pass()
+        self._compact()
         self._promote()
         now_s = self._monotonic()
         if self.is_leader:
@@ -307,6 +308,21 @@ class Engine(LeaderRole):
             self._taking.step(self.current_term, self.commit_index, now_s)
         refusal = f"the store of {self.name} is damaged" if self.name in self.shunned else ""
         self._giving.step(self.current_term, refusal, now_s)
+
+    def commit(self) -> None:
+        """Commit and apply what a majority holds, as leader: the part of `tick` for which clients wait."""
+        if self.can_commit():
+            self._let_time_pass()
+
+    def continues_log(self, node: str, message: Message) -> bool:
+        """Whether the leader that is followed sends what comes next. That needs `receive`, but no `tick`."""
+        return (
+            type(message) is Append
+            and message.term == self.current_term
+            and node == self.leader
+            and message.prev_index >= self._journal.last_index
+            and not (self._unsaved or self._taking.is_checking)
+        )
 
     def synced(self) -> None:
         """Count as durable what the store has committed. Raises `ReinstalledError` if another state took its place."""

@@ -106,11 +106,11 @@ class Log(Core):
         """Commit what the leader has committed, as far as this message has shown that it is the same here."""
         self._set_commit_index(max(self.commit_index, min(leader_commit_index, verified_index)))
 
-    def _can_commit(self) -> bool:
+    def can_commit(self) -> bool:
         """Whether the next tick will commit something: an own entry became durable after others had it."""
-        if not self.is_leader:
-            return False
         durable_index = self._journal.durable_index
+        if durable_index <= self.commit_index or not self.is_leader:
+            return False
         held = sorted((durable_index, *self._match_index.values()), reverse=True)
         index = min(held[len(self._voting) // 2], durable_index)
         return index > self.commit_index and index >= self._noop_index

@@ -198,6 +198,15 @@ class Lifecycle:
         wakeup_s = self.replica.next_wakeup()
         return wakeup_s if self._cure is None else min(wakeup_s, self._cure.next_s)
 
+    def short_tick(self) -> float:
+        """See `Replica.short_tick`. Damage is left to the whole tick that is due at once then."""
+        if isinstance(self.replica, Replica) and not self._inbox and self._suspicion is None and self._note is None:
+            try:
+                return self.replica.short_tick()
+            except (BadChecksumError, DamageError) as error:
+                self.suspect(error)
+        return -inf
+
     def tick(self) -> Change:
         """Have the replica tick, and replace it if it must be. Raises `StorageFailure` when the disk has failed."""
         try:

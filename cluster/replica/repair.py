@@ -175,6 +175,8 @@ class Absent:
 class Patient:
     """Stands in for a replica whose store cannot be used. It has the replica's methods, and only asks to be spared."""
 
+    has_work = False
+
     def __init__(
         self,
         name: str,

@@ -6,6 +6,8 @@ needs none (`receive_now`). A tick is one transaction:
     take what arrived → let the engine think → propose one entry → hand it to the replicas
     → answer what is committed → commit with fsync → only then let go of acknowledgements and votes
 
+While messages flow, most ticks are *short* (`short_tick`): they do that much, and look after nothing else.
+
 `post(node, message)` and `answer(gateway, parts_of_a_frame)` are called in and at the end of a tick. A request that
 this replica cannot answer because it does not lead is dropped: its gateway sees in the report who leads, and asks
 there.
@@ -83,6 +85,8 @@ class Replica:
         self._staleness = Staleness()
         self._connected: set[str] = set()
         self._inbox: list[Callable[[], None]] = []
+        self._appends = 0
+        """How much of the inbox only continues the log."""
         self._leadership: Leadership | None = None
         self._access_index = 0
         self._steered_s = -inf
@@ -106,7 +110,6 @@ class Replica:
             marked=lambda index, payload: self.scrub.marked(index, payload),
             doubted=self._doubt,
         )
-        self._reached = (self.engine.last_index, self.engine.applied_index)
         self._health = Health(name, self.engine, post=post, connected=self._connected, cause=ailing)
         self.scrub = Scrub(
             name,
@@ -153,7 +156,7 @@ class Replica:
 
         Returns False if it must be delivered instead. Nothing overtakes what waits for a tick, and ticks must go on
         while the clock is not anchored, or a scrub reads beside them. If it returns True, a tick may have become due:
-        see `next_wakeup`.
+        see `has_work`.
         """
         if (
             self._inbox
@@ -162,8 +165,9 @@ class Replica:
             or not self.engine.receive_now(node, message)
         ):
             return False
-        self._outbox.release()
-        self._learn(node, message)
+        if self._leadership is None:
+            self._outbox.release()
+            self._learn(node, message)
         self._update_staleness()
         return True
 
@@ -185,6 +189,7 @@ class Replica:
             self._learn(node, message)
 
         self._inbox.append(take)
+        self._appends += self.engine.continues_log(node, message)
 
     def _learn(self, node: str, message: Message) -> None:
         """Learn from the leader what is committed."""
@@ -251,9 +256,7 @@ class Replica:
         self._store.begin()
         if now_s - self._steered_s >= STEER_S:
             self._steer(now_s)
-        inbox, self._inbox = self._inbox, []
-        for arrive in inbox:
-            arrive()
+        self._read_inbox()
         engine.tick()
         is_fit, leadership = not self._health.is_unfit, self._led()
         if leadership is not None and is_fit:
@@ -268,21 +271,64 @@ class Replica:
         if leadership is not None and is_fit:
             leadership.look_ahead()
         self._commit()
-        engine.synced()
-        self._outbox.release()
         self.scrub.committed(self.clock.now_ms(), now_s)
         self._health.after_tick(now_s, self.scrub.damage)
         engine.reluctance_s = max(self._health.reluctance_s, self._disk_space.reluctance_s)
 
+    def short_tick(self) -> float:
+        """Do only what clients wait for, or nothing if more has happened. Returns when a whole tick is due.
+
+        A follower makes entries durable and acknowledges them. It applies them later, and several in a row, which is
+        cheaper. A leader applies, answers and proposes.
+        """
+        engine, leadership, now_s = self.engine, self._leadership, self._monotonic()
+        if len(self._inbox) != self._appends or self._health.cause is not None or self._outbox.has_outcomes:
+            return now_s
+        due_s = now_s + self._tuning.put_off_s
+        if leadership is None:
+            if not self._inbox or engine.commit_index - engine.applied_index >= self._tuning.apply_entries // 2:
+                return now_s
+            self._store.begin()
+            self._read_inbox()
+            self._commit()
+            return due_s
+        if not (self._is_serving and leadership.only_flows):
+            return now_s
+        self._store.begin()
+        engine.commit()
+        self._outbox.release_outcomes()
+        if engine.is_leader:
+            self._keep_flowing(leadership, now_s)
+        self._commit()
+        if engine.commit_index > engine.applied_index or not engine.is_leader:
+            return now_s
+        return min(due_s, leadership.next_wakeup())
+
+    def _keep_flowing(self, leadership: Leadership, now_s: float) -> None:
+        leadership.propose(now_s)
+        leadership.answer_reads()
+        self.engine.replicate()
+        self._outbox.release_outcomes()
+        leadership.look_ahead()
+
+    @property
+    def _is_serving(self) -> bool:
+        """Whether this leader may stamp and propose entries."""
+        return self.clock.anchored and self.engine.may_propose and self.engine.confirmed_since() > -inf
+
+    def _read_inbox(self) -> None:
+        inbox, self._inbox, self._appends = self._inbox, [], 0
+        for arrive in inbox:
+            arrive()
+
     def _commit(self) -> None:
-        """Make the tick durable. What a tick without entries takes says nothing of the disk, and is not measured."""
-        reached = (self.engine.last_index, self.engine.applied_index)
-        if reached == self._reached:
-            self._store.commit(self.engine.commit_index)
-            return
-        self._reached, begun_s = reached, self._monotonic()
-        self._store.commit(self.engine.commit_index)
-        self.metrics.commits.observe(self._monotonic() - begun_s)
+        """Make the tick durable, and only then let go of what promises that."""
+        engine, begun_s = self.engine, self._monotonic()
+        self._store.commit(engine.commit_index)
+        if engine.last_index != engine.durable_index:  # what a tick without entries takes says nothing of the disk
+            self.metrics.commits.observe(self._monotonic() - begun_s)
+        engine.synced()
+        self._outbox.release()
 
     def _led(self) -> Leadership | None:
         """Return the leadership of the current term, if it is this replica's. Drops that of an earlier term."""
@@ -308,7 +354,8 @@ class Replica:
         if not self.clock.anchored:
             self._steer(now_s)
         leadership.make_way(now_s)
-        if self.clock.anchored and self.engine.may_propose and self.engine.confirmed_since() > -inf:
+        leadership.find_new_timers()
+        if self._is_serving:
             leadership.propose(now_s)
             mark = self.scrub.due(self.clock.now_ms(), now_s)
             if mark is not None:
@@ -456,6 +503,14 @@ class Replica:
             MemberReport(name, address, name in membership.voters, engine.held_index(name), engine.copy_percent(name))
             for name, address in membership.members.items()
         ]
+
+    @property
+    def has_work(self) -> bool:
+        """Whether something can be committed, applied or read now. Only that can come of `receive_now`."""
+        engine = self.engine
+        if self._leadership is None:
+            return engine.commit_index > engine.applied_index
+        return engine.can_commit() or self._leadership.has_reads_due
 
     def next_wakeup(self) -> float:
         """Monotonic time in seconds at which `tick` must run even if nothing arrives."""

@@ -12,10 +12,11 @@ term is. So what it says counts for nothing until such an entry is applied: `app
 from __future__ import annotations
 
 from math import inf
-from typing import NamedTuple
+
+import msgspec
 
 
-class _Heard(NamedTuple):
+class _Heard(msgspec.Struct, frozen=True):
     commit_index: int
     at_s: float
 

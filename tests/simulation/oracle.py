@@ -371,10 +371,22 @@ class Watched(Replica):
         self._observe(stamp_ms)
 
     def _lead(self, leadership: Leadership, now_s: float) -> None:
+        self._watch_proposals(super()._lead, leadership, now_s)
+
+    def _keep_flowing(self, leadership: Leadership, now_s: float) -> None:
+        self._watch_proposals(super()._keep_flowing, leadership, now_s)
+        self.oracle.time.stamped(self, self.clock.now_ms())
+
+    def _watch_proposals(self, lead: Callable[[Leadership, float], None], leadership: Leadership, now_s: float) -> None:
         engine, before_index = self.engine, self.engine.last_index
-        super()._lead(leadership, now_s)
+        lead(leadership, now_s)
         for index in range(before_index + 1, engine.last_index + 1):
             self.oracle.looks[index, engine.current_term] = engine.applied_index
+
+    def short_tick(self) -> float:
+        due_s = super().short_tick()
+        self.oracle.ticked(self)
+        return due_s
 
     def tick(self) -> None:
         super().tick()
