@@ -44,6 +44,9 @@ TIMED_OUT = "the cluster did not answer in time"
 NACK_TIMEOUT_MS = 5000
 """Time for trying to give back the messages of a consumer that has gone. After that their lease ends by itself."""
 
+FORGET_AFTER = 16
+"""Outcomes that are forgotten together: to be told so costs each replica a third of a send."""
+
 _R = TypeVar("_R")
 _log = structlog.get_logger()
 
@@ -237,7 +240,7 @@ class Client(Questions):
         connection = leader.connection
         parts: list[bytes] = []
         size = 0
-        if self._answered_below > self._forgotten_below:
+        if self._unsent and self._answered_below >= self._forgotten_below + FORGET_AFTER:
             self._forgotten_below = self._answered_below
             parts.append(encode_item(self._session, 0, Forget(self._answered_below)))
         calls, self._unsent = self._unsent, []

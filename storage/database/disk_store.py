@@ -21,7 +21,7 @@ from contextlib import suppress
 from functools import partial, wraps
 from math import inf
 from pathlib import Path
-from typing import Any, Concatenate, ParamSpec, TypeVar, cast
+from typing import Any, Concatenate, NoReturn, ParamSpec, TypeVar, cast
 
 from trimaran.storage.base.background import FULL, BackgroundTask, Pace
 from trimaran.storage.base.digests import PROMPT, WHOLE, Span, SpanDigest
@@ -75,6 +75,7 @@ ROOM_S = 1.0
 GIVING = Pace(200 * 1024 * 1024, 0.5)
 """Pace at which bodies are read for another replica."""
 
+_ERRORS = (StorageFailure, Error, OSError)
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
 _Reader = TypeVar("_Reader", bound="CopyFile | BackgroundTask[Any]")
@@ -86,14 +87,11 @@ def _guarded(method: Callable[Concatenate[DiskStore, _P], _T]) -> Callable[Conca
     @wraps(method)
     def guarded(self: DiskStore, /, *args: _P.args, **kwargs: _P.kwargs) -> _T:
         if self._failure is not None:
-            raise StorageFailure(f"the store takes no more calls: {self._failure}") from self._failure
+            raise self._refusal()
         try:
             return method(self, *args, **kwargs)
-        except StorageFailure as error:
-            self._fail(error)
-            raise
-        except (Error, OSError) as error:
-            raise self._fail(error) from error
+        except _ERRORS as error:
+            self._end(error)
 
     return cast("Callable[Concatenate[DiskStore, _P], _T]", guarded)
 
@@ -182,6 +180,13 @@ class DiskStore:
             return error
         return None
 
+    def _refusal(self) -> StorageFailure:
+        return StorageFailure(f"the store takes no more calls: {self._failure}")
+
+    def _end(self, error: Exception) -> NoReturn:
+        found = self._fail(error)
+        raise found from (error.__cause__ if found is error else error)
+
     def _fail(self, error: BaseException) -> StorageFailure:
         if self._failure is None:
             self._failure = error
@@ -192,27 +197,45 @@ class DiskStore:
 
     # --- state --------------------------------------------------------------------------------------------------------
 
-    @_guarded
+    # These four guard themselves: `_guarded` costs more than they do, and an entry calls them dozens of times.
+
     def get(self, key: bytes) -> bytes | None:
         """Get the value of `key`, or None."""
-        return self._state.get(key)
+        if self._failure is not None:
+            raise self._refusal()
+        try:
+            return self._state.get(key)
+        except _ERRORS as error:
+            self._end(error)
 
-    @_guarded
     def put(self, key: bytes, value: bytes) -> None:
         """Set `key`."""
+        if self._failure is not None:
+            raise self._refusal()
         assert self._writing, "written outside a transaction"
-        self._state.put(key, value)
+        try:
+            self._state.put(key, value)
+        except _ERRORS as error:
+            self._end(error)
 
-    @_guarded
     def delete(self, key: bytes) -> None:
         """Delete `key`; fine if it is unknown."""
+        if self._failure is not None:
+            raise self._refusal()
         assert self._writing, "written outside a transaction"
-        self._state.delete(key)
+        try:
+            self._state.delete(key)
+        except _ERRORS as error:
+            self._end(error)
 
-    @_guarded
     def first(self, prefix: bytes, start: bytes = b"") -> tuple[bytes, bytes] | None:
         """Get the record with the smallest key ≥ `prefix + start` that begins with `prefix`."""
-        return self._state.first(prefix, start)
+        if self._failure is not None:
+            raise self._refusal()
+        try:
+            return self._state.first(prefix, start)
+        except _ERRORS as error:
+            self._end(error)
 
     @_guarded
     def floor(self, prefix: bytes, end: bytes) -> tuple[bytes, bytes] | None:
@@ -221,17 +244,15 @@ class DiskStore:
 
     def scan(self, prefix: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
         """Yield the records whose keys begin with `prefix`, from `prefix + start` on. Do not write meanwhile."""
-        found = self._scan(prefix, start)
-        while (record := self._next(found)) is not None:
-            yield record
-
-    @_guarded
-    def _scan(self, prefix: bytes, start: bytes) -> Iterator[tuple[bytes, bytes]]:
-        return self._state.scan(prefix, start)
-
-    @_guarded
-    def _next(self, found: Iterator[tuple[bytes, bytes]]) -> tuple[bytes, bytes] | None:
-        return next(found, None)
+        if self._failure is not None:
+            raise self._refusal()
+        try:
+            for record in self._state.scan(prefix, start):
+                yield record
+                if self._failure is not None:
+                    raise self._refusal()
+        except _ERRORS as error:
+            self._end(error)
 
     @_guarded
     def read(self, index: int, offset: int, size: int) -> bytes:

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
 import msgspec
 
 from trimaran.storage import keys, records
@@ -11,14 +9,14 @@ from trimaran.storage.limits import BACKLOG_MESSAGES, ID_END, RECEIVE_BYTES_MAX
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.receive import Delivery, Receive, Received
 from trimaran.storage.operations.refusals import CONSUMER_REQUIRED, QUEUE_NOT_FOUND, Refused
-from trimaran.storage.records import FilterIndex, Queue, Segment
+from trimaran.storage.records import FilterIndex, Queue
 from trimaran.storage.rules import filter_indexes
 from trimaran.storage.rules.parties import note_seen
 from trimaran.storage.work import bitmaps, groups, history, rates
 from trimaran.storage.work.chunks import OpenChunk
 from trimaran.storage.work.deliveries import delivery, fitting
 from trimaran.storage.work.ranks import next_round
-from trimaran.storage.work.segments import isolate, message_sizes
+from trimaran.storage.work.segments import isolate, isolate_each, message_sizes
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
 
@@ -152,6 +150,7 @@ def _take(chunk: OpenChunk, taking: _Taking, count_max: int) -> int:
     """Lease messages of one chunk, from its first ready one on. Returns how many."""
     work, record, operation, left = chunk.work, chunk.record, taking.operation, count_max
     others = operation.others
+    cut = isolate_each if others else isolate
     with chunk:
         for first, ready in _ready_runs(chunk, taking.filter_index):
             sizes = message_sizes(record, first, min(ready, left, work.takes_left if others else left))
@@ -160,7 +159,7 @@ def _take(chunk: OpenChunk, taking: _Taking, count_max: int) -> int:
             work.takes_left -= count if others else 1
             taking.bytes_left -= taken_bytes
             work.receive_bytes_left -= taken_bytes
-            for taken in _segments(chunk, first, count, 1 if others else count):
+            for taken in cut(chunk.segments, first, first + count) if count else ():
                 taken.attempts += 1
                 token = others[len(taking.deliveries) - 1] if others and taking.deliveries else operation.token
                 taken.token, taken.due_ms = token, taking.until_ms
@@ -177,12 +176,6 @@ def _take(chunk: OpenChunk, taking: _Taking, count_max: int) -> int:
     chunk.queue.counts.delivered += total
     taking.messages_left -= total
     return total
-
-
-def _segments(chunk: OpenChunk, first: int, count: int, each: int) -> Iterator[Segment]:
-    """Yield the segments of `count` messages, of at most `each` messages."""
-    for begin in range(first, first + count, each or 1):
-        yield from isolate(chunk.segments, begin, begin + each)
 
 
 def _ready_runs(chunk: OpenChunk, filter_index: FilterIndex | None) -> list[tuple[int, int]]:

@@ -6,6 +6,7 @@ job that took longer than its lease is done when it says so, unless somebody els
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from itertools import pairwise
 
 from trimaran.storage.operations.entry import Outcome
@@ -28,16 +29,34 @@ def settle(work: UnitOfWork, operation: Ack | Nack | Extend) -> Outcome:
         return Refused(QUEUE_NOT_FOUND)
     stale: list[int] = []
     ends: list[int] = []
+    # Acks that came together are mostly of one chunk: it is looked up once, and its books are kept once.
+    acked: dict[OpenChunk, None] = {}
+    last: OpenChunk | None = None
     for claim in operation.claims:
-        for chunk, first, end in work.chunks_between(queue, claim.message_id, claim.count):
-            if chunk is None:
-                stale.extend(range(first, end))
+        for chunk, first, end in _chunks_of(work, queue, claim, last):
+            missed = range(first, end) if chunk is None else _settle_chunk(chunk, operation, claim, first, end)
+            stale += missed
+            if chunk is None or chunk is last or len(missed) == end - first:
+                continue
+            if type(operation) is Ack and not (operation.notes or chunk.is_grouped):
+                last, acked[chunk] = chunk, None
             else:
-                stale.extend(_settle_chunk(chunk, operation, claim, first, end))
+                chunk.keep_books()
         ends.append(len(stale))
+    for chunk in acked:
+        chunk.keep_books()
     if not stale or len(ends) == 1:
         return Settled(stale)
     return Settled(stale, [end - before for before, end in pairwise([0, *ends])])
+
+
+def _chunks_of(
+    work: UnitOfWork, queue: Queue, claim: Claim, likely: OpenChunk | None
+) -> Iterable[tuple[OpenChunk | None, int, int]]:
+    first, end = claim.message_id, claim.message_id + claim.count
+    if likely is not None and likely.id <= first < end <= likely.id + likely.record.count:
+        return ((likely, first, end),)
+    return work.chunks_between(queue, first, claim.count)
 
 
 def _settle_chunk(chunk: OpenChunk, operation: Ack | Nack | Extend, claim: Claim, first: int, end: int) -> list[int]:
@@ -47,11 +66,10 @@ def _settle_chunk(chunk: OpenChunk, operation: Ack | Nack | Extend, claim: Claim
         return list(range(first, end))
     stale: list[int] = []
     position = first
-    with chunk:
-        for segment in held:
-            stale.extend(range(position, chunk.id + segment.first))
-            position = chunk.id + segment.first + segment.count
-            _settle_segment(chunk, operation, segment)
+    for segment in held:
+        stale.extend(range(position, chunk.id + segment.first))
+        position = chunk.id + segment.first + segment.count
+        _settle_segment(chunk, operation, segment)
     stale.extend(range(position, end))
     return stale
 

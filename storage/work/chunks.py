@@ -45,10 +45,14 @@ class OpenChunk:
 
     def __exit__(self, error: object, _: object, __: object) -> None:
         if error is None:
-            if self.returned:
-                splits.put_back(self)
-            else:
-                self.update()
+            self.keep_books()
+
+    def keep_books(self) -> None:
+        """Have all follow the changes to the segments, as on the way out."""
+        if self.returned:
+            splits.put_back(self)
+        else:
+            self.update()
 
     def update(self, *, keeps_history: bool = False) -> None:
         """Bring the queue's counts, the marks and the timers in line with the segments. Removes an empty chunk.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import struct
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from operator import attrgetter
 
 import msgspec
@@ -103,6 +103,15 @@ def isolate(segments: list[Segment], first: int, end: int) -> list[Segment]:
             inside.append(segment)
         position += 1
     return inside
+
+
+def isolate_each(segments: list[Segment], first: int, end: int) -> list[Segment]:
+    """Give each message from `first` to before `end` a segment of its own. Returns these, in order."""
+    inside, replace = isolate(segments, first, end), msgspec.structs.replace
+    singles = [replace(each, first=each.first + at, count=1) for each in inside for at in range(each.count)]
+    position = bisect_left(segments, first, key=_FIRST)
+    segments[position : position + len(inside)] = singles
+    return singles
 
 
 def slice_blocks(chunk: Chunk, first: int, count: int) -> list[Blocks]:
