@@ -30,7 +30,7 @@ class Elections(Log):
     """Delay with which this replica campaigns after others, so that it leads only if nobody else can."""
     _campaigning = False  # PySyncObj's constructor asks for a timeout already
 
-    def _begin_elections(self, now_s: float, alone: bool) -> None:
+    def _begin_elections(self, now_s: float, alone: bool, was_torn: bool) -> None:
         """Wait for a leader, or for the time to campaign. `alone`: this replica is the only voter."""
         self._leader_heard_s = -inf
         # A campaign: the pre-vote's round and who has granted it, then who has voted (voters only).
@@ -46,6 +46,11 @@ class Elections(Log):
         self._votes_from_s = now_s + (self._tuning.election_min_s if waits else 0.0)
         # Nothing to lose for a new or a single node by trying at once.
         self._election_deadline_s = now_s + (self._timeout_s() if waits else self._jitter_s())
+        # What looked torn may have been acknowledged. So whoever still has it gets the first chance.
+        self._torn_until_s = -inf
+        if waits and was_torn:
+            self._election_deadline_s += self._tuning.torn_s
+            self._torn_until_s = self._election_deadline_s
 
     def _campaigns(self) -> bool:
         """An election is due: whether to begin a term now. Asks for pre-votes first, unless the leader wants it."""
@@ -77,7 +82,7 @@ class Elections(Log):
         ours = (self._journal.last_term, self.last_index)
         granted = (
             message.term > self.current_term
-            and theirs >= ours
+            and (theirs > ours if now_s < self._torn_until_s else theirs >= ours)
             and self._may_help(now_s)
             # Two that ask each other at once would both win and then split the votes: only one does.
             and (self._granted is None or (*theirs, candidate) > (*ours, self.name))

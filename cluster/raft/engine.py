@@ -144,7 +144,7 @@ class Engine(LeaderRole):
         self._unsaved: dict[str, bytes] = {}
 
         super().__init__(name, journal, memberships, monotonic, tuning, apply=apply, marked=marked)
-        self._begin_elections(monotonic(), alone=self._voting == {name})
+        self._begin_elections(monotonic(), alone=self._voting == {name}, was_torn=store.was_torn)
 
     # --- what the caller sees -----------------------------------------------------------------------------------------
 

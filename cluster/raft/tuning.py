@@ -27,6 +27,9 @@ class Tuning:
     jitter_s: float = 0.05
     """Followers that lost their connection to the leader campaign at a random moment within this time."""
 
+    torn_s: float = 0.5
+    """Head start that a replica gives to others when it has dropped a torn write: one of them may still have it."""
+
     retry_s: float = 0.15
     """A campaign that was not won is tried again after one to two times this: several round trips and fsyncs."""
 

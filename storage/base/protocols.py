@@ -272,6 +272,10 @@ class Store(State, Protocol):
     def is_lost(self) -> bool:
         """Whether something is gone that others may count on: the replica cannot say what it has promised."""
 
+    @property
+    def was_torn(self) -> bool:
+        """Whether the log's last write was found incomplete, and dropped. It may have been damaged after its sync."""
+
     def begin(self) -> None:
         """Begin a tick's changes."""
 

@@ -263,6 +263,11 @@ class DiskStore:
         """Whether something is gone that others may count on."""
         return self._log.is_lost
 
+    @property
+    def was_torn(self) -> bool:
+        """Whether the log's last write was found incomplete, and dropped. It may have been damaged after its sync."""
+        return self._log.was_torn
+
     @_guarded
     def append(self, index: int, term: int, payload: bytes) -> None:
         """Add the entry after the last."""

@@ -90,7 +90,7 @@ class _Table(Generic[_K, _V]):
 class MemoryStore:
     """Implements `storage.base.protocols.Store`. `bytes_max` is what `room_bytes` counts down from."""
 
-    is_lost = False
+    is_lost = was_torn = False
     due_s = inf
 
     def __init__(self, *, bytes_max: int = 1 << 40) -> None:

@@ -202,6 +202,14 @@ def padding(end: int) -> bytes:
     return _ZEROS[: -end % PAGE_BYTES]
 
 
+def resembles_frame(data: memoryview, place: int, number: int, first: int) -> bool:
+    """Whether the frame with this number and first entry was begun at `place`. One of the two may be damaged."""
+    if len(data) < place + _FRAME.size:
+        return False
+    *_, found_number, found_first, _ = _FRAME.unpack_from(data, place)
+    return bool(found_number == number or found_first == first)
+
+
 def decode_frame(data: memoryview, salt: int, place: int) -> Frame | None:
     """The frame at `place` of a segment, or None if there is none, or a damaged one. Payloads are not looked at."""
     if len(data) < place + _FRAME.size:

@@ -127,6 +127,8 @@ class Log:
         self.is_lost = found.is_lost
         """Whether entries or own values are gone that others may count on, and it cannot be said which. Whoever opens
         such a log writes that into its first frame, for the next time nothing may show it."""
+        self.was_torn = found.was_torn
+        """Whether a last frame was dropped. Most likely its sync never returned, but the disk may have damaged it."""
         self.damaged = found.damaged
         """Entries found damaged at the start, by their seals. Others raise `DamageError` when they are read."""
         self.unreadable = found.unreadable

@@ -89,6 +89,7 @@ class Opened:
     damaged: dict[int, Seal] = field(default_factory=dict)
     """Entries known to be damaged, by their seals; `UNKNOWN` where not even that is left."""
     is_lost: bool = False
+    was_torn: bool = False
     unreadable: list[str] = field(default_factory=list)
     """Files that do not even say what they hold. They are left alone."""
     taken: list[Kept] = field(default_factory=list)
@@ -149,6 +150,7 @@ def _open_segments(
         if segment is None:
             files.open(name).sync()  # what only the page cache has becomes durable, or is not believed
             scanned = scan(files.read_disk(name), head, durable)
+            found.was_torn |= scanned.is_torn and not segments
             if not scanned.frames and durable < head.frame:
                 found.unused.append((name, sizes[name]))  # a head without a frame promises nothing
             else:

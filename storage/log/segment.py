@@ -34,6 +34,7 @@ from trimaran.storage.log.format import (
     entry_crc,
     frame_bytes,
     padding,
+    resembles_frame,
     up_to_page,
 )
 
@@ -212,6 +213,8 @@ class Scan(NamedTuple):
     """Number of the last frame that had been durable and was not found, though a later one was; 0 if there is none."""
     is_cut_short: bool
     """Whether entries, or frames that had been durable, are missing at the end."""
+    is_torn: bool
+    """Whether remains of one more frame follow the last."""
 
 
 def scan(data: memoryview, head: Head, durable: int, pause: Pause = no_pause) -> Scan:
@@ -246,7 +249,9 @@ def scan(data: memoryview, head: Head, durable: int, pause: Pause = no_pause) ->
         number = frame.number + 1
     place = frames[-1].end if frames else FRAMES_PLACE
     is_cut_short = number <= durable or (bool(frames) and frames[-1].first > end)
-    return Scan(frames, rows, end, place, damaged, missing_frame, is_cut_short)
+    return Scan(
+        frames, rows, end, place, damaged, missing_frame, is_cut_short, resembles_frame(data, place, number, end)
+    )
 
 
 def _frames(data: memoryview, head: Head, step: Pause) -> list[Frame]:

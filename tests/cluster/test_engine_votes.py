@@ -50,6 +50,21 @@ def test_only_who_has_everything_is_helped(last: tuple[int, int], granted: bool)
     assert votes(settled(), last=last) is granted
 
 
+def test_who_has_dropped_a_torn_write_lets_those_go_first_who_have_more() -> None:
+    store = settled().store.crashed()
+    usual = Bench(store=store.crashed())
+    store.was_torn = True
+    torn = Bench(store=store)
+    due_s = torn.engine.next_wakeup()
+    assert due_s - usual.engine.next_wakeup() == pytest.approx(TUNING.torn_s)
+    torn.connect("b", "c", born=True)
+    torn.wait(TUNING.election_min_s)
+    assert not grants_pre_vote(torn, last=(2, 1))
+    assert grants_pre_vote(torn, last=(3, 1))
+    torn.now_s = due_s
+    assert grants_pre_vote(torn, last=(2, 1))
+
+
 def test_no_pre_vote_for_a_term_that_has_begun() -> None:
     assert not grants_pre_vote(settled(), term=1)
 

@@ -8,6 +8,7 @@ import pytest
 
 from tests.simulation.files import MemoryFile, MemoryFiles
 from tests.storage.log.replica import State
+from trimaran.storage.base.background import no_pause
 from trimaran.storage.base.protocols import DamageError, Logged
 from trimaran.storage.log.format import FRAMES_PLACE, PAGE_BYTES, Seal, entry_crc
 from trimaran.storage.log.log import Log
@@ -70,6 +71,30 @@ def test_the_last_frame_is_damaged_if_the_saved_state_shows_that_it_was_durable(
         assert log.damaged == {3: Seal(1, 100, entry_crc(3, 1, payload(3)))}
     else:
         assert (log.last_index, log.is_lost) == (2, True)
+
+
+@pytest.mark.parametrize("place", [0, 12, 20, 200], ids=["checksum", "number", "first entry", "payload"])
+@pytest.mark.parametrize("frames", [1, 3])
+def test_a_torn_frame_is_told_of_until_another_is_written(bench: Bench, frames: int, place: int) -> None:
+    bench.add(frames)
+    assert not bench.open().was_torn
+    bench.damage(frames - 1, place)
+    bench.log = bench.open()
+    assert bench.log.was_torn
+    bench.add(1)
+    assert not bench.open().was_torn
+
+
+def test_frames_of_a_files_earlier_life_are_not_torn(bench: Bench) -> None:
+    bench.add(1)
+    first = bench.newest()
+    bench.log.spares.fill(no_pause)
+    bench.add(19)
+    bench.log.keep_from(20)
+    bench.log.drop(State(20))
+    bench.add(8)
+    assert bench.newest() is first
+    assert not bench.open().was_torn
 
 
 def test_an_entry_that_is_damaged_has_a_name(bench: Bench) -> None:
