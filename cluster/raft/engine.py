@@ -47,6 +47,7 @@ from trimaran.cluster.raft.messages import (
     Piece,
     PreVote,
     PreVoted,
+    Reminder,
     RequestVote,
     TimeoutNow,
     Unfit,
@@ -165,7 +166,7 @@ class Engine(LeaderRole):
 
     @property
     def is_lost(self) -> bool:
-        """Whether this replica's store was set aside, and no leader has vouched for it since."""
+        """Whether this replica has lost what it had promised, and no leader has vouched for it since."""
         return self._trust.is_lost
 
     @property
@@ -259,6 +260,8 @@ class Engine(LeaderRole):
                 self._trust.welcomed()
                 self._set_term(self.current_term, node)
                 self._votes_from_s = self._monotonic() + self._tuning.election_max_s
+            case Reminder() if message.term >= self.current_term and self._trust.is_trusted:
+                self._on_reminder(node, message)
             case Behind() if message.term >= self.current_term:
                 self._on_behind(node, message)
             case CatchingUp() if message.term == self.current_term and self.is_leader:
@@ -390,6 +393,13 @@ class Engine(LeaderRole):
             part_end,
         )
         self._send(node, answer)
+
+    def _on_reminder(self, node: str, message: Reminder) -> None:
+        """Be lost if an acknowledged entry is gone: only the leader of a later term could have taken it back."""
+        index, term = message.index, message.index_term
+        if index > self.last_index or (term is not None and self._differs(index, term)):
+            self._follow(node, message.term)
+            self._trust.forgot()
 
     def _on_behind(self, node: str, message: Behind) -> None:
         self._follow(node, message.term)

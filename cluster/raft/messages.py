@@ -129,6 +129,18 @@ class Welcome(msgspec.Struct, array_like=True, frozen=True, tag=8):
     term: int
 
 
+class Reminder(msgspec.Struct, array_like=True, frozen=True, tag=14):
+    """Tells a follower, first on a new connection, the last entry that it has acknowledged in this term.
+
+    One that lacks it is lost (`cluster.raft.trust`). `index_term` is None if the leader's log has let go of the entry.
+    """
+
+    urgent: ClassVar[bool] = True
+    term: int
+    index: int
+    index_term: int | None
+
+
 class Behind(msgspec.Struct, array_like=True, frozen=True, tag=9):
     """Tells a follower that the leader's log does not lead on from its own any more. → `CatchingUp`.
 
@@ -275,7 +287,7 @@ class Patches(msgspec.Struct, array_like=True, frozen=True, tag=24):
     patches: list[Patch]
 
 
-_Consensus = Append | Appended | PreVote | PreVoted | RequestVote | Vote | TimeoutNow | Welcome
+_Consensus = Append | Appended | PreVote | PreVoted | RequestVote | Vote | TimeoutNow | Welcome | Reminder
 _CatchingUp = Behind | CatchingUp | Ask | Piece | Unfit
 Message = _Consensus | _CatchingUp | Digest | Ailing | Spared | AskPatches | Patches
 

@@ -16,7 +16,7 @@ from math import inf
 from typing import NamedTuple
 
 from trimaran.cluster.raft.journal import Journal
-from trimaran.cluster.raft.messages import Append, Behind, CatchingUp, Message, Part
+from trimaran.cluster.raft.messages import Append, Behind, CatchingUp, Message, Part, Reminder
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.raft.window import MEASURED_BYTES_MIN, Window
 from trimaran.storage.base.protocols import Logged
@@ -42,6 +42,8 @@ class Follower:
 
     next_index: int
     match_index: int = 0
+    promised_index: int = 0
+    """The last entry that it has acknowledged on earlier connections."""
     probing: bool = True
     heartbeat_due: bool = True
     echo_s: float = -inf
@@ -69,6 +71,7 @@ class Follower:
     def restart(self, next_index: int) -> None:
         """Begin anew on a new connection: all messages under way are lost, and the follower may have lost its store."""
         self._probe(next_index)
+        self.promised_index = max(self.promised_index, self.match_index)
         self.match_index = 0
         self.welcome_index = None
         self.is_level = False
@@ -186,9 +189,13 @@ class Replication:
             self.followers.setdefault(name, Follower(self._journal.last_index + 1))
 
     def connected(self, node: str) -> None:
-        """Begin anew with `node`, over a new connection."""
-        if node in self.followers:
-            self.followers[node].restart(self._journal.last_index + 1)
+        """Begin anew with `node`, over a new connection, and remind it of what it has acknowledged."""
+        journal, follower = self._journal, self.followers.get(node)
+        if follower is None:
+            return
+        follower.restart(journal.last_index + 1)
+        if index := follower.promised_index:
+            self._send(node, Reminder(self._term, index, journal.term(index) if index >= journal.first_index else None))
 
     def is_behind(self, follower: Follower) -> bool:
         """Whether this log does not hold any more what `follower` lacks."""

@@ -55,6 +55,9 @@ A replica whose store was set aside because it was damaged (`cluster.replica.rep
 one that knows that its cluster was founded. So it never founds, and nobody does while it is there. Should all replicas
 lose their stores, they wait for an operator (`cluster.replica.recovery`), and do not begin as an empty cluster.
 
+A replica is lost, too, when its leader reminds it of an entry that it has acknowledged and does not have: its disk has
+dropped a write, or was put back to an earlier time. Votes may have gone with the entry.
+
     meta "born" = absent: unborn | "0": founder | "1": born | "2": lost
 """
 
@@ -110,7 +113,7 @@ class Trust:
 
     @property
     def is_lost(self) -> bool:
-        """Whether this replica's store was set aside, and no leader has vouched for it since."""
+        """Whether this replica has lost what it had promised, and no leader has vouched for it since."""
         return self._value == _LOST
 
     @property
@@ -145,6 +148,11 @@ class Trust:
         self._is_founded = True
         if self._value == _FOUNDER:
             self._set(_BORN)
+
+    def forgot(self) -> None:
+        """Be lost: something is gone that this replica had promised."""
+        self._is_founded = True
+        self._set(_LOST)
 
     def welcomed(self) -> None:
         """Be born: the leader vouches for this replica."""

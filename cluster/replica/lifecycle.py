@@ -230,7 +230,15 @@ class Lifecycle:
     def _look_after(self, replica: Replica) -> None:
         if replica.scrub.damage is not None:
             self._notice(replica.scrub.damage, replica.scrub.damaged_entries)
-        if self._was_lost and not replica.engine.is_lost:
+        is_lost = replica.engine.is_lost
+        if is_lost and not self._was_lost:
+            self._was_lost = True
+            self.tally.damages += 1
+            _log.critical(
+                "the log lacks entries that this replica had acknowledged",
+                remedy="the others vouch for it when it has all again; see whether its disk keeps what is synced",
+            )
+        elif self._was_lost and not is_lost:
             self._was_lost = False
             self.tally.repairs += 1
             _log.warning("the replica is repaired", applied_index=replica.engine.applied_index)

@@ -6,7 +6,7 @@ import pytest
 
 from tests.cluster.bench import Bench
 from tests.storage.harness import install, whole
-from trimaran.cluster.raft.messages import PreVote, PreVoted, RequestVote, TimeoutNow, Vote, Welcome
+from trimaran.cluster.raft.messages import PreVote, PreVoted, Reminder, RequestVote, TimeoutNow, Vote, Welcome
 from trimaran.cluster.raft.tuning import Tuning
 
 START = (1, 0)
@@ -247,3 +247,29 @@ def test_a_welcomed_replica_waits_before_it_votes() -> None:
     assert not votes(bench)
     bench.wait(0.1)
     assert votes(bench)
+
+
+@pytest.mark.parametrize(
+    ("reminder", "is_lost"),
+    [
+        (Reminder(1, 2, 1), False),
+        (Reminder(1, 2, None), False),
+        (Reminder(1, 3, 1), True),
+        (Reminder(1, 3, None), True),
+        (Reminder(2, 2, 2), True),  # the entry that was replaced is back, and the term before
+        (Reminder(0, 3, 0), False),  # a later leader may have taken it back
+    ],
+)
+def test_who_lacks_what_it_has_acknowledged_votes_no_more(reminder: Reminder, is_lost: bool) -> None:
+    bench = settled()
+    bench.tick(("b", reminder))
+    assert Bench(store=bench.store.crashed()).engine.is_lost is is_lost
+    assert votes(bench, term=3, forced=True) is not is_lost
+
+
+def test_a_leader_remembers_what_was_acknowledged_over_any_number_of_connections() -> None:
+    bench = Bench()
+    bench.lead()
+    bench.tick(propose=("not acknowledged",))
+    bench.connect("b", "b")
+    assert bench.got(Reminder, "b") == [Reminder(1, 2, 1)] * 2

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import re
+import shutil
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -17,6 +19,7 @@ from trimaran.cluster.replica.repair import Patient, read_note
 from trimaran.storage.base.disk import ASIDE, LOG, STORE, set_aside
 from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.block import ROW_BYTES, encode_block, messages_in
+from trimaran.storage.database import disk_store
 from trimaran.storage.operations.messages import ChangeMessage
 from trimaran.storage.operations.queues import DeleteQueue, PutQueue
 from trimaran.storage.operations.receive import Receive, Received
@@ -258,3 +261,25 @@ def test_a_replica_without_its_state_and_its_bodies_gets_everything_anew(ward: W
     wait_for_repairs(ward, wrong)
     assert (ward.path(wrong) / ASIDE / LOG).exists()
     check_all_is_at(ward, wrong)
+
+
+def test_a_last_frame_that_was_acknowledged_and_looks_torn_is_missed_by_the_leader(ward: Ward) -> None:
+    wrong, crashed = follower(ward), ward.directory / "crashed"
+    store = ward.lifecycles[wrong].store
+    assert store is not None
+    store._housekeeping.close()  # no file comes or goes while they are copied
+    with pytest.MonkeyPatch.context() as patch:  # nothing follows the frame
+        patch.setattr(disk_store, "time", SimpleNamespace(monotonic=lambda: 0.0))
+        ward.do(PutQueue("the very last", QueueSettings()))
+        shutil.copytree(ward.path(wrong), crashed)
+    ward.stop(wrong)
+    shutil.rmtree(ward.path(wrong))
+    flip(crashed.rename(ward.path(wrong)), b"the very last")
+    ward.do(PutQueue("meanwhile", QueueSettings()))
+    ward.start(wrong)
+    store = ward.lifecycles[wrong].store
+    assert store is not None
+    assert (store.was_torn, store.is_lost) == (True, False)
+    ward.run_until(lambda: ward.replicas[wrong].engine.is_lost, 1.0)
+    wait_for_repairs(ward, wrong)
+    assert damages(ward)[wrong] == (1, 1)
