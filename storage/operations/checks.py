@@ -16,11 +16,14 @@ from trimaran.storage.operations.transactions import Transaction
 def is_intact(operation: Operation, messages: memoryview) -> bool:
     """Whether the messages that are sent are what their checksums say: one that is not could never be delivered.
 
-    Of what is no send, and of what is no block at all, the rules take care.
+    Of what is no block at all the rules take care.
     """
     match operation:
         case Send():
             return not block.is_whole(messages, operation.count) or block.is_intact(messages, operation.count)
+        case Publish():
+            count = operation.count * (1 + operation.enveloped)
+            return not block.is_whole(messages, count) or block.is_intact(messages, count)
         case Transaction():
             sends = [step for step in operation.steps if isinstance(step, Send)]
             ends = list(accumulate(operation.block_bytes, initial=0))

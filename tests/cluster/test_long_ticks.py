@@ -24,6 +24,7 @@ from trimaran.storage.limits import (
 )
 from trimaran.storage.operations.entry import encode_item
 from trimaran.storage.operations.messages import AwaitFate
+from trimaran.storage.operations.publish import Publish
 from trimaran.storage.operations.queues import GetQueue, PutQueue, QueueInfo
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.refusals import DAMAGED, Refused
@@ -147,6 +148,8 @@ def test_a_message_that_was_damaged_on_its_way_is_refused_and_harms_nobody(trio:
     assert trio.do(Send("q", 2), bytes(damaged)) == Refused(DAMAGED)
     steps = Transaction([Send("q", 2), Ack("q", [Claim(1, 1, 1)]), Send("q", 2)], [len(whole), len(damaged)])
     assert trio.do(steps, whole + damaged) == Refused(DAMAGED)
+    for publish in (Publish("t", 2), Publish("t", 1, enveloped=True)):
+        assert trio.do(publish, bytes(damaged)) == Refused(DAMAGED)
     info = trio.do(GetQueue("q"))
     assert isinstance(info, QueueInfo)
     assert info.ready == 0
