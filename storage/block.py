@@ -46,6 +46,10 @@ class StoredMessage(msgspec.Struct, frozen=True, gc=False):
         return self.data[self.body_bytes :]
 
 
+class GarbledMessage(StoredMessage, frozen=True, gc=False):
+    """A message that did not match its checksum when it was logged. It can be looked at, but is never delivered."""
+
+
 def _table(count: int) -> struct.Struct:
     found = _tables.get(count)
     if found is None:
@@ -112,6 +116,13 @@ def messages_at(rows: tuple[int, ...], data: memoryview) -> Iterator[StoredMessa
             raise BadChecksumError(f"a message of {end - begin} bytes does not match its checksum")
         yield StoredMessage(message, body_bytes)
         begin = end
+
+
+def unchecked_body(block: bytes | memoryview, count: int, position: int) -> memoryview:
+    """Slice one body out of a block of `count` messages, whether it matches its checksum or not."""
+    rows = table(block, position + 1)
+    begin = ROW_BYTES * count + sum(rows[0:-3:3]) + sum(rows[1:-3:3])
+    return memoryview(block)[begin : begin + rows[-3]]
 
 
 def is_intact(block: bytes | memoryview, count: int) -> bool:

@@ -7,15 +7,18 @@ range, and one read.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from itertools import pairwise
+from itertools import islice, pairwise
 
 from trimaran.storage.base.protocols import State
-from trimaran.storage.block import ROW_BYTES, BadChecksumError, StoredMessage, messages_at, table
+from trimaran.storage.block import ROW_BYTES, BadChecksumError, GarbledMessage, StoredMessage, messages_at, table
+from trimaran.storage.properties import Properties, encode_properties
 from trimaran.storage.records import Blocks, Chunk
 from trimaran.storage.work.segments import slice_blocks
 
 NEAR_BYTES = 4096
 """Bytes that are read in vain rather than reading twice."""
+
+_BINARY = encode_properties(Properties(binary=True))
 
 Range = tuple[int, int]
 """Offset and size of some of an entry's bytes."""
@@ -34,18 +37,36 @@ def ranges(block: Blocks) -> list[Range]:
 
 
 def read_block(state: State, index: int, block: Blocks) -> Iterator[StoredMessage]:
-    """Read the messages of `block` from the log entry, and check them. Raises `BadChecksumError`."""
+    """Read the messages of `block` from the log entry, and check them.
+
+    Raises `BadChecksumError` if the log is damaged. What was wrong before it was logged comes as a `GarbledMessage`.
+    """
     found = [state.read(index, offset, size) for offset, size in ranges(block)]
     data = memoryview(found[-1])[-block.size :] if block.size else memoryview(b"")
-    rows = table(found[0], block.count)
+    rows, done = table(found[0], block.count), 0
     try:
         # Rows that the disk has turned into zeros tell of empty messages, which match their checksums.
         if sum(rows[::3]) + sum(rows[1::3]) != block.size:
             raise BadChecksumError(f"the sizes of {block.count} messages do not add up to {block.size} bytes")
-        yield from messages_at(rows, data)
+        for message in messages_at(rows, data):
+            yield message
+            done += 1
     except BadChecksumError as error:
-        error.entry = index
-        raise
+        if found != [state.read_checked(index, offset, size) for offset, size in ranges(block)]:
+            error.entry = index
+            raise
+        yield from islice(_one_by_one(rows, data), done, None)
+
+
+def _one_by_one(rows: tuple[int, ...], data: memoryview) -> Iterator[StoredMessage]:
+    """Yield messages of which some are garbled. Those are mere bytes: their text and properties may not decode."""
+    for place in range(0, len(rows), 3):
+        body_bytes, properties_bytes, _ = row = rows[place : place + 3]
+        try:
+            yield from messages_at(row, data)
+        except BadChecksumError:
+            yield GarbledMessage(memoryview(bytes(data[:body_bytes]) + _BINARY), body_bytes)
+        data = data[body_bytes + properties_bytes :]
 
 
 def living_ranges(chunks: Iterable[Chunk]) -> list[Range]:

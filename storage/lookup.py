@@ -7,7 +7,7 @@ from functools import lru_cache
 
 from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import State
-from trimaran.storage.block import StoredMessage
+from trimaran.storage.block import GarbledMessage, StoredMessage
 from trimaran.storage.bodies import read_block
 from trimaran.storage.limits import CHUNK_MESSAGES_MAX, ENTRY_COST_MAX, ID_END
 from trimaran.storage.records import DEAD, Chunk, Queue, Segment
@@ -83,7 +83,10 @@ def read_messages(state: State, chunk: Chunk, first: int, end: int) -> Iterator[
             yield from found
         else:  # they take the place of the message's own
             for part in found:
-                yield StoredMessage(memoryview(bytes(part.body) + properties), part.body_bytes)
+                if type(part) is GarbledMessage:
+                    yield part
+                else:
+                    yield StoredMessage(memoryview(bytes(part.body) + properties), part.body_bytes)
 
 
 def spread(state: State, name: str, message_id: int, count: int) -> int:

@@ -1,5 +1,5 @@
 """Duties: operations that a leader proposes by itself when they are due. They end leases and delays, move redrives
-on, fire schedules, and index messages for filters.
+on, fire schedules, index messages for filters, and give up garbled ones.
 
 One operation of each kind is under way at a time, because what is due next depends on what the last one has done.
 """
@@ -7,6 +7,8 @@ One operation of each kind is under way at a time, because what is due next depe
 from __future__ import annotations
 
 from math import inf
+
+import structlog
 
 from trimaran.cluster.leader.filter_indexes import Indexing
 from trimaran.cluster.leader.matching import Matching
@@ -18,12 +20,15 @@ from trimaran.storage.operations.entry import Operation, encode_item
 from trimaran.storage.operations.filter_indexes import StepIndexing
 from trimaran.storage.operations.redrive import StepRedrive
 from trimaran.storage.operations.schedules import Occur
+from trimaran.storage.operations.settle import Nack
 from trimaran.storage.operations.timers import RunTimers
 from trimaran.storage.queries import redrive
 from trimaran.storage.queries.shard import next_timer_ms
 
 _LINE = "redrives"
 """The line in which the search for steps of redrives waits for its turn (`cluster.leader.matching`)."""
+
+_log = structlog.get_logger()
 
 
 class Duties:
@@ -34,11 +39,23 @@ class Duties:
         self._running_timers = self._redriving = False
         self._step: StepRedrive | None = None
         """The next step of a redrive, as it was found."""
+        self._nacks: list[Nack] = []
         self._next_ms: float | None = None
         """When the next duty is due; None: the state must be asked again."""
 
     def changed(self) -> None:
         """Take note that an entry was applied."""
+        self._next_ms = None
+
+    def give_up(self, nack: Nack) -> None:
+        """Have garbled messages given up. If this leader goes before, the next meets them when their lease ends."""
+        _log.error(
+            "messages were damaged before they were stored, and are given up",
+            queue=nack.queue,
+            ids=[claim.message_id for claim in nack.claims],
+            remedy="send them again, and test the nodes' memory",
+        )
+        self._nacks.append(nack)
         self._next_ms = None
 
     def look(self, now_ms: int) -> None:
@@ -60,7 +77,8 @@ class Duties:
         if now_ms < self.next_ms():
             return []
         self._next_ms = None
-        items: list[bytes] = []
+        items = [encode_item(0, 0, nack) for nack in self._nacks]
+        self._nacks.clear()
         due_ms = None if self._running_timers else next_timer_ms(self._state)
         if due_ms is not None and due_ms <= now_ms:
             self._running_timers = True
@@ -83,7 +101,7 @@ class Duties:
             None if self._running_timers else next_timer_ms(self._state),
             None if self._redriving else redrive.next_step_ms(self._state),
             self._occurrences.next_ms(),
-            0 if self._indexing.is_due else None,
+            0 if self._indexing.is_due or self._nacks else None,
         )
         return min((due_ms for due_ms in dues_ms if due_ms is not None), default=inf)
 

@@ -241,6 +241,8 @@ class Leadership:
                     self._wait(again)
             else:
                 self.receives.park(request, receive)
+        for nack in deliverer.garbled:
+            self._duties.give_up(nack)
 
     # --- reads --------------------------------------------------------------------------------------------------------
 

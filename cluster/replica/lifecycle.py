@@ -47,7 +47,7 @@ from trimaran.storage.database.disk_store import DiskStore
 from trimaran.storage.operations.refusals import Refused
 
 DOUBT_S = 60.0
-"""Time after the store was read anew because of a bad message, in which another one is not the store's fault."""
+"""Time after the store was read anew because of a bad message, in which another one ends the process."""
 
 RENEWAL_REST_S = 60.0
 """Time after a state was taken, or could not be, in which no other is: what is damaged still needs more than that."""
@@ -263,10 +263,9 @@ class Lifecycle:
     # --- damage -------------------------------------------------------------------------------------------------------
 
     def _doubt(self, error: BadChecksumError) -> None:
-        """Find out why a message does not match its checksum.
+        """Go on after a message was read that is not what was logged.
 
-        The log entry was right when it was first read. If it still is, the message was wrong before it came here, and
-        this disk is not to blame. The whole store is read anew then, to be sure.
+        Its entry is mended. If that is right at a second look, or nobody can be asked, the whole store is read anew.
         """
         if not self._is_alone and (damage := self._damage_of(error.entry)) is not None:
             self._retire(damage)

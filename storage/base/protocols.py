@@ -73,6 +73,9 @@ class State(Protocol):
         See `storage.bodies`. Raises `DamageError` when they are missing.
         """
 
+    def read_checked(self, index: int, offset: int, size: int) -> bytes | None:
+        """Like `read`, but slow: the bytes are held against the log's own checksums. None if they are damaged."""
+
     def seal(self, index: int) -> bytes:
         """Get what tells the log entry at `index` from all others: its term, size and checksum. It holds a message."""
 

@@ -239,6 +239,13 @@ class DiskStore:
         return self._log.read(index, offset, size)
 
     @_guarded
+    def read_checked(self, index: int, offset: int, size: int) -> bytes | None:
+        """Like `read`, but slow: the bytes are held against the log's own checksums. None if they are damaged."""
+        with suppress(DamageError):
+            return self._log.checked(index, [(offset, size)])[0][1]
+        return None
+
+    @_guarded
     def seal(self, index: int) -> bytes:
         """Get what tells the log entry at `index` from all others."""
         found = self._log.seal(index)

@@ -192,6 +192,10 @@ class MemoryStore:
         """Read some bytes of the log entry at `index`. Raises `DamageError` when it is missing."""
         return self._entry(index)[1][offset : offset + size]
 
+    def read_checked(self, index: int, offset: int, size: int) -> bytes | None:
+        """Like `read`: nothing is damaged here."""
+        return self.read(index, offset, size)
+
     def seal(self, index: int) -> bytes:
         """Get what tells the log entry at `index` from all others. Raises `DamageError` when it is missing."""
         return encode_seal(seal_of(index, *self._entry(index)))

@@ -6,13 +6,19 @@ from bisect import bisect_right
 from itertools import repeat
 from operator import attrgetter
 
+import msgspec
+
 from trimaran.storage import keys
 from trimaran.storage.base.protocols import State
-from trimaran.storage.block import StoredMessage, join
+from trimaran.storage.block import GarbledMessage, StoredMessage, join
 from trimaran.storage.lookup import find_chunk, find_queue, read_messages
 from trimaran.storage.operations.receive import Delivery, Received
+from trimaran.storage.operations.settle import Claim, Nack
 from trimaran.storage.records import Chunk, Queue
 from trimaran.storage.work.deliveries import delivery
+
+GARBLED = "it was damaged before it was stored"
+"""The reason for which a garbled message is given up."""
 
 _FIRST = attrgetter("first")
 
@@ -28,6 +34,8 @@ class Deliverer:
         self._queues: dict[str, Queue | None] = {}
         self._last: tuple[int, int, Chunk] | None = None
         """The chunk that was looked at last, with its queue's number and its own."""
+        self.garbled: list[Nack] = []
+        """Operations that give up the garbled messages which were left out."""
 
     def received(self, name: str, outcome: Received) -> tuple[Received, bytes]:
         """Make a receive's deliveries with their bodies; those no longer held under its token are left out.
@@ -68,9 +76,27 @@ class Deliverer:
                             tokens.append(token)
                         chosen.extend(read_messages(self._state, chunk, begin, end))
                 first_id = chunk_id + chunk.count
+        if GarbledMessage in map(type, chosen):
+            leased = Received(outcome.token, outcome.until_ms, deliveries, tokens=tokens)
+            return self.received(name, self._without_garbled(name, leased, chosen))
         if deliveries != outcome.deliveries:
             outcome = Received(outcome.token, outcome.until_ms, deliveries, tokens=tokens)
         return outcome, join(chosen)
+
+    def _without_garbled(self, name: str, outcome: Received, messages: list[StoredMessage]) -> Received:
+        """Name the sound ones of a receive's `messages`, to be looked up again, and have the others given up."""
+        sound, kinds, claims = Received(outcome.token, outcome.until_ms, [], tokens=[]), map(type, messages), []
+        for token, taken in zip(outcome.tokens or repeat(outcome.token), outcome.deliveries, strict=False):
+            for message_id in range(taken.message_id, taken.message_id + taken.count):
+                if next(kinds) is GarbledMessage:
+                    claims.append(Claim(token, message_id, 1))
+                    continue
+                # No lease has attempt 0, so the delivery is made anew from its chunk.
+                sound.deliveries.append(msgspec.structs.replace(taken, message_id=message_id, count=1, attempt=0))
+                if outcome.tokens:
+                    sound.tokens.append(token)
+        self.garbled.append(Nack(name, claims, reason=GARBLED, give_up=True))
+        return sound
 
     def _chunk_of(self, queue: Queue, message_id: int) -> tuple[int, Chunk] | None:
         if self._last is not None:

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from hashlib import blake2b, sha256
 
 from trimaran.storage import keys, records
-from trimaran.storage.block import messages_between
+from trimaran.storage.block import unchecked_body
 from trimaran.storage.limits import DEDUP_FORGET_MAX, ID_END, UNIQUE_LOOKS_MAX
 from trimaran.storage.options import Options
 from trimaran.storage.records import DEAD, Dedup, Queue
@@ -84,8 +84,8 @@ def _dedup_id(queue: Queue, options: Options, block: Block, position: int) -> by
     scope = options.group.encode() if queue.settings.dedup_scope == "group" else b""
     dedup_id = options.dedup_id
     if not dedup_id:
-        (part,) = messages_between(block.bodies.block, len(block.sizes), position, position + 1)
-        dedup_id = sha256(part.body).hexdigest()
+        # An error here would end every replica, at every start.
+        dedup_id = sha256(unchecked_body(block.bodies.block, len(block.sizes), position)).hexdigest()
     return blake2b(bytes((len(scope), 1)) + scope + dedup_id.encode(), digest_size=16).digest()
 
 

@@ -57,6 +57,10 @@ class Undo:
         """See `storage.base.protocols.State`."""
         return self._state.read(index, offset, size)
 
+    def read_checked(self, index: int, offset: int, size: int) -> bytes | None:
+        """See `storage.base.protocols.State`."""
+        return self._state.read_checked(index, offset, size)
+
     def seal(self, index: int) -> bytes:
         """See `storage.base.protocols.State`."""
         return self._state.seal(index)

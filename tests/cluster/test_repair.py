@@ -25,16 +25,19 @@ from trimaran.cluster.replica.replica import Replica
 from trimaran.cluster.replica.scrub import ScrubSettings, Tally
 from trimaran.storage.base.disk import ASIDE, STORE
 from trimaran.storage.base.protocols import DamageError
-from trimaran.storage.block import BadChecksumError, encode_block
+from trimaran.storage.block import BadChecksumError, encode_block, messages_in
 from trimaran.storage.database.disk_store import STATE, DiskStore
 from trimaran.storage.keys import ACCESS, SHARD_KEY
 from trimaran.storage.operations.access_keys import CreateAccessKey
 from trimaran.storage.operations.entry import encode_item
+from trimaran.storage.operations.messages import Browse, ChangeMessage
 from trimaran.storage.operations.queues import GetQueue, PutQueue, QueueInfo
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.send import Send
 from trimaran.storage.options import Options, Run
+from trimaran.storage.properties import decode_properties
+from trimaran.storage.queries.deliveries import GARBLED
 from trimaran.storage.settings import QueueSettings
 
 NOTE = msgspec.json.encode(Note("it was damaged"))
@@ -546,7 +549,7 @@ def test_a_single_replica_says_that_it_is_damaged_and_serves_on(tmp_path: Path) 
     assert isinstance(ward.do(GetQueue("q")), QueueInfo)
     ward.ask(Receive("q", 100, 1000, 77))
     ward.run(2.0)
-    assert isinstance(ward.do(GetQueue("q")), QueueInfo), "the store was read anew: the message might have come so"
+    assert isinstance(ward.do(GetQueue("q")), QueueInfo), "the store was read anew: the read alone might have failed"
     ward.ask(Receive("q", 100, 60_000, 78))
     with pytest.raises(BadChecksumError):
         ward.run(1.0)
@@ -577,25 +580,31 @@ def test_a_single_replica_does_not_start_on_a_store_that_cannot_be_opened(tmp_pa
         ward.start("a")
 
 
-def test_a_message_that_was_never_right_is_not_the_stores_fault(ward: Ward, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_message_that_was_never_right_is_given_up(ward: Ward, monkeypatch: pytest.MonkeyPatch) -> None:
     """Its checksum was wrong when it was logged, and it is the same everywhere: to set stores aside would help nobody.
 
     The leader refuses such messages; this one went wrong in its memory after it had looked.
     """
     monkeypatch.setattr(replica, "is_intact", lambda operation, messages: True)
-    block = bytearray(encode_block([(b"x" * 100, b"")]))
-    block[-1] ^= 1
-    ward.do(PutQueue("poison", QueueSettings()))
-    ward.do(Send("poison", 1), bytes(block))
-    tokens = iter(range(1, 500))
-
-    def receive_again() -> None:
-        if any(replica.report().serving for replica in ward.replicas.values()):
-            ward.ask(Receive("poison", 1, 1000, next(tokens)))
-        ward.run(0.1)
-
-    with pytest.raises(BadChecksumError):
-        ward.run_until(receive_again)
+    leader = ward.replicas[ward.leader]
+    block = encode_block([(body, b"") for body in (b"before", b"right", b"after")]).replace(b"right", b"wron\xff")
+    ward.do(PutQueue("dead", QueueSettings()))
+    ward.do(PutQueue("poison", QueueSettings(dead_letter_queue="dead", dedup_window_ms=1000, dedup_by="content")))
+    ward.do(Send("poison", 3), block)
+    received = ward.do(Receive("poison", 10, 60_000, 1))
+    assert isinstance(received, Received)
+    assert [(each.message_id, each.count, each.attempt) for each in received.deliveries] == [(1, 1, 1), (3, 1, 1)]
+    assert [bytes(message.body) for message in messages_in(ward.last_block, 2)] == [b"before", b"after"]
+    ward.run(0.1)
+    assert GARBLED in repr(ward.do(Browse("dead", 0, 10)))
+    (shown,) = messages_in(ward.last_block, 1)
+    assert (bytes(shown.body), decode_properties(shown.properties).binary) == (b"wron\xff", True)
+    ward.do(ChangeMessage("dead", 1, properties=b"\x80"))
+    received = ward.do(Receive("dead", 10, 60_000, 2))
+    assert isinstance(received, Received)
+    assert received.deliveries == []
+    ward.run_until(lambda: is_well(ward))
+    assert ward.replicas[ward.leader] is leader
     assert set(damages(ward).values()) == {(0, 0)}
 
 
