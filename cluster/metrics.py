@@ -105,6 +105,8 @@ class ShardMetrics(msgspec.Struct):
     file_bytes: dict[str, int] = {}
     """`store_bytes`, by kind of file."""
     moved_bytes: int = 0
+    living_bytes: int = 0
+    damaged_entries: int = 0
     room_bytes: int = 0
     queues: int = 0
     given_up: int = 0

@@ -104,6 +104,8 @@ class Scrape:
         moved = _counter("trimaran_log_moved_bytes", "Bytes that compaction has copied out of mostly dead files.")
         moved.add_metric([], shard.moved_bytes)
         yield moved
+        yield _gauge("trimaran_log_living_bytes", "How much of the log is needed, at most.", value=shard.living_bytes)
+        yield _gauge("trimaran_log_damaged_entries", "Entries that wait to be mended.", value=shard.damaged_entries)
         yield _histogram("trimaran_save_seconds", "Saves of the queues' state.", (), [((), shard.replica.saves)])
         yield _gauge("trimaran_room_bytes", "How much more fits into the store.", value=shard.room_bytes)
 

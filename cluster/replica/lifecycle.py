@@ -365,6 +365,12 @@ class Lifecycle:
                 self.suspect(error)
         return LocalReadAnswer(question.number, Refused(REPLICA_DAMAGED), b"", 0, None)
 
+    @property
+    def damaged_entries(self) -> int:
+        """Number of log entries that are known to be damaged, and not mended yet."""
+        known = self._cure if isinstance(self._cure, Mending) else self._note
+        return 0 if known is None else len(known.entries)
+
     def measure(self, process: ProcessMetrics, connected: Container[str]) -> ShardMetrics:
         """Return the replica's numbers for operators. Of a damaged one, only those of the process."""
         try:

@@ -394,6 +394,11 @@ class DiskStore:
         return {"log": self._log.used_bytes - spare_bytes, "spare": spare_bytes, "state": self._state.file_bytes}
 
     @property
+    def living_bytes(self) -> int:
+        """Bytes of the log that are still needed, at most: all of a file until compaction has counted them."""
+        return sum(file.living_bytes if file.counted else file.size for file in self._log.files)
+
+    @property
     def moved_bytes(self) -> int:
         """Bytes that compaction has written since the store was opened."""
         return self._housekeeping.moved_bytes

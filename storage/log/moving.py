@@ -89,11 +89,12 @@ class Move:
         if len(small) < MERGE:
             small.clear()
         for home in sorted(self._sources, key=lambda home: (home not in small, home.counted))[:LOOKS_MAX]:
-            home.living_bytes, home.counted = 0, self._number
+            living_bytes = 0
             for span in self._sources[home]:
                 for _, ranges in self._living.ranges(*span):
-                    home.living_bytes += KEPT_ROW_BYTES + sum(RANGE_BYTES + length for _, length in ranges)
+                    living_bytes += KEPT_ROW_BYTES + sum(RANGE_BYTES + length for _, length in ranges)
                     step(0)
+            home.living_bytes, home.counted = living_bytes, self._number
         return next(filter(None, (self._thin(alive_max, small) for alive_max in self._alive_max)), [])
 
     def _thin(self, alive_max: float, small: Set[Home]) -> list[Home]:

@@ -162,8 +162,10 @@ def test_what_is_damaged_everywhere_has_nothing_set_aside(ward: Ward, monkeypatc
     monkeypatch.setattr(mending, "PASSES_MAX", 1)
     for name in ward.names:
         flip(ward.path(name), MARKS[0])
+    flip(ward.path("a"), MARKS[1])  # this one is mended
     ward.scrub_now()
     ward.run(4.0)
+    assert [lifecycle.damaged_entries for lifecycle in ward.lifecycles.values()] == [1, 1, 1]
     assert set(damages(ward).values()) == {(1, 0)}
     assert not is_aside(ward)
     assert all(re.search(r"log entry \d+", str(replica.report().trouble)) for replica in ward.replicas.values())

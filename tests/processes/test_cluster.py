@@ -308,6 +308,7 @@ async def test_each_node_tells_what_it_measures(cluster: Cluster) -> None:
         assert sum(found[f'trimaran_peer_connected{{peer="{other}"}}'] for other in cluster.nodes if other != name) == 2
         assert (found.get('trimaran_queue_messages{queue="q",state="ready"}') == 5) == (name == leader)
         assert found["trimaran_store_bytes"] > 0
+        assert found["trimaran_log_living_bytes"] > found["trimaran_log_damaged_entries"] == 0
         assert found["trimaran_save_seconds_count"] > 0
         for process in ("shard-0", "gateway-0"):
             assert found[f'trimaran_process_resident_bytes{{process="{process}"}}'] > 2**20

@@ -93,3 +93,12 @@ def test_files_are_not_looked_at_again_at_once(backlog: Backlog) -> None:
 
 def test_files_are_not_looked_at_again_while_nothing_happens(backlog: Backlog) -> None:
     assert backlog.settle(3600) == 0
+
+
+def test_what_is_dead_does_not_count_as_living_though_its_file_stays(backlog: Backlog) -> None:
+    store, dead = backlog.store, ENTRIES[:-ENTRIES_IN_A_FILE:ENTRIES_IN_A_FILE]
+    before = store.living_bytes
+    assert len(ENTRIES) * BODY_BYTES < before < store.file_bytes["log"]
+    backlog.consume(dead)
+    backlog.settle(3600)
+    assert ((before - store.living_bytes) // BODY_BYTES, store.moved_bytes) == (len(dead), 0)
