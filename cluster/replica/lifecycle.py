@@ -9,6 +9,7 @@ Each kind of damage has its cure, and what that does not cure goes by the rules 
 
 The note that a store is damaged is written before anything is done about it. It is removed when the cure is durable, or
 when the store that was opened in the place of the old one knows that it is lost.
+On a full disk cures are tried without the note, but nothing is set aside.
 """
 
 from __future__ import annotations
@@ -41,9 +42,10 @@ from trimaran.cluster.replica.repair import (
 from trimaran.cluster.replica.replica import Replica
 from trimaran.cluster.replica.scrub import Tally
 from trimaran.storage.base.disk import ASIDE, set_aside
-from trimaran.storage.base.protocols import DamageError
+from trimaran.storage.base.protocols import DamageError, StorageFailure
 from trimaran.storage.block import BadChecksumError
 from trimaran.storage.database.disk_store import DiskStore
+from trimaran.storage.log.spares import is_full
 from trimaran.storage.operations.refusals import Refused
 
 DOUBT_S = 60.0
@@ -176,8 +178,19 @@ class Lifecycle:
         elif entries:
             entries |= note.entries
         self._note, self._cure = Note(cause, entries), None
-        write_note(self._directory, self._note)
+        if not self._write_note(self._note):
+            _log.error("the disk is too full to note the damage", remedy="make room: a repair needs some")
         return self._note
+
+    def _write_note(self, note: Note) -> bool:
+        """Returns False on a full disk. That ends nothing: after a restart the damage is found again."""
+        try:
+            write_note(self._directory, note)
+        except OSError as error:
+            if not is_full(error):
+                raise StorageFailure(f"damage cannot be noted: {error}") from error
+            return False
+        return True
 
     def _drop_note(self) -> None:
         remove_note(self._directory)
@@ -328,7 +341,7 @@ class Lifecycle:
         elif isinstance(cure, Mending) and self._obstacles and self._obstacles.isdisjoint(cure.entries):
             self._note = Note(note.cause, frozenset(cure.entries))
             self.replica = self._open()  # as a follower it may learn that nobody needs the rest
-        elif replica.is_spared and (cure is None or cure.has_failed):
+        elif replica.is_spared and (cure is None or cure.has_failed) and self._write_note(note):
             self._set_aside()
         return self.replica is not replica
 

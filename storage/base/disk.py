@@ -54,8 +54,8 @@ def lock_directory(directory: Path) -> int:
         raise DirectoryInUseError(
             f"{directory} is in use by process {owner}: end it first, or give this one a directory of its own"
         ) from None
-    os.ftruncate(descriptor, 0)
-    os.pwrite(descriptor, f"{os.getpid()}\n".encode(), 0)
+    # Cut only after the write: a full disk may not give the block back.
+    os.ftruncate(descriptor, os.pwrite(descriptor, f"{os.getpid()}\n".encode(), 0))
     return descriptor
 
 

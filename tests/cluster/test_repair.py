@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import re
 import shutil
@@ -606,6 +607,21 @@ def test_a_message_that_was_never_right_is_given_up(ward: Ward, monkeypatch: pyt
     ward.run_until(lambda: is_well(ward))
     assert ward.replicas[ward.leader] is leader
     assert set(damages(ward).values()) == {(0, 0)}
+
+
+@pytest.mark.usefixtures("incurable")
+def test_damage_on_a_full_disk_ends_nobody_and_waits_for_room(ward: Ward) -> None:
+    def write(path: Path, content: bytes) -> None:
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    wrong = follower(ward)
+    flip(ward.path(wrong))
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("trimaran.cluster.replica.repair.write_whole", write)
+        ward.scrub_now()
+        ward.run(3.0)
+    assert (damages(ward)[wrong], (ward.path(wrong) / ASIDE).exists()) == ((1, 0), False)
+    ward.run_until((ward.path(wrong) / ASIDE).exists, 0.1)
 
 
 def test_a_body_that_rotted_after_it_was_read_once_is_damage(ward: Ward) -> None:
