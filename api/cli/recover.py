@@ -129,7 +129,7 @@ def _warn(node: Survivor, found: list[Found]) -> None:
             )
         if not each.is_whole:
             doubts.append(
-                f"{of}this copy is NOT COMPLETE: the node had lost its disk, and may not have got everything back. "
+                f"{of}this copy is NOT COMPLETE: the node had lost data, and may not have got everything back. "
                 "Recover another node if there is one."
             )
         if shard.damage is not None:

@@ -55,7 +55,7 @@ class Found(NamedTuple):
     clock_ms: int
     """The cluster's time when the last operation was entered here; 0 if there is none."""
     is_whole: bool
-    """False: a copy that was being filled after its disk was lost, and may lack what its node once acknowledged."""
+    """False: it may lack what its node once acknowledged, for its disk or some of its log was lost."""
     is_removed: bool
     """The cluster had removed this node: what it holds is old."""
 
@@ -84,7 +84,7 @@ def look(store: Store, founders: Membership) -> Found:
         journal.last_index,
         applied_index,
         journal.clock_ms() or clock_ms(store),
-        is_trusted(store),
+        is_trusted(store) and not store.is_lost,
         bool(store.meta(REMOVED_META)),
     )
 

@@ -170,6 +170,9 @@ def test_one_never_took_part_and_another_lost_its_disk() -> None:
     trio.crash(left)
     found = look(trio.stores[left], FOUNDERS)
     assert found.is_whole
+    cut = trio.stores[left].crashed()
+    cut.is_lost = True
+    assert not look(cut, FOUNDERS).is_whole, "no replica has run on it since, to write that down"
     assert START_MS < found.clock_ms < START_MS + 5_000, "when the last operation was entered"
     recover(trio.stores[left], FOUNDERS, left, "A", "new")
     for name in set("abc") - {left}:
