@@ -28,6 +28,7 @@ class MemoryFile:
         self.durable = bytearray(size)
         self.dirty: set[int] = set()
         """Sectors in which the two may differ."""
+        self.evictions = 0
 
     def pread(self, size: int, place: int) -> bytes:
         return bytes(self.cached[place : place + size])
@@ -43,7 +44,8 @@ class MemoryFile:
         self._files.step("write")
 
     def evict(self) -> None:
-        """Do nothing: it changes no contents."""
+        """Only count: it changes no contents."""
+        self.evictions += 1
 
     def truncate(self, size: int) -> None:
         self._resize(size)

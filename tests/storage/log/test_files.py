@@ -46,6 +46,13 @@ def test_a_file_keeps_its_contents_under_another_name_and_for_whoever_has_it_ope
     assert file.pread(4, 0) == b"here"
 
 
+def test_the_kernel_is_asked_to_evict_all_of_a_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    advised: list[tuple[int, ...]] = []
+    monkeypatch.setattr(os, "posix_fadvise", lambda descriptor, *advice: advised.append(advice))
+    Folder(tmp_path).create("a", 4096).evict()
+    assert advised == [(0, 0, os.POSIX_FADV_DONTNEED)]
+
+
 def test_an_error_of_reading_is_damage(tmp_path: Path) -> None:
     with pytest.raises(DamageError):
         read(Folder(tmp_path), "missing", 1, 0)

@@ -85,15 +85,17 @@ def test_a_torn_frame_is_told_of_until_another_is_written(bench: Bench, frames: 
     assert not bench.open().was_torn
 
 
-def test_frames_of_a_files_earlier_life_are_not_torn(bench: Bench) -> None:
+def test_a_files_earlier_life_leaves_the_page_cache_and_is_no_torn_frame(bench: Bench) -> None:
     bench.add(1)
     first = bench.newest()
     bench.log.spares.fill(no_pause)
     bench.add(19)
     bench.log.keep_from(20)
     bench.log.drop(State(20))
+    evictions = first.evictions
     bench.add(8)
     assert bench.newest() is first
+    assert first.evictions == evictions + 1
     assert not bench.open().was_torn
 
 
