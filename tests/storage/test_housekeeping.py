@@ -102,3 +102,16 @@ def test_what_is_dead_does_not_count_as_living_though_its_file_stays(backlog: Ba
     backlog.consume(dead)
     backlog.settle(3600)
     assert ((before - store.living_bytes) // BODY_BYTES, store.moved_bytes) == (len(dead), 0)
+
+
+def test_no_file_goes_before_the_state_is_saved_that_lets_go_of_it(backlog: Backlog) -> None:
+    """A crash brings back the saved state, which has the messages still."""
+    store = backlog.store
+    before = store.file_bytes["log"]
+    with tick(store):
+        for index in ENTRIES[: 2 * ENTRIES_IN_A_FILE]:
+            let_go(store, index)
+        store._room_s = 0.0  # a look after the room is due, and no save
+    assert store.file_bytes["log"] == before
+    backlog.settle(0)
+    assert store.file_bytes["log"] < before

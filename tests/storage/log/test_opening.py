@@ -137,6 +137,14 @@ def test_a_write_that_was_lost_or_went_astray_shows_as_soon_as_another_follows(
     assert bench.open().is_lost
 
 
+def test_no_salt_can_be_foreseen() -> None:
+    """Else a message could imitate a frame of its file's next life."""
+    one, other = Bench(), Bench()
+    one.add(1)
+    other.add(1)
+    assert one.newest().cached[FRAMES_PLACE:] != other.newest().cached[FRAMES_PLACE:]
+
+
 def test_a_head_is_there_twice(bench: Bench) -> None:
     bench.add(3)
     bench.newest().flip(20, 0)
