@@ -9,6 +9,7 @@ Each kind of damage has its cure, and what that does not cure goes by the rules 
 
 The note that a store is damaged is written before anything is done about it. It is removed when the cure is durable, or
 when the store that was opened in the place of the old one knows that it is lost.
+On a full disk cures are tried without the note, but nothing is set aside.
 """
 
 from __future__ import annotations
@@ -41,13 +42,14 @@ from trimaran.cluster.replica.repair import (
 from trimaran.cluster.replica.replica import Replica
 from trimaran.cluster.replica.scrub import Tally
 from trimaran.storage.base.disk import ASIDE, set_aside
-from trimaran.storage.base.protocols import DamageError
+from trimaran.storage.base.protocols import DamageError, StorageFailure
 from trimaran.storage.block import BadChecksumError
 from trimaran.storage.database.disk_store import DiskStore
+from trimaran.storage.log.spares import is_full
 from trimaran.storage.operations.refusals import Refused
 
 DOUBT_S = 60.0
-"""Time after the store was read anew because of a bad message, in which another one is not the store's fault."""
+"""Time after the store was read anew because of a bad message, in which another one ends the process."""
 
 RENEWAL_REST_S = 60.0
 """Time after a state was taken, or could not be, in which no other is: what is damaged still needs more than that."""
@@ -176,8 +178,19 @@ class Lifecycle:
         elif entries:
             entries |= note.entries
         self._note, self._cure = Note(cause, entries), None
-        write_note(self._directory, self._note)
+        if not self._write_note(self._note):
+            _log.error("the disk is too full to note the damage", remedy="make room: a repair needs some")
         return self._note
+
+    def _write_note(self, note: Note) -> bool:
+        """Returns False on a full disk. That ends nothing: after a restart the damage is found again."""
+        try:
+            write_note(self._directory, note)
+        except OSError as error:
+            if not is_full(error):
+                raise StorageFailure(f"damage cannot be noted: {error}") from error
+            return False
+        return True
 
     def _drop_note(self) -> None:
         remove_note(self._directory)
@@ -239,7 +252,15 @@ class Lifecycle:
     def _look_after(self, replica: Replica) -> None:
         if replica.scrub.damage is not None:
             self._notice(replica.scrub.damage, replica.scrub.damaged_entries)
-        if self._was_lost and not replica.engine.is_lost:
+        is_lost = replica.engine.is_lost
+        if is_lost and not self._was_lost:
+            self._was_lost = True
+            self.tally.damages += 1
+            _log.critical(
+                "the log lacks entries that this replica had acknowledged",
+                remedy="the others vouch for it when it has all again; see whether its disk keeps what is synced",
+            )
+        elif self._was_lost and not is_lost:
             self._was_lost = False
             self.tally.repairs += 1
             _log.warning("the replica is repaired", applied_index=replica.engine.applied_index)
@@ -264,10 +285,9 @@ class Lifecycle:
     # --- damage -------------------------------------------------------------------------------------------------------
 
     def _doubt(self, error: BadChecksumError) -> None:
-        """Find out why a message does not match its checksum.
+        """Go on after a message was read that is not what was logged.
 
-        The log entry was right when it was first read. If it still is, the message was wrong before it came here, and
-        this disk is not to blame. The whole store is read anew then, to be sure.
+        Its entry is mended. If that is right at a second look, or nobody can be asked, the whole store is read anew.
         """
         if not self._is_alone and (damage := self._damage_of(error.entry)) is not None:
             self._retire(damage)
@@ -330,7 +350,7 @@ class Lifecycle:
         elif isinstance(cure, Mending) and self._obstacles and self._obstacles.isdisjoint(cure.entries):
             self._note = Note(note.cause, frozenset(cure.entries))
             self.replica = self._open()  # as a follower it may learn that nobody needs the rest
-        elif replica.is_spared and (cure is None or cure.has_failed):
+        elif replica.is_spared and (cure is None or cure.has_failed) and self._write_note(note):
             self._set_aside()
         return self.replica is not replica
 
@@ -366,6 +386,12 @@ class Lifecycle:
             except (BadChecksumError, DamageError) as error:
                 self.suspect(error)
         return LocalReadAnswer(question.number, Refused(REPLICA_DAMAGED), b"", 0, None)
+
+    @property
+    def damaged_entries(self) -> int:
+        """Number of log entries that are known to be damaged, and not mended yet."""
+        known = self._cure if isinstance(self._cure, Mending) else self._note
+        return 0 if known is None else len(known.entries)
 
     def measure(self, process: ProcessMetrics, connected: Container[str]) -> ShardMetrics:
         """Return the replica's numbers for operators. Of a damaged one, only those of the process."""

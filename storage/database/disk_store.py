@@ -260,6 +260,13 @@ class DiskStore:
         return self._log.read(index, offset, size)
 
     @_guarded
+    def read_checked(self, index: int, offset: int, size: int) -> bytes | None:
+        """Like `read`, but slow: the bytes are held against the log's own checksums. None if they are damaged."""
+        with suppress(DamageError):
+            return self._log.checked(index, [(offset, size)])[0][1]
+        return None
+
+    @_guarded
     def seal(self, index: int) -> bytes:
         """Get what tells the log entry at `index` from all others."""
         found = self._log.seal(index)
@@ -283,6 +290,11 @@ class DiskStore:
     def is_lost(self) -> bool:
         """Whether something is gone that others may count on."""
         return self._log.is_lost
+
+    @property
+    def was_torn(self) -> bool:
+        """Whether the log's last write was found incomplete, and dropped. It may have been damaged after its sync."""
+        return self._log.was_torn
 
     @_guarded
     def append(self, index: int, term: int, payload: bytes) -> None:
@@ -401,6 +413,11 @@ class DiskStore:
         """Size of the files, by kind."""
         spare_bytes = self._log.spares.used_bytes
         return {"log": self._log.used_bytes - spare_bytes, "spare": spare_bytes, "state": self._state.file_bytes}
+
+    @property
+    def living_bytes(self) -> int:
+        """Bytes of the log that are still needed, at most: all of a file until compaction has counted them."""
+        return sum(file.living_bytes if file.counted else file.size for file in self._log.files)
 
     @property
     def moved_bytes(self) -> int:

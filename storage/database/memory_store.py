@@ -90,7 +90,7 @@ class _Table(Generic[_K, _V]):
 class MemoryStore:
     """Implements `storage.base.protocols.Store`. `bytes_max` is what `room_bytes` counts down from."""
 
-    is_lost = False
+    is_lost = was_torn = False
     due_s = inf
 
     def __init__(self, *, bytes_max: int = 1 << 40) -> None:
@@ -191,6 +191,10 @@ class MemoryStore:
     def read(self, index: int, offset: int, size: int) -> bytes:
         """Read some bytes of the log entry at `index`. Raises `DamageError` when it is missing."""
         return self._entry(index)[1][offset : offset + size]
+
+    def read_checked(self, index: int, offset: int, size: int) -> bytes | None:
+        """Like `read`: nothing is damaged here."""
+        return self.read(index, offset, size)
 
     def seal(self, index: int) -> bytes:
         """Get what tells the log entry at `index` from all others. Raises `DamageError` when it is missing."""

@@ -8,6 +8,7 @@ import pytest
 
 from tests.simulation.files import MemoryFile, MemoryFiles
 from tests.storage.log.replica import State
+from trimaran.storage.base.background import no_pause
 from trimaran.storage.base.protocols import DamageError, Logged
 from trimaran.storage.log.format import FRAMES_PLACE, PAGE_BYTES, Seal, entry_crc
 from trimaran.storage.log.log import Log
@@ -72,6 +73,32 @@ def test_the_last_frame_is_damaged_if_the_saved_state_shows_that_it_was_durable(
         assert (log.last_index, log.is_lost) == (2, True)
 
 
+@pytest.mark.parametrize("place", [0, 12, 20, 200], ids=["checksum", "number", "first entry", "payload"])
+@pytest.mark.parametrize("frames", [1, 3])
+def test_a_torn_frame_is_told_of_until_another_is_written(bench: Bench, frames: int, place: int) -> None:
+    bench.add(frames)
+    assert not bench.open().was_torn
+    bench.damage(frames - 1, place)
+    bench.log = bench.open()
+    assert bench.log.was_torn
+    bench.add(1)
+    assert not bench.open().was_torn
+
+
+def test_a_files_earlier_life_leaves_the_page_cache_and_is_no_torn_frame(bench: Bench) -> None:
+    bench.add(1)
+    first = bench.newest()
+    bench.log.spares.fill(no_pause)
+    bench.add(19)
+    bench.log.keep_from(20)
+    bench.log.drop(State(20))
+    evictions = first.evictions
+    bench.add(8)
+    assert bench.newest() is first
+    assert first.evictions == evictions + 1
+    assert not bench.open().was_torn
+
+
 def test_an_entry_that_is_damaged_has_a_name(bench: Bench) -> None:
     bench.add(3)
     bench.damage(1, 200)
@@ -108,6 +135,14 @@ def test_a_write_that_was_lost_or_went_astray_shows_as_soon_as_another_follows(
     bench.add(1)
     bench.files.restart(power=True)
     assert bench.open().is_lost
+
+
+def test_no_salt_can_be_foreseen() -> None:
+    """Else a message could imitate a frame of its file's next life."""
+    one, other = Bench(), Bench()
+    one.add(1)
+    other.add(1)
+    assert one.newest().cached[FRAMES_PLACE:] != other.newest().cached[FRAMES_PLACE:]
 
 
 def test_a_head_is_there_twice(bench: Bench) -> None:
