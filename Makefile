@@ -3,6 +3,8 @@ BIN := $(VENV)/bin
 PYTHON ?= python3
 SHELL := bash
 .SHELLFLAGS := -o pipefail -c
+# Containers often set this. Then each start of a node compiles all its sources again, which takes seconds.
+unexport PYTHONDONTWRITEBYTECODE
 
 # With uv all is there in seconds, with pip in half a minute. Of what pip tells, a line for each package is shown.
 UV := $(shell command -v uv)
