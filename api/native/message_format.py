@@ -218,11 +218,12 @@ def _check_attributes(attributes: Mapping[str, Any], field: str) -> None:
 
 def decode_part(part: StoredMessage, *, raw: bool) -> dict[str, Any]:
     """The members of a message that say what it is. `raw`: the answer can carry bytes as they are."""
-    if part.body_bytes == len(part.data):  # plain text, as most are
-        return {"body": str(part.data, "utf-8"), "attributes": {}}
-    kept = part.data[part.body_bytes :]
+    data, body_bytes = part.data, part.body_bytes
+    if body_bytes == len(data):  # plain text, as most are
+        return {"body": str(data, "utf-8"), "attributes": {}}
+    kept = data[body_bytes:].tobytes()
     if kept == _MERE_BYTES:
-        return {"attributes": {}, "body" if raw else "body_base64": bytes(part.data[: part.body_bytes])}
+        return {"attributes": {}, "body" if raw else "body_base64": data[:body_bytes].tobytes()}
     properties = decode_properties(kept)
     attributes = properties.attributes
     out: dict[str, Any] = {"attributes": attributes}

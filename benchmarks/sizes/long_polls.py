@@ -61,6 +61,7 @@ async def run(polls: int = 9_000, queues: int = 100) -> None:
     async with started() as quiet, started() as crowded, asyncio.TaskGroup() as group:
         both = few, many = Consumers(quiet, group), Consumers(crowded, group)
         await asyncio.gather(few.start(3, 1), many.start(polls, queues))
+        await asyncio.sleep(WAIT_S)  # until each has come again, as it will for ever
         before_s = {each: cpu_s(each.cluster) for each in both}
         await asyncio.sleep(WAIT_S)
         percent = {each: 100 * (cpu_s(each.cluster) - before_s[each]) / WAIT_S for each in both}

@@ -50,7 +50,7 @@ class Deliverer:
             return Received(outcome.token, outcome.until_ms, []), b""
         deliveries: list[Delivery] = []
         tokens: list[int] = []
-        chosen: list[StoredMessage] = []
+        runs: list[tuple[Chunk, int, int]] = []
         for token, taken in zip(outcome.tokens or repeat(outcome.token), outcome.deliveries, strict=False):
             first_id, end_id = taken.message_id, taken.message_id + taken.count
             while first_id < end_id:  # the chunk may have been cut into pieces since
@@ -74,8 +74,13 @@ class Deliverer:
                         deliveries.append(made)
                         if outcome.tokens:
                             tokens.append(token)
-                        chosen.extend(read_messages(self._state, chunk, begin, end))
+                        if runs and runs[-1][0] is chunk and runs[-1][2] == begin:  # neighbours are read at once
+                            begin = runs.pop()[1]
+                        runs.append((chunk, begin, end))
                 first_id = chunk_id + chunk.count
+        chosen: list[StoredMessage] = []
+        for run in runs:
+            chosen += read_messages(self._state, *run)
         if GarbledMessage in map(type, chosen):
             leased = Received(outcome.token, outcome.until_ms, deliveries, tokens=tokens)
             return self.received(name, self._without_garbled(name, leased, chosen))
