@@ -43,6 +43,8 @@ class Pace(NamedTuple):
 
     bytes_per_s: float
     share: float
+    clock: Callable[[], float] = time.monotonic
+    """Measures how long the task has worked. By default its waits count, so that it yields to a busy machine."""
 
 
 FULL = Pace(inf, 1.0)
@@ -67,12 +69,13 @@ class BackgroundTask(Generic[_T]):
         self._result: _T | None = None
         self._error: BaseException | None = None
         self._stopping = threading.Event()
-        self._due_s = self._begun_s = time.monotonic()
+        self._due_s, self._begun_s = time.monotonic(), 0.0
         self._thread = threading.Thread(target=self._run, args=(work,), name=name, daemon=True)
         self._thread.start()
 
     def _run(self, work: Callable[[Pause], _T]) -> None:
         # NB: nothing but this call may hold on to the work: a transaction lives as long as there is a reference to it.
+        self._begun_s = self._pace.clock()
         try:
             self._result = work(self._pause)
         except BaseException as error:
@@ -81,10 +84,10 @@ class BackgroundTask(Generic[_T]):
     def _pause(self, size: int) -> None:
         now_s = time.monotonic()
         self._due_s = max(self._due_s, now_s - 1.0) + size / self._pace.bytes_per_s
-        rest_s = (now_s - self._begun_s) * (1 / self._pace.share - 1)
+        rest_s = (self._pace.clock() - self._begun_s) * (1 / self._pace.share - 1)
         if self._stopping.wait(max(PAUSE_S, rest_s, self._due_s - now_s)):
             raise StoppedError
-        self._begun_s = time.monotonic()
+        self._begun_s = self._pace.clock()
 
     @property
     def is_running(self) -> bool:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from math import inf
-from time import monotonic
+from time import monotonic, thread_time
 
 from trimaran.storage.base.background import BackgroundTask, Pace
 from trimaran.storage.log.living import Living
@@ -25,6 +25,10 @@ MOVE_BYTES_MIN = 1 << 30
 SHORT = 5
 """Room is short when less than a fifth of what the log has in files is left beside it, or less than twice what is kept
 free for acks: below that messages are refused."""
+
+SHARE_LOOKING, SHARE_GAINING, SHARE_SHORT = 0.05, 0.2, 0.5
+"""Share of a core that moves take: while there may be nothing to gain; while a backlog drains, with which they must
+keep up; and when room is short. Waiting does not count, or a busy node would give its room back minutes late."""
 
 REST_SHORT_S = 10.0
 """Pause after a round of moves that has looked at all files and found nothing to gain, if room is short, …"""
@@ -54,6 +58,8 @@ class Housekeeping:
         self._filling: BackgroundTask[None] | None = None
         self._moving: tuple[BackgroundTask[None], Move] | None = None
         self._round: _Round | None = None
+        self._has_gained = False
+        """Whether a move has gained anything since the last rest."""
         self.moved_bytes = 0
         """Size of all files that moves have written."""
 
@@ -82,8 +88,8 @@ class Housekeeping:
             if found is not None:
                 if self._round is None or self._round.ended_s is not None:
                     self._round = _Round(self._living.index, monotonic())
-                share = 0.5 if is_short else 0.05
-                self._moving = (BackgroundTask("log-move", found.run, Pace(inf, share)), found)
+                share = SHARE_SHORT if is_short else SHARE_GAINING if self._has_gained else SHARE_LOOKING
+                self._moving = (BackgroundTask("log-move", found.run, Pace(inf, share, thread_time)), found)
 
     def _finish(self, move: Move) -> None:
         assert self._round is not None
@@ -91,11 +97,11 @@ class Housekeeping:
         self._log.finish_move(move)
         if move.kept is not None:
             self.moved_bytes += move.size
-            self._round = None
+            self._round, self._has_gained = None, True
             return
         self._round.looks += 1
         if self._round.looks >= move.looks_for_all:
-            self._round.ended_s = monotonic()
+            self._round.ended_s, self._has_gained = monotonic(), False
 
     def _rests(self, *, is_short: bool) -> bool:
         last = self._round

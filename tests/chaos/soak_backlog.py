@@ -18,7 +18,7 @@ from trimaran.api.bench.load import Latency
 CYCLES = 3
 STAGES = 10
 """Samples while the backlog grows, and as many while it shrinks."""
-BODY_BYTES, BATCH = 4 * KIB, 128
+BODY_BYTES, BATCH = 16 * KIB, 128
 PROBE_EVERY = 5
 """Batches for each single message that is timed."""
 

@@ -86,6 +86,17 @@ def test_a_thin_file_is_found_among_more_than_one_move_looks_at(backlog: Backlog
     assert backlog.store.moved_bytes > 0
 
 
+def test_moves_hurry_as_long_as_they_gain(backlog: Backlog, monkeypatch: pytest.MonkeyPatch) -> None:
+    shares: list[float] = []
+    monkeypatch.setattr(housekeeping, "Pace", lambda _, share, __: shares.append(share) or FULL)
+    backlog.consume(ENTRIES)
+    backlog.settle(3600)
+    assert shares[-1] > shares[0]
+    backlog.consume([])
+    backlog.settle(3600)
+    assert shares[-1] == shares[0]
+
+
 def test_files_are_not_looked_at_again_at_once(backlog: Backlog) -> None:
     backlog.consume([])
     assert backlog.settle(1) == 0
