@@ -34,6 +34,7 @@ _EXAMPLES = {
     "dead_letters_from": '["orders"]',
     "tags": '{"team": "shop"}',
 }
+_CHANGED = "settings-changed"
 _UNITS = {"d": 86_400_000, "h": 3_600_000, "min": 60_000, "s": 1000, "ms": 1}
 _DURATION = re.compile(rf"([0-9]{{1,15}}) ?({'|'.join(_UNITS)})")
 
@@ -79,17 +80,32 @@ async def act(visit: Visit) -> web.Response:
         return await _show_form(visit, queue)
     try:
         differences = _differences(queue, visit.form)
-        saved = None
-        if do == "save":
-            saved = await visit.act(
-                "PATCH", path_of(name), {each.name: _value(each.name, each.new) for each in differences}
-            )
+        saved = await _save(visit, name, differences) if do == "save" else None
     except Problem as problem:
+        if problem.slug == _CHANGED:
+            queue = await visit.look(path_of(name))  # the next review starts from what is set now
         return await _show_form(visit, queue, problem)
     meanings = {each: meaning for names, meaning in words.meanings() for each in names}
     return await visit.show(
         "settings_difference.html", queue=queue, differences=differences, meanings=meanings, saved=saved
     )
+
+
+async def _save(visit: Visit, name: str, differences: list[Difference]) -> Any:
+    """Set the new values if the old ones still hold: the cluster does both in one step. Raises `Problem`."""
+    old = {each.name: _value(each.name, each.old) for each in differences}
+    new = {each.name: _value(each.name, each.new) for each in differences}
+    try:
+        return await visit.act("PATCH", path_of(name), new | {"instead_of": old})
+    except Problem as problem:
+        if problem.slug == _CHANGED:
+            raise _changed(f"Somebody has changed {' or '.join(old) or 'them'} meanwhile.") from None
+        raise
+
+
+def _changed(detail: str) -> Problem:
+    remedy = "Nothing was saved. Review your changes again."
+    return Problem(409, _CHANGED, "The settings have changed", detail, remedy=remedy)
 
 
 def _edited(form: dict[str, str]) -> dict[str, str]:
@@ -105,9 +121,7 @@ def _differences(queue: dict[str, Any], form: dict[str, str]) -> list[Difference
     differences = [Difference(name, form.get(f"was.{name}", ""), new[name]) for name in wanted]
     for each in differences:
         if current[each.name] not in (each.old, each.new):  # the new one: the form was sent twice
-            detail = f"Somebody has set {each.name} to {current[each.name] or 'nothing'} meanwhile."
-            remedy = "Nothing was saved. Review your changes again."
-            raise Problem(409, "settings-changed", "The settings have changed", detail, remedy=remedy)
+            raise _changed(f"Somebody has set {each.name} to {current[each.name] or 'nothing'} meanwhile.")
     return [each for each in differences if each.old != each.new]
 
 

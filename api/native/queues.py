@@ -35,13 +35,20 @@ from trimaran.storage.operations.refusals import SETTINGS_CHANGED, Refused
 from trimaran.storage.settings import QueueSettings, contradiction, malformed
 from trimaran.storage.settings import out_of_range as setting_out_of_range
 
-SettingsChange = msgspec.defstruct(
-    "SettingsChange",
+SomeSettings = msgspec.defstruct(
+    "SomeSettings",
     [(field.name, field.type | UnsetType, UNSET) for field in msgspec.structs.fields(QueueSettings)],
     kw_only=True,
     forbid_unknown_fields=True,
 )
 """Some settings of a queue."""
+SettingsChange = msgspec.defstruct(
+    "SettingsChange",
+    [("instead_of", Annotated[SomeSettings, said("Refuse unless the queue has these settings.")] | UnsetType, UNSET)],
+    bases=(SomeSettings,),
+    kw_only=True,
+)
+"""The settings to change, and perhaps those that are expected before."""
 
 _Settings = Annotated[dict[str, Any], said(**ref("Settings"))]
 
@@ -130,20 +137,27 @@ async def put_queue(request: web.Request) -> web.Response:
 async def change_queue(request: web.Request) -> web.Response:
     """Change some settings of a queue; the others stay as they are, whoever changes them meanwhile."""
     name, change = queue_name(request), await read(request, SettingsChange)
-    given = {field: value for field, value in msgspec.structs.asdict(change).items() if value is not UNSET}
+    given = _given(change)
+    expected = _given(given.pop("instead_of", SomeSettings()))
     for _ in range(CHANGE_TRIES_MAX):
         info = (await submit(request, GetQueue(name))).outcome
         assert isinstance(info, QueueInfo)
-        settings = msgspec.structs.replace(info.settings, **given)
+        settings = msgspec.structs.replace(info.settings, **expected | given)
         check_settings(name, settings)
+        # The cluster compares, even if they differ already: it knows a request that is repeated under its key.
+        before = msgspec.structs.replace(info.settings, **expected)
         try:
-            outcome = (await submit(request, PutQueue(name, settings, instead_of=info.settings))).outcome
+            outcome = (await submit(request, PutQueue(name, settings, instead_of=before))).outcome
         except Problem as problem:
-            if problem.slug != SETTINGS_CHANGED.replace("_", "-"):
+            if problem.slug != SETTINGS_CHANGED.replace("_", "-") or before != info.settings:
                 raise
             continue
         return answer(request, _put_out(name, settings, outcome))
     raise refused(Refused(SETTINGS_CHANGED))
+
+
+def _given(some: msgspec.Struct) -> dict[str, Any]:
+    return {field: value for field, value in msgspec.structs.asdict(some).items() if value is not UNSET}
 
 
 def check_settings(name: str, settings: QueueSettings) -> None:
@@ -244,7 +258,7 @@ _LAST_ID = in_query(
 ROUTES = (
     Route("GET", "/v1/queues", list_queues, Right.LOOK, None, {200: QueuesOut}, PAGE),
     Route("PUT", "/v1/queues/{queue}", put_queue, Right.MANAGE, QueueSettings, put_answers(QueuePutOut), [KEY]),
-    Route("PATCH", "/v1/queues/{queue}", change_queue, Right.MANAGE, QueueSettings, {200: QueuePutOut}, [KEY]),
+    Route("PATCH", "/v1/queues/{queue}", change_queue, Right.MANAGE, SettingsChange, {200: QueuePutOut}, [KEY]),
     Route("GET", "/v1/queues/{queue}", get_queue, Right.LOOK, None, {200: QueueOut}, [CONSISTENCY]),
     Route("DELETE", "/v1/queues/{queue}", delete_queue, Right.MANAGE, None, {204: None}, [KEY, _LAST_ID]),
     Route("POST", "/v1/queues/{queue}/purge", purge_queue, Right.MANAGE, None, {200: PurgedOut}, [KEY, _LAST_ID]),

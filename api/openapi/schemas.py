@@ -49,7 +49,8 @@ def schemas(kinds: Iterable[Hashable]) -> tuple[dict[Hashable, dict[str, Any]], 
     for name, schema in components.items():
         del schema["title"]  # generated clients would call it by that
         schema.update(_RULES.get(name, {}))
-    _limit_settings(components["Settings"]["properties"])
+    for name in ("Settings", "SettingsChange"):
+        _limit_settings(components[name]["properties"])
     _split(components, "Send", "Message", "Batch")
     _split(components, "Publish", "Publication", "Publications")
     return dict(zip(kinds, (_renamed(root, names) for root in roots), strict=True)), components
@@ -87,7 +88,7 @@ def _limit_settings(settings: dict[str, Any]) -> None:
     for name in ("tags", "sqs"):
         settings[name] |= {"maxProperties": TAGS_MAX, "propertyNames": {"minLength": 1}}
     sources = {"type": "array", "items": msgspec.json.schema(QueueName), "maxItems": SOURCES_MAX}
-    settings["dead_letters_from"] = {"anyOf": [sources, {"type": "null"}], "default": None}
+    settings["dead_letters_from"]["anyOf"] = [sources, {"type": "null"}]
 
 
 def _split(components: dict[str, Any], either: str, one: str, many: str) -> None:

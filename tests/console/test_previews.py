@@ -8,6 +8,8 @@ import pytest
 
 from tests.api.asking import ask, receipts, send
 from tests.console.visitor import Page, Visitor, visited
+from trimaran.storage.operations.entry import Keyed
+from trimaran.storage.operations.queues import PutQueue
 from trimaran.storage.settings import QueueSettings
 
 JOBS, SETTINGS = "/v1/queues/jobs", "/queues/jobs/settings"
@@ -53,6 +55,28 @@ async def test_what_somebody_else_has_set_meanwhile_is_not_overwritten() -> None
         refused = await visitor.send(SETTINGS, page.form(do="save"))
         assert (refused.status, "has set lease_ms to 7 s" in refused.text) == (409, True)
         assert (await settings(visitor))["lease_ms"] == 7000
+
+
+@pytest.mark.parametrize(
+    ("theirs", "status", "lease_ms"), [({"lease_ms": 7000}, 409, 7000), ({"attempts_max": 9}, 200, 5000)]
+)
+async def test_nor_is_what_they_set_at_the_last_moment(
+    theirs: dict[str, Any], status: int, lease_ms: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with visited() as visitor:
+        page, client = await review(visitor, lease_ms="5 s"), visitor.node.client
+        submit = client.submit
+
+        async def overtaken(operation: Any, *more: Any, **named: Any) -> Any:
+            if isinstance(operation, Keyed):
+                client._apply(PutQueue("jobs", QueueSettings(**theirs)))
+            return await submit(operation, *more, **named)
+
+        monkeypatch.setattr(client, "submit", overtaken)
+        page = await visitor.send(SETTINGS, page.form(do="save"))
+        assert page.status == status
+        assert (theirs | {"lease_ms": lease_ms}).items() <= (await settings(visitor)).items()
+        assert page.form(**{"was.lease_ms": f"{lease_ms // 1000} s"})
 
 
 @pytest.mark.parametrize("typed", [{"lease_ms": "soon"}, {"lease_ms": "9 d"}, {"attempts_max": "many"}, {"rate": "{"}])
