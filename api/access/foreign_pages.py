@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from urllib.parse import urlsplit
-
 from aiohttp import web
 
 from trimaran.api.http.problem import Problem
@@ -18,7 +16,8 @@ def refuse_foreign(request: web.Request) -> None:
     host = request.headers.get("Host", "")
     if request.app[SETTINGS].trust_forwarded:
         host = first(request.headers.get("X-Forwarded-Host", host))
-    is_own = site in ("same-origin", "none") if site is not None else urlsplit(origin).netloc == host  # none: no page
+    is_own_origin = origin in (f"http://{host}", f"https://{host}")
+    is_own = is_own_origin if site is None else site in ("same-origin", "none")  # none: no page
     if not is_own:
         remedy = "Do it on a page of this node's console. A proxy in front of it must pass on the Host header."
         detail = "It came from a page of another site, so nothing was done."

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Any
 
 from aiohttp import web
 
+from trimaran.api.access.rights import Right
 from trimaran.api.console.forms import read_number
 from trimaran.api.console.visit import Page, Visit, path_of
-from trimaran.api.http.problem import Problem, invalid
+from trimaran.api.http.problem import invalid
 from trimaran.cluster.client.errors import ClusterError
 
 GROUPS_MAX = 50
@@ -21,16 +23,10 @@ async def show(visit: Visit) -> web.Response:
     reason, source = asked.get("reason"), asked.get("from", "")
     found = await visit.look(path_of(queue, "dead-letters"))
     tasks = (await visit.look(path_of(queue, "redrive")))["tasks"]
-    preview, may_move = None, True
-    if found["groups"] and not visit.is_stale:
-        try:
+    preview, may_move = None, visit.may(Right.MANAGE)  # a preview that is refused would be in the audit log
+    if found["groups"] and may_move and not visit.is_stale:
+        with suppress(ClusterError):  # without a leader nothing can be moved; the page says so
             preview = await visit.act("POST", path_of(queue, "redrive"), {"dry_run": True, **_chosen(reason, source)})
-        except ClusterError:
-            pass  # without a leader nothing can be moved; the page says so
-        except Problem as problem:
-            if problem.status != 403:
-                raise
-            may_move = False
     return await visit.show(
         "redrive.html",
         queue=queue,

@@ -9,6 +9,7 @@ from urllib.parse import quote
 
 from aiohttp import web
 
+from trimaran.api.console.forms import read_number
 from trimaran.api.console.message import DELAYS
 from trimaran.api.console.visit import Page, Visit, path_of
 from trimaran.api.http.problem import Problem, invalid
@@ -53,7 +54,7 @@ async def act(visit: Visit) -> web.Response:
     if kept_types := {name: kind for name, kind in types.items() if name in same}:
         message["attribute_types"] = kept_types
     message |= {name: form[name] for name in ("key", "group") if form.get(name)}
-    message |= {name: int(form[name]) for name in ("priority", "delay_ms") if _counts(form, name)}
+    message |= {name: read_number(form, name) for name in ("priority", "delay_ms") if _counts(form, name)}
     sent = await visit.act("POST", path_of(queue, "messages"), message)
     if form.get("instead") and form.get("like"):
         try:

@@ -206,7 +206,7 @@ def _within(request: web.Request, method: str, target: str, headers: CIMultiDict
         path=target,
         url=URL(target, encoded=True),
         headers=CIMultiDictProxy(headers),
-        raw_headers=tuple((name.encode(), value.encode()) for name, value in headers.items()),
+        raw_headers=tuple((name.encode(), value.encode(errors="surrogateescape")) for name, value in headers.items()),
     )
     factory: Any = request.protocol._request_factory
     made: web.Request = factory(message, EMPTY_PAYLOAD, request.protocol, request._payload_writer, request.task)
