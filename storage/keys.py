@@ -19,6 +19,8 @@ SHARD_KEY = b"m"
 MEMBERSHIP_KEY = b"M"
 QUEUE_NAMES = b"q"
 LATE_NAMES = b"Q"
+CHUNKS = b"c"
+KEYED = b"i"
 TIMERS = b"d"
 SCHEDULES = b"j"
 ALARMS = b"a"
@@ -92,12 +94,12 @@ def queue_key(number: int) -> bytes:
 
 def chunk_prefix(number: int) -> bytes:
     """Prefix of the keys of a queue's chunks."""
-    return b"c" + _U32.pack(number)
+    return CHUNKS + _U32.pack(number)
 
 
 def chunk_key(number: int, chunk_id: int) -> bytes:
     """Key of a chunk."""
-    return b"c" + _NUMBER_CHUNK.pack(number, chunk_id)
+    return CHUNKS + _NUMBER_CHUNK.pack(number, chunk_id)
 
 
 def ready_prefix(number: int) -> bytes:
@@ -150,7 +152,7 @@ def group_chunk_key(number: int, group: str, chunk_id: int) -> bytes:
 
 def key_prefix(number: int, key: str) -> bytes:
     """Prefix of the keys of messages with the producer's own `key`."""
-    return b"i" + _U32.pack(number) + _short(key)
+    return KEYED + _U32.pack(number) + _short(key)
 
 
 def gone_key_prefix(number: int, key: str) -> bytes:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import math
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
@@ -67,7 +68,7 @@ async def read_charts(visit: Visit, path: str) -> Charts:
     """Ask the API for a flow over the span that the address names, and draw it."""
     span = visit.request.query.get("span", next(iter(flow.SPANS)))
     try:
-        return draw(await visit.look_here(path, span=span), span, flow.now_s())
+        return await draw(await visit.look_here(path, span=span), span, flow.now_s())
     except Problem as problem:
         if problem.status == 400:
             raise
@@ -76,7 +77,7 @@ async def read_charts(visit: Visit, path: str) -> Charts:
         return Charts(span, lack=words.sentence(error.detail))
 
 
-def draw(found: dict[str, Any], span: str, now_s: int) -> Charts:
+async def draw(found: dict[str, Any], span: str, now_s: int) -> Charts:
     """Draw a flow as the API tells it."""
     samples, span_s = found["samples"], flow.SPANS[span]
     rates = None if found["in_per_s"] is None else Rates(found["in_per_s"], found["out_per_s"])
@@ -88,6 +89,7 @@ def draw(found: dict[str, Any], span: str, now_s: int) -> Charts:
     gap = math.ceil(GAP_STEPS * WIDTH * found["step_ms"] / 1000 / span_s)
     charts = []
     for title, fields, tops, say in _KINDS:
+        await asyncio.sleep(0)  # each takes a millisecond or two
         series = {name: [sample[field] for sample in samples] for name, field in fields.items()}
         known = sorted(value for values in series.values() for value in values if value) or [0]
         # Where in and out are nearly equal the time to drain is huge, and would press all other values flat.

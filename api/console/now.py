@@ -2,19 +2,14 @@
 
 from __future__ import annotations
 
-from heapq import nlargest
-from operator import attrgetter
-
 from aiohttp import web
 
 from trimaran.api.access.rights import Right
 from trimaran.api.console.charts import read_charts
 from trimaran.api.console.visit import Page, Visit
-from trimaran.api.overview.queue_table import visible_queues
-from trimaran.api.overview.turns import in_turns
+from trimaran.api.overview.queue_table import Queues, visible_queues
 from trimaran.cluster.client.errors import ClusterError
 
-BUSIEST = 5
 ALIKE = {
     "queue-waits": ("queues whose messages wait", "/console/queues?only=busy&sort=oldest&down=1"),
     "dead-letters": ("queues with dead letters", "/console/dead-letters"),
@@ -29,20 +24,16 @@ async def show(visit: Visit) -> web.Response:
     try:
         queues = await visible_queues(visit.request)
     except ClusterError:
-        queues = []  # a problem says so
-    total, busiest = dict.fromkeys(("ready", "leased", "delayed", "dead"), 0), queues[:0]
-    async for some in in_turns(queues):
-        total = {state: count + sum(map(attrgetter(state), some)) for state, count in total.items()}
-        busiest = nlargest(BUSIEST, busiest + some, key=attrgetter("ready"))
+        queues = Queues()  # a problem says so
     return await visit.show(
         "now.html",
         problems=found["problems"],
         more=found["more"],
         alike=ALIKE,
-        queues=len(queues),
-        total=total,
-        busiest=[queue for queue in busiest if queue.ready],
-        flow=await read_charts(visit, "/v1/flow") if visit.may(Right.INSPECT) and queues else None,
+        queues=len(queues.all),
+        total=queues.total,
+        busiest=[queue for queue in queues.busiest if queue.ready],
+        flow=await read_charts(visit, "/v1/flow") if visit.may(Right.INSPECT) and queues.all else None,
     )
 
 

@@ -11,11 +11,9 @@ from aiohttp import web
 from trimaran.api.access.rights import Right
 from trimaran.api.console.charts import read_charts
 from trimaran.api.console.visit import Page, Visit, path_of
-from trimaran.api.overview.problems import problem_out, queue_problems
-from trimaran.api.overview.queue_table import visible_queues
-from trimaran.api.overview.turns import in_turns
+from trimaran.api.overview.problems import problem_out, problems_of
+from trimaran.api.overview.queue_table import Queues, visible_queues
 from trimaran.cluster.client.errors import ClusterError
-from trimaran.cluster.client.problems import worst_first
 
 PAGE = 50
 """Messages on a page: their bodies are read for it."""
@@ -56,18 +54,9 @@ async def _summary(visit: Visit) -> dict[str, Any]:
     try:
         queues = await visible_queues(visit.request)
     except ClusterError:
-        queues = []  # the leader has answered for the rest
+        queues = Queues()  # the leader has answered for the rest
     # Not by GET /v1/problems, which tells of ten queues with the same problem, and perhaps not of this one.
-    names = (name, queue["settings"]["dead_letter_queue"])
-    related = [
-        each
-        async for some in in_turns(queues)
-        for each in some
-        if each.queue in names or each.settings.dead_letter_queue == name
-    ]
-    found = worst_first(
-        each for each in await queue_problems(related, time.time_ns() // 1_000_000) if each.queue == name
-    )
+    found = problems_of(queues, name, time.time_ns() // 1_000_000)
     problems = msgspec.to_builtins([problem_out(each) for each in found])
     return {"queue": queue, "problems": problems, "flow": await read_charts(visit, path_of(name, "flow"))}
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
-from operator import itemgetter
+from itertools import repeat
 from typing import Any
 from urllib.parse import quote, urlencode
 
@@ -14,8 +14,8 @@ from aiohttp import web
 
 from trimaran.api.console.visit import Page, Visit, path_of
 from trimaran.api.overview import flow
-from trimaran.api.overview.flow_history import STEP_S, TIERS, FlowHistory, Rates, Sample, series_of
-from trimaran.api.overview.queue_table import visible_queues
+from trimaran.api.overview.flow_history import STEP_S, TIERS, Direction, FlowHistory, Rates, Sample
+from trimaran.api.overview.queue_table import Queues, visible_queues
 from trimaran.api.overview.turns import in_turns
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.operations.queues import QueueInfo
@@ -23,9 +23,8 @@ from trimaran.storage.operations.queues import QueueInfo
 PAGE = 100
 SPARK_EVERY = 3
 """One sample in so many is drawn beside a queue: thirty points are enough for a line as long as a word."""
-SPARK_HEIGHT = 9
+SPARK_HEIGHT = 90
 SORTS: dict[str, Callable[[QueueInfo], Any]] = {
-    "queue": lambda queue: queue.queue,
     "ready": lambda queue: queue.ready,
     "leased": lambda queue: queue.leased,
     "delayed": lambda queue: queue.delayed,
@@ -33,6 +32,7 @@ SORTS: dict[str, Callable[[QueueInfo], Any]] = {
     "oldest": lambda queue: -queue.oldest_ms if queue.oldest_ms else float("-inf"),
     "bytes": lambda queue: queue.bytes,
 }
+RATE_SORTS: dict[str, Direction] = {"in": "came", "out": "went"}
 KINDS: dict[str, tuple[str, Callable[[QueueInfo], object]]] = {
     "": ("all", lambda queue: True),
     "busy": ("with messages", lambda queue: queue.ready or queue.leased or queue.delayed or queue.dead),
@@ -46,26 +46,18 @@ async def show(visit: Visit) -> web.Response:
     asked, queues = visit.request.query, await visible_queues(visit.request)
     name, only = asked.get("name", ""), asked.get("only", "")
     sort, is_down = asked.get("sort", "queue"), asked.get("down") == "1"
-    history, rates, idle = visit.request.app[flow.HISTORY], None, Rates()
-    with suppress(ClusterError):  # the queues are shown without their flow then
-        rates = await history.rates(flow.now_s())
-
-    def rates_of(queue: QueueInfo) -> Rates:
-        return rates.get(series_of(queue), idle) if rates else idle
-
-    sorts = SORTS | {"in": lambda queue: rates_of(queue).in_per_s, "out": lambda queue: rates_of(queue).out_per_s}
-    sort, only = sort if sort in sorts else "queue", only if only in KINDS else ""
-    part, is_chosen = name.strip().lower(), KINDS[only][1]
-    found = [
-        (sorts[sort](queue), queue)
-        async for some in in_turns(queues)
-        for queue in some
-        if part in queue.queue.lower() and is_chosen(queue)
-    ]
-    found.sort(key=itemgetter(0), reverse=is_down)
+    sort, only = sort if sort in SORTS or sort in RATE_SORTS else "queue", only if only in KINDS else ""
+    history, found = visit.request.app[flow.HISTORY], queues.containing(name.strip().lower())
+    if only:
+        is_chosen = KINDS[only][1]
+        found = [place async for some in in_turns(found) for place in some if is_chosen(queues.all[place])]
+    found = await _sorted(queues, found, sort, is_down, history)
     number = asked.get("page", "1")
     page = min(max(int(number) if number.isdecimal() and len(number) < 7 else 1, 1), max(1, -(-len(found) // PAGE)))
-    shown = [queue for _, queue in found[(page - 1) * PAGE : page * PAGE]]
+    shown = {queues.series[place]: queues.all[place] for place in found[(page - 1) * PAGE : page * PAGE]}
+    rates = None
+    with suppress(ClusterError):  # the queues are shown without their flow then
+        rates = await history.rates(flow.now_s(), list(shown))
 
     def query(**changed: object) -> str:
         chosen = {"name": name, "only": only, "sort": sort, "down": int(is_down), "page": page} | changed
@@ -73,11 +65,11 @@ async def show(visit: Visit) -> web.Response:
 
     return await visit.show(
         "queues.html",
-        shown=shown,
-        rates={} if rates is None else {queue.queue: rates_of(queue) for queue in shown},
+        shown=shown.values(),
+        rates={} if rates is None else {queue.queue: rates.get(series, Rates()) for series, queue in shown.items()},
         sparks={} if rates is None else await _sparks(history, shown),
         found=len(found),
-        all=len(queues),
+        all=len(queues.all),
         first=(page - 1) * PAGE + 1,
         last=(page - 1) * PAGE + len(shown),
         page=page,
@@ -90,18 +82,37 @@ async def show(visit: Visit) -> web.Response:
     )
 
 
-async def _sparks(history: FlowHistory, queues: list[QueueInfo]) -> dict[str, str]:
-    """Draw how many messages were ready lately, as points of a line, for each queue that had any."""
-    names, since_s = {series_of(queue): queue.queue for queue in queues}, flow.now_s() - TIERS[STEP_S]
-    found: dict[str, list[Sample]] = defaultdict(list)
+async def _sorted(
+    queues: Queues, places: Sequence[int], sort: str, is_down: bool, history: FlowHistory
+) -> Sequence[int]:
+    """Sort places in the list of all queues, which is in order of name."""
+    if sort in RATE_SORTS:
+        try:
+            sums = await history.sums(flow.now_s(), RATE_SORTS[sort])
+        except ClusterError:
+            return places
+        values = map(sums.get, queues.series, repeat(0))
+    elif sort in SORTS:
+        values = map(SORTS[sort], queues.all)
+    else:
+        return places[::-1] if is_down else places
+    column = [value async for some in in_turns(values) for value in some]
+    return sorted(places, key=column.__getitem__, reverse=is_down)
+
+
+async def _sparks(history: FlowHistory, queues: dict[int, QueueInfo]) -> dict[str, str]:
+    """Draw how many messages were ready lately, as points of a line, for each queue (by its series) that had any."""
+    since_s = flow.now_s() - TIERS[STEP_S]
+    found: dict[int, list[Sample]] = defaultdict(list)
     with suppress(ClusterError):
-        for sample in await history.read(list(names), STEP_S, since_s, SPARK_EVERY):
-            found[names[sample.series]].append(sample)
+        for sample in await history.read(list(queues), STEP_S, since_s, SPARK_EVERY):
+            found[sample.series].append(sample)
     sparks = {}
-    for name, samples in found.items():
+    for series, samples in found.items():
         if top := max(each.ready for each in samples):
-            points = (((each.at_s - since_s) // STEP_S, SPARK_HEIGHT * (1 - each.ready / top)) for each in samples)
-            sparks[name] = " ".join(f"{x},{y:.1f}" for x, y in points)
+            sparks[queues[series].queue] = " ".join(
+                f"{(each.at_s - since_s) // STEP_S},{SPARK_HEIGHT * (top - each.ready) // top}" for each in samples
+            )
             await asyncio.sleep(0)  # a hundred of them take some milliseconds
     return sparks
 

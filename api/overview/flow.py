@@ -67,7 +67,7 @@ async def _answer(request: web.Request, series: int, span: str) -> web.Response:
     history, span_s = request.app[HISTORY], SPANS[span]
     step_s = next(step_s for step_s, kept_s in TIERS.items() if kept_s >= span_s)
     samples = await history.read([series], step_s, now_s() - span_s)
-    rates = await history.rates(now_s())
+    rates = await history.rates(now_s(), [series])
     now = None if rates is None else rates.get(series, Rates())
     came, went = (None, None) if now is None else (round(now.in_per_s, 3), round(now.out_per_s, 3))
     return answer(request, FlowOut(came, went, 1000 * step_s, [_sample_out(sample) for sample in samples]))

@@ -18,7 +18,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from itertools import pairwise
 from pathlib import Path
-from typing import TypeVar
+from typing import Literal, TypeVar
 
 import msgspec
 
@@ -64,15 +64,23 @@ LEFT JOIN samples ON samples.step = times.step AND samples.at = times.at AND ser
 WHERE times.step = ? AND times.at > ? AND times.at % ? = 0
 """
 _RECENT = "SELECT max(at), sum(covered_ms) FROM times WHERE step = ? AND at > ?"
+_SUMS = """
+SELECT json_group_array(series), json_group_array(total) FROM (
+    SELECT series, sum({column}) AS total FROM samples WHERE step = ? AND at > ? AND {column} > 0 GROUP BY series
+)
+"""
 _RATES = """
 SELECT json_group_object(CAST(series AS TEXT), json_array(came * 1000.0 / :ms, went * 1000.0 / :ms)) FROM (
-    SELECT series, sum(came) AS came, sum(went) AS went FROM samples
-    WHERE step = :step AND at > :since AND came + went > 0 GROUP BY series
+    SELECT series, sum(came) AS came, sum(went) AS went
+    FROM times CROSS JOIN json_each(:series) AS wanted
+    CROSS JOIN samples ON samples.step = times.step AND samples.at = times.at AND series = wanted.value
+    WHERE times.step = :step AND times.at > :since GROUP BY series
 )
 """
 _DAMAGED = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
 _T = TypeVar("_T")
 
+Direction = Literal["came", "went"]
 Measured = tuple[int, int, int, int]
 """`came`, `went`, `ready` and `oldest_s` of a `Sample`."""
 
@@ -115,8 +123,8 @@ class FlowHistory:
     def __init__(self, path: Path | None) -> None:
         self._path = path
         self._thread = ThreadPoolExecutor(1, "flow")
-        self._rates: dict[int, Rates] = {}
-        self._rates_of: object = None
+        self._sums: dict[int, int] = {}
+        self._sums_of: object = None
 
     async def add(self, now_s: int, covered_ms: int, measured: Mapping[int, Measured]) -> None:
         """Keep what was measured, by series, and forget what is too old."""
@@ -139,21 +147,36 @@ class FlowHistory:
 
         return await self._beside(read, PATIENCE_S)
 
-    async def rates(self, now_s: int) -> dict[int, Rates] | None:
-        """Read the current rates of all series in which anything moves; None: nothing was measured lately."""
+    async def rates(self, now_s: int, series: list[int]) -> dict[int, Rates] | None:
+        """Read the current rates of some series, of which idle ones may be missing; None: none was measured lately."""
 
         def rates(database: sqlite3.Connection) -> dict[int, Rates] | None:
             database.execute("BEGIN")  # both statements see the same samples
-            _, covered_ms = recent = database.execute(_RECENT, (STEP_S, now_s - RECENT_S)).fetchone()
+            _, covered_ms = database.execute(_RECENT, (STEP_S, now_s - RECENT_S)).fetchone()
             if not covered_ms:
                 return None
-            if recent != self._rates_of:
-                wanted = {"ms": covered_ms, "step": STEP_S, "since": now_s - RECENT_S}
-                (text,) = database.execute(_RATES, wanted).fetchone()
-                self._rates, self._rates_of = msgspec.json.decode(text, type=dict[int, Rates]), recent
-            return self._rates
+            wanted = {"ms": covered_ms, "step": STEP_S, "since": now_s - RECENT_S, "series": str(series)}
+            (text,) = database.execute(_RATES, wanted).fetchone()
+            return msgspec.json.decode(text, type=dict[int, Rates])
 
         return await self._beside(rates, PATIENCE_S)
+
+    async def sums(self, now_s: int, column: Direction) -> dict[int, int]:
+        """Count what lately came, or went, in all series that had any: these sort as the current rates do.
+
+        They are kept until the next sample, since 10,000 take some 30 ms.
+        """
+
+        def sums(database: sqlite3.Connection) -> dict[int, int]:
+            lately = STEP_S, now_s - RECENT_S
+            recent = column, database.execute(_RECENT, lately).fetchone()
+            if recent != self._sums_of:
+                texts = database.execute(_SUMS.format(column=column), lately).fetchone()
+                series, totals = (msgspec.json.decode(text, type=list[int]) for text in texts)
+                self._sums, self._sums_of = dict(zip(series, totals, strict=True)), recent
+            return self._sums
+
+        return await self._beside(sums, PATIENCE_S)
 
     async def close(self) -> None:
         """Let the thread end."""

@@ -11,8 +11,8 @@ from collections.abc import AsyncIterator
 
 import structlog
 
-from trimaran.api.overview.flow_history import ALL_QUEUES, STEP_S, FlowHistory, Measured, series_of
-from trimaran.api.overview.queue_table import QueueTables
+from trimaran.api.overview.flow_history import ALL_QUEUES, STEP_S, FlowHistory, Measured
+from trimaran.api.overview.queue_table import Queues, QueueTables
 from trimaran.cluster.client.client import Client
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.operations.queues import ListQueues, QueueInfo, QueueList
@@ -56,8 +56,7 @@ class FlowRecorder:
         totals: dict[int, tuple[int, int]] = {}
         measured: dict[int, Measured] = {}
         whole = (0, 0, 0, 0)
-        async for queue in self._queues():
-            series = series_of(queue)
+        async for series, queue in self._queues():
             totals[series] = came, went = _totals(queue)
             had_come, had_gone = (before or {}).get(series, (0, 0))
             oldest_s = max(0, now_s - queue.oldest_ms // 1000) if queue.oldest_ms else 0
@@ -70,8 +69,8 @@ class FlowRecorder:
         if before is not None:
             await self._history.add(now_s, covered_ms, measured | {ALL_QUEUES: whole})
 
-    async def _queues(self) -> AsyncIterator[QueueInfo]:
-        after, queues = "", list[QueueInfo]()
+    async def _queues(self) -> AsyncIterator[tuple[int, QueueInfo]]:
+        after, queues = "", Queues()
         while True:
             look = await self._client.read_local(ListQueues(after, PAGE, oldest=True), timeout_ms=1000 * STEP_S)
             if not isinstance(look.outcome, QueueList):
@@ -79,10 +78,11 @@ class FlowRecorder:
             if not look.outcome.queues:
                 self._tables.offer(queues)
                 return
-            queues += look.outcome.queues
-            for queue in look.outcome.queues:
-                yield queue
-            after = look.outcome.queues[-1].queue
+            page = look.outcome.queues
+            queues.add(page)
+            for each in zip(queues.series[-len(page) :], page, strict=True):
+                yield each
+            after = page[-1].queue
             await asyncio.sleep(PAUSE_S)
 
 

@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections import Counter, defaultdict
+from collections import Counter
 from collections.abc import Iterator
+from itertools import chain
+from operator import attrgetter
 from typing import Annotated
 
 import msgspec
@@ -22,7 +24,7 @@ from trimaran.api.http.request import answer
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.submit import CLIENT
 from trimaran.api.openapi.route import Route
-from trimaran.api.overview.queue_table import visible_queues
+from trimaran.api.overview.queue_table import Queues, visible_queues
 from trimaran.api.overview.turns import in_turns
 from trimaran.cluster.client.client import Client
 from trimaran.cluster.client.errors import ClusterError
@@ -65,56 +67,72 @@ class ProblemsOut(msgspec.Struct):
     more: Annotated[dict[str, Count], said("So many others of a code are not told here.")]
 
 
-async def dead_letters(queues: list[QueueInfo]) -> dict[str, int]:
+async def dead_letters(queues: Queues) -> dict[str, int]:
     """Count the messages that were given up, by the queue that holds them."""
-    targets = {queue.settings.dead_letter_queue async for some in in_turns(queues) for queue in some}
     return {
         queue.queue: count
-        async for some in in_turns(queues)
+        async for some in in_turns(await _suspects(queues))
         for queue in some
-        if (count := queue.dead + (_held(queue) if queue.queue in targets else 0))
+        if (count := queue.dead + (_held(queue) if queue.queue in queues.sources else 0))
     }
+
+
+async def _suspects(queues: Queues) -> list[QueueInfo]:
+    """List the queues that may have any other problem than that their messages wait."""
+    both = chain(queues.at_risk, filter(None, map(queues.by_name.get, queues.sources)))
+    return list({queue.queue: queue async for some in in_turns(both) for queue in some}.values())
 
 
 def _held(queue: QueueInfo) -> int:
     return queue.ready + queue.leased + queue.delayed
 
 
-async def queue_problems(queues: list[QueueInfo], now_ms: int) -> list[Finding]:
-    """Find queues that refuse messages, whose messages wait too long, or were given up."""
-    names, sources = set[str](), defaultdict(list)
-    async for some in in_turns(queues):
-        for queue in some:
-            names.add(queue.queue)
-            if queue.settings.dead_letter_queue is not None:
-                sources[queue.settings.dead_letter_queue].append(queue.queue)
-    return [found async for some in in_turns(queues) for found in _problems_of(some, names, sources, now_ms)]
+def problems_of(queues: Queues, name: str, now_ms: int) -> list[Finding]:
+    """Find all that is wrong with one of the queues."""
+    own = [queues.by_name[name]] if name in queues.by_name else []
+    return worst_first([*map(_waiting, _overdue(queues, own, now_ms)), *_other_problems(queues, own)])
 
 
-def _problems_of(
-    queues: list[QueueInfo], names: set[str], sources: dict[str, list[str]], now_ms: int
-) -> Iterator[Finding]:
-    """`names`: of all queues. `sources`: those that give up messages, by their dead-letter queue."""
-    for queue in queues:
+async def queue_problems(queues: Queues, now_ms: int) -> tuple[list[Finding], int]:
+    """Find queues that refuse messages, whose messages wait too long, or were given up.
+
+    When consumers fail, messages wait in all queues at once. So only the worst of these are put into words, and the
+    number of the others is returned beside.
+    """
+    worst, count = list[QueueInfo](), 0
+    async for some in in_turns(queues.all):
+        if overdue := _overdue(queues, some, now_ms):
+            worst, count = sorted(worst + overdue, key=attrgetter("oldest_ms"))[:ALIKE_MAX], count + len(overdue)
+    others = [found async for some in in_turns(await _suspects(queues)) for found in _other_problems(queues, some)]
+    return [*map(_waiting, worst), *others], count - len(worst)
+
+
+def _overdue(queues: Queues, some: list[QueueInfo], now_ms: int) -> list[QueueInfo]:
+    """Choose those whose messages wait too long. In a dead-letter queue they are meant to wait."""
+    before_ms = now_ms - WAITS_MS
+    return [queue for queue in some if 0 < queue.oldest_ms < before_ms and queue.queue not in queues.sources]
+
+
+def _other_problems(queues: Queues, some: list[QueueInfo]) -> Iterator[Finding]:
+    """Find what else is wrong with some of the queues. `_suspects` must list all for which it can find anything."""
+    for queue in some:
         name, held = queue.queue, _held(queue)
         if full := _full(queue, held + queue.dead):
             what = f"{name} is full and refuses messages: it holds its {full} of {getattr(queue.settings, full):,}"
             remedy = "Have its consumers catch up, purge it, or raise the limit."
             command = f"trimaran queues set {name} {full}=…"
             yield Finding("queue-full", "critical", what, remedy, command, queue=name)
-        if name in sources and held:
-            consumers = _names(sources[name])
+        if name in queues.sources and held:
+            consumers = _names(queues.sources[name])
             what = f"{held:,} {_messages(held)} in {name}, given up by the consumers of {consumers}"
             yield Finding(
                 "dead-letters", "warning", what, _GIVEN_UP, _reasons(name), queue=name, since_ms=queue.oldest_ms
             )
-        elif queue.oldest_ms and now_ms - queue.oldest_ms > WAITS_MS:
-            yield _waiting(queue)
         if queue.dead:
             what = f"{queue.dead:,} {_messages(queue.dead)} in {name}, given up by its consumers"
             yield Finding("dead-letters", "warning", what, _GIVEN_UP, _reasons(name), queue=name)
         target = queue.settings.dead_letter_queue
-        if target is not None and target not in names:
+        if target is not None and target not in queues.by_name:
             what = f"The dead-letter queue of {name} does not exist, or you may not see it: {target}"
             remedy = "Create it: until then, what is given up stays where it is, dead."
             yield Finding("no-dead-letter-queue", "note", what, remedy, f"trimaran queues create {target}", queue=name)
@@ -191,8 +209,11 @@ async def find_problems(request: web.Request) -> Problems:
     except ClusterError as error:
         return without_queues(request.config_dict[CLIENT], error)
     problems = Problems(request.config_dict[CLIENT].problems())
-    async for some in in_turns(await queue_problems(queues, time.time_ns() // 1_000_000)):
+    found, more_waiting = await queue_problems(queues, time.time_ns() // 1_000_000)
+    async for some in in_turns(found):
         problems.add(some)
+    if more_waiting:
+        problems.counts["queue-waits", "warning"] += more_waiting
     return problems
 
 

@@ -5,11 +5,14 @@ from __future__ import annotations
 import asyncio
 import math
 import time
+from collections.abc import Sequence
+from operator import attrgetter
 
 from aiohttp import web
 
 from trimaran.api.access.authentication import admitted
 from trimaran.api.native.submit import look_on
+from trimaran.api.overview.flow_history import series_of
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.passes import passes
 from trimaran.storage.operations.entry import Outcome, Query
@@ -31,6 +34,50 @@ MANY = 2000
 """Number of queues from which on a page that is some seconds old is better than one that waits for them."""
 TABLES_MAX = 16
 """Tables that are kept: one for all keys that may see the same queues."""
+BUSIEST = 5
+"""Queues with the most ready messages that are known as such."""
+
+
+class Queues:
+    """Queues in order of name, and what pages ask about them.
+
+    That is noted as they are read, some at a time, so that no page has to go through all of them for it.
+    """
+
+    def __init__(self, queues: Sequence[QueueInfo] = ()) -> None:
+        self.all: list[QueueInfo] = []
+        self.lower_names: list[str] = []
+        """In the order of `all`."""
+        self.series: list[int] = []
+        """Their numbers in the history, in the order of `all`."""
+        self.by_name: dict[str, QueueInfo] = {}
+        self.sources: dict[str, list[str]] = {}
+        """Those that give up messages, by their dead-letter queue."""
+        self.at_risk: list[QueueInfo] = []
+        """Those that have dead messages, a dead-letter queue or a limit."""
+        self.busiest: list[QueueInfo] = []
+        self.total = dict.fromkeys(("ready", "leased", "delayed", "dead"), 0)
+        self.add(queues)
+
+    def add(self, queues: Sequence[QueueInfo]) -> None:
+        """Note the next ones."""
+        self.all += queues
+        self.series += map(series_of, queues)
+        self.busiest = sorted([*self.busiest, *queues], key=attrgetter("ready"), reverse=True)[:BUSIEST]
+        for state in self.total:
+            self.total[state] += sum(map(attrgetter(state), queues))
+        for queue in queues:
+            name, settings = queue.queue, queue.settings
+            self.by_name[name] = queue
+            self.lower_names.append(name.lower())
+            if settings.dead_letter_queue is not None:
+                self.sources.setdefault(settings.dead_letter_queue, []).append(name)
+            if queue.dead or settings.dead_letter_queue or settings.messages_max or settings.bytes_max:
+                self.at_risk.append(queue)
+
+    def containing(self, part: str) -> Sequence[int]:
+        """Find the places in `all` of those whose names contain a text, which is in lower case."""
+        return [place for place, name in enumerate(self.lower_names) if part in name] if part else range(len(self.all))
 
 
 class QueueTable:
@@ -39,12 +86,12 @@ class QueueTable:
     def __init__(self, patterns: tuple[str, ...]) -> None:
         """patterns: for the names of those that are read."""
         self._patterns = list(patterns)
-        self._queues: list[QueueInfo] = []
+        self._queues = Queues()
         self._read_s = -math.inf
         self._took_s = 0.0
         self._reading: asyncio.Task[None] | None = None
 
-    async def read(self, request: web.Request) -> list[QueueInfo]:
+    async def read(self, request: web.Request) -> Queues:
         """All queues in order of name. Raises `Problem` and `ClusterError`."""
         age_s = time.monotonic() - self._read_s
         if age_s >= REST * self._took_s:
@@ -56,7 +103,7 @@ class QueueTable:
                 await passes.next()  # all who waited wake together, and each goes through all queues
         return self._queues
 
-    def take(self, queues: list[QueueInfo]) -> None:
+    def take(self, queues: Queues) -> None:
         """Keep queues that somebody else has just read, for as long as a table is ever kept."""
         self._queues, self._read_s, self._took_s = queues, time.monotonic(), TOOK_S_MAX
 
@@ -80,36 +127,36 @@ async def read_own(request: web.Request, query: Query) -> Outcome:
     return found
 
 
-async def _read_all(request: web.Request, patterns: list[str]) -> list[QueueInfo]:
-    queues: list[QueueInfo] = []
+async def _read_all(request: web.Request, patterns: list[str]) -> Queues:
+    queues = Queues()
     while True:
-        after = queues[-1].queue if queues else ""
+        after = queues.all[-1].queue if queues.all else ""
         found = await read_own(request, ListQueues(after, PAGE, patterns, oldest=True))
         assert isinstance(found, QueueList)
         if not found.queues:
             return queues
-        queues += found.queues
+        queues.add(found.queues)
 
 
 class QueueTables(dict[tuple[str, ...], QueueTable]):
     """A table for each set of patterns for names that keys have."""
 
-    def offer(self, queues: list[QueueInfo]) -> None:
+    def offer(self, queues: Queues) -> None:
         """Take all queues as they were read for the charts, if they are many: then no page has to wait for them."""
-        if len(queues) >= MANY:
+        if len(queues.all) >= MANY:
             self.setdefault((), QueueTable(())).take(queues)
 
 
 TABLES = web.AppKey("queue_tables", QueueTables)
 
 
-async def visible_queues(request: web.Request) -> list[QueueInfo]:
+async def visible_queues(request: web.Request) -> Queues:
     """All queues that the request's key may see, in order of name. Raises `Problem` and `ClusterError`."""
     tables = request.config_dict[TABLES]
     patterns = tuple(admitted(request, ListQueues(), here=True).patterns)
     table = tables.get(patterns)
     if table is None:
         if len(tables) >= TABLES_MAX:
-            tables.clear()
+            del tables[next(each for each in tables if each)]  # the oldest, but never that of all: it is the dearest
         table = tables[patterns] = QueueTable(patterns)
     return await table.read(request)

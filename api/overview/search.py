@@ -22,7 +22,7 @@ from trimaran.api.native.message_format import State
 from trimaran.api.native.message_options import check_text
 from trimaran.api.native.submit import look_on
 from trimaran.api.openapi.route import AFTER_ID, Route, in_query
-from trimaran.api.overview.queue_table import read_own, visible_queues
+from trimaran.api.overview.queue_table import Queues, read_own, visible_queues
 from trimaran.api.overview.turns import in_turns
 from trimaran.storage.limits import KEY_BYTES_MAX
 from trimaran.storage.operations.parties import Kind, ListParties, PartyList
@@ -65,11 +65,10 @@ async def search(request: web.Request) -> web.Response:
         after = integer(request, "after", 0, 0, MESSAGE_ID_MAX)
         return answer(request, await _search_content(request, within, text, after))
     part, visible = text.lower(), await visible_queues(request)
-    queues = [queue.queue async for some in in_turns(visible) for queue in some if part in queue.queue.lower()]
-    queues.sort(key=lambda name: (name.lower() != part, not name.lower().startswith(part)))
+    queues = await _find_queues(visible, part)
     messages = [_message_out(each) for each in await _find_messages(request, text)]
     producers, consumers = [await _find_parties(request, kind, part) for kind in get_args(Kind)]
-    return answer(request, SearchOut(queues[:FOUND_MAX], messages, producers, consumers))
+    return answer(request, SearchOut(queues, messages, producers, consumers))
 
 
 def _message_out(found: FoundMessage) -> FoundMessageOut:
@@ -95,22 +94,32 @@ async def _search_content(request: web.Request, queue: str, text: str, after: in
     return msgspec.structs.replace(out, after=wanted.after)
 
 
+async def _find_queues(queues: Queues, part: str) -> list[str]:
+    """Names that contain a text: first those that are equal to it, then those that begin with it."""
+    equal, beginning, others = list[int](), list[int](), list[int]()
+    async for some in in_turns(queues.containing(part)):
+        for place in some:
+            name = queues.lower_names[place]
+            (equal if name == part else beginning if name.startswith(part) else others).append(place)
+    return [queues.all[place].queue for place in (equal + beginning + others)[:FOUND_MAX]]
+
+
 async def _find_messages(request: web.Request, text: str) -> list[FoundMessage]:
-    """Messages with this id or key, and those that a consumer of this name holds."""
-    place = _PLACE.fullmatch(text)
-    message_id, only_in = (int(place["id"]), place["queue"]) if place is not None else (0, None)
-    wanted = SearchMessages(text, message_id if message_id <= MESSAGE_ID_MAX else 0)
-    if request[GRANT].missing(wanted) is not None:
+    """Messages that a consumer of this name holds, and those with this key or id."""
+    searches = [SearchMessages(text, "consumer"), SearchMessages(text, "key")]
+    if request[GRANT].missing(searches[0]) is not None:
         return []  # who only sends sees no messages
-    found, wanted = list[FoundMessage](), request[GRANT].bound(wanted)
-    while len(found) < FOUND_MAX:
-        look = await read_own(request, wanted)
-        assert isinstance(look, MessagesFound)
-        found += [each for each in look.messages if each.by != "id" or only_in in (None, each.queue)]
-        if look.is_complete:
-            break
-        wanted = msgspec.structs.replace(wanted, after=look.upto)
-    return found[:FOUND_MAX]
+    if (place := _PLACE.fullmatch(text)) and 0 < int(place["id"]) <= MESSAGE_ID_MAX:
+        searches.append(SearchMessages(text, "id", int(place["id"]), place["queue"] or ""))
+    found = list[FoundMessage]()
+    for wanted in map(request[GRANT].bound, searches):
+        start: int | None = wanted.start
+        while start is not None and len(found) < FOUND_MAX:
+            look = await read_own(request, msgspec.structs.replace(wanted, start=start))
+            assert isinstance(look, MessagesFound)
+            found += look.messages
+            start = look.next_start
+    return sorted(found[:FOUND_MAX], key=lambda each: each.queue)
 
 
 async def _find_parties(request: web.Request, kind: Kind, part: str) -> list[str]:

@@ -2,7 +2,12 @@
 
 from __future__ import annotations
 
+from typing import Literal
+
 import msgspec
+
+LAST_NUMBER = 2**32 - 1
+"""The highest number that a queue can have."""
 
 
 class SearchMessages(msgspec.Struct, array_like=True, frozen=True, tag=80):
@@ -13,10 +18,12 @@ class SearchMessages(msgspec.Struct, array_like=True, frozen=True, tag=80):
 
     text: str
     """A key, or the name of a consumer."""
+    by: Literal["consumer", "key", "id"] = "consumer"
     message_id: int = 0
-    """0: none."""
-    after: str = ""
-    """Only queues whose names come after this one."""
+    queue: str = ""
+    """The one queue in which to look for the id; empty: all."""
+    start: int = LAST_NUMBER
+    """Queues are searched by their numbers, from this one down."""
     patterns: list[str] = []
     """Only queues whose names one of them matches (`storage.roles.matches`); none: all."""
 
@@ -55,10 +62,8 @@ class MessagesFound(msgspec.Struct, array_like=True, frozen=True, tag=80):
     """Messages that were found, and how far was looked."""
 
     messages: list[FoundMessage]
-    upto: str
-    """The last queue that was looked at."""
-    is_complete: bool
-    """Whether no queue is left."""
+    next_start: int | None = None
+    """Where the next look starts; None: no queue is left."""
 
 
 class ContentFound(msgspec.Struct, array_like=True, frozen=True, tag=81):

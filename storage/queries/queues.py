@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from os.path import commonprefix
 from typing import NamedTuple
 
 import msgspec
@@ -122,8 +123,11 @@ def _list_queues(state: State, query: ListQueues) -> QueueList:
     queues: list[QueueInfo] = []
     bytes_left = LIST_BYTES_MAX
     is_wanted = matcher(query.patterns)
-    for key, number in state.scan(keys.QUEUE_NAMES, query.after.encode()):
+    shared = commonprefix(query.patterns).partition("*")[0]  # noqa: RUF071 (how all wanted names begin: no path)
+    for key, number in state.scan(keys.QUEUE_NAMES, max(query.after, shared).encode()):
         name = key[1:].decode()
+        if not name.startswith(shared):
+            break
         if name == query.after or not is_wanted(name):
             continue
         if len(queues) >= query.limit:

@@ -1,6 +1,8 @@
 """Finding messages in all queues: by the index of keys, by id, and by the timers of leases.
 
-Nothing is read that does not match, but for what was leased or delayed and is due soonest."""
+Keys and chunks lie in the order of their queues' numbers. A seek that finds nothing in one queue lands in the next that
+has any, so queues without keys, or without messages, cost nothing. Of leases, those that end soonest are read.
+"""
 
 from __future__ import annotations
 
@@ -9,10 +11,11 @@ from itertools import islice
 
 from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import State
-from trimaran.storage.limits import ID_END, KEY_BYTES_MAX, fits
+from trimaran.storage.limits import CHUNK_MESSAGES_MAX, ID_END, KEY_BYTES_MAX, fits
 from trimaran.storage.lookup import find_message, find_queue, state_of
 from trimaran.storage.operations.refusals import MALFORMED, QUEUE_NOT_FOUND, Refused
 from trimaran.storage.operations.search import (
+    LAST_NUMBER,
     FoundMessage,
     Holder,
     HolderList,
@@ -28,13 +31,13 @@ from trimaran.storage.queries.messages import keyed_after
 from trimaran.storage.roles import matcher
 
 QUEUES_LOOKED_AT = 200
-"""Queues in one look: some milliseconds, and the replica goes on to serve."""
+"""Queues in one look: about a millisecond, and the replica goes on to serve."""
 TIMERS_LOOKED_AT = 500
 """Leases, and delays among them, that are looked through for a consumer: those that end soonest."""
 HELD_BYTES_LOOKED_AT = 4 * 1024 * 1024
 """Bytes of their records that are read for that: one with hundreds of leases is large."""
-FOUND_MAX = 200
-"""Messages after which a look ends: each is read by itself."""
+MATCH_COST = 4
+"""A record that is read for a match counts as so many queues that are looked at."""
 HELD_MAX = 100
 """Messages that are told of those that a consumer holds: it may hold a hundred thousand."""
 KEYED_MAX = 20
@@ -58,33 +61,62 @@ def answer(state: State, query: SearchQuery) -> SearchOutcome | Refused:
 
 
 def _search(state: State, query: SearchMessages) -> MessagesFound | Refused:
-    """Answer with what the next queues have; the first look finds leases in all queues."""
-    if not (fits(query.text, KEY_BYTES_MAX) and 0 <= query.message_id < ID_END):
+    is_in_range = 0 <= query.message_id < ID_END and 0 <= query.start <= LAST_NUMBER
+    if not (is_in_range and fits(query.text, KEY_BYTES_MAX)):
         return Refused(MALFORMED)
-    found = [] if query.after else list(islice(_held_by(state, query), HELD_MAX))
-    upto, looked, is_wanted = query.after, 0, matcher(query.patterns)
-    for key, number in state.scan(keys.QUEUE_NAMES, query.after.encode()):
-        name = key[1:].decode()
-        if name == query.after:
-            continue
-        if looked == QUEUES_LOOKED_AT or len(found) >= FOUND_MAX:
-            return MessagesFound(found, upto, False)
-        upto, looked = name, looked + 1
-        if is_wanted(name):
-            found += _found_in(state, name, number, query)
-    return MessagesFound(found, upto, True)
+    if query.by == "consumer":
+        return MessagesFound(list(islice(_held_by(state, query), HELD_MAX)))
+    if query.queue:
+        queue = find_queue(state, query.queue)
+        return MessagesFound([] if queue is None else list(_found_in(state, queue, query)))
+    found, cost = list[FoundMessage](), 0
+    for number, may_match in _by_key(state, query) if query.by == "key" else _by_id(state, query):
+        if cost >= QUEUES_LOOKED_AT:
+            return MessagesFound(found, number)
+        cost += 1
+        if may_match and (record := state.get(keys.queue_key(number))):  # none: purged or deleted, and cleaned later
+            more = list(_found_in(state, records.decode_queue(record), query))
+            found += more
+            cost += MATCH_COST * (1 + len(more))
+    return MessagesFound(found)
 
 
-def _found_in(state: State, name: str, number: bytes, query: SearchMessages) -> Iterator[FoundMessage]:
-    has_key = state.first(keys.key_prefix(int.from_bytes(number), query.text)) is not None
-    if not (has_key or query.message_id):
-        return  # as in nearly all queues: their records need not be read
-    queue = records.decode_queue(state.get(b"n" + number) or b"")
-    if 0 < query.message_id < queue.next_id and (found := find_message(state, queue, query.message_id)) is not None:
+def _by_key(state: State, query: SearchMessages) -> Iterator[tuple[int, bool]]:
+    """Yield the numbers of queues that have any keys, and whether they have this one."""
+    wanted = keys.key_prefix(0, query.text)[5:]
+    for number, rest, _ in _floors(state, keys.KEYED, query.start, wanted + keys.u64(ID_END)):
+        yield number, rest.startswith(wanted)
+
+
+def _by_id(state: State, query: SearchMessages) -> Iterator[tuple[int, bool]]:
+    """Yield the numbers of queues that have any messages, and whether a chunk of theirs spans the id."""
+    for number, rest, record in _floors(state, keys.CHUNKS, query.start, keys.u64(query.message_id)):
+        position = query.message_id - int.from_bytes(rest)
+        yield number, 0 <= position < CHUNK_MESSAGES_MAX and position < records.decode_chunk(record).count
+
+
+def _floors(state: State, prefix: bytes, number: int, end: bytes) -> Iterator[tuple[int, bytes, bytes]]:
+    """Seek the last key up to `end` in each queue, from `number` down: two seeks at most for one that has any.
+
+    Yields where each seek lands: the queue's number, the rest of the key, and the record.
+    """
+    while number >= 0 and (found := state.floor(prefix, number.to_bytes(4) + end)):
+        key, record = found
+        number, rest = int.from_bytes(key[1:5]), key[5:]
+        yield number, rest, record
+        if rest <= end:  # else it has come from another queue, and landed behind the place
+            number -= 1
+
+
+def _found_in(state: State, queue: records.Queue, query: SearchMessages) -> Iterator[FoundMessage]:
+    if not matcher(query.patterns)(queue.name):
+        return
+    if query.by == "key":
+        for chunk_id, chunk, segment in islice(keyed_after(state, queue, query.text, 0), KEYED_MAX):
+            yield FoundMessage(queue.name, chunk_id + segment.first, state_of(segment), chunk.sent_ms, "key")
+    elif (found := find_message(state, queue, query.message_id)) is not None:
         _, chunk, segment = found
-        yield FoundMessage(name, query.message_id, state_of(segment), chunk.sent_ms, "id")
-    for chunk_id, chunk, segment in islice(keyed_after(state, queue, query.text, 0), KEYED_MAX if has_key else 0):
-        yield FoundMessage(name, chunk_id + segment.first, state_of(segment), chunk.sent_ms, "key")
+        yield FoundMessage(queue.name, query.message_id, state_of(segment), chunk.sent_ms, "id")
 
 
 def _held_by(state: State, query: SearchMessages) -> Iterator[FoundMessage]:
@@ -110,6 +142,7 @@ def _held_by(state: State, query: SearchMessages) -> Iterator[FoundMessage]:
 
 def _holders(state: State, queue: records.Queue) -> HolderList:
     holders: dict[str, Holder] = {}
+    left = queue.leased
     for chunk_id, segment in islice(_timed_segments(state, queue), HOLDER_SEGMENTS if queue.leased else 0):
         if segment.token > 0:
             found = Holder(segment.consumer, 0, chunk_id + segment.first, segment.last_ms, segment.due_ms)
@@ -118,6 +151,9 @@ def _holders(state: State, queue: records.Queue) -> HolderList:
             holder.until_ms = min(holder.until_ms, found.until_ms)
             if found.since_ms < holder.since_ms:
                 holder.message_id, holder.since_ms = found.message_id, found.since_ms
+            left -= segment.count
+            if not left:
+                break  # behind the last lease lies a timer of each queue that has messages
     told = sorted(holders.values(), key=lambda holder: holder.since_ms)[:HOLDERS_MAX]
     return HolderList(told, queue.leased - sum(holder.leased for holder in told))
 

@@ -16,6 +16,7 @@ from tests.api.keys import basic, keyed_gateway, make_key
 from trimaran.api.cli.main import run
 from trimaran.api.overview import problems, queue_table
 from trimaran.api.overview.problems import WAITS_MS, queue_problems
+from trimaran.api.overview.queue_table import Queues
 from trimaran.api.overview.turns import TURN_ITEMS
 from trimaran.cluster.client.problems import Finding
 from trimaran.storage.operations.queues import ListQueues, QueueInfo
@@ -49,7 +50,8 @@ def queue(name: str, settings: QueueSettings | None = None, **counts: int) -> Qu
     ],
 )
 async def test_a_queue_in_trouble_is_found(queues: list[QueueInfo], told: list[tuple[str, str]]) -> None:
-    found = await queue_problems(queues, NOW_MS)
+    found, _ = await queue_problems(Queues(queues), NOW_MS)
+    assert [each for one in queues for each in problems.problems_of(Queues(queues), one.queue, NOW_MS)] == found
     assert [each.code for each in found] == [code for code, _ in told]
     assert all(words in each.what for each, (_, words) in zip(found, told, strict=True))
     assert all(each.remedy.endswith(".") and each.queue == queues[-1].queue for each in found)
@@ -137,14 +139,14 @@ async def test_of_many_alike_some_are_told_and_the_others_counted(
 async def test_others_are_served_while_many_problems_are_found(node: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
     count, at_once = 4 * TURN_ITEMS, list[int]()
 
-    def many(*_: object) -> Iterator[Finding]:
+    def many() -> Iterator[Finding]:
         for number in range(count):
             asyncio.get_running_loop().call_soon(at_once.clear)
             at_once.append(number)
             assert len(at_once) <= TURN_ITEMS
             yield Finding("queue-waits", "warning", str(number), "", since_ms=count - number)
 
-    monkeypatch.setattr(problems, "queue_problems", AsyncMock(side_effect=many))
+    monkeypatch.setattr(problems, "queue_problems", AsyncMock(return_value=(many(), 0)))
     answer = await ask(node, "GET", "/v1/problems")
     assert answer["problems"][0]["what"] == str(count - 1), "the one that has lasted longest"
     assert answer["more"] == {"queue-waits": count - problems.ALIKE_MAX}
@@ -179,9 +181,9 @@ async def test_who_asks_again_for_many_queues_does_not_wait_for_them(
 
 async def test_others_are_served_while_many_queues_are_looked_through() -> None:
     queues = [QueueInfo(f"q{number}", QueueSettings(), START_MS, 0, 0, 0, 0, dead=1) for number in range(10_000)]
-    looking, turns = asyncio.ensure_future(queue_problems(queues, NOW_MS)), 0
+    looking, turns = asyncio.ensure_future(queue_problems(Queues(queues), NOW_MS)), 0
     while not looking.done():
         turns += 1
         await asyncio.sleep(0)
-    assert len(looking.result()) == len(queues)
+    assert len(looking.result()[0]) == len(queues)
     assert turns >= 100

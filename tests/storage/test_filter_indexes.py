@@ -3,17 +3,16 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
 from typing import Any
 
 import msgspec
 import pytest
 
+from tests.storage.counted import Counted
 from tests.storage.harness import tick
 from tests.storage.life import check_records
 from trimaran.storage import limits, machine, records
 from trimaran.storage.block import encode_block
-from trimaran.storage.database.memory_store import MemoryStore
 from trimaran.storage.filters.budget import Budget
 from trimaran.storage.filters.indexer import Indexer
 from trimaran.storage.operations import refusals
@@ -35,35 +34,6 @@ from trimaran.storage.work import bitmaps
 RED, BLUE = b"\x81\xa1a\x81\xa6colour\xa3red", b"\x81\xa1a\x81\xa6colour\xa4blue"
 WANTED = '{"colour": ["red"]}'
 READS = ("get", "first", "floor", "scan", "read")
-
-
-class Counted(MemoryStore):
-    """A store that counts what is read of the state."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.reads = Counter[str]()
-
-    def get(self, key: bytes) -> bytes | None:
-        self.reads["get"] += 1
-        return super().get(key)
-
-    def first(self, prefix: bytes, start: bytes = b"") -> tuple[bytes, bytes] | None:
-        self.reads["first"] += 1
-        return super().first(prefix, start)
-
-    def floor(self, prefix: bytes, end: bytes) -> tuple[bytes, bytes] | None:
-        self.reads["floor"] += 1
-        return super().floor(prefix, end)
-
-    def scan(self, prefix: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
-        for found in super().scan(prefix, start):
-            self.reads["scan"] += 1
-            yield found
-
-    def read(self, index: int, offset: int, size: int) -> bytes:
-        self.reads["read"] += 1
-        return super().read(index, offset, size)
 
 
 class Shard:

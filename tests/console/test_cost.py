@@ -1,0 +1,127 @@
+"""Pages stay quick with many queues: their work is counted, in the store and in the gateway."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import AsyncIterator
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+
+from tests.api.asking import ask, send
+from tests.api.fake_client import FakeClient, Gateway, gateway
+from tests.api.keys import basic, make_key
+from tests.api.recorded import Recorded
+from tests.console.visitor import Visitor
+from tests.storage.counted import Counted
+from trimaran.api.overview import flow_history, problems, queue_table
+from trimaran.api.overview.queue_table import Queues
+from trimaran.storage.operations.queues import ListQueues, PutQueue, QueueInfo
+from trimaran.storage.operations.search import ListHolders, SearchMessages
+from trimaran.storage.queries import search
+from trimaran.storage.queries.answer import answer
+from trimaran.storage.settings import QueueSettings
+
+QUEUES = 40
+
+
+@pytest.fixture
+async def node() -> AsyncIterator[Gateway]:
+    """A gateway with empty queues, whose store counts what is read."""
+    client = FakeClient()
+    client.store = Counted()
+    for number in range(QUEUES):
+        client._apply(PutQueue(f"q{number:02}", QueueSettings()))
+    async with gateway(client) as opened:
+        yield opened
+
+
+def reads(node: Gateway, query: Any) -> int:
+    store = node.client.store
+    assert isinstance(store, Counted)
+    store.reads.clear()
+    answer(store, query)
+    return store.reads.total()
+
+
+async def test_queues_that_have_nothing_to_tell_are_not_read(node: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
+    await ask(node, "POST", "/v1/queues/q07/messages", {"body": "x", "key": "k"})
+    await ask(node, "POST", "/v1/queues/q07/receive", {})
+    assert reads(node, SearchMessages("9", "id", 9)) <= 3
+    for number in range(QUEUES):
+        await send(node, f"q{number:02}", "x")
+    assert reads(node, SearchMessages("k", "key")) <= 6
+    assert reads(node, SearchMessages("q07/1", "id", 1, "q07")) <= 3
+    assert reads(node, SearchMessages("9", "id", 9)) <= QUEUES + 1
+    assert reads(node, ListHolders("q07")) <= 6
+    assert reads(node, ListQueues(patterns=["q20*"])) <= 3
+    monkeypatch.setattr(search, "QUEUES_LOOKED_AT", 10)
+    for message_id in (1, 9):
+        assert reads(node, SearchMessages("x", "id", message_id, patterns=["none"])) <= 11, "one look is short"
+
+
+async def test_a_search_that_skips_queues_misses_nothing(node: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
+    chance, texts, sent = random.Random(1), ["a", "b", "ab", "zz"], []
+    for number in chance.sample(range(QUEUES), QUEUES // 2):
+        name, keys = f"q{number:02}", chance.choices(texts, k=chance.randint(1, 4))
+        await ask(node, "POST", f"/v1/queues/{name}/messages", {"messages": [{"body": "x", "key": k} for k in keys]})
+        await send(node, name, "x", "x")
+        if number % 5:
+            sent += [(name, message_id, key) for message_id, key in enumerate([*keys, "", ""], 1)]
+        else:
+            await ask(node, "POST", f"/v1/queues/{name}/purge")
+    for looked_at in (1, 200):
+        monkeypatch.setattr(search, "QUEUES_LOOKED_AT", looked_at)
+        for text in (*texts, "c", "1", "4", "6", "7"):
+            found = (await ask(node, "GET", f"/v1/search?text={text}"))["messages"]
+            wanted = sorted((name, message_id) for name, message_id, key in sent if text in (key, str(message_id)))
+            assert [(each["queue"], each["message_id"]) for each in found] == wanted
+
+
+async def test_pages_go_through_all_queues_only_for_what_they_show(
+    recorded: Recorded, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    count, touched = queue_table.MANY, list[str]()
+
+    class Watched(QueueInfo, frozen=True):
+        def __getattribute__(self, name: str) -> Any:
+            touched.append(name)
+            return super().__getattribute__(name)
+
+    await recorded.step(sent=1)
+    waiting = [Watched(f"q{each:04}", QueueSettings(), 1, 1, 0, 0, 1, oldest_ms=count - each) for each in range(count)]
+    recorded.node.tables.offer(Queues(waiting))
+    monkeypatch.setattr(queue_table, "REST", 1_000_000)
+    monkeypatch.setattr(flow_history, "_SUMS", None)  # those of all queues are only for sorting by them
+    monkeypatch.setattr(problems, "_waiting", worded := Mock(wraps=problems._waiting))
+    for path in ("/queues", "/queues?name=q1&down=1", "/queues/jobs", "/dead-letters", "/search?text=q"):
+        touched.clear()
+        assert (await Visitor(recorded.node).look(path)).status == 200
+        assert len(touched) < count, path
+    found = await ask(recorded.node, "GET", "/v1/problems")
+    assert found["problems"][0]["queue"] == waiting[-1].queue
+    assert (worded.call_count, found["more"]) == (problems.ALIKE_MAX, {"queue-waits": count - problems.ALIKE_MAX})
+
+
+async def test_the_order_by_rates_that_is_kept_follows_each_sample_and_direction(recorded: Recorded) -> None:
+    async def first(sort: str) -> str:
+        page = await Visitor(recorded.node).look(f"/queues?sort={sort}&down=1")
+        return min(("jobs", "mails"), key=page.text.index)
+
+    await ask(recorded.node, "PUT", "/v1/queues/mails", {})
+    await recorded.step(sent=2, acked=1)
+    assert await first("in") == "jobs"
+    await send(recorded.node, "mails", "x", "x", "x")
+    await recorded.step()
+    assert (await first("in"), await first("out")) == ("mails", "jobs")
+
+
+async def test_tenants_do_not_push_out_the_table_of_all_queues(
+    recorded: Recorded, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(queue_table, "TABLES_MAX", 2)
+    for number, pattern in enumerate(("*", "a*", "b*")):
+        make_key(recorded.node, key := f"TRI{number:017}", "secret", "producer" if number else "admin", pattern)
+        await ask(recorded.node, "GET", "/v1/problems", Authorization=basic(key, "secret"))
+    assert list(recorded.node.tables) == [(), ("b*",)]
