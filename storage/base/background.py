@@ -43,8 +43,12 @@ class Pace(NamedTuple):
 
     bytes_per_s: float
     share: float
-    clock: Callable[[], float] = time.monotonic
-    """Measures how long the task has worked. By default its waits count, so that it yields to a busy machine."""
+    counts_waits: bool = True
+    """Whether waits for the disk and the interpreter count as work, so that the task yields to a busy machine."""
+
+    def clock(self) -> float:
+        """Read the clock by which work is measured, in the task's thread."""
+        return time.monotonic() if self.counts_waits else time.thread_time()
 
 
 FULL = Pace(inf, 1.0)

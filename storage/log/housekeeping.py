@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from math import inf
-from time import monotonic, thread_time
+from time import monotonic
 
 from trimaran.storage.base.background import BackgroundTask, Pace
 from trimaran.storage.log.living import Living
@@ -89,7 +89,7 @@ class Housekeeping:
                 if self._round is None or self._round.ended_s is not None:
                     self._round = _Round(self._living.index, monotonic())
                 share = SHARE_SHORT if is_short else SHARE_GAINING if self._has_gained else SHARE_LOOKING
-                self._moving = (BackgroundTask("log-move", found.run, Pace(inf, share, thread_time)), found)
+                self._moving = (BackgroundTask("log-move", found.run, Pace(inf, share, counts_waits=False)), found)
 
     def _finish(self, move: Move) -> None:
         assert self._round is not None

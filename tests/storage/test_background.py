@@ -17,6 +17,7 @@ class Clock:
         self.now_s = 1000.0
         self.waits: list[float] = []
         monkeypatch.setattr(background.time, "monotonic", lambda: self.now_s)
+        monkeypatch.setattr(background.time, "thread_time", lambda: self.now_s / 10)  # the rest of a step is waiting
         real = threading.Event.wait
         # Without a timeout it is a thread that waits for another to have started.
         fake = lambda event, timeout=None: real(event) if timeout is None else self.wait(timeout)  # noqa: E731
@@ -35,6 +36,7 @@ class Clock:
         (Pace(1000, 1.0), 0.0, 50, 0.05),
         (Pace(1e9, 0.1), 0.01, 50, 0.09),
         (Pace(1e9, 0.5), 0.01, 50, 0.01),
+        (Pace(1e9, 0.1, counts_waits=False), 0.01, 50, 0.009),
     ],
 )
 def test_work_keeps_to_its_pace(

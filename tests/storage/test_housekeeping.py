@@ -62,7 +62,7 @@ def backlog(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Backlog
     backlog = Backlog(tmp_path)
     monkeypatch.setattr(housekeeping, "MOVE_BYTES_MIN", 0)
     monkeypatch.setattr(housekeeping, "monotonic", lambda: backlog.now_s)
-    monkeypatch.setattr(housekeeping, "Pace", lambda *_: FULL)
+    monkeypatch.setattr(housekeeping, "Pace", lambda *_, **__: FULL)
     monkeypatch.setattr(moving, "LOOKS_MAX", 3)
     backlog.fill()
     assert backlog.settle(0)
@@ -88,7 +88,7 @@ def test_a_thin_file_is_found_among_more_than_one_move_looks_at(backlog: Backlog
 
 def test_moves_hurry_as_long_as_they_gain(backlog: Backlog, monkeypatch: pytest.MonkeyPatch) -> None:
     shares: list[float] = []
-    monkeypatch.setattr(housekeeping, "Pace", lambda _, share, __: shares.append(share) or FULL)
+    monkeypatch.setattr(housekeeping, "Pace", lambda _, share, **__: shares.append(share) or FULL)
     backlog.consume(ENTRIES)
     backlog.settle(3600)
     assert shares[-1] > shares[0]
