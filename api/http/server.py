@@ -180,7 +180,7 @@ class _Connection(RequestHandler):
     async def _take_shortcut(self, shortcut: Shortcut, body: bytes) -> None:
         """Serve a request on the hot path, and count it as `api.http.meter.measure` counts all others."""
         guard, begun_s, status = self._guard, time.monotonic(), ABANDONED
-        self._request_in_progress = self._keepalive = True
+        self._request_in_progress = True
         try:
             if passes.is_late():
                 await passes.next()
@@ -201,6 +201,9 @@ class _Connection(RequestHandler):
             elif self.transport is not None and not self.transport.is_closing():
                 self.transport.write(whole_answer(shortcut, encoded))
                 self.hold.end()
+        except Exception as error:  # one that ended the task would end the gateway
+            _log.error("an answer could not be sent", exc_info=error)
+            self.force_close()
         finally:
             guard.meter.answered(shortcut.route, status, time.monotonic() - begun_s)
             self._leave_hot_path()
@@ -223,8 +226,6 @@ class _Connection(RequestHandler):
         if self.transport is None:
             return
         self._next_keepalive_close_time = self._loop.time() + self._keepalive_timeout
-        if self._keepalive_handle is None:
-            self._keepalive_handle = self._loop.call_at(self._next_keepalive_close_time, self._process_keepalive)
         if self._next:
             data, self._next = self._next, b""
             self.transport.resume_reading()

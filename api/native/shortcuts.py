@@ -9,6 +9,7 @@ from collections.abc import Awaitable
 from functools import partial
 
 from aiohttp import web
+from multidict import CIMultiDict, CIMultiDictProxy
 
 from trimaran.api.access.authentication import GRANT
 from trimaran.api.http.drain import DRAIN
@@ -19,6 +20,7 @@ from trimaran.api.native import receive, send, settle
 from trimaran.api.native.submit import CLIENT, Asker
 from trimaran.api.native.tracing import TRACEPARENT
 
+_NO_HEADERS = CIMultiDictProxy(CIMultiDict[str]())
 _OF_ONE_REQUEST = ("Idempotency-Key", TRACEPARENT, "ce-specversion")
 """Headers that say something about this very request or its messages."""
 
@@ -27,7 +29,9 @@ class _Shortcut:
     status = 200
 
     def __init__(self, request: web.Request) -> None:
-        self.message, self.route, self.media_type = request._message, route_of(request), answer_type(request)
+        # An answer needs no headers of its request, and a hundred short ones would take 25 KiB.
+        self.message = request._message._replace(headers=_NO_HEADERS, raw_headers=())
+        self.route, self.media_type = route_of(request), answer_type(request)
         self._queue, self._form, self._asker = queue_name(request), media_type(request), Asker(request)
         self._client, self._drain = request.app[CLIENT], request.app[DRAIN]
         self._access_index, self.party = request[GRANT].access_index, request[GRANT].owner

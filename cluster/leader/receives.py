@@ -21,8 +21,8 @@ from trimaran.storage.queries.queues import Takeable, takeable
 from trimaran.storage.queries.shard import is_key_remembered, is_remembered
 
 LONG_WAIT_MS, GRAIN_S = 10_000, 0.1
-"""Waits from this length on end at whole multiples of the grain, a hundredth later at most. Each empty answer needs a
-round of heartbeats, and those that end together share one."""
+"""Waits from this length on end at whole multiples of the grain, a hundredth later at most. Those that end together
+share a tick, and a frame."""
 
 
 class Receives:

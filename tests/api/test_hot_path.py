@@ -8,10 +8,14 @@ from collections.abc import AsyncIterator
 from functools import partial
 
 import pytest
+from botocore.auth import SigV4Auth
+from botocore.awsrequest import AWSRequest
+from botocore.credentials import Credentials
 
 from tests.api.asking import ask, send
 from tests.api.fake_client import Gateway, gateway, unknown
 from tests.api.keys import basic, keyed_gateway, make_key
+from tests.api.test_hot_path_fuzzed import EVENT, Wire, parsed
 from tests.api.test_server import PATIENCE_S, connected, until_closed
 from trimaran.api.access import authentication
 from trimaran.api.access.request_rates import Throttle
@@ -199,6 +203,14 @@ async def test_a_key_that_was_revoked_is_refused_though_its_head_is_known(locked
     assert await statuses(locked, asked) == [401]
 
 
+async def test_a_signature_is_good_for_one_body_only(locked: Gateway) -> None:
+    signed = AWSRequest("POST", "http://localhost/v1/queues/jobs/messages", data=b'{"body":"x"}')
+    signed.headers["Content-Type"] = "application/json"
+    SigV4Auth(Credentials(OTHER, "secret"), "trimaran", "local").add_auth(signed)
+    asked = SEND(*(f"{name}: {signed.headers[name]}" for name in ("X-Amz-Date", "Authorization")))
+    assert await statuses(locked, asked, asked, asked.replace(b'"x"', b'"y"')) == [201, 201, 401]
+
+
 async def test_the_first_key_locks_out_even_who_waited_while_it_was_made() -> None:
     waits = request("/v1/queues/jobs/receive", b'{"wait_ms":20000}')
     async with keyed_gateway() as node, connected(node.port) as streams:
@@ -238,6 +250,31 @@ async def test_a_connection_that_never_left_the_hot_path_ends_when_it_is_idle(no
         await ask(node, "GET", "/healthz")  # by now the connection waits for its first request
         await Talk(*streams).ask(SEND())
         assert await until_closed(streams[0]) == b""
+
+
+@pytest.mark.parametrize("header", ["Idempotency-Key: k", f"traceparent: 00-{'1' * 32}-{'2' * 16}-01", EVENT])
+async def test_a_head_that_speaks_of_one_request_is_not_kept(node: Gateway, header: str) -> None:
+    assert await statuses(node, SEND(header), SEND(header)) == [201, 201]
+    assert known(node) == 0
+
+
+async def test_who_reads_no_answers_is_left_to_aiohttp_which_waits_for_that(node: Gateway) -> None:
+    wire = Wire(node, "127.0.0.1")
+    await wire.say([SEND()])
+    before = parsed(node)
+    await wire.say([SEND()])
+    assert parsed(node) == before
+    wire.protocol.pause_writing()
+    await wire.say([SEND()])
+    assert parsed(node) == before + 1
+    wire.close()
+
+
+async def test_a_mistake_in_answering_ends_the_connection(node: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
+    wire = Wire(node, "127.0.0.1")
+    await wire.say([SEND()])
+    monkeypatch.setattr("trimaran.api.http.server.whole_answer", None)
+    assert await wire.say([SEND()]) == ([b""], True)
 
 
 async def test_bodies_of_any_length_share_a_shortcut(node: Gateway) -> None:

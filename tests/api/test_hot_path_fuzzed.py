@@ -33,12 +33,13 @@ WISHES: dict[str, list[object]] = {
     "receive": [{}, {"max": 9}, {"max": 0}, {"body_json": True}, {"filter": {"a": [1]}}, {"filter": 5}],
     "ack": [{"receipts": [receipt(number, TOKEN) for number in range(1, 9)]}, {"receipts": ["none"]}, {}],
 }
+EVENT = "ce-specversion: 1.0\r\nce-id: 1\r\nce-source: s\r\nce-type: t"
 HEADERS = (
     *("Content-Length: 3", "content-length: 0", "Transfer-Encoding: chunked", "Content-Encoding: gzip", " folded"),
     *("Connection: close", "Expect: 100-continue", "Upgrade: websocket", "X-Said: Content-Length: 2"),
     *("Idempotency-Key: k", f"Accept: {MSGPACK}", "Origin: http://far", "X-Forwarded-For: 10.0.0.1"),
     f"traceparent: 00-{'1' * 32}-{'2' * 16}-01",
-    "ce-specversion: 1.0\r\nce-id: 1\r\nce-source: s\r\nce-type: t",
+    EVENT,
 )
 
 
@@ -48,7 +49,7 @@ class Wire(asyncio.Transport):
     def __init__(self, node: Gateway, remote: str) -> None:
         super().__init__({"peername": (remote, 1)})
         self._written, self._is_closed = b"", False
-        self._protocol = node.connect(self)
+        self.protocol = node.connect(self)
 
     async def say(self, pieces: list[bytes]) -> tuple[list[bytes], bool]:
         """Return the lines of the answers, sorted and without dates, and whether the connection has ended."""
@@ -56,7 +57,7 @@ class Wire(asyncio.Transport):
         await asyncio.sleep(0)
         for piece in pieces:
             if not self._is_closed:
-                self._protocol.data_received(piece)
+                self.protocol.data_received(piece)
             for _ in range(PASSES):
                 await asyncio.sleep(0)
         return sorted(re.sub(rb"Date: .*\n", b"", self._written).split(b"\r\n")), self._is_closed
@@ -70,7 +71,7 @@ class Wire(asyncio.Transport):
     def close(self) -> None:
         if not self._is_closed:
             self._is_closed = True
-            asyncio.get_running_loop().call_soon(self._protocol.connection_lost, None)
+            asyncio.get_running_loop().call_soon(self.protocol.connection_lost, None)
 
     def is_closing(self) -> bool:
         return self._is_closed
@@ -130,7 +131,7 @@ async def test_the_hot_path_never_disagrees_with_the_parser(seed: int, monkeypat
             other.close()
         assert hot.client.asked == usual.client.asked
         assert list(hot.client.store.scan(b"")) == list(usual.client.store.scan(b""))
-        assert parsed(hot) < parsed(usual) - CONNECTIONS, "the hot path was hardly taken"
+        assert parsed(hot) < parsed(usual) - REQUESTS, "the hot path was hardly taken"
 
 
 def parsed(node: Gateway) -> int:
