@@ -246,11 +246,7 @@ class Shard:
         if self._closed:
             return
         try:
-            if time.monotonic() < self._wakeup_s and (due_s := self._lifecycle.short_tick()) > time.monotonic():
-                if due_s < self._wakeup_s:
-                    self._wake_at(due_s)
-                if self._replica.engine.is_leader and self._replica.has_work:  # it is a majority by itself
-                    self._work_soon()
+            if self._short_tick():
                 return
             change = self._lifecycle.tick()
         except StorageFailure as error:
@@ -263,7 +259,26 @@ class Shard:
         leader = self._gateways.after_tick().leader
         if leader not in (None, self._config.node) and self._stopping is not None and not self._stopping.done():
             self._stopping.set_result(None)
-        self._wake_at(min(self._lifecycle.next_wakeup(), self._gateways.next_wakeup()))
+        if not self._scheduled:  # else this tick has asked for the next, which must stay a whole one
+            self._wake_at(min(self._lifecycle.next_wakeup(), self._gateways.next_wakeup()))
+
+    def _short_tick(self) -> bool:
+        """Have a short tick, unless a whole one is due. Returns whether that is all for this pass of the loop.
+
+        After a slow one the sockets are read first: a whole tick would miss those whose messages wait there. Only
+        damage cannot wait.
+        """
+        begun_s = time.monotonic()
+        if begun_s >= self._wakeup_s:
+            return False
+        due_s = self._lifecycle.short_tick()
+        if due_s == -inf or due_s <= time.monotonic() < begun_s + self._tuning.put_off_s:
+            return False
+        if due_s < self._wakeup_s:
+            self._wake_at(due_s)
+        if self._replica.engine.is_leader and self._replica.has_work:  # it is a majority by itself
+            self._work_soon()
+        return True
 
     def _deliver(self, node: str, message: Message) -> None:
         """Hand a message to the replica. If it changes nothing durable it needs no tick, but may make one due earlier.

@@ -212,7 +212,7 @@ class Lifecycle:
         return wakeup_s if self._cure is None else min(wakeup_s, self._cure.next_s)
 
     def short_tick(self) -> float:
-        """See `Replica.short_tick`. Damage is left to the whole tick that is due at once then."""
+        """See `Replica.short_tick`. -inf: there may be damage, and a whole tick must follow before anything else."""
         if isinstance(self.replica, Replica) and not self._inbox and self._suspicion is None and self._note is None:
             try:
                 return self.replica.short_tick()
