@@ -84,6 +84,8 @@ class Result(NamedTuple):
     applied: list[Applied]
     more_ready: set[str]
     ended: dict[str, list[range]]
+    timer_ms: float
+    """Time at which the first of the timers is due that the entry has set; inf: it has set none."""
 
 
 def apply(state: State, index: int, entry: bytes | memoryview) -> Result:
@@ -97,7 +99,7 @@ def apply(state: State, index: int, entry: bytes | memoryview) -> Result:
     if work.keys:
         retries.finish(work)
     work.finish()
-    return Result(applied, work.more_ready, work.ended)
+    return Result(applied, work.more_ready, work.ended, work.timer_ms)
 
 
 def _fresh(work: UnitOfWork, item: Item) -> tuple[Outcome, bytes]:

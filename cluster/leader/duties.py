@@ -47,6 +47,11 @@ class Duties:
         """Take note that an entry was applied."""
         self._next_ms = None
 
+    def timer_set(self, due_ms: float) -> None:
+        """Take note of a new timer, without asking the state. While timers run, it is asked when they are done."""
+        if self._next_ms is not None and due_ms < self._next_ms and not self._running_timers:
+            self._next_ms = due_ms
+
     def give_up(self, nack: Nack) -> None:
         """Have garbled messages given up. If this leader goes before, the next meets them when their lease ends."""
         _log.error(

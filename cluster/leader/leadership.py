@@ -145,8 +145,8 @@ class Leadership:
         """Whether all entries that are not applied yet only move messages, so that short ticks may apply them."""
         return self._engine.last_index - self._engine.applied_index == len(self._flowing)
 
-    def find_new_timers(self) -> None:
-        """Look up the duties again: moving messages sets timers, for which short ticks do not look."""
+    def review_duties(self) -> None:
+        """Look up the duties again: short ticks note new timers, but not what else moving messages has changed."""
         if self._looked_index != self._engine.applied_index:
             self._looked_index = self._engine.applied_index
             self._duties.changed()
@@ -246,6 +246,7 @@ class Leadership:
             self._reads.ask_all(self.endings.ended(result.ended))
         if index not in self._flowing or self._indexing.is_due:
             self._duties.changed()
+        self._duties.timer_set(result.timer_ms)
         self._flowing.discard(index)
         proposal = self._proposals.pop(index, None)
         if not self._proposals:

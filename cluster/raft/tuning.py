@@ -49,7 +49,7 @@ class Tuning:
     replica a tick and a sync, however little is in it."""
 
     put_off_s: float = 0.01
-    """Time for which short ticks put off all but entries: timers, reports, and at followers the applying."""
+    """Time for which short ticks put off all but entries and timers: reports, and at followers the applying."""
 
     batch_bytes: int = 128 * 1024
     """Payload in one message; a larger entry is sent in parts. Replicas hear each other by whole messages, so no link

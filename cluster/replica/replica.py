@@ -354,7 +354,7 @@ class Replica:
         if not self.clock.anchored:
             self._steer(now_s)
         leadership.make_way(now_s)
-        leadership.find_new_timers()
+        leadership.review_duties()
         if self._is_serving:
             leadership.propose(now_s)
             mark = self.scrub.due(self.clock.now_ms(), now_s)

@@ -78,6 +78,7 @@ class OpenChunk:
                 work.state.delete(keys.chunk_timer_key(due_ms, queue.number, self.id))
             for due_ms in sorted(after.dues - before.dues):
                 work.state.put(keys.chunk_timer_key(due_ms, queue.number, self.id), PRESENT)
+                work.timer_ms = min(work.timer_ms, due_ms)
         if record.matches is not None:
             self._mark_matches()
         if self.segments:

@@ -8,6 +8,7 @@ histories, groups and sessions.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from math import inf
 from typing import NamedTuple
 
 import msgspec
@@ -67,6 +68,8 @@ class UnitOfWork:
         """Queues in which messages became ready, or a place for them among the leased ones."""
         self.ended: dict[str, list[range]] = {}
         """Ids of messages that have gone, or were given up, by queue. What is taken back is there again."""
+        self.timer_ms = inf
+        """Time at which the first of the timers is due that the entry has set."""
         self.sessions: dict[int, OpenSession] = {}
         self.keys: dict[str, OpenKeys] = {}
         """The memory of Idempotency-Keys, by access key."""
@@ -149,6 +152,7 @@ class UnitOfWork:
     def set_timer(self, due_ms: int, kind: bytes, subject: bytes) -> None:
         """Have something done at `due_ms`. See `storage.rules.timers`."""
         self.state.put(keys.timer_key(due_ms, kind, subject), PRESENT)
+        self.timer_ms = min(self.timer_ms, due_ms)
 
     def cancel_timer(self, due_ms: int, kind: bytes, subject: bytes) -> None:
         """Take a timer back."""

@@ -13,7 +13,7 @@ from trimaran.storage.operations.queues import PutQueue
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.send import Send, Sent
 from trimaran.storage.options import Options, Run
-from trimaran.storage.settings import QueueSettings
+from trimaran.storage.settings import QueueSettings, Rate
 
 BLOCK = encode_block([(b"x", b"")])
 
@@ -92,3 +92,24 @@ def test_indexing_for_a_filter_is_not_put_off(trio: Trio) -> None:
     trio.ask(Send("jobs", 1), BLOCK)
     short_round(trio)
     assert engine.last_index == engine.applied_index + 1, "a step of indexing is under way"
+
+
+def test_what_is_held_for_nobody_is_there_for_the_very_next_receive(trio: Trio) -> None:
+    trio.do(PutQueue("unheld", QueueSettings(lease_ms=0)))
+    trio.do(Send("unheld", 1), BLOCK)
+    for token in (5, 6):
+        trio.now_s += 0.001
+        seq = trio.ask(Receive("unheld", 1, 0, token, 0))
+        for _ in range(3):
+            if short_round(trio) <= 0:
+                trio.replicas[trio.leader].tick()
+        received = trio.answer(seq)
+        assert isinstance(received, Received)
+        assert received.deliveries
+
+
+def test_a_fast_rate_of_a_group_is_not_slowed_to_that_of_whole_ticks(trio: Trio) -> None:
+    trio.do(PutQueue("paced", QueueSettings(group_rate=Rate(500, burst=1))))
+    trio.do(Send("paced", 2, [Run(2, Options(group="g"))]), encode_block([(b"x", b"")] * 2))
+    trio.ask(Receive("paced", 1, 0, 5))
+    assert short_round(trio) == pytest.approx(1 / 500)
