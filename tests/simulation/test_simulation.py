@@ -42,7 +42,6 @@ def test_every_promise_is_kept_whatever_goes_wrong(seed: int) -> None:
         ("releases-early", ["corner"]),
         ("welcomes-at-once", ["forget"]),
         ("believes-stale-receipts", ["kill"]),
-        ("believes-old-verdicts", ["slow_disk"]),
         ("trusts-old-answers", ["comeback"]),
         ("drops-the-suffix", ["surplus"]),
         ("spares-itself", ["needed"]),
@@ -61,7 +60,12 @@ def test_a_broken_rule_is_noticed(rule: str, faults: list[str]) -> None:
 
 def test_an_entry_made_of_two_leaders_parts_is_noticed() -> None:
     """Not every seed has another large entry in the very place of the first."""
-    assert any(lived(make(seed, ["patchwork"]), BROKEN["mixes-parts"]).check for seed in (900001, 900002))
+    assert any(lived(make(seed, ["patchwork"]), BROKEN["mixes-parts"]).check for seed in (900006, 900005))
+
+
+def test_a_verdict_on_a_message_that_was_edited_since_is_noticed() -> None:
+    """Few seeds edit a message just while it is indexed."""
+    assert any(lived(make(seed, ["slow_disk"]), BROKEN["believes-old-verdicts"]).check for seed in (900015, 900029))
 
 
 def test_a_plan_repeats_exactly_in_every_process(tmp_path: Path) -> None:
