@@ -310,14 +310,13 @@ async def idempotency(request: web.Request, key: str, owner: str) -> tuple[bytes
     scope = f"{request.method} {request.path}\n".encode()
     named = hashlib.blake2b(owner.encode() + scope + key.encode(), digest_size=16).digest()
     event = [f"{name.lower()}: {value}\n" for name, value in request.headers.items() if name.lower().startswith("ce-")]
-    whole = scope + "".join(sorted(event)).encode(errors="surrogateescape") + await read_bytes(request)
-    if len(whole) > AT_ONCE_BYTES:
-        return named, await asyncio.to_thread(_digest, whole)
-    return named, _digest(whole)
-
-
-def _digest(data: bytes) -> bytes:
-    return hashlib.blake2b(data, digest_size=16).digest()
+    whole = hashlib.blake2b(scope + "".join(sorted(event)).encode(errors="surrogateescape"), digest_size=16)
+    body = await read_bytes(request)
+    if len(body) > AT_ONCE_BYTES:
+        await asyncio.to_thread(whole.update, body)
+    else:
+        whole.update(body)
+    return named, whole.digest()
 
 
 def wants_msgpack(request: web.Request) -> bool:
