@@ -292,7 +292,8 @@ class Replica:
             self._read_inbox()
             self._commit()
             return due_s
-        if not (self._is_serving and leadership.only_flows):
+        # A leader without room hands over before it refuses anything, and that takes a whole tick.
+        if not (self._is_serving and leadership.only_flows and self._disk_space.is_here):
             return now_s
         self._store.begin()
         engine.commit()

@@ -6,6 +6,7 @@ import pytest
 
 from tests.cluster.trio import Trio
 from tests.storage.test_access import ADMIN
+from trimaran.cluster.leader.disk_space import NEWS_S
 from trimaran.cluster.replica.replica import Replica
 from trimaran.storage.block import encode_block
 from trimaran.storage.operations.access_keys import CreateAccessKey
@@ -66,6 +67,16 @@ def test_followers_put_off_no_more_than_one_whole_tick_applies(trio: Trio) -> No
 def test_a_change_of_keys_is_applied_by_a_whole_tick_which_tells_the_gateways(trio: Trio) -> None:
     seq = trio.ask(CreateAccessKey(ADMIN, b"sealed", ["admin"], ["*"]))
     assert short_round(trio) == 0
+    assert trio.answer(seq) is None
+
+
+def test_a_full_leader_refuses_nothing_before_a_whole_tick_could_hand_over(trio: Trio) -> None:
+    leader = trio.replicas[trio.leader]
+    trio.fill(trio.leader)
+    trio.run(0.15)
+    seq = trio.ask(Send("jobs", 1), BLOCK)
+    trio.now_s += NEWS_S
+    leader.short_tick()
     assert trio.answer(seq) is None
 
 
