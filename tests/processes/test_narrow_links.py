@@ -26,14 +26,20 @@ async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
     links: list[SlowLink] = []
     async with Cluster(tmp_path) as cluster:
         try:
-            await cluster.ok("n1", "PUT", "/v1/queues/q", {})
+            moved: dict[str, str] = {}
             for name, node in cluster.nodes.items():
                 host, _, port = node.raft.rpartition(":")
                 links.append(SlowLink(host, int(port), random.Random(name), 0.0, BYTES_PER_S))
                 address = f"{host}:{await links[-1].start(host)}"
                 await cluster.ok("n1", "PATCH", f"/v1/cluster/members/{name}", {"address": address})
+                moved[name] = address
+            # Who finds a node not started yet tries every other address that it knows of, so it must know none.
+            await cluster.ok("n1", "PUT", "/v1/queues/q", {})  # its frame says that the last move is committed
+            await cluster.same_digest()
             for node in cluster.nodes.values():
                 node.kill()
+                peers = moved | {node.name: node.raft}
+                node.argv[node.argv.index("--peers") + 1] = ",".join(map("=".join, peers.items()))
             for node in cluster.nodes.values():
                 node.start()
             await cluster.ready(*cluster.nodes)
