@@ -94,7 +94,9 @@ async def test_messages_of_one_span_share_a_wait_and_odd_parents_have_none() -> 
 
 
 @pytest.mark.parametrize(("percent", "spans"), [(0, 0), (100, 5)])
-async def test_a_share_of_requests_without_a_trace_is_traced_familiar_or_not(percent: int, spans: int) -> None:
+async def test_a_share_of_requests_without_a_trace_is_traced_however_often_its_head_comes(
+    percent: int, spans: int
+) -> None:
     async with traced(percent) as (node, recorded):
         for _ in range(5):
             await ask(node, "GET", "/v1/queues/orders")
