@@ -265,8 +265,8 @@ class Shard:
     def _short_tick(self) -> bool:
         """Have a short tick, unless a whole one is due. Returns whether that is all for this pass of the loop.
 
-        After a slow one the sockets are read first: a whole tick would miss those whose messages wait there. Only
-        damage cannot wait.
+        After a slow one the sockets are read first: else a whole tick would take replicas for silent whose answers
+        wait there. Only damage cannot wait.
         """
         begun_s = time.monotonic()
         if begun_s >= self._wakeup_s:
