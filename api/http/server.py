@@ -40,6 +40,8 @@ LAST_WORD_S = 1.0
 """How long somebody has to hear why the connection ends."""
 KERNEL_BYTES = 64 * 1024
 """Of an answer that is not read, the kernel keeps this much and what is on its way; it would take megabytes."""
+_TCP_NOTSENT_LOWAT = getattr(socket, "TCP_NOTSENT_LOWAT", 25)
+"""Linux's number for that limit. A Python that was built to run on old systems too, as conda's is, lacks the name."""
 READ_BUFFER_BYTES = 64 * 1024
 """Of a body that nobody reads yet, twice as much is taken from the kernel, and what came with it."""
 
@@ -141,7 +143,7 @@ class _Connection(RequestHandler):
         super().connection_made(transport)
         self._encrypted = transport.get_extra_info("sslcontext") is not None
         if (connection := transport.get_extra_info("socket")) is not None:
-            connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, KERNEL_BYTES)
+            connection.setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, KERNEL_BYTES)
         self._guard.clients.add(self)
         self._head = self._loop.call_later(self._head_s, self.force_close)
 

@@ -3,8 +3,8 @@
 What is kept beside a body is `storage.properties`.
 """
 
-from __future__ import annotations
-
+# Annotations are not postponed here: from Python 3.14 on, a TypedDict that inherits them would look for their names in
+# its own module.
 import base64
 from collections.abc import Mapping
 from contextlib import suppress

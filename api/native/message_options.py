@@ -1,7 +1,7 @@
 """Options of a message: when it is due, its group, priority, key, and so on."""
 
-from __future__ import annotations
-
+# Annotations are not postponed here: from Python 3.14 on, a TypedDict that inherits them would look for their names in
+# its own module.
 from collections.abc import Iterable, Sequence
 from functools import lru_cache
 from itertools import groupby
