@@ -1,8 +1,8 @@
 """The hot path: a request whose head has come before is served without parser, router and middlewares.
 
 Producers and consumers ask for the same things again and again, and the heads of their requests are the same bytes but
-for the length. So aiohttp reads a head once, and what it means is kept as a *shortcut*. Nothing is parsed here: bytes
-that are not exactly one request with a known head go to aiohttp as they are.
+for the length and the Idempotency-Key. So aiohttp reads a head once, and what it means is kept as a *shortcut*. Nothing
+else is parsed here: bytes that are not exactly one request with a known head go to aiohttp as they are.
 """
 
 from __future__ import annotations
@@ -27,8 +27,9 @@ HEAD_BYTES_MAX = 1024
 """A longer head is not worth keeping."""
 
 _LENGTH = re.compile(rb"\r\n[Cc]ontent-[Ll]ength: (0|[1-9][0-9]{0,3})\r\n")
-_Key = tuple[str, bytes, bytes]
-"""The client's address, and what stands in a head before and after the body's length."""
+_KEY = re.compile(rb"\r\n[Ii]dempotency-[Kk]ey: ([!#-~]{1,255})\r\n")
+_Head = tuple[str, bytes, bytes, bytes]
+"""The client's address, and what stands in a head before, between and after the body's length and the key."""
 
 
 class Shortcut(Protocol):
@@ -45,8 +46,11 @@ class Shortcut(Protocol):
     def is_current(self) -> bool:
         """Whether the head still means that: access keys and quotas change."""
 
-    def serve(self, body: bytes, hold: Hold) -> Awaitable[object]:
-        """Do what a request with this body asks for, and return the answer's document. Raises as handlers do."""
+    def serve(self, key: str, body: bytes, hold: Hold) -> Awaitable[object]:
+        """Do what a request asks for, and return the answer's document. Raises as handlers do.
+
+        key: its Idempotency-Key; empty: it has none.
+        """
 
 
 class Shortcuts:
@@ -55,30 +59,39 @@ class Shortcuts:
     def __init__(self, make: Callable[[web.Request], Shortcut | None], request_bytes_max: int) -> None:
         """make(request) returns the shortcut for a request that was served, if there can be one."""
         self._make, self._body_bytes_max = make, min(UNCOUNTED_BYTES, request_bytes_max)
-        self._known: OrderedDict[_Key, Shortcut] = OrderedDict()
+        self._known: OrderedDict[_Head, Shortcut] = OrderedDict()
 
-    def find(self, remote: str, data: bytes) -> tuple[Shortcut, bytes] | None:
-        """Return shortcut and body, if these bytes are one whole request whose head is known."""
+    def find(self, remote: str, data: bytes) -> tuple[Shortcut, str, bytes] | None:
+        """Return shortcut, Idempotency-Key and body, if these bytes are one whole request whose head is known."""
         found = self._split(remote, data)
         if found is None:
             return None
-        shortcut = self._known.get(found[0])
-        return (shortcut, found[1]) if shortcut is not None and shortcut.is_current() else None
+        head, key, body = found
+        shortcut = self._known.get(head)
+        return (shortcut, key, body) if shortcut is not None and shortcut.is_current() else None
 
     def learn(self, remote: str, data: bytes, request: web.Request) -> None:
         """Keep a shortcut for a request that was served, and is exactly these bytes (`is_exactly`)."""
-        if (shortcut := self._make(request)) is not None and (found := self._split(remote, data)) is not None:
-            self._known[found[0]] = shortcut
-            if len(self._known) > SHORTCUTS_MAX:
-                self._known.popitem(last=False)
+        if (shortcut := self._make(request)) is None or (found := self._split(remote, data)) is None:
+            return
+        head, key, _ = found
+        if request.headers.getall("Idempotency-Key", []) != ([key] if key else []):
+            return  # it is spelt or quoted otherwise, or there are two
+        self._known[head] = shortcut
+        if len(self._known) > SHORTCUTS_MAX:
+            self._known.popitem(last=False)
 
-    def _split(self, remote: str, data: bytes) -> tuple[_Key, bytes] | None:
+    def _split(self, remote: str, data: bytes) -> tuple[_Head, str, bytes] | None:
         end = data.find(b"\r\n\r\n", 0, HEAD_BYTES_MAX) + 4
         length = _LENGTH.search(data, 0, end)
         if length is None or not int(length[1]) == len(data) - end <= self._body_bytes_max:
             return None
-        before, after = length.span(1)
-        return (remote, data[:before], data[after:end]), data[end:]
+        key = _KEY.search(data, 0, end)
+        if key is None:
+            return (remote, data[: length.start(1)], b"", data[length.end(1) : end]), "", data[end:]
+        first, last = (key, length) if key.start() < length.start() else (length, key)
+        head = (remote, data[: first.start(1)], data[first.end(1) : last.start(1)], data[last.end(1) : end])
+        return head, key[1].decode(), data[end:]
 
 
 def is_exactly(data: bytes, request: web.BaseRequest) -> bool:

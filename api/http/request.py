@@ -305,18 +305,32 @@ def idempotency_key(request: web.Request) -> str | None:
     return key
 
 
-async def idempotency(request: web.Request, key: str, owner: str) -> tuple[bytes, bytes]:
-    """Digests of the Idempotency-Key, bound to method, path and `owner`, the access key, and of the whole request."""
-    scope = f"{request.method} {request.path}\n".encode()
-    named = hashlib.blake2b(owner.encode() + scope + key.encode(), digest_size=16).digest()
-    event = [f"{name.lower()}: {value}\n" for name, value in request.headers.items() if name.lower().startswith("ce-")]
-    whole = hashlib.blake2b(scope + "".join(sorted(event)).encode(errors="surrogateescape"), digest_size=16)
-    body = await read_bytes(request)
-    if len(body) > AT_ONCE_BYTES:
-        await asyncio.to_thread(whole.update, body)
-    else:
+class KeyScope:
+    """The parts of a head to which an Idempotency-Key is bound."""
+
+    __slots__ = ("_event", "_target")
+
+    def __init__(self, request: web.Request) -> None:
+        self._target = f"{request.method} {request.path}\n".encode()
+        event = [f"{name.lower()}: {value}\n" for name, value in request.headers.items() if name[:3].lower() == "ce-"]
+        self._event = "".join(sorted(event)).encode(errors="surrogateescape")
+
+    def name(self, key: str, owner: str) -> bytes:
+        """Digest the key with method, path and `owner`, the access key."""
+        return hashlib.blake2b(owner.encode() + self._target + key.encode(), digest_size=16).digest()
+
+    def fingerprint(self, body: bytes) -> bytes:
+        """Digest the whole request."""
+        whole = hashlib.blake2b(self._target + self._event, digest_size=16)
         whole.update(body)
-    return named, whole.digest()
+        return whole.digest()
+
+
+async def idempotency(request: web.Request, key: str, owner: str) -> tuple[bytes, bytes]:
+    """Name and fingerprint of a request under this Idempotency-Key (`KeyScope`)."""
+    scope, body = KeyScope(request), await read_bytes(request)
+    whole = await asyncio.to_thread(scope.fingerprint, body) if len(body) > AT_ONCE_BYTES else scope.fingerprint(body)
+    return scope.name(key, owner), whole
 
 
 def wants_msgpack(request: web.Request) -> bool:

@@ -154,7 +154,8 @@ class _Connection(RequestHandler):
             return
         if self._hot is not None:  # its answer comes first
             self._next += data
-            cast(asyncio.Transport, self.transport).pause_reading()
+            if len(self._next) > UNCOUNTED_BYTES:  # not sooner: only by reading is it noticed that a client has gone
+                cast(asyncio.Transport, self.transport).pause_reading()
             return
         is_idle = self._waiter is not None and not self._waiter.done() and (self._head is None or not self._came)
         may_pass = is_idle and self._is_between and not (self._paused or self._force_close)
@@ -179,7 +180,7 @@ class _Connection(RequestHandler):
         if self._came > UNCOUNTED_BYTES and not self._force_close:
             self._count(len(data))
 
-    async def _take_shortcut(self, shortcut: Shortcut, body: bytes) -> None:
+    async def _take_shortcut(self, shortcut: Shortcut, key: str, body: bytes) -> None:
         """Serve a request on the hot path, and count it as `api.http.meter.measure` counts all others."""
         guard, begun_s, status = self._guard, time.monotonic(), ABANDONED
         self._request_in_progress = True
@@ -189,7 +190,7 @@ class _Connection(RequestHandler):
             if shortcut.party:
                 self.hold.pass_to(shortcut.party)
             try:
-                encoded = encode(await shortcut.serve(body, self.hold), shortcut.media_type)
+                encoded = encode(await shortcut.serve(key, body, self.hold), shortcut.media_type)
             except Exception as error:
                 problem = problem_of(error, shortcut.message.method)
                 status = problem.status
@@ -230,7 +231,8 @@ class _Connection(RequestHandler):
         self._next_keepalive_close_time = self._loop.time() + self._keepalive_timeout
         if self._next:
             data, self._next = self._next, b""
-            self.transport.resume_reading()
+            if len(data) > UNCOUNTED_BYTES:
+                self.transport.resume_reading()
             self.data_received(data)
 
     def _process_keepalive(self) -> None:

@@ -15,13 +15,13 @@ from trimaran.api.access.authentication import GRANT
 from trimaran.api.http.drain import DRAIN
 from trimaran.api.http.memory_budget import Hold
 from trimaran.api.http.meter import route_of
-from trimaran.api.http.request import JSON, MSGPACK, answer_type, media_type, parse, queue_name
+from trimaran.api.http.request import JSON, MSGPACK, KeyScope, answer_type, media_type, parse, queue_name
 from trimaran.api.native import receive, send, settle
-from trimaran.api.native.submit import CLIENT, Asker
+from trimaran.api.native.submit import CLIENT, Asker, Submit
 from trimaran.api.native.tracing import TRACEPARENT
 
 _NO_HEADERS = CIMultiDictProxy(CIMultiDict[str]())
-_OF_ONE_REQUEST = ("Idempotency-Key", TRACEPARENT, "ce-specversion")
+_OF_ONE_REQUEST = (TRACEPARENT, "ce-specversion")
 """Headers that say something about this very request or its messages."""
 
 
@@ -33,32 +33,36 @@ class _Shortcut:
         self.message = request._message._replace(headers=_NO_HEADERS, raw_headers=())
         self.route, self.media_type = route_of(request), answer_type(request)
         self._queue, self._form, self._asker = queue_name(request), media_type(request), Asker(request)
-        self._client, self._drain = request.app[CLIENT], request.app[DRAIN]
+        self._client, self._drain, self._scope = request.app[CLIENT], request.app[DRAIN], KeyScope(request)
         self._access_index, self.party = request[GRANT].access_index, request[GRANT].owner
 
     def is_current(self) -> bool:
         return self._client.access_index() == self._access_index
 
+    def _submit(self, key: str, body: bytes, hold: Hold) -> Submit:
+        digests = (self._scope.name(key, self.party), self._scope.fingerprint(body)) if key else None
+        return partial(self._asker.submit, hold, digests)
+
 
 class _Send(_Shortcut):
     status = 201
 
-    def serve(self, body: bytes, hold: Hold) -> Awaitable[object]:
+    def serve(self, key: str, body: bytes, hold: Hold) -> Awaitable[object]:
         wish = parse(body, send.SendIn) if self._form == JSON else parse(body, send.PackedSendIn, MSGPACK)
-        return send.send(partial(self._asker.submit, hold), self._queue, *send.batch_of(wish))
+        return send.send(self._submit(key, body, hold), self._queue, *send.batch_of(wish))
 
 
 class _Receive(_Shortcut):
-    def serve(self, body: bytes, hold: Hold) -> Awaitable[object]:
+    def serve(self, key: str, body: bytes, hold: Hold) -> Awaitable[object]:
         wish = parse(body, receive.ReceiveIn, self._form)
         operation = receive.receive_of(self._queue, wish, self._form)
-        poll = partial(self._drain.poll, operation, partial(self._asker.submit, hold))
+        poll = partial(self._drain.poll, operation, self._submit(key, body, hold))
         return receive.receive(poll, wish, hold, raw=self.media_type == MSGPACK)
 
 
 class _Ack(_Shortcut):
-    def serve(self, body: bytes, hold: Hold) -> Awaitable[object]:
-        return settle.ack(partial(self._asker.submit, hold), self._queue, parse(body, settle.AckIn, self._form))
+    def serve(self, key: str, body: bytes, hold: Hold) -> Awaitable[object]:
+        return settle.ack(self._submit(key, body, hold), self._queue, parse(body, settle.AckIn, self._form))
 
 
 _KINDS: dict[object, type[_Send | _Receive | _Ack]] = {

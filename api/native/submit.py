@@ -49,13 +49,17 @@ class Asker:
     def submit(
         self,
         hold: Hold,
+        digests: tuple[bytes, bytes] | None,
         operation: Operation,
         block: bytes = b"",
         *,
         as_problem: Callable[[Refused], Problem] = refused,
     ) -> Awaitable[Reply]:
-        """Do as `submit` does, for a further request of the same sender, which has no Idempotency-Key."""
-        return self.carry_out(hold, granted(self._grant, operation), block, as_problem)
+        """Do as `submit` does, for a further request of the same sender. `digests`: those of `idempotency`."""
+        operation = granted(self._grant, operation)
+        if digests is not None:
+            operation = _keyed(operation, *digests, self._grant.owner)
+        return self.carry_out(hold, operation, block, as_problem)
 
     async def carry_out(
         self, hold: Hold, operation: Operation, block: bytes, as_problem: Callable[[Refused], Problem]
@@ -92,13 +96,17 @@ async def submit(
         if isinstance(operation, CreateAccessKey):  # the first one may be asked for again with itself
             owner = ""
         named, whole = await idempotency(request, f"{key}\n{piece}" if piece else key, owner)
-        if isinstance(operation, Receive):  # who goes away may ask without waiting for what it had by then
-            asked = msgspec.structs.replace(operation, wait_ms=0, token=0)
-            whole = hashlib.blake2b(msgspec.msgpack.encode(asked), digest_size=16).digest()
-        operation = Keyed(named, whole, under_key(operation, named), owner)  # type: ignore[arg-type]
+        operation = _keyed(operation, named, whole, owner)
     if len(block) > AT_ONCE_BYTES:
         await asyncio.sleep(0)  # it took a while to put together, and is copied on its way
     return await Asker(request).carry_out(hold_of(request), operation, block, as_problem)
+
+
+def _keyed(operation: Operation, named: bytes, whole: bytes, owner: str) -> Keyed:
+    if isinstance(operation, Receive):  # who goes away may ask without waiting for what it had by then
+        asked = msgspec.structs.replace(operation, wait_ms=0, token=0)
+        whole = hashlib.blake2b(msgspec.msgpack.encode(asked), digest_size=16).digest()
+    return Keyed(named, whole, under_key(operation, named), owner)  # type: ignore[arg-type]
 
 
 async def query(

@@ -17,6 +17,7 @@ from tests.api.fake_client import Gateway, gateway, unknown
 from tests.api.keys import basic, keyed_gateway, make_key
 from tests.api.test_hot_path_fuzzed import EVENT, Wire, parsed
 from tests.api.test_server import PATIENCE_S, connected, until_closed
+from trimaran import AsyncClient
 from trimaran.api.access import authentication
 from trimaran.api.access.request_rates import Throttle
 from trimaran.api.http import hot_path
@@ -138,7 +139,8 @@ async def test_who_asks_for_more_meanwhile_waits_for_the_first_answer(node: Gate
         assert (await talk.hear())[1] == b'{"messages":[]}'
 
 
-async def test_who_goes_away_gives_up_its_long_poll(node: Gateway) -> None:
+@pytest.mark.parametrize("last_words", [b"", b"\r\n"])
+async def test_who_goes_away_gives_up_its_long_poll(node: Gateway, last_words: bytes) -> None:
     waits = request("/v1/queues/jobs/receive", b'{"wait_ms":20000}')
     async with connected(node.port) as streams:
         talk = Talk(*streams)
@@ -147,6 +149,7 @@ async def test_who_goes_away_gives_up_its_long_poll(node: Gateway) -> None:
             await talk.ask(waits)
         await talk.say(waits)
         await asyncio.wait_for(node.client.waiting.wait(), PATIENCE_S)
+        await talk.say(last_words)
     await asyncio.wait_for(node.client.cancelled.wait(), PATIENCE_S)
 
 
@@ -178,6 +181,7 @@ async def test_a_gateway_that_stops_says_so(node: Gateway) -> None:
 
 
 SEND = partial(request, "/v1/queues/jobs/messages", b'{"body":"x"}')
+TRACE = f"traceparent: 00-{'1' * 32}-{'2' * 16}-01"
 ADMIN, OTHER = "THEADMINOFTESTS1", "THEOTHEROFTESTS2"
 
 
@@ -228,7 +232,7 @@ async def test_a_quota_counts_requests_on_both_paths_and_no_wrong_key_resets_it(
 ) -> None:
     monkeypatch.setattr(authentication, "Throttle", partial(Throttle, monotonic=lambda: 100.0))
     key = f"Authorization: {basic(OTHER, 'secret')}"
-    hot, usual = SEND(key), SEND(key, "Idempotency-Key: k")
+    hot, usual = SEND(key), SEND(key, TRACE)
     assert await statuses(locked, hot) == [201]
     await ask(locked, "PUT", "/v1/quotas/jobs", {"requests_per_s": 4}, Authorization=basic(ADMIN, "secret"))
     assert await statuses(locked, hot, hot, usual, hot, hot, usual) == [201, 201, 201, 201, 429, 429]
@@ -252,7 +256,28 @@ async def test_a_connection_that_never_left_the_hot_path_ends_when_it_is_idle(no
         assert await until_closed(streams[0]) == b""
 
 
-@pytest.mark.parametrize("header", ["Idempotency-Key: k", f"traceparent: 00-{'1' * 32}-{'2' * 16}-01", EVENT])
+async def test_an_idempotency_key_means_the_same_on_both_paths(locked: Gateway) -> None:
+    wire, who = Wire(locked, "127.0.0.1"), f"Authorization: {basic(OTHER, 'secret')}"
+    first, second = SEND(who, "Idempotency-Key: first"), SEND(who, "Idempotency-Key: the-second")
+    answer, before = await wire.say([first]), parsed(locked)
+    assert await wire.say([first]) == answer
+    assert await wire.say([second]) == await wire.say([second]) != answer
+    assert b"idempotency-mismatch" in b"".join((await wire.say([first.replace(b'"x"', b'"y"')]))[0])
+    assert parsed(locked) == before
+    wire.close()
+
+
+async def test_the_python_client_takes_the_hot_path(node: Gateway) -> None:
+    before = parsed(node)
+    async with AsyncClient(f"http://127.0.0.1:{node.port}") as client:
+        for number in range(10):
+            await client.queue("jobs").send(number)
+    assert parsed(node) - before < 5
+
+
+@pytest.mark.parametrize(
+    "header", ['Idempotency-Key: "k"', "IDEMPOTENCY-KEY: k", "IDEMPOTENCY-KEY: k\r\nIdempotency-Key: k", TRACE, EVENT]
+)
 async def test_a_head_that_speaks_of_one_request_is_not_kept(node: Gateway, header: str) -> None:
     assert await statuses(node, SEND(header), SEND(header)) == [201, 201]
     assert known(node) == 0

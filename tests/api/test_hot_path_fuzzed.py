@@ -40,7 +40,10 @@ HEADERS = (
     *("Idempotency-Key: k", f"Accept: {MSGPACK}", "Origin: http://far", "X-Forwarded-For: 10.0.0.1"),
     f"traceparent: 00-{'1' * 32}-{'2' * 16}-01",
     EVENT,
+    "IDEMPOTENCY-KEY: 1",
+    "ce-type: t",
 )
+ODD_KEYS = ("", '"1"', '1"', "1 ", " 1", "1 1", "\x7f", "é", "k" * 255, "k" * 256)
 
 
 class Wire(asyncio.Transport):
@@ -89,14 +92,17 @@ class Wire(asyncio.Transport):
         pass
 
 
-def some_request(rng: Random, header: str) -> bytes:
+def some_request(rng: Random, header: str, key_line: int) -> bytes:
     what, form = rng.choice(list(WISHES)), rng.choice([JSON, MSGPACK])
     body = (msgspec.json if form == JSON else msgspec.msgpack).encode(rng.choice(WISHES[what]))
     if rng.random() < 0.1:
         body = rng.choice([b"", body[:-1], b'{"body":"a","body":"b"}'])
     length = rng.choice(["0{}", "+{}", "{} ", "{}0", "1", "{0},{0}", "-{}"]) if rng.random() < 0.05 else "{}"
     lines = [f"POST /v1/queues/jobs/{what} HTTP/1.1", "Host: localhost", f"Content-Type: {form}", header]
-    head = bytearray("\r\n".join((*lines, f"Content-Length: {length.format(len(body))}", "\r\n")).encode())
+    lines.append(f"Content-Length: {length.format(len(body))}")
+    if key_line:
+        lines.insert(key_line, f"Idempotency-Key: {rng.choice(ODD_KEYS) if rng.random() < 0.15 else rng.randrange(30)}")
+    head = bytearray("\r\n".join((*lines, "\r\n")).encode())
     if rng.random() < 0.05:
         place = rng.randrange(len(head))
         head[place : place + rng.randrange(2)] = rng.choice([b"", b"\r", b"\n", b"\r\n", b" ", b"\0", b":", b"9"])
@@ -105,8 +111,9 @@ def some_request(rng: Random, header: str) -> bytes:
 
 def some_pieces(rng: Random) -> Iterator[list[bytes]]:
     header = rng.choice(HEADERS) if rng.random() < 0.5 else "Accept: */*"
+    key_line = rng.choice([0, 0, 4, 5])  # none, before the length, or after it
     for _ in range(REQUESTS):
-        one, other = some_request(rng, header), some_request(rng, header)
+        one, other = some_request(rng, header, key_line), some_request(rng, header, key_line)
         cut = rng.randrange(1, min(len(one), 150))
         odd = [[one[:cut], one[cut:]], [one + other], [other + one[:cut]], [one[:cut]]]
         yield rng.choice(odd) if rng.random() < 0.15 else [one]
