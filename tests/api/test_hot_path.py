@@ -267,6 +267,16 @@ async def test_an_idempotency_key_means_the_same_on_both_paths(locked: Gateway) 
     wire.close()
 
 
+@pytest.mark.parametrize("key", ["", '"k"', "k ", " k", "k k", "é", "k" * 256])
+async def test_an_odd_key_in_a_known_head_is_left_to_the_parser(node: Gateway, key: str) -> None:
+    wire = Wire(node, "127.0.0.1")
+    await wire.say([SEND("Idempotency-Key: k")])
+    before = parsed(node)
+    await wire.say([SEND(f"Idempotency-Key: {key}")])
+    assert parsed(node) == before + 1
+    wire.close()
+
+
 async def test_the_python_client_takes_the_hot_path(node: Gateway) -> None:
     before = parsed(node)
     async with AsyncClient(f"http://127.0.0.1:{node.port}") as client:
