@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from enum import IntEnum
 from typing import Literal
 
 import msgspec
@@ -54,6 +55,16 @@ SPECIAL = {"lease_ms": 0}
 ready again at once, unless the receive says otherwise; SQS has such queues."""
 
 
+class _Default(IntEnum):
+    """Defaults that must not be the same object as an equal number that was decoded.
+
+    A field is left out of a record if it *is* its default. Python has only one object for each small number: up to 256,
+    and from 3.15 on up to 1,024. With a plain default between the two, replicas on two versions would differ.
+    """
+
+    SECOND = SECOND_MS
+
+
 # The docstrings of these types are shown to users, in /openapi.json: so they tell of all fields.
 
 
@@ -65,7 +76,7 @@ class Backoff(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
     """
 
     kind: Literal["fixed", "exponential"] = "exponential"
-    base_ms: int = SECOND_MS
+    base_ms: int = _Default.SECOND
     max_ms: int = 15 * MINUTE_MS
     jitter_percent: int = 20
 
@@ -75,7 +86,7 @@ class Rate(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_field
     `messages`)."""
 
     messages: int
-    per_ms: int = SECOND_MS
+    per_ms: int = _Default.SECOND
     burst: int = 0
 
 
