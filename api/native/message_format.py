@@ -21,6 +21,7 @@ from trimaran.api.http.times import timestamp
 from trimaran.api.native.message_options import Hold, OptionsIn, OptionsOut, Priority, options_out
 from trimaran.cluster.passes import passes
 from trimaran.storage.block import StoredMessage
+from trimaran.storage.filters.fields import nesting, without_escapes
 from trimaran.storage.limits import BATCH_MESSAGES_MAX, PROPERTIES_BYTES_MAX
 from trimaran.storage.operations.messages import MessageInfo
 from trimaran.storage.properties import (
@@ -35,6 +36,9 @@ from trimaran.storage.properties import (
 ATTRIBUTES_MAX = 64
 """Attributes of one message: they are labels, not a second body."""
 ATTRIBUTE_NAME_CHARACTERS_MAX = 256
+BODY_JSON_NESTING_MAX = 60
+"""Depth of a body that is delivered as a value. Some parsers stop at 64, and would fail on the whole answer."""
+_PIECE_BYTES = 64 * 1024
 
 Attributes = Annotated[
     dict[str, str | int | float | bool],
@@ -245,8 +249,30 @@ async def unquote_json(messages: list[dict[str, Any]]) -> None:
             await passes.next()
         if "body" in message:
             with suppress(msgspec.DecodeError, RecursionError):
-                message["body_json"] = msgspec.json.decode(message["body"].encode(), type=msgspec.Raw)
-                del message["body"]
+                data = message["body"].encode()
+                value = msgspec.json.decode(data, type=msgspec.Raw)
+                if _opened(data) <= BODY_JSON_NESTING_MAX or not await _nests_too_deeply(data):
+                    message["body_json"] = value
+                    del message["body"]
+
+
+async def _nests_too_deeply(data: bytes) -> bool:
+    """Measure JSON in pieces, between which others are served."""
+    data, depth, quotes = without_escapes(data), 0, 0
+    for start in range(0, len(data), _PIECE_BYTES):
+        if passes.is_late():
+            await passes.next()
+        parts = data[start : start + _PIECE_BYTES].split(b'"')
+        bare = b"".join(parts[quotes % 2 :: 2])
+        if depth + nesting(bare) > BODY_JSON_NESTING_MAX:
+            return True
+        depth += _opened(bare) - bare.count(b"]") - bare.count(b"}")
+        quotes += len(parts) - 1
+    return False
+
+
+def _opened(data: bytes) -> int:
+    return data.count(b"[") + data.count(b"{")
 
 
 def listed_message(listed: MessageInfo, part: StoredMessage, *, raw: bool) -> dict[str, Any]:

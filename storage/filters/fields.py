@@ -117,7 +117,12 @@ def _is_tame(data: bytes) -> bool:
 
 def without_texts(data: bytes) -> bytes:
     """Cut the strings out of JSON, with a space for each. Right up to the first error, if it is no JSON."""
-    return b" ".join(data.replace(b"\\\\", b"").replace(b'\\"', b"").split(b'"')[::2])
+    return b" ".join(without_escapes(data).split(b'"')[::2])
+
+
+def without_escapes(data: bytes) -> bytes:
+    """Cut escaped quotes and backslashes out of JSON: each quote that is left begins or ends a string."""
+    return data.replace(b"\\\\", b"").replace(b'\\"', b"")
 
 
 def nesting(bare: bytes) -> int:

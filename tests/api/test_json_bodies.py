@@ -57,6 +57,17 @@ async def test_what_is_not_json_stays_a_text_and_cannot_forge_members(node: Gate
     assert ([message["body"] for message in others], binary["body_base64"]) == (texts, "MQ==")
 
 
+@pytest.mark.parametrize("text", ["", '[\\"' * 30_000, "]" * 70_000 + "\\\\"], ids=["short", "opening", "closing"])
+@pytest.mark.parametrize(("depth", "member"), [(60, "body_json"), (61, "body")])
+async def test_a_deep_body_stays_a_text_so_that_its_batch_can_be_read(
+    node: Gateway, text: str, depth: int, member: str
+) -> None:
+    body = "[" * 30 + f'{{}}, [], "{text}", ' + "[" * (depth - 30) + "]" * depth
+    await node.http.post(f"{QUEUE}/messages", json={"body": body})
+    (message,) = msgspec.json.decode(await post(node, "receive", b'{"body_json": true}'))["messages"]
+    assert member in message
+
+
 async def test_an_answer_in_msgpack_has_the_text(node: Gateway) -> None:
     await post(node, "messages", b'{"body_json": [1]}')
     answer = await post(node, "receive", b'{"body_json": true}', Accept="application/msgpack")
