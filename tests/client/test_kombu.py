@@ -96,6 +96,20 @@ async def test_busy_queues_take_turns_and_nothing_is_hoarded(run: Any) -> None:
     await run(tell)
 
 
+async def test_a_queue_that_is_added_has_the_next_turn(run: Any) -> None:
+    def tell(story: Story) -> None:
+        story.send("a", 1, 2)
+        story.send("b", 1)
+        with story.consumer("a", prefetch=1) as consumer:
+            first = story.next()
+            consumer.add_queue(Queue("b"))
+            consumer.consume()
+            first.ack()
+            assert story.next().delivery_info["routing_key"] == "b"
+
+    await run(tell)
+
+
 async def test_who_is_busy_leaves_what_comes_to_others(run: Any) -> None:
     def tell(story: Story) -> None:
         with story.consumer("a", "b", prefetch=1):

@@ -56,8 +56,8 @@ class Intake:
         return list(self._queues)
 
     async def begin(self, queue: AsyncQueue[str]) -> None:
-        """Fetch from this queue, too."""
-        self._queues.append(queue)
+        """Fetch from this queue, too. It comes first, for the others may have had their turn."""
+        self._queues.insert(0, queue)
         self._changed.set()
         if self._task is None:
             self._task = asyncio.create_task(self._run())
