@@ -1,6 +1,7 @@
 """Three disks of one size are filled by two queues, of which one is drained: no node may end, and both must drain.
 
-Needs root: each node gets an ext4 file system in a file. With odd seeds another program takes the last free byte, too.
+Needs root: each node gets a file system in a file. With odd seeds another program takes the last free byte, too,
+where the file system writes in place.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from tests.chaos.tools import obstacle
 from tests.processes.nodes import Cluster, eventually
 from trimaran.api.bench.load import BenchError
 from trimaran.api.terminal.output import say
+from trimaran.storage.base.disk import writes_in_place
 
 BODY_BYTES = (5_000, 20_000, 60_000)
 BATCH_BYTES = (1, 20_000, 200_000, MIB)
@@ -51,7 +53,7 @@ async def _fill_and_drain(cluster: Cluster, disks: list[Disk], seed: int) -> str
     await eventually(lambda: _is_taken(drained), "sends are taken when one queue is drained")
     refused_s = time.monotonic() - began_s
     await asyncio.gather(*(_fill(flow, chance) for flow in flows))
-    if seed % 2:
+    if seed % 2 and writes_in_place(disks[0].place):
         for disk in disks:
             with suppress(OSError):  # the node was quicker for some of it
                 disk.fill(0)
@@ -65,14 +67,14 @@ async def _fill_and_drain(cluster: Cluster, disks: list[Disk], seed: int) -> str
     return f"{sent_mib:.0f} MiB drained; sends taken {refused_s:.1f} s after the first queue; {await summary(cluster)}"
 
 
-async def run(seeds: int = 20, first_seed: int = 0, disk_mib: int = 320) -> None:
+async def run(seeds: int = 20, first_seed: int = 0, disk_mib: int = 320, file_system: str = "ext4") -> None:
     """Try one seed after the other on the same nodes."""
     if (why := obstacle()) is not None:
         raise BenchError(why)
     with tempfile.TemporaryDirectory(prefix="trimaran-sizes-") as directory, ExitStack() as stack:
         cluster, disks = PatientCluster(Path(directory)), []
         for node in cluster.nodes.values():
-            disks.append(Disk(node.directory, disk_mib * MIB))
+            disks.append(Disk(node.directory, disk_mib * MIB, file_system))
             stack.callback(disks[-1].destroy)
         async with cluster:
             for seed in range(first_seed, first_seed + seeds):

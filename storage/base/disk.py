@@ -19,6 +19,8 @@ STATE, LOG = "state", "log"
 ASIDE = "damaged"
 """Name of one that was set aside as damaged."""
 _MADV_DONTNEED = 4
+_COPYING_ON_WRITE = {0x9123683E: "btrfs", 0x2FC12FC1: "zfs", 0xCA451A4E: "bcachefs"}
+"""File systems by the number that `statfs` gives them."""
 
 
 class UnusableError(Exception):
@@ -105,6 +107,13 @@ def free_bytes(path: Path) -> int:
     """Bytes an unprivileged process may still write to the file system of `path`."""
     found = os.statvfs(path)
     return found.f_bavail * found.f_frsize
+
+
+def writes_in_place(path: Path) -> bool:
+    """Whether the file system of `path` can overwrite what a file has without needing free space."""
+    found = (ctypes.c_ulong * 64)()  # room for a `struct statfs`, which begins with the type
+    ctypes.CDLL(None).statfs(os.fsencode(path), found)
+    return found[0] not in _COPYING_ON_WRITE
 
 
 class Resident:

@@ -35,6 +35,7 @@ from trimaran.storage.base.disk import (
     free_bytes,
     lock_directory,
     sync_directory,
+    writes_in_place,
 )
 from trimaran.storage.base.files import own_folder
 from trimaran.storage.base.protocols import Bodies, DamageError, Hole, Logged, Patch, StorageFailure
@@ -56,7 +57,7 @@ from trimaran.storage.database.reading import start_check, start_digest
 from trimaran.storage.database.saving import Saving
 from trimaran.storage.database.state_copies import CopyFile, IncomingState, remove_incoming, start_copy
 from trimaran.storage.log.files import Folder
-from trimaran.storage.log.format import PAGE_BYTES, encode_seal
+from trimaran.storage.log.format import encode_seal
 from trimaran.storage.log.housekeeping import Housekeeping
 from trimaran.storage.log.log import SEGMENT_BYTES, SPARES, Log
 
@@ -127,6 +128,7 @@ class DiskStore:
         self._clearing: BackgroundTask[None] | None = None
         """The removal of what was set aside."""
         own_folder(directory)
+        self._writes_in_place = writes_in_place(directory)
         self._lock = lock_directory(directory)
         self._segment_bytes = min(SEGMENT_BYTES, max(bytes_max // 128, SEGMENT_BYTES_MIN))
         try:
@@ -400,7 +402,7 @@ class DiskStore:
         reserve_bytes = max(self._segment_bytes, STATE_RESERVE_BYTES_MIN)
         # Of what comes free on a full disk the log gets its spares first: the state can do with less by saving oftener.
         self._state.reserve(reserve_bytes if log.spares.missing <= 0 else reserve_bytes // 4)
-        self._saving.room_pages = (self._state.reserved_bytes + free_bytes(self._directory)) // PAGE_BYTES
+        self._saving.room_pages = (self._state.reserved_bytes + free_bytes(self._directory)) // self._state.page_bytes
         self._housekeeping.step(self.room_bytes())
 
     @property
@@ -438,6 +440,8 @@ class DiskStore:
             self._clearing = None if self._clearing.ready else self._clearing
         elif disk_bytes < self.used_bytes and (self._directory / ASIDE).exists():
             self._clearing = self._added(BackgroundTask("store-clearing", partial(drop_aside, self._directory), FULL))
+        if not self._writes_in_place:  # writing to the spares takes their size again, before it gives any back
+            disk_bytes -= spare - surplus + SPARES * self._segment_bytes
         return min(self._bytes_max - used, disk_bytes) + spare
 
     def close(self) -> None:

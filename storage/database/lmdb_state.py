@@ -14,7 +14,7 @@ import os
 from collections.abc import Iterator
 from pathlib import Path
 
-from trimaran.storage.base.disk import Resident, free_bytes, sync_directory
+from trimaran.storage.base.disk import Resident, UnusableError, free_bytes, sync_directory
 from trimaran.storage.base.protocols import KEY_BYTES_MAX, DamageError
 from trimaran.storage.database.checksums import add_checksum, check_value
 from trimaran.storage.database.lmdb_tables import (
@@ -22,6 +22,7 @@ from trimaran.storage.database.lmdb_tables import (
     INCOMING,
     Cursor,
     Error,
+    NoMemoryError,
     Transaction,
     get_saved,
     open_tables,
@@ -73,10 +74,16 @@ class LmdbState:
     """The state in a folder of its own. Call nothing after an error."""
 
     def __init__(self, folder: Path, map_bytes: int) -> None:
-        """Open it. Raises `DamageError`, and LMDB's errors."""
+        """Open it. Raises `DamageError`, `UnusableError`, and LMDB's errors."""
         self.path = folder / FILE
         (folder / "lock.mdb").unlink(missing_ok=True)  # LMDB's table of readers, of a process that has ended
-        self.tables = open_tables(folder, map_bytes, shared=True)
+        try:
+            self.tables = open_tables(folder, map_bytes, shared=True)
+        except NoMemoryError as error:
+            raise UnusableError(
+                f"this process cannot have {map_bytes} bytes of address space, which is twice --store-bytes-max: set "
+                "that lower (TRIMARAN_STORE_BYTES_MAX), or lift `ulimit -v`. The data are unharmed"
+            ) from error
         self._state = self.tables.state
         self._txn = self.tables.env.begin(write=True, buffers=True)
         self._resident = Resident(self.path, RESIDENT_BYTES_MAX)
@@ -90,7 +97,7 @@ class LmdbState:
         """Records written since then."""
         self._hot: dict[bytes, bytes] = {}
         """Hot records as they are now. They are put into the map before anybody looks for them in order."""
-        self._page_bytes = self._txn.stat(self._state)["psize"]
+        self.page_bytes = self._txn.stat(self._state)["psize"]
         self.reserved_bytes = 0
         """Bytes that `reserve` has found behind the last page."""
 
@@ -181,7 +188,7 @@ class LmdbState:
         A save writes changed pages anew before it gives back the old ones, and so needs room even if the state becomes
         smaller.
         """
-        end = (self.tables.env.info()["last_pgno"] + 1) * self._page_bytes
+        end = (self.tables.env.info()["last_pgno"] + 1) * self.page_bytes
         if self.file_bytes < end + size // 2:
             descriptor = os.open(self.path, os.O_RDWR | os.O_CLOEXEC)
             try:

@@ -27,7 +27,7 @@ FORMAT_META = b"format"
 IDENTITY_META = b"identity"
 SAVED_META = b"saved"
 
-Error = lmdb.Error
+Error, NoMemoryError = lmdb.Error, lmdb.MemoryError
 _DAMAGE = (
     *(lmdb.CorruptedError, lmdb.PageNotFoundError, lmdb.InvalidError, lmdb.VersionMismatchError),
     *(lmdb.IncompatibleError, lmdb.CursorFullError, lmdb.PageFullError, lmdb.ProblemError, lmdb.BadTxnError),

@@ -23,14 +23,14 @@ _PAGE = 4096
 
 
 class Disk:
-    """One node's disk, mounted at `place`."""
+    """One node's disk, mounted at `place`. Only of ext4 can the power be cut."""
 
-    def __init__(self, place: Path, size_bytes: int) -> None:
+    def __init__(self, place: Path, size_bytes: int, file_system: str = "ext4") -> None:
         self.place, self.image = place, place.with_suffix(".img")
         self.place.mkdir(parents=True)
         with self.image.open("wb") as image:
             image.truncate(size_bytes)
-        run("mkfs.ext4", "-q", "-m", "0", str(self.image))
+        run(f"mkfs.{file_system}", "-q", *(("-m", "0") if file_system == "ext4" else ()), str(self.image))
         self.mount()
 
     def mount(self) -> None:

@@ -36,7 +36,7 @@ from tests.storage.harness import (
     whole,
 )
 from trimaran.storage.base.background import FULL, Pause, no_pause
-from trimaran.storage.base.disk import DirectoryInUseError, WrongIdentityError, set_aside
+from trimaran.storage.base.disk import DirectoryInUseError, UnusableError, WrongIdentityError, set_aside
 from trimaran.storage.base.protocols import Bodies, CopyError, StorageFailure
 from trimaran.storage.block import ROW_BYTES
 from trimaran.storage.database import checksums, disk_store, lmdb_living, lmdb_state, lmdb_tables, state_copies
@@ -341,12 +341,12 @@ def test_an_entry_that_changes_nothing_is_saved_some_time_as_well(store: DiskSto
     assert (store.saved_index, store._saving.due_s < inf) == (1, True)
 
 
-@pytest.mark.parametrize("call", ["fdatasync", "pwritev2", "pwrite64"])
+@pytest.mark.parametrize("call", ["fdatasync", "pwritev,pwritev2", "pwrite64"])
 def test_the_first_error_of_the_disk_ends_the_store(tmp_path: Path, call: str) -> None:
     """The kernel and LMDB would go on: only one call fails here, and all that follow would succeed."""
     _, calls = traced(tmp_path)
     before_open_ends = next(number for number, line in enumerate(calls) if '"open;"' in line)
-    nth = sum(f"{call}(" in line for line in calls[:before_open_ends])
+    nth = sum(f"{name}(" in line for line in calls[:before_open_ends] for name in call.split(","))
     shutil.rmtree(tmp_path / "store")
     said, _ = traced(tmp_path, "-e", f"inject={call}:error=EIO:when={nth + 2}")
     assert said.startswith("open;")
@@ -923,6 +923,26 @@ def test_a_full_disk_that_was_drained_takes_messages_again_though_some_stay_ever
         with tick(store):
             store.keep_from(index + 1)
     store.close()
+
+
+@pytest.mark.parametrize(("in_place", "has_room"), [(True, True), (False, False)])
+def test_spares_are_no_room_on_a_file_system_that_never_writes_in_place(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, in_place: bool, has_room: bool
+) -> None:
+    monkeypatch.setattr(disk_store, "writes_in_place", lambda path: in_place)
+    store = opened(tmp_path)
+    while not store._log.spares.is_filled:
+        with tick(store):
+            store.save()
+    monkeypatch.setattr(disk_store, "free_bytes", lambda path: 4096)
+    assert (store.room_bytes() > 0) == has_room
+    store.close()
+
+
+def test_a_lack_of_address_space_is_not_blamed_on_the_disk(tmp_path: Path) -> None:
+    with pytest.raises(UnusableError, match="address space.*--store-bytes-max"):
+        opened(tmp_path, bytes_max=1 << 60)
+    opened(tmp_path).close()
 
 
 def test_what_is_about_to_be_removed_is_room(store: DiskStore, monkeypatch: pytest.MonkeyPatch) -> None:
