@@ -30,6 +30,8 @@ POLL_S = 0.1
 RESTART_S = 2.0
 """A node is started so often at most: one that cannot live should not keep the machine busy."""
 
+_WITHOUT_PROXY = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+
 
 class LocalNode:
     """One node of a cluster on this machine. It dies with this process."""
@@ -77,7 +79,7 @@ class LocalNode:
     def is_ready(self) -> bool:
         """Whether it says so. Blocks for a second at most."""
         try:
-            with urllib.request.urlopen(f"{self.url}/readyz", timeout=1) as answer:
+            with _WITHOUT_PROXY.open(f"{self.url}/readyz", timeout=1) as answer:
                 return bool(answer.status == 200)
         except (OSError, urllib.error.URLError):
             return False

@@ -33,7 +33,7 @@ x-node: &node
     TRIMARAN_PEERS: n1=n1:7800,n2=n2:7800,n3=n3:7800
     TRIMARAN_SEAL_KEY: /keys/seal.key
   healthcheck:
-    test: [CMD, python, -c, "from urllib.request import urlopen; urlopen('http://127.0.0.1:7700/readyz', timeout=2)"]
+    test: [CMD, python, -c, "import urllib.request as r; r.build_opener(r.ProxyHandler({})).open('http://127.0.0.1:7700/readyz', timeout=2)"]
     interval: 5s
     timeout: 3s
     retries: 6

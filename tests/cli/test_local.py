@@ -51,9 +51,15 @@ class Local:
         self.start()
 
     def start(self, *flags: str) -> None:
+        behind_proxy = os.environ | {"http_proxy": "http://127.0.0.1:9", "no_proxy": ""}  # as in many companies
         with self.output.open("wb") as output:
             self.process = subprocess.Popen(
-                [*self.argv, *flags], stdout=output, stderr=output, start_new_session=True, cwd=self.folder
+                [*self.argv, *flags],
+                stdout=output,
+                stderr=output,
+                start_new_session=True,
+                cwd=self.folder,
+                env=behind_proxy,
             )
 
     def ask(self, method: str, path: str, content: bytes | None = None) -> bytes:
