@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from os.path import commonprefix
+from collections.abc import Sequence
 from typing import NamedTuple
 
 import msgspec
@@ -119,11 +119,19 @@ def _info_with_filter_indexes(state: State, queue: Queue) -> QueueInfo:
     return msgspec.structs.replace(_info(queue), filter_indexes=infos, oldest_ms=_oldest(state, queue)[0])
 
 
+def _shared_beginning(patterns: Sequence[str]) -> str:
+    """Find how all names begin that match any of these."""
+    shared, last = min(patterns, default="").partition("*")[0], max(patterns, default="")
+    while not last.startswith(shared):
+        shared = shared[:-1]
+    return shared
+
+
 def _list_queues(state: State, query: ListQueues) -> QueueList:
     queues: list[QueueInfo] = []
     bytes_left = LIST_BYTES_MAX
     is_wanted = matcher(query.patterns)
-    shared = commonprefix(query.patterns).partition("*")[0]  # noqa: RUF071 (how all wanted names begin: no path)
+    shared = _shared_beginning(query.patterns)
     for key, number in state.scan(keys.QUEUE_NAMES, max(query.after, shared).encode()):
         name = key[1:].decode()
         if not name.startswith(shared):

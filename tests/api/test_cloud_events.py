@@ -167,7 +167,7 @@ def without(name: str) -> bytes:
         (json.dumps({**EVENT, "data_base64": "*"}).encode(), STRUCTURED, "$.data_base64"),
         (json.dumps({**EVENT, "data_base64": 1}).encode(), STRUCTURED, "$.data_base64"),
         (b'{"id": "1", ' + json.dumps(EVENT)[1:].encode(), STRUCTURED, "$"),
-        (json.dumps(EVENT)[:-1].encode() + b', "data": ' + b"[" * 5000 + b"]" * 5000 + b"}", STRUCTURED, "$"),
+        (json.dumps(EVENT)[:-1].encode() + b', "data": ' + b"[" * 400_000 + b"]" * 400_000 + b"}", STRUCTURED, "$"),
         (json.dumps(EVENT)[:-1].encode() + b', "data": "\xff"}', STRUCTURED, "$"),
         (json.dumps({**EVENT, **{f"a{number}": 1 for number in range(64)}}).encode(), STRUCTURED, "$.attributes"),
         (json.dumps({**EVENT, "partitionkey": "x" * 129}).encode(), STRUCTURED, "$.group"),

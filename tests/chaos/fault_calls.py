@@ -74,7 +74,7 @@ class Strike(Fault):
     """Something happens to a shard at the Nth write of its store: nothing else in it makes these calls."""
 
     hold_s = (0.5, 2.0)
-    calls = "pwrite64,pwritev2,fdatasync"
+    calls = "pwrite64,pwritev,pwritev2,fdatasync"
     effect = "signal=SIGKILL"
 
     async def inject(self) -> str:
@@ -102,7 +102,7 @@ class SyncFails(Strike):
 class WriteFails(Strike):
     name = "write-fails"
     how = "strace has the Nth write fail with EIO: the node must end at once"
-    calls = "pwrite64,pwritev2"
+    calls = "pwrite64,pwritev,pwritev2"
     effect = "error=EIO"
 
 
@@ -134,7 +134,7 @@ class KillAtInstall(Wipe):
         self.fleet.may_end(name, may=True)
         self.fleet.up(name)
         call, most = self.rng.choice(
-            (("pwritev2", 12), ("pwrite64", 12), ("fsync", 4), ("ftruncate", 2), ("rename", 4))
+            (("pwritev,pwritev2", 12), ("pwrite64", 12), ("fsync", 4), ("ftruncate", 2), ("rename", 4))
         )
         number = self.rng.randint(1, most)
         return f"{told}, " + await strike(self.fleet, name, call, "signal=SIGKILL", number, until=name)

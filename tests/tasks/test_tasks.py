@@ -425,3 +425,10 @@ async def test_a_worker_waits_for_its_cluster_and_ends_when_it_is_not_let_in(mon
     monkeypatch.setattr(app, "create_queue", AsyncMock(side_effect=NotAllowed(403, {})))
     with pytest.raises(NotAllowed):
         await Worker(app).run()
+
+
+@pytest.mark.skipif(sys.version_info < (3, 14), reason="annotations are lazy from 3.14 on")
+def test_a_task_may_name_a_type_that_is_defined_further_down() -> None:
+    source, names = "@app.task(name='ship')\ndef ship(box: Box): return 7\nclass Box: pass", {"app": App()}
+    exec(compile(source, "shop.py", "exec", dont_inherit=True), names)
+    assert names["ship"](names["Box"]()) == 7

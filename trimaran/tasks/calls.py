@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import inspect
+import sys
 from collections.abc import Callable, Mapping
-from functools import cached_property
+from functools import cached_property, partial
 from types import GenericAlias
 from typing import Any, get_type_hints
 
@@ -13,6 +14,14 @@ import msgspec
 from trimaran.client.bodies import from_json, to_json
 from trimaran.client.errors import GiveUp
 from trimaran.client.messages import NOTE_BYTES_MAX
+
+if sys.version_info >= (3, 14):
+    from annotationlib import Format
+
+    # Annotations may name what is defined further down.
+    _signature = partial(inspect.signature, annotation_format=Format.FORWARDREF)
+else:
+    _signature = inspect.signature
 
 
 class CallBody(msgspec.Struct):
@@ -27,7 +36,7 @@ class Signature:
 
     def __init__(self, function: Callable[..., Any], name: str) -> None:
         self._function, self._name = function, name
-        self._signature = inspect.signature(function)
+        self._signature = _signature(function)
 
     @cached_property
     def _types(self) -> dict[str, Any]:
