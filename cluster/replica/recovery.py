@@ -40,8 +40,8 @@ from trimaran.storage.database.disk_store import DiskStore
 from trimaran.storage.queries.shard import clock_ms
 
 _CACHE_BYTES = 1024 * 1024
-_BYTES_MAX = 1 << 40
-"""Limit of a store that is recovered: next to nothing is written."""
+_ROOM_BYTES = 4 << 30
+"""Room that a store gets beyond what it has: next to nothing is written, and address space may be scarce."""
 
 
 class Found(NamedTuple):
@@ -159,7 +159,7 @@ def survivor(data: Path) -> Iterator[Survivor]:
             number = int(directory.name.removeprefix("shard-"))
             store = DiskStore(
                 directory,
-                bytes_max=_BYTES_MAX,
+                bytes_max=sum(path.stat().st_size for path in (directory / STORE).glob("*/*")) + _ROOM_BYTES,
                 identity=store_name(number, identity.node, identity.cluster),
             )
             stack.callback(store.close)
