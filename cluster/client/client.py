@@ -284,7 +284,7 @@ class Client(Questions):
                 for receive, lost in call.answer.conclude(Reply(outcome, payload[start + outcome_bytes : position])):
                     self.give_back(receive, lost)
             elif call.gone or call.answer.done():
-                if call.receive is not None:
+                if call.receive is not None and not call.is_keyed:  # see `_abandon`
                     self.give_back(call.receive, outcome)
             else:
                 call.answer.set_result(Reply(outcome, payload[start + outcome_bytes : position]))

@@ -389,3 +389,16 @@ async def test_if_all_have_gone_all_their_messages_are_given_back(shard: RulesSh
     await until(lambda: len([each for each in shard.asked if isinstance(each, Nack)]) == 3)
     await asyncio.gather(*first)
     await until(lambda: not client.under_way)
+
+
+@pytest.mark.parametrize("is_keyed", [False, True])
+async def test_who_leaves_just_as_its_message_comes_gives_it_back_unless_it_may_ask_again(
+    shard: RulesShard, client: Client, monkeypatch: pytest.MonkeyPatch, is_keyed: bool
+) -> None:
+    await send(client, b"a")
+    receive = Receive("q", 1, 0, 7)
+    task = ask(client, Keyed(bytes(16), bytes(16), receive) if is_keyed else receive)
+    monkeypatch.setattr(client._links, "_on_outcomes", lambda payload: (task.cancel(), client._on_outcomes(payload)))
+    await asyncio.wait([task])
+    await asyncio.gather(*client._givebacks)
+    assert await received(client, 9) == ({} if is_keyed else {1: b"a"})
