@@ -144,6 +144,9 @@ class _Connection(RequestHandler):
         self._encrypted = transport.get_extra_info("sslcontext") is not None
         if (connection := transport.get_extra_info("socket")) is not None:
             connection.setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, KERNEL_BYTES)
+            # A small rest that is not read pauses no writing, and closing would wait for it for ever.
+            unread_ms = min(self._guard.settings.body_timeout_ms, 2**31 - 1)
+            connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, unread_ms)
         self._guard.clients.add(self)
         self._head = self._loop.call_later(self._head_s, self.force_close)
 
@@ -152,10 +155,11 @@ class _Connection(RequestHandler):
         if not data:  # aiohttp asks itself whether there is more
             super().data_received(data)
             return
-        if self._hot is not None:  # its answer comes first
-            self._next += data
-            if len(self._next) > UNCOUNTED_BYTES:  # not sooner: only by reading is it noticed that a client has gone
-                cast(asyncio.Transport, self.transport).pause_reading()
+        if self._encrypted and not self._grown and len(data) > GROWN_BYTES:
+            self._grown = True
+            self._guard.grown += 1
+        if self._hot is not None:
+            self._keep_for_later(data)
             return
         is_idle = self._waiter is not None and not self._waiter.done() and (self._head is None or not self._came)
         may_pass = is_idle and self._is_between and not (self._paused or self._force_close)
@@ -173,12 +177,28 @@ class _Connection(RequestHandler):
         elif self._head is None and self._waiter is not None and not self._waiter.done():
             self._head = self._loop.call_later(self._head_s, self.force_close)
             self._came = 0
-        if self._encrypted and not self._grown and len(data) > GROWN_BYTES:
-            self._grown = True
-            self._guard.grown += 1
         self._came += len(data)
         if self._came > UNCOUNTED_BYTES and not self._force_close:
             self._count(len(data))
+
+    def _keep_for_later(self, data: bytes) -> None:
+        """Keep what comes behind a request on the hot path, until that is answered."""
+        self._next += data
+        if len(self._next) <= UNCOUNTED_BYTES:
+            return  # only by reading on is it noticed that a client has gone
+        transport = cast(asyncio.Transport, self.transport)
+        if self._hold_unread(len(self._next)):
+            transport.pause_reading()
+        else:  # a refusal would pass for the answer to the request under way, which may take effect
+            self._guard.meter.refused(self.hold.refusal().slug)
+            transport.abort()
+
+    def _hold_unread(self, size: int) -> bool:
+        """Count so many bytes as unread from now on, if there is room for them."""
+        has_room = self._guard.traffic.unread.swap(self._address or "", self._unread, size)
+        if has_room:
+            self._unread = size
+        return has_room
 
     async def _take_shortcut(self, shortcut: Shortcut, key: str, body: bytes) -> None:
         """Serve a request on the hot path, and count it as `api.http.meter.measure` counts all others."""
@@ -226,12 +246,13 @@ class _Connection(RequestHandler):
         self._hot, self._request_in_progress = None, False
         if self._handler_waiter is not None and not self._handler_waiter.done():
             self._handler_waiter.set_result(None)
-        if self.transport is None:
+        if self.transport is None or self.transport.is_closing():
             return
         self._next_keepalive_close_time = self._loop.time() + self._keepalive_timeout
         if self._next:
             data, self._next = self._next, b""
             if len(data) > UNCOUNTED_BYTES:
+                self._hold_unread(0)
                 self.transport.resume_reading()
             self.data_received(data)
 
@@ -252,10 +273,8 @@ class _Connection(RequestHandler):
         if self._current_request is not None and not self.hold.size:  # else there is room for all of it
             bodies.append(self._current_request.content)
         unread = sum(getattr(body, "_size", 0) for body in bodies) + (latest if self._buffer_paused else 0)
-        if not self._guard.traffic.unread.swap(self._address or "", self._unread, unread):
+        if not self._hold_unread(unread):
             self._drop(self.hold.refusal())
-        else:
-            self._unread = unread
 
     def _drop(self, problem: Problem) -> None:
         """End the connection with this as its last word. What still comes is forgotten, so that the word arrives."""
@@ -328,9 +347,11 @@ class _Connection(RequestHandler):
         if self._hot is not None:
             self._hot.cancel()
         super().connection_lost(exc)
+        self._messages.clear()  # they know this connection: as a circle, all would wait for the garbage collector
+        self._latest = self._next = b""
         if self._address is not None:
             self.hold.end()
-            self._guard.traffic.unread.swap(self._address, self._unread, 0)
+            self._hold_unread(0)
             self._guard.dismiss(self._address)
         self._guard.grown -= self._grown
         self._guard.clients.discard(self)

@@ -305,6 +305,38 @@ async def test_who_reads_no_answers_is_left_to_aiohttp_which_waits_for_that(node
     wire.close()
 
 
+async def polling(node: Gateway) -> Wire:
+    """A connection whose long poll is on the hot path."""
+    wire = Wire(node, "127.0.0.1")
+    await wire.say([request("/v1/queues/jobs/receive", b'{"wait_ms":%d}' % wait_ms) for wait_ms in (0, 20_000)])
+    return wire
+
+
+async def test_what_comes_behind_a_request_is_counted_until_its_turn(node: Gateway) -> None:
+    behind = request("/v1/queues/jobs/messages", b'{"body":"%b"}' % (b"x" * 20_000))
+    node.traffic.unread.most = 30_000
+    first, second = await polling(node), await polling(node)
+    assert await first.say([behind]) == ([b""], False)
+    assert await second.say([behind]) == ([b""], True)
+    assert node.traffic.held == len(behind)
+    await send(node, "jobs", "x")
+    await first.say([b""])
+    assert len((await ask(node, "GET", "/v1/queues/jobs/messages"))["messages"]) == 2
+    assert node.traffic.held == 0
+    first.close()
+
+
+async def test_a_connection_that_is_lost_lets_go_of_what_had_come(node: Gateway) -> None:
+    """The garbage collector may come an hour later."""
+    hot, usual = await polling(node), Wire(node, "127.0.0.1")
+    await hot.say([SEND()])
+    await usual.say([request("/v1/queues/jobs/receive", b'{"wait_ms":20000}') + SEND()])
+    for wire in (hot, usual):
+        wire.close()
+        await wire.say([b""])
+        assert not any((wire.protocol._messages, wire.protocol._latest, wire.protocol._next))
+
+
 async def test_a_mistake_in_answering_ends_the_connection(node: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
     wire = Wire(node, "127.0.0.1")
     await wire.say([SEND()])

@@ -76,6 +76,8 @@ class Wire(asyncio.Transport):
             self._is_closed = True
             asyncio.get_running_loop().call_soon(self.protocol.connection_lost, None)
 
+    abort = close
+
     def is_closing(self) -> bool:
         return self._is_closed
 

@@ -136,6 +136,22 @@ async def test_a_client_that_does_not_read_its_answer_is_left() -> None:
                     await asyncio.wait([asyncio.get_running_loop().create_future()], timeout=0.01)
 
 
+async def test_nobody_keeps_a_connection_by_leaving_a_small_rest_unread() -> None:
+    """More than the kernel takes, and less than makes the loop pause."""
+    async with gateway(body_timeout_ms=200) as node:
+        await ask(node, "PUT", "/v1/queues/jobs", {})
+        await send(node, "jobs", "x" * 110_000)
+        meter, before = node._server.meter, node._server.meter.connections
+        with socket.socket() as silent:
+            silent.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 2048)
+            silent.connect(("127.0.0.1", node.port))
+            silent.sendall(b"GET /v1/queues/jobs/messages HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
+            async with asyncio.timeout(PATIENCE_S):
+                for expected in (before + 1, before):
+                    while meter.connections != expected:
+                        await asyncio.wait([asyncio.get_running_loop().create_future()], timeout=0.01)
+
+
 async def test_connections_above_the_limit_are_turned_away_and_room_is_found_again() -> None:
     async with gateway(connections_max=2) as node:
         async with connected(node.port) as (first, one), connected(node.port) as (_, two):
