@@ -123,7 +123,8 @@ class _Connection(RequestHandler):
         self._latest = self._next = b""
         """The latest data, if it may be a whole request; and what has come while one is on the hot path."""
         self._is_between = True
-        """The parser is known to hold no beginning of a request: only then may it be passed by."""
+        """All that the parser got is known to be answered: only then may it be passed by. aiohttp itself is idle a pass
+        later, and by then a quick client has asked again."""
         self._hot: asyncio.Task[None] | None = None
         self._head: asyncio.TimerHandle | None = None
         self._drain: asyncio.TimerHandle | None = None
@@ -161,14 +162,14 @@ class _Connection(RequestHandler):
         if self._hot is not None:
             self._keep_for_later(data)
             return
-        is_idle = self._waiter is not None and not self._waiter.done() and (self._head is None or not self._came)
-        may_pass = is_idle and self._is_between and not (self._paused or self._force_close)
+        may_pass = self._is_between and not (self._paused or self._close or self._force_close)
         if may_pass and (known := self._guard.shortcuts.find(self._remote, data)) is not None:
             _stop(self._head)
             self._head = None
             self._hot = self._loop.create_task(self._take_shortcut(*known))
             return
-        self._latest, self._is_between = data if is_idle else b"", False
+        is_idle = self._waiter is not None and not self._waiter.done() and (self._head is None or not self._came)
+        self._latest, self._is_between = data if is_idle or self._is_between else b"", False
         heads = self._request_count
         super().data_received(data)
         if self._request_count != heads:
@@ -212,10 +213,9 @@ class _Connection(RequestHandler):
             try:
                 encoded = encode(await shortcut.serve(key, body, self.hold), shortcut.media_type)
             except Exception as error:
-                problem = problem_of(error, shortcut.message.method)
-                status = problem.status
-                guard.meter.refused(problem.slug)
-                await self._respond(shortcut, problem.response())
+                refusal = self._refuse(problem_of(error, shortcut.message.method))
+                status = refusal.status
+                await self._respond(shortcut, refusal)
                 return
             status = shortcut.status
             if type(encoded) is not bytes or len(encoded) > UNCOUNTED_BYTES or guard.drain.begun.is_set():
@@ -224,12 +224,19 @@ class _Connection(RequestHandler):
             elif self.transport is not None and not self.transport.is_closing():
                 self.transport.write(whole_answer(shortcut, encoded))
                 self.hold.end()
+        except asyncio.CancelledError:
+            pass  # the connection is lost. A task that kept the error would be a circle with it
         except Exception as error:  # one that ended the task would end the gateway
             _log.error("an answer could not be sent", exc_info=error)
             self.force_close()
         finally:
             guard.meter.answered(shortcut.route, status, time.monotonic() - begun_s)
             self._leave_hot_path()
+
+    def _refuse(self, problem: Problem) -> web.Response:
+        """Count a refusal, and make its answer. NB: a frame that caught the problem and kept it would be a circle."""
+        self._guard.meter.refused(problem.slug)
+        return problem.response()
 
     async def _respond(self, shortcut: Shortcut, response: web.Response) -> None:
         """Have aiohttp send an answer that is not small and plain."""
@@ -309,16 +316,14 @@ class _Connection(RequestHandler):
         body = resp.body if isinstance(resp, web.Response) else None
         size = body.size or 0 if isinstance(body, Payload) else len(body or b"")
         if size > UNCOUNTED_BYTES and not self.hold.fits(max(self.hold.size, size), must=_is_owed(request)):
-            refusal = self.hold.refusal()
-            self._guard.meter.refused(refusal.slug)
-            resp = refusal.response()
+            resp = self._refuse(self.hold.refusal())
         if self._guard.drain.begun.is_set():
             resp.force_close()
         elif self._grown and self._guard.grown > GROWN_MAX:
             resp.force_close()
             self._grown, self._guard.grown = False, self._guard.grown - 1
         answered = await super().finish_response(request, resp, start_time)
-        if self._latest and is_exactly(self._latest, request):
+        if self._latest and resp.keep_alive and is_exactly(self._latest, request):
             self._is_between = True
             if isinstance(request, web.Request) and resp.status < 300:
                 self._guard.shortcuts.learn(self._remote, self._latest, request)
@@ -346,6 +351,7 @@ class _Connection(RequestHandler):
         _stop(self._drain)
         if self._hot is not None:
             self._hot.cancel()
+            self._hot = None
         super().connection_lost(exc)
         self._messages.clear()  # they know this connection: as a circle, all would wait for the garbage collector
         self._latest = self._next = b""

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import re
 from collections.abc import AsyncIterator
 from functools import partial
+from types import FrameType
 
 import pytest
 from botocore.auth import SigV4Auth
@@ -335,6 +337,30 @@ async def test_a_connection_that_is_lost_lets_go_of_what_had_come(node: Gateway)
         wire.close()
         await wire.say([b""])
         assert not any((wire.protocol._messages, wire.protocol._latest, wire.protocol._next))
+
+
+async def test_neither_a_refusal_nor_a_lost_poll_leaves_its_connection_to_the_collector(node: Gateway) -> None:
+    gc.disable()
+    try:
+        wire = await polling(node)
+        await send(node, "jobs", "x")
+        await wire.say([request("/v1/queues/jobs/receive", body) for body in (b"wrong", b'{"wait_ms":20000}')])
+        wire.close()
+        await wire.say([b""])
+        assert [each for each in gc.get_referrers(wire.protocol) if isinstance(each, FrameType)] == []
+    finally:
+        gc.enable()
+
+
+async def test_who_asks_again_before_aiohttp_is_idle_takes_the_hot_path(node: Gateway) -> None:
+    wire, before = Wire(node, "127.0.0.1"), parsed(node)
+    async with asyncio.timeout(PATIENCE_S):
+        for answers in range(5):
+            wire.protocol.data_received(SEND())
+            while wire._written.count(b"201 Created") == answers:  # noqa: ASYNC110
+                await asyncio.sleep(0)
+    assert parsed(node) == before + 1
+    wire.close()
 
 
 async def test_a_mistake_in_answering_ends_the_connection(node: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
