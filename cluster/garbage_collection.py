@@ -20,6 +20,9 @@ _THRESHOLDS = (700, 10, 3)
 """When Python looks through the youngest, those that outlived ten such looks, and everything: after some 20,000 new
 objects, which takes some milliseconds."""
 
+UNSEEN_MAX, COUNT_S = 3000, 0.25
+"""Objects that may wait for a look, and the pause between two counts of them."""
+
 LOOK_AGAIN_S, PATIENCE_S = 600.0, 3600.0
 """How long a gateway leaves alone what it has looked through, and how long it then waits for a quiet moment at most."""
 QUIET_S = 0.1
@@ -35,6 +38,18 @@ def keep_pauses_short() -> None:
 def _looked(phase: str, about: dict[str, Any]) -> None:
     if phase == "stop" and about["generation"] == _OLDEST:
         gc.freeze()
+
+
+async def look_in_time() -> None:
+    """Look through what is new before it is much.
+
+    Python goes by how many more objects were made than freed. Where long polls replace each other that stays at none,
+    and its next look would meet all of them at once.
+    """
+    while True:
+        await asyncio.sleep(COUNT_S)
+        if len(gc.get_objects()) > UNSEEN_MAX:
+            gc.collect()
 
 
 def look_again() -> None:

@@ -22,7 +22,7 @@ from trimaran.api.overview.flow_history import FlowHistory
 from trimaran.api.overview.flow_recorder import FlowRecorder
 from trimaran.api.overview.problems import keep_dates
 from trimaran.cluster.client.client import Client
-from trimaran.cluster.garbage_collection import keep_pauses_short, look_again_when_quiet
+from trimaran.cluster.garbage_collection import keep_pauses_short, look_again_when_quiet, look_in_time
 from trimaran.cluster.network.tls import Tls, TlsError
 from trimaran.cluster.process import (
     allow_descriptors,
@@ -88,6 +88,7 @@ async def _serve(config: Config, gateway: GatewayConfig, client_type: type[Clien
     address = Address.parse(config.http)
     await server.start(address.host, address.port)
     duties = [forever(look_again_when_quiet(lambda: client.submitted)), forever(keep_dates(client))]
+    duties.append(forever(look_in_time()))
     if gateway.number == 0:
         duties.append(forever(FlowRecorder(client, FlowHistory(config.data / FLOW_FILE), server.tables).run()))
     if config.gateways > 1:

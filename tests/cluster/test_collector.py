@@ -54,3 +54,16 @@ async def test_a_gateway_looks_through_everything_again_once_nobody_asks(monkeyp
     finally:
         task.cancel()
         gc.callbacks.remove(collected)
+
+
+async def test_objects_that_replace_each_other_do_not_pile_up_for_one_look(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(collector, "COUNT_S", 0)
+    polls = [[number] for number in range(30_000)]
+    collector.keep_pauses_short()
+    task = asyncio.create_task(collector.look_in_time())
+    for number in range(len(polls)):
+        polls[number] = [number]
+        if number % 500 == 0:
+            await asyncio.sleep(0)
+    task.cancel()
+    assert len(gc.get_objects()) < 2 * collector.UNSEEN_MAX
