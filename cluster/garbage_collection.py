@@ -48,7 +48,8 @@ async def look_in_time() -> None:
     """
     while True:
         await asyncio.sleep(COUNT_S)
-        if len(gc.get_objects()) > UNSEEN_MAX:
+        # In one call, so that no thread runs while these lists refer to a tuple that it is still building.
+        if sum(map(len, map(gc.get_objects, range(_OLDEST + 1)))) > UNSEEN_MAX:
             gc.collect()
 
 
