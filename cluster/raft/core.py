@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Collection
+from operator import attrgetter
 from typing import TYPE_CHECKING, Any
 
 import pysyncobj.syncobj
@@ -45,6 +46,11 @@ if _missing:
     raise ImportError(f"pysyncobj {VERSION} lacks what the engine replaces or reads: {', '.join(_missing)}")
 
 _FOLLOWER, _CANDIDATE, _LEADER = 0, 1, 2
+
+
+def _alias(name: str) -> property:
+    """Make another name for an attribute."""
+    return property(attrgetter(name), lambda self, value: setattr(self, name, value))
 
 
 class _Clock:
@@ -134,15 +140,9 @@ if TYPE_CHECKING:
         """PySyncObj, as far as the engine uses it: it has no types of its own."""
 
         _SyncObj__raftState: int
-        _SyncObj__raftCurrentTerm: int
         _SyncObj__votedForNodeId: str | None
-        _SyncObj__raftLeader: str | None
-        _SyncObj__raftCommitIndex: int
-        _SyncObj__raftLastApplied: int
         _SyncObj__raftMatchIndex: dict[str, int]
         _SyncObj__lastResponseTime: dict[str, float]
-        _SyncObj__raftElectionDeadline: float
-        _SyncObj__transferInProgress: bool
         _SyncObj__noopIDx: int | None
         _SyncObj__raftLog: _Log
         _SyncObj__otherNodes: set[str]
@@ -164,9 +164,6 @@ else:
 
 class Core(_Stock):
     """The state of Raft, and the rules of PySyncObj. `cluster.raft.engine.Engine` is the whole."""
-
-    # PySyncObj's constructor reads every property before it has set this.
-    _SyncObj__newAppendEntriesTime = 0.0
 
     def __init__(
         self,
@@ -194,9 +191,9 @@ class Core(_Stock):
         """Time at which each of them last answered. Kept by a leader."""
         self._SyncObj__raftLog = _Log(journal)
         term, voted_for = journal.hard()
-        self._SyncObj__raftCurrentTerm = max(term, journal.last_term)
+        self.current_term = max(term, journal.last_term)
         self._SyncObj__votedForNodeId = voted_for if term == self.current_term else None
-        self._SyncObj__raftCommitIndex, self._SyncObj__raftLastApplied = journal.committed_index, journal.applied_index
+        self.commit_index, self.applied_index = journal.committed_index, journal.applied_index
 
     def _settings(self) -> SyncObjConf:
         tuning = self._tuning
@@ -216,69 +213,42 @@ class Core(_Stock):
 
     # --- the state of Raft --------------------------------------------------------------------------------------------
 
-    @property
-    def is_leader(self) -> bool:
-        """Whether this replica believes that it leads. Others may already know better."""
-        return self._SyncObj__raftState == _LEADER
+    # These are read dozens of times for each entry, so they are plain attributes, and PySyncObj's names lead to them.
 
-    @property
-    def leader(self) -> str | None:
-        """The leader, as far as this replica knows."""
-        return self._SyncObj__raftLeader
+    is_leader = False
+    """Whether this replica believes that it leads. Others may already know better."""
+    leader: str | None
+    """The leader, as far as this replica knows."""
+    current_term: int
+    """The latest term that this replica has seen."""
+    commit_index: int
+    """Index of the last entry known to be committed."""
+    applied_index: int
+    """Index of the last applied entry."""
+    _election_deadline_s: float
+    """Time at which a follower asks to be elected, unless it hears a leader, and at which a candidate gives up."""
+    _is_handed_over_to: bool
+    """Whether the leader has told this replica to campaign at once."""
+    _next_heartbeat_s = 0.0
+    """Time at which this leader sends the next heartbeat to everybody."""
 
-    @property
-    def current_term(self) -> int:
-        """The latest term that this replica has seen."""
-        return self._SyncObj__raftCurrentTerm
-
-    @property
-    def commit_index(self) -> int:
-        """Index of the last entry known to be committed."""
-        return self._SyncObj__raftCommitIndex
-
-    @property
-    def applied_index(self) -> int:
-        """Index of the last applied entry."""
-        return self._SyncObj__raftLastApplied
+    _SyncObj__raftLeader = _alias("leader")
+    _SyncObj__raftCurrentTerm = _alias("current_term")
+    _SyncObj__raftCommitIndex = _alias("commit_index")
+    _SyncObj__raftLastApplied = _alias("applied_index")
+    _SyncObj__raftElectionDeadline = _alias("_election_deadline_s")
+    _SyncObj__transferInProgress = _alias("_is_handed_over_to")
+    _SyncObj__newAppendEntriesTime = _alias("_next_heartbeat_s")
 
     @property
     def _noop_index(self) -> int:
         """Index of the empty entry with which this leader began its term."""
         return self._SyncObj__noopIDx or 0
 
-    @property
-    def _election_deadline_s(self) -> float:
-        """Time at which a follower asks to be elected, unless it hears a leader, and at which a candidate gives up."""
-        return self._SyncObj__raftElectionDeadline
-
-    @_election_deadline_s.setter
-    def _election_deadline_s(self, at_s: float) -> None:
-        self._SyncObj__raftElectionDeadline = at_s
-
-    @property
-    def _next_heartbeat_s(self) -> float:
-        """Time at which this leader sends the next heartbeat to everybody."""
-        return self._SyncObj__newAppendEntriesTime
-
-    @property
-    def _is_handed_over_to(self) -> bool:
-        """Whether the leader has told this replica to campaign at once."""
-        return self._SyncObj__transferInProgress
-
-    def _decline_handover(self) -> None:
-        """Forget that the leader wants this replica to campaign."""
-        self._SyncObj__transferInProgress = False
-
     def _set_voters(self, names: Collection[str]) -> None:
         """Replace the voters."""
         self._voting = frozenset(names)
         self._SyncObj__otherNodes = set(self._voting - {self.name})
-
-    def _set_commit_index(self, index: int) -> None:
-        self._SyncObj__raftCommitIndex = index
-
-    def _set_applied_index(self, index: int) -> None:
-        self._SyncObj__raftLastApplied = index
 
     def _set_term(self, term: int, voted_for: str | None) -> None:
         """Be in `term`, and remember who has this replica's vote in it."""
@@ -288,18 +258,13 @@ class Core(_Stock):
         """Become a follower in a higher term, whose leader is not known yet."""
         self._set_term(term, None)
         self._SyncObj__setState(_FOLLOWER)
-        self._SyncObj__raftLeader = None
-        self._SyncObj__transferInProgress = False
+        self.leader, self._is_handed_over_to = None, False
 
     def _begin_following(self, leader: str) -> None:
         """Follow `leader` in the current term. A candidate gives up."""
         if self._SyncObj__raftState == _CANDIDATE:
             self._SyncObj__setState(_FOLLOWER)
-        self._SyncObj__raftLeader = leader
-
-    def _forget_leader(self) -> None:
-        """Follow nobody: the leader cannot be reached any more."""
-        self._SyncObj__raftLeader = None
+        self.leader = leader
 
     # --- what PySyncObj is told ---------------------------------------------------------------------------------------
 
@@ -371,14 +336,14 @@ class Core(_Stock):
 
     def _SyncObj__sendAppendEntries(self) -> None:
         """Send heartbeats, which are due."""
-        self._SyncObj__newAppendEntriesTime = self._monotonic() + self._tuning.heartbeat_s
+        self._next_heartbeat_s = self._monotonic() + self._tuning.heartbeat_s
         self.confirm()
 
     def _SyncObj__onBecomeLeader(self) -> None:
         self._match_index.clear()
         self._begin_leading()
         super()._SyncObj__onBecomeLeader()
-        self._SyncObj__raftLeader = self.name
+        self.leader = self.name
 
     def _SyncObj__getEntries(
         self, index: int, count: int | None = None, bytes_max: int | None = None
@@ -388,6 +353,7 @@ class Core(_Stock):
         return [(b"", index, self._journal.term(index))] if index <= self._journal.durable_index else []
 
     def _role_changed(self, old: int, new: int) -> None:
+        self.is_leader = new == _LEADER
         if old == _LEADER:
             self._end_leading()
 

@@ -56,7 +56,7 @@ class Elections(Log):
         """An election is due: whether to begin a term now. Asks for pre-votes first, unless the leader wants it."""
         now_s, forced = self._monotonic(), self._is_handed_over_to
         if self.is_removed or self.name not in self._voting or not self._trust.may_vote():
-            self._decline_handover()
+            self._is_handed_over_to = False
             self._rest(now_s)
             return False
         if forced or self._is_majority({self.name, *(self._granted or ())}):

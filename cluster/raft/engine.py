@@ -221,7 +221,7 @@ class Engine(LeaderRole):
         self._trust.disconnected(node)
         self._taking.disconnected(node)
         if self.leader == node:
-            self._forget_leader()
+            self.leader = None
             self._gathering.forget()
             deadline_s = self._monotonic() + self._jitter_s()
             self._election_deadline_s = min(self._election_deadline_s, deadline_s)

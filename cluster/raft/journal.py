@@ -77,6 +77,8 @@ class Journal:
         """The term of the entry at `index`; 0 for index 0."""
         if index == self.last_index:
             return self.last_term
+        if (cached := self._cache.get(index)) is not None:
+            return cached.term
         if index != self._asked[0]:
             self._asked = (index, self._store.term(index) if index else 0)
         return self._asked[1]

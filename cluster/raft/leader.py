@@ -29,6 +29,8 @@ class LeaderRole(Elections):
     _heard: Callable[[str, int, int, bool], None]
     handovers: Counter[Cause]
     """The handovers that this replica has begun since its start, by cause."""
+    _echoed_s = -inf
+    """The latest time since which enough other voters for a majority have known no other leader."""
     shunned: frozenset[str] = frozenset()
     """Replicas that must not become leader: their store is damaged."""
     avoided: frozenset[str] = frozenset()
@@ -88,8 +90,11 @@ class LeaderRole(Elections):
         """
         if not self.is_leader or self.applied_index < self._noop_index:
             return -inf
-        others = len(self._voting) // 2
-        return self._replication.echoed_s(self._voting, others) if others else self._monotonic()
+        return self._echoed_s if len(self._voting) > 1 else self._monotonic()
+
+    def _count_echoes(self) -> None:
+        """Call this when a follower's echo or the voters have changed."""
+        self._echoed_s = self._replication.echoed_s(self._voting)
 
     # --- answers of followers -----------------------------------------------------------------------------------------
 
@@ -98,8 +103,9 @@ class LeaderRole(Elections):
             self._enter_term(message.term)
         if message.term != self.current_term or not self.is_leader:
             return
-        if message.match_index > self.last_index:
-            raise ContradictionError(f"{node} acknowledges entry {message.match_index} of {self.last_index}")
+        last_index = self.last_index
+        if message.match_index > last_index:
+            raise ContradictionError(f"{node} acknowledges entry {message.match_index} of {last_index}")
         follower = self._replication.followers.get(node)
         if follower is None:
             return  # it was removed
@@ -110,9 +116,12 @@ class LeaderRole(Elections):
             follower.refused(message.prev_index, message.next_index)
         if message.trusted:
             follower.echo_s = max(follower.echo_s, message.echo)
-            follower.race(self.last_index, now_s, self._tuning.election_min_s)
+            if message.echo > self._echoed_s:
+                self._count_echoes()
+            follower.race(last_index, now_s, self._tuning.election_min_s)
         else:
             follower.echo_s = -inf
+            self._count_echoes()
             follower.is_level = False
             self._consider_welcome(node, follower)
         if node in self._match_index:
@@ -200,6 +209,7 @@ class LeaderRole(Elections):
             # A learner becomes a voter only while its word counts, and with it what it has acknowledged.
             self._match_index.setdefault(name, self._replication.followers[name].match_index)
             self._answered_s.setdefault(name, self._monotonic())
+        self._count_echoes()
 
     # --- handing over -------------------------------------------------------------------------------------------------
 
@@ -238,6 +248,7 @@ class LeaderRole(Elections):
 
     def _begin_leading(self) -> None:
         self._replication.begin(self.current_term, self.membership.members.keys() - {self.name})
+        self._count_echoes()
         self.election_steps["won"] += 1
         self._trust.appended()
 

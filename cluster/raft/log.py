@@ -104,7 +104,7 @@ class Log(Core):
 
     def _advance_commit(self, leader_commit_index: int, verified_index: int) -> None:
         """Commit what the leader has committed, as far as this message has shown that it is the same here."""
-        self._set_commit_index(max(self.commit_index, min(leader_commit_index, verified_index)))
+        self.commit_index = max(self.commit_index, min(leader_commit_index, verified_index))
 
     def can_commit(self) -> bool:
         """Whether the next tick will commit something: an own entry became durable after others had it."""
@@ -128,7 +128,7 @@ class Log(Core):
                 self._apply(index, entry.term, entry.payload)
             elif entry.payload[0] == MEMBERSHIP_KIND:
                 self._memberships.apply(index, entry.payload)
-            self._set_applied_index(index)
+            self.applied_index = index
             if entry.payload[0] == MARK_KIND:
                 self._marked(index, entry.payload)
                 break

@@ -10,10 +10,11 @@ what this log does not hold any more is told who has it (`cluster.raft.taking`).
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Container, Iterable, Set
+from collections.abc import Callable, Iterable, Set
 from dataclasses import dataclass, field
 from math import inf
-from typing import NamedTuple
+
+import msgspec
 
 from trimaran.cluster.raft.journal import Journal
 from trimaran.cluster.raft.messages import Append, Behind, CatchingUp, Message, Part, Reminder
@@ -22,7 +23,7 @@ from trimaran.cluster.raft.window import MEASURED_BYTES_MIN, Window
 from trimaran.storage.base.protocols import Logged
 
 
-class _Sent(NamedTuple):
+class _Sent(msgspec.Struct, gc=False):
     """A message under way. It ends after `part_end` bytes of the entry that follows `last_index`."""
 
     last_index: int
@@ -105,13 +106,12 @@ class Follower:
         """
         if match_index == 0:
             return
-        here = (match_index, part_end, inf)
-        while self._sent and self._sent[0] <= here:
-            _, _, payload_bytes, under_way, at_s = self._sent.popleft()
-            self._sent_bytes -= payload_bytes
+        while self._sent and (self._sent[0].last_index, self._sent[0].part_end) <= (match_index, part_end):
+            taken = self._sent.popleft()
+            self._sent_bytes -= taken.payload_bytes
             self._taken_s = now_s
-            if under_way >= MEASURED_BYTES_MIN:
-                self.window.answered(payload_bytes, under_way, now_s - at_s)
+            if taken.under_way >= MEASURED_BYTES_MIN:
+                self.window.answered(taken.payload_bytes, taken.under_way, now_s - taken.at_s)
         self.match_index = max(self.match_index, match_index)
         if match_index + 1 >= self.next_index:
             self.probing = False
@@ -214,10 +214,10 @@ class Replication:
         for follower in self.followers.values():
             follower.heartbeat_due = True
 
-    def echoed_s(self, voting: Container[str], count: int) -> float:
-        """Latest time (monotonic seconds) since which `count` of `voting` have known no other leader."""
-        echoes = [follower.echo_s for name, follower in self.followers.items() if name in voting]
-        return sorted(echoes, reverse=True)[count - 1]
+    def echoed_s(self, voting: Set[str]) -> float:
+        """Latest time (monotonic seconds) since which enough of `voting` for a majority have known no other leader."""
+        echoes = sorted([follower.echo_s for name, follower in self.followers.items() if name in voting])
+        return echoes[-(len(voting) // 2)] if echoes else -inf
 
     def floors(self, connected: Set[str]) -> list[int]:
         """Entries from which on followers that are reached need the log."""
@@ -243,6 +243,8 @@ class Replication:
                 continue
             if follower.is_stalled(now_s, self._tuning.resend_s):
                 follower.resend()  # perhaps what is gone by now
+            if follower.next_index > self._journal.last_index and not follower.heartbeat_due:
+                continue
             if not self.is_behind(follower):
                 self._replicate(name, follower, commit_index, now_s)
             elif follower.heartbeat_due:

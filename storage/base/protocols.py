@@ -13,8 +13,9 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
 from typing import NamedTuple, Protocol
+
+import msgspec
 
 from trimaran.storage.base.background import Pace
 from trimaran.storage.base.digests import PROMPT, WHOLE, Span, SpanDigest
@@ -80,8 +81,7 @@ class State(Protocol):
         """Get what tells the log entry at `index` from all others: its term, size and checksum. It holds a message."""
 
 
-@dataclass(frozen=True, slots=True)
-class Logged:
+class Logged(msgspec.Struct, frozen=True, gc=False):
     """One entry of the journal."""
 
     index: int

@@ -98,7 +98,7 @@ class BelievesItsJournal(Engine):
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
-        self._set_commit_index(self.last_index)
+        self.commit_index = self.last_index
 
 
 class CountsVotesTwice(Engine):
