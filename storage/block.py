@@ -13,13 +13,14 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterable, Iterator
+from functools import cache
+from itertools import accumulate, pairwise
 from operator import add
 
 import msgspec
 from isal.isal_zlib import crc32
 
 ROW_BYTES = 12
-_tables: dict[int, struct.Struct] = {}
 
 
 class BadChecksumError(Exception):
@@ -50,11 +51,9 @@ class GarbledMessage(StoredMessage, frozen=True, gc=False):
     """A message that did not match its checksum when it was logged. It can be looked at, but is never delivered."""
 
 
+@cache
 def _table(count: int) -> struct.Struct:
-    found = _tables.get(count)
-    if found is None:
-        found = _tables[count] = struct.Struct(f"<{3 * count}I")
-    return found
+    return struct.Struct(f"<{3 * count}I")
 
 
 def encode_block(messages: Iterable[tuple[bytes, bytes]]) -> bytes:
@@ -90,7 +89,7 @@ def is_whole(block: bytes | memoryview, count: int) -> bool:
 
 def messages_in(block: bytes | memoryview, count: int, offset: int = 0) -> Iterator[StoredMessage]:
     """Yield the messages of the block at `offset`, checked. Raises `BadChecksumError`."""
-    return messages_between(block, count, 0, count, offset)
+    return messages_at(table(block, count, offset), memoryview(block)[offset + ROW_BYTES * count :])
 
 
 def messages_between(
@@ -125,12 +124,13 @@ def unchecked_body(block: bytes | memoryview, count: int, position: int) -> memo
     return memoryview(block)[begin : begin + rows[-3]]
 
 
-def is_intact(block: bytes | memoryview, count: int) -> bool:
-    """Whether each message of a block of `count` is what its checksum says."""
-    try:
-        return all(messages_in(block, count))
-    except BadChecksumError:
+def is_damaged(block: bytes | memoryview, count: int) -> bool:
+    """Whether this is a block of `count` messages by its lengths, of which one is not what its checksum says."""
+    found = lengths(block, count)
+    if found is None:
         return False
+    view, places = memoryview(block), accumulate(found[1], initial=ROW_BYTES * count)
+    return [crc32(view[begin:end]) for begin, end in pairwise(places)] != [*table(block, count)[2::3]]
 
 
 def join(chosen: Iterable[StoredMessage]) -> bytes:

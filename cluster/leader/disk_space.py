@@ -120,6 +120,8 @@ class DiskSpace:
 
     def suffices(self, voters: Collection[str], now_s: float) -> bool:
         """Whether this replica, as leader, may take operations that add data."""
+        if self.is_here and not self.crowded:
+            return True
         if self.is_scarce(now_s):
             return False
         rooms = [self.is_here, *(self._others[name] for name in voters if name in self._others)]

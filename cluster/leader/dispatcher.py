@@ -9,9 +9,10 @@ from __future__ import annotations
 
 import heapq
 from collections import Counter
-from dataclasses import dataclass
 from itertools import count
 from math import inf
+
+import msgspec
 
 from trimaran.storage.limits import BATCH_MESSAGES_MAX
 from trimaran.storage.operations.entry import Keyed, Operation
@@ -21,8 +22,7 @@ DEADLINES_SPARE = 1024
 """Deadlines of receives that were woken before: so many more than needed are kept before they are swept out."""
 
 
-@dataclass(slots=True, eq=False)
-class Request:
+class Request(msgspec.Struct, eq=False):
     """An operation that a gateway waits for. `raw` is its item as it came; `index` the commit index at its arrival."""
 
     gateway: object
@@ -47,7 +47,7 @@ class Request:
     @property
     def receive(self) -> Receive | None:
         """The receive that this request is."""
-        asked = self.asked
+        asked = self.operation.operation if type(self.operation) is Keyed else self.operation
         return asked if type(asked) is Receive else None
 
     @property

@@ -11,8 +11,9 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
 from math import inf
+
+import msgspec
 
 from trimaran.cluster.leader.disk_space import RELIEF_S, STORE_FULL, DiskSpace, adds, without_notes
 from trimaran.cluster.leader.dispatcher import Request
@@ -57,8 +58,7 @@ _FLOW = frozenset({Send, Receive, Ack, Nack, Extend, Publish, Transaction})
 """Operations that move messages, and change nothing else that a replica has to look after at once."""
 
 
-@dataclass(slots=True)
-class _Proposal:
+class _Proposal(msgspec.Struct):
     requests: list[Request | None]
     """The request behind each of the entry's operations; None: the leader itself proposed it."""
     proposed_s: float
@@ -160,7 +160,7 @@ class Leadership:
             return
         is_full = not self._disk_space.suffices(self._engine.membership.voters, now_s)
         requests = self._due_requests(now_s, at_ms, is_full)
-        items: list[bytes | memoryview] = list(self._duties.due(at_ms, STORE_FULL if is_full else ""))
+        items: list[bytes | memoryview] = [*self._duties.due(at_ms, STORE_FULL if is_full else "")]
         if not (requests or items):
             return
         is_flow = not items and _FLOW.issuperset([type(request.asked) for request in requests])
@@ -184,7 +184,7 @@ class Leadership:
     def _due_requests(self, now_s: float, at_ms: int, is_full: bool) -> list[Request]:
         """Return the requests to propose now, in order of arrival. Receives for which nothing is ready wait instead."""
         chosen = self.receives.woken(ENTRY_COST_MAX)
-        bytes_left = ENTRY_BYTES_MAX - sum(len(request.raw) for request in chosen)
+        bytes_left = ENTRY_BYTES_MAX - sum([len(request.raw) for request in chosen])
         cost_left = ENTRY_COST_MAX - len(chosen)
         while self._pending:
             request = next(iter(self._pending.values()))
@@ -225,7 +225,7 @@ class Leadership:
         if self.receives.lines:
             sends = [asked for request in chosen if type(asked := request.asked) is Send]
             chosen += self.receives.served_by(sends, cost_left)
-        self._reads.ask_all(self.receives.lines.given_up(now_s))
+            self._reads.ask_all(self.receives.lines.given_up(now_s))
         return chosen
 
     def _takes_singly(self, name: str) -> bool:
@@ -242,7 +242,7 @@ class Leadership:
     def applied(self, index: int, term: int, result: Result) -> None:
         """Answer the requests in an entry that was applied."""
         self.receives.applied(result.more_ready)
-        if result.ended:
+        if result.ended and self.endings:
             self._reads.ask_all(self.endings.ended(result.ended))
         if index not in self._flowing or self._indexing.is_due:
             self._duties.changed()
@@ -288,7 +288,8 @@ class Leadership:
 
     def answer_reads(self) -> None:
         """Answer queries, and whoever has waited for long enough."""
-        self._reads.ask_all(self.endings.given_up(self._monotonic()))
+        if self.endings:
+            self._reads.ask_all(self.endings.given_up(self._monotonic()))
         self._reads.answer()
 
     def _answer(self, request: Request) -> bool:

@@ -7,7 +7,6 @@ to have something be changed before the publish takes effect, it is refused by t
 from __future__ import annotations
 
 from collections import deque
-from dataclasses import replace
 
 import msgspec
 
@@ -60,7 +59,7 @@ class Router:
         asked = request.operation
         operation = msgspec.structs.replace(asked, operation=routed) if type(asked) is Keyed else routed
         raw = encode_item(request.session, request.seq, operation, block)
-        self.routed.append((replace(request, operation=operation, raw=raw, origin=request), None))
+        self.routed.append((msgspec.structs.replace(request, operation=operation, raw=raw, origin=request), None))
 
     def with_targets(self, publish: Publish, block: memoryview) -> Pieces[Publish | Refused]:
         """The publish with which subscriptions want which of its messages."""

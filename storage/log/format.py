@@ -28,8 +28,6 @@ from typing import Final, NamedTuple, TypeVar
 import msgspec
 from isal.isal_zlib import crc32
 
-from trimaran.storage.keys import u64
-
 PAGE_BYTES: Final = 4096
 """The least that can be written without harm to its neighbours, even if a power cut ends the write."""
 
@@ -44,6 +42,7 @@ _FRAME_ROW = struct.Struct("<QII")
 _ROW = struct.Struct("<QIII")
 _KEPT_ROW = struct.Struct("<QQIIQI")
 _PLACE = struct.Struct("<QQ")
+_NAME = struct.Struct(">QQ")
 _RECORD = struct.Struct("<II")
 _CRC = struct.Struct("<I")
 _RANGE = struct.Struct("<III")
@@ -137,7 +136,7 @@ def up_to_page(size: int) -> int:
 
 def entry_crc(index: int, term: int, payload: bytes | memoryview) -> int:
     """The checksum in an entry's seal."""
-    return crc32(payload, crc32(u64(index) + u64(term)))
+    return crc32(payload, crc32(_NAME.pack(index, term)))
 
 
 def seal_of(index: int, term: int, payload: bytes) -> Seal:
@@ -185,7 +184,7 @@ def decode_record(kind: type[_T], data: bytes | memoryview, salt: int, place: in
 
 def frame_bytes(seals: list[Seal], own: bytes) -> int:
     """Size of a frame in its file."""
-    return up_to_page(_FRAME.size + len(seals) * _FRAME_ROW.size + len(own) + sum(seal.size for seal in seals))
+    return up_to_page(_FRAME.size + len(seals) * _FRAME_ROW.size + len(own) + sum([seal.size for seal in seals]))
 
 
 def encode_frame(

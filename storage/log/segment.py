@@ -47,6 +47,9 @@ ALL = 1 << 63
 
 HEAD_PLACES = (0, PAGE_BYTES)
 
+LATEST_ROWS = 256
+"""Entries whose rows stay decoded: those that are about to be applied, and whose messages are about to be received."""
+
 LOG = "log"
 
 
@@ -73,6 +76,7 @@ class Segment:
         self._files = files
         self._rows = rows
         self._place = place
+        self._latest: dict[int, tuple[Seal, int]] = {}
 
     # --- writing ------------------------------------------------------------------------------------------------------
 
@@ -100,6 +104,8 @@ class Segment:
         begun = self._place
         for seal in seals:
             self._rows += encode_row(self.head.salt, self.end, seal, place)
+            self._latest[self.end] = (seal, place)
+            self._latest.pop(self.end - LATEST_ROWS, None)
             self.end += 1
             place += seal.size
         self._files.open(self.name).pwritev([before, *payloads, padding(place)], begun)
@@ -117,7 +123,7 @@ class Segment:
         file.pwritev([self._rows], self._place)
         file.pwritev([encode_record(Tail(number, self._place, self.end - self.first), self.head.salt, 0)], tail_place)
         file.sync()
-        self._rows = None
+        self._rows, self._latest = None, {}
 
     # --- reading ------------------------------------------------------------------------------------------------------
 
@@ -154,6 +160,8 @@ class Segment:
         return scanned.damaged | dict.fromkeys(range(scanned.end, self.end), UNKNOWN)
 
     def _row(self, index: int) -> tuple[Seal, int]:
+        if (latest := self._latest.get(index)) is not None:
+            return latest
         if index >= self.end:
             raise DamageError(f"log entry {index} is missing", [index])
         place, rows = (index - self.first) * ROW_BYTES, self._rows  # a background task may read while it is completed

@@ -20,10 +20,9 @@ def is_intact(operation: Operation, messages: memoryview) -> bool:
     """
     match operation:
         case Send():
-            return not block.is_whole(messages, operation.count) or block.is_intact(messages, operation.count)
+            return not block.is_damaged(messages, operation.count)
         case Publish():
-            count = operation.count * (1 + operation.enveloped)
-            return not block.is_whole(messages, count) or block.is_intact(messages, count)
+            return not block.is_damaged(messages, operation.count * (1 + operation.enveloped))
         case Transaction():
             sends = [step for step in operation.steps if isinstance(step, Send)]
             ends = list(accumulate(operation.block_bytes, initial=0))
@@ -45,9 +44,9 @@ def cost_of(operation: Operation, takes_singly: Callable[[str], bool], spread: C
     """
     match operation:
         case Send():
-            if takes_singly(operation.queue):
+            if operation.count > 1 and takes_singly(operation.queue):
                 return operation.count
-            alone = (run.count if run.options.key or run.options.dedup_id else 1 for run in operation.runs)
+            alone = [run.count if run.options.key or run.options.dedup_id else 1 for run in operation.runs]
             return max(1, sum(alone))
         case Publish():
             return max(1, len(operation.runs)) * sum(len(target.wanted) for target in operation.targets or ())
