@@ -77,10 +77,10 @@ def takes_long(data: bytes, *, in_json: bool) -> bool:
 def _body_bytes(packed: bytes) -> int:
     """Count the bytes of a batch in msgpack that are bodies of messages: each is one value, however long."""
     try:
-        bodies = [memoryview(message.body) for message in _outline(packed).messages]
+        messages = _outline(packed).messages
     except (msgspec.DecodeError, RecursionError):
         return 0
-    return sum([len(body) for body in bodies if body[0] in _STRINGS])
+    return sum([len(message.body) for message in messages if memoryview(message.body)[0] in _STRINGS])
 
 
 class Beside:

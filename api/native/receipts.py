@@ -66,6 +66,8 @@ class Settling(NamedTuple):
 
 def read_receipts(receipts: Sequence[str]) -> Settling:
     """Claims for the receipts, each asked for once, runs of one lease put together."""
+    if (claim := _as_received(receipts)) is not None:
+        return Settling([(claim.message_id + at, claim.token) for at in range(claim.count)], [[claim]])
     known = list(map(read_receipt, receipts))
     tokens = dict(filter(None, known))
     if known and len(tokens) == len(known):  # as usual: each is the receipt of another message
@@ -79,6 +81,19 @@ def read_receipts(receipts: Sequence[str]) -> Settling:
             rounds.append([])
         rounds[number].append((message_id, token))
     return Settling(known, [_claims(pairs) for pairs in rounds])
+
+
+def _as_received(receipts: Sequence[str]) -> Claim | None:
+    """The claim for receipts of one lease whose messages follow each other: to write these is quicker than to read."""
+    first = read_receipt(receipts[0]) if receipts else None
+    if first is None or first[0] + len(receipts) > ID_END:
+        return None
+    message_id, token = first
+    if len(receipts) > 1:
+        lease = lease_part(token)
+        if receipts != [f"{lease}{each:x}" for each in range(message_id, message_id + len(receipts))]:
+            return None
+    return Claim(token, message_id, len(receipts))
 
 
 def _claims(pairs: Iterable[tuple[int, int]]) -> list[Claim]:

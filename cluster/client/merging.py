@@ -19,7 +19,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from itertools import islice
+from itertools import islice, repeat
 from typing import TYPE_CHECKING, Literal
 
 from trimaran.cluster.client.errors import ClusterError
@@ -107,7 +107,7 @@ class Merged:
         elif type(reply.outcome) is Refused:
             replies = [None] * len(self.parts)
         else:
-            replies = (Reply(outcome, NO_BLOCK) for outcome in _split(self.parts, reply.outcome))
+            replies = [Reply(outcome, NO_BLOCK) for outcome in _split(self.parts, reply.outcome)]
         lost: list[tuple[Receive, Outcome]] = []
         for part, own in zip(self.parts, replies, strict=True):
             if not part.answer.done():
@@ -269,12 +269,11 @@ def _merge(parts: list[Part]) -> tuple[Mergeable, bytes]:
 
 
 def _split(parts: list[Part], outcome: Outcome) -> Iterator[Outcome]:
-    """Yield each request's own outcome."""
+    """Find each request's own outcome."""
     if type(outcome) is Sent:
-        yield from _split_sent(parts, outcome)
-    else:
-        assert type(outcome) is Settled
-        yield from _split_settled(parts, outcome)
+        return _split_sent(parts, outcome)
+    assert type(outcome) is Settled
+    return _split_settled(parts, outcome) if outcome.stale else repeat(outcome, len(parts))
 
 
 def _split_sent(parts: list[Part], sent: Sent) -> Iterator[Sent]:

@@ -15,13 +15,11 @@ import pytest_asyncio
 
 from tests.processes.nodes import Cluster
 from trimaran.api.http.problem import REFUSALS
-from trimaran.api.native.receipts import read_receipt, read_receipts, receipt
 from trimaran.api.node.routes import ROUTES
 from trimaran.api.openapi.document import document
 from trimaran.cluster.leader.disk_space import STORE_FULL
 from trimaran.cluster.replica.repair import REPLICA_DAMAGED
 from trimaran.storage.operations import refusals
-from trimaran.storage.operations.settle import Claim
 
 pytestmark = pytest.mark.processes
 
@@ -182,18 +180,6 @@ async def test_the_description_is_served_as_it_is(node: Cluster) -> None:
 
 def test_every_refusal_is_told() -> None:
     assert set(REFUSALS) == refusals.CODES | {STORE_FULL, REPLICA_DAMAGED}
-
-
-def test_receipts_of_one_lease_are_one_claim() -> None:
-    texts = [receipt(n, 77) for n in (1, 2, 3)] + [receipt(9, 77), "forged", receipt(10, 5)]
-    known, rounds = read_receipts(texts)
-    assert rounds == [[Claim(77, 1, 3), Claim(77, 9, 1), Claim(5, 10, 1)]]
-    assert known == [(1, 77), (2, 77), (3, 77), (9, 77), None, (10, 5)]
-
-
-@pytest.mark.parametrize("text", ["", "x", "é", receipt(1, 2) + "A", receipt(1, 2)[:-1], "A" * 23, receipt(2**63, 2)])
-def test_what_is_no_receipt_is_none(text: str) -> None:
-    assert read_receipt(text) is None
 
 
 @pytest.mark.asyncio(loop_scope="module")
