@@ -12,7 +12,8 @@ from benchmarks.sizes.traffic import GIB, KIB, Flow, metrics, paced
 from trimaran.api.bench.load import BenchError, Latency
 from trimaran.api.terminal.output import say, say_table
 
-BODY_BYTES, BATCH = 15 * KIB, 8
+BODY_BYTES, BATCH = 15 * KIB, 32
+"""A stream waits for three answers for each batch: with smaller ones, that and not `mb_per_s` would set the pace."""
 STREAMS = 16
 PROBES_PER_S = 50
 CALM_S = 20
