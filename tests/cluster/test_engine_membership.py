@@ -74,6 +74,27 @@ def test_a_change_is_in_force_when_it_is_appended_also_for_its_own_commit() -> N
     assert bench.engine.commit_index == index
 
 
+def test_reads_need_a_majority_of_the_voters_that_are_in_force() -> None:
+    bench = leading()
+    committed(bench, WITH_D)
+    bench.connect("d")
+    before_s = bench.now_s
+    bench.wait(0.05)
+    bench.tick(("b", bench.ack(bench.engine.last_index)))
+    assert bench.engine.confirmed_since() == bench.now_s
+    change(bench, FOUR)
+    assert bench.engine.confirmed_since() == before_s, "a and b are two of four"
+
+
+def test_who_has_lost_its_memory_confirms_nothing_any_more() -> None:
+    bench = leading()
+    before_s = bench.now_s
+    bench.wait(0.05)
+    bench.tick(("b", bench.ack(bench.engine.last_index)))
+    bench.tick(("b", bench.ack(0, trusted=False)))
+    assert bench.engine.confirmed_since() == before_s
+
+
 def test_a_follower_takes_it_over_when_it_is_appended_and_back_when_it_is_truncated() -> None:
     bench = following(WITH_D, FOUR, commit=2)
     assert bench.engine.membership == FOUR
