@@ -1,9 +1,9 @@
 """The settings of a node: each with its meaning, default and reason, checked before anything starts.
 
 A value is taken from the first of: a flag (`--heartbeat-ms`), the environment (`TRIMARAN_HEARTBEAT_MS`), the file named
-by `--config` (TOML, `heartbeat_ms = 50`), the default. In the file, the settings `tls_*` may stand in a table: `[tls]`,
-`ca = "…"`, and so may `https_*`. Whatever is wrong ends in a `ConfigError` that says where the value came from and,
-where two settings contradict each other, names both.
+by `--config` (TOML, `heartbeat_ms = 100`), the default. In the file, the settings `tls_*` may stand in a table:
+`[tls]`, `ca = "…"`, and so may `https_*`. Whatever is wrong ends in a `ConfigError` that says where the value came from
+and, where two settings contradict each other, names both.
 """
 
 from __future__ import annotations
@@ -109,7 +109,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         int, _setting("How fast it is read again at most: a small part of what a disk can do.", ge=64 * KIB)
     ] = 16 * MIB
 
-    heartbeat_ms: Annotated[int, _setting("How often the leader says that it lives.", ge=10, le=10_000)] = 50
+    heartbeat_ms: Annotated[int, _setting("How often the leader says that it lives.", ge=10, le=10_000)] = 100
     election_min_ms: Annotated[int, _setting("Shortest silence after which a new leader is sought.", ge=100)] = 600
     election_max_ms: Annotated[int, _setting("Longest such silence. The actual one is random.", le=60_000)] = 1200
 

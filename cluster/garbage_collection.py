@@ -14,10 +14,13 @@ import time
 from collections.abc import Callable
 from typing import Any
 
+from trimaran.cluster.beats import next_beat
+
 _OLDEST = 2
 """The generation that is everything."""
-_THRESHOLDS = (700, 10, 3)
-"""When Python looks through the youngest, those that outlived ten such looks, and everything: after some 20,000 new
+_THRESHOLDS = (5000, 1, 1)
+"""When Python looks through the youngest, through those that outlived such looks, and through everything. The requests
+of some hundred connections are fewer than the first, and so are never looked at. The last comes after some 30,000 new
 objects, which takes some milliseconds."""
 
 UNSEEN_MAX, COUNT_S = 3000, 0.25
@@ -47,7 +50,7 @@ async def look_in_time() -> None:
     and its next look would meet all of them at once.
     """
     while True:
-        await asyncio.sleep(COUNT_S)
+        await next_beat(COUNT_S)
         # In one call, so that no thread runs while these lists refer to a tuple that it is still building.
         if sum(map(len, map(gc.get_objects, range(_OLDEST + 1)))) > UNSEEN_MAX:
             gc.collect()

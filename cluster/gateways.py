@@ -49,7 +49,9 @@ from trimaran.cluster.replica.repair import Patient
 from trimaran.storage.base.protocols import BackgroundRead, DamageError
 
 REPORT_S = 0.2
-"""Pause between two reports if nothing changes."""
+"""Pause between two looks at how things are, and between two reports of which only figures differ."""
+SAME_REPORT_S = 0.5
+"""Least pause before the very same report is sent again. Gateways take silence for a lost connection."""
 DIGEST_POLL_S = 0.02
 """Pause between two looks whether a digest is ready."""
 
@@ -105,6 +107,8 @@ class Gateways:
         self._digests = _Digests(lifecycle, tick_soon)
         self._last: Report | None = None
         self._last_s = 0.0
+        self._sent, self._sent_s = b"", 0.0
+        """The report that all gateways have, and when it was sent; empty: one of them has got another since."""
         self._own_gone: asyncio.Future[None] | None = None
 
     def connected(self, gateway: Connection) -> None:
@@ -194,8 +198,10 @@ class Gateways:
                 garbage_collection.look_again()
         self._last, self._last_s = report, now_s
         encoded = msgspec.msgpack.encode(self._with_members(report))
-        for gateway in self._connected:
-            gateway.send(REPORT, encoded)
+        if encoded != self._sent or now_s - self._sent_s >= SAME_REPORT_S:
+            self._sent, self._sent_s = encoded, now_s
+            for gateway in self._connected:
+                gateway.send(REPORT, encoded)
         return report
 
     def next_wakeup(self) -> float:
@@ -237,6 +243,7 @@ class Gateways:
         return msgspec.structs.replace(report, members=members)
 
     def _send_report(self, gateway: Connection) -> None:
+        self._sent = b""
         gateway.send(REPORT, msgspec.msgpack.encode(self._with_members(self._report())))
 
 

@@ -96,6 +96,8 @@ class Links:
         self._links = {node: self.own}
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._lonely_since_s: float | None = time.monotonic()
+        self._lacks_quorum = asyncio.Event()
+        self._lacks_quorum.set()
 
     def start(self) -> None:
         """Begin to connect."""
@@ -120,6 +122,7 @@ class Links:
 
     async def _watch(self) -> None:
         while True:
+            await self._lacks_quorum.wait()
             await asyncio.sleep(NO_QUORUM_S / 3)
             if self.is_lonely:
                 self._on_lonely()
@@ -127,8 +130,10 @@ class Links:
     def _note_quorum(self, has_quorum: bool) -> None:
         if has_quorum:
             self._lonely_since_s = None
+            self._lacks_quorum.clear()
         elif self._lonely_since_s is None:
             self._lonely_since_s = time.monotonic()
+            self._lacks_quorum.set()
 
     def _choose_leader(self) -> None:
         """Follow the newest leader."""

@@ -15,6 +15,7 @@ from functools import partial
 import msgspec
 import structlog
 
+from trimaran.cluster.beats import next_beat
 from trimaran.cluster.network.sockets import dial, keep_dialling
 from trimaran.cluster.network.tls import Tls
 from trimaran.cluster.network.wire import (
@@ -31,8 +32,9 @@ from trimaran.cluster.network.wire import (
 from trimaran.cluster.process import forever
 from trimaran.cluster.raft.messages import Message, encode_message
 
-PING_S = 0.1
-"""Pause between two signs of life on every connection, so that silence means something."""
+PING_S = 0.125
+"""A connection on which nothing was sent for so long gets a sign of life, so that silence means something. Heartbeats
+come a little oftener, so only followers ping each other."""
 SILENCE_S = 0.5
 """A replica not heard for so long does not count as reachable."""
 GIVE_UP_S = 3.0
@@ -67,6 +69,8 @@ class Peers:
         self._dialled: dict[str, Connection] = {}
         self._inbound: dict[str, Connection] = {}
         self._heard_s: dict[str, float] = {}
+        self._spoken_to: set[str] = set()
+        """Replicas that were sent a message since the last pings."""
         self._used: dict[str, str] = {}
         self._redial: dict[str, asyncio.Event] = {}
         self._tasks: dict[str, asyncio.Task[None]] = {}
@@ -131,6 +135,7 @@ class Peers:
         connection = self._dialled.get(node)
         if connection is not None:
             connection.send(RAFT, encode_message(message))
+            self._spoken_to.add(node)
 
     def reachable(self, node: str) -> bool:
         """Whether `node` is connected and was heard lately."""
@@ -249,10 +254,11 @@ class Peers:
 
     async def _ping(self) -> None:
         while True:
-            await asyncio.sleep(PING_S)
-            now_s = time.monotonic()
+            await next_beat(PING_S)
+            now_s, spoken_to, self._spoken_to = time.monotonic(), self._spoken_to, set()
             for name, connection in list(self._dialled.items()):
-                connection.send(PING)
+                if name not in spoken_to:
+                    connection.send(PING)
                 if now_s - self._heard_s.get(name, now_s) > GIVE_UP_S:
                     _log.warning("replica is silent", peer=name, silent_s=GIVE_UP_S)
                     self._heard_s[name] = now_s

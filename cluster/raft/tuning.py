@@ -14,8 +14,8 @@ TICK_S = 0.02
 class Tuning:
     """Times (in seconds) and bounds (sizes in bytes) of one engine."""
 
-    heartbeat_s: float = 0.05
-    """Between heartbeats of an idle leader: a dozen may be late before anyone doubts it."""
+    heartbeat_s: float = 0.1
+    """Between heartbeats of an idle leader: five may be late before anyone doubts it."""
 
     election_min_s: float = 0.6
     """Silence after which a leader may be doubted, and a leader without a majority gives up. Longer than a busy

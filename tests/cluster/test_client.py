@@ -6,14 +6,17 @@ import asyncio
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from tests.cluster.one_shard import Shard, connected
 from trimaran.cluster.client.client import Client
-from trimaran.cluster.client.errors import ClusterError
+from trimaran.cluster.client.errors import ALONE, ClusterError
 from trimaran.cluster.network.wire import (
     OUTCOMES,
+    REPORT,
     Connection,
+    Report,
 )
 from trimaran.storage.operations.entry import ITEM_HEADER, Item, Keyed, Operation, encode_outcome
 from trimaran.storage.operations.queues import GetQueue, PurgeQueue
@@ -50,6 +53,18 @@ async def test_what_was_not_answered_is_sent_again_under_its_id(shard: Shard, cl
     assert (await client.submit(PurgeQueue("q"), timeout_ms=5000)).outcome == Done()
     assert len(shard.seen) == 2
     assert len(set(shard.seen)) == 1
+
+
+async def test_who_waits_is_told_when_the_majority_is_lost(
+    shard: Shard, client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("trimaran.cluster.client.links.NO_QUORUM_S", 0.01)
+    client._links._tasks.pop("").cancel()  # it began without a majority, and may not have seen one yet
+    client._links._tasks[""] = asyncio.create_task(client._links._watch())
+    alone = msgspec.msgpack.encode(Report("n1", None, 1, 1, 1, False, False, "no leader is known"))
+    shard.on_operation = lambda connection, item: connection.send(REPORT, alone)
+    with pytest.raises(ClusterError, match=ALONE):
+        await client.submit(PurgeQueue("q"), timeout_ms=5000)
 
 
 async def test_a_silent_connection_is_dialled_again(

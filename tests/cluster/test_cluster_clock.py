@@ -45,14 +45,16 @@ def counts(trio: Trio) -> tuple[int, int, int]:
 def check_times(trio: Trio, passed_s: float = 0.0) -> None:
     """From here on the delay and the lease end when they should, give or take the slew and a tenth of a second."""
     slack_s = 0.1 + SLEW * LEASE_MS / 1000
-    trio.run(DELAY_MS / 1000 - passed_s - slack_s)
-    assert counts(trio) == (0, 1, 1), "the delay ended early"
-    trio.run(2 * slack_s)
-    assert counts(trio) == (1, 1, 0), "the delay ended late"
-    trio.run((LEASE_MS - DELAY_MS) / 1000 - 2 * slack_s)
-    assert counts(trio) == (1, 1, 0), "the lease ended early"
-    trio.run(2 * slack_s)
-    assert counts(trio) == (2, 0, 0), "the lease ended late"
+    began_s = trio.now_s - passed_s
+
+    def counts_after(seconds: float) -> tuple[int, int, int]:
+        trio.run(began_s + seconds - trio.now_s)  # to count takes time, too
+        return counts(trio)
+
+    assert counts_after(DELAY_MS / 1000 - slack_s) == (0, 1, 1), "the delay ended early"
+    assert counts_after(DELAY_MS / 1000 + slack_s) == (1, 1, 0), "the delay ended late"
+    assert counts_after(LEASE_MS / 1000 - slack_s) == (1, 1, 0), "the lease ended early"
+    assert counts_after(LEASE_MS / 1000 + slack_s) == (2, 0, 0), "the lease ended late"
 
 
 @pytest.mark.parametrize("jump_ms", JUMPS)

@@ -57,7 +57,7 @@ async def test_a_gateway_looks_through_everything_again_once_nobody_asks(monkeyp
 
 
 async def test_objects_that_replace_each_other_do_not_pile_up_for_one_look(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(collector, "COUNT_S", 0)
+    monkeypatch.setattr(collector, "COUNT_S", 1e-6)
     polls = [[number] for number in range(30_000)]
     collector.keep_pauses_short()
     task = asyncio.create_task(collector.look_in_time())

@@ -127,7 +127,7 @@ def test_a_leader_without_room_has_somebody_lead_who_has_some() -> None:
     trio.run(2 * RELIEF_S)
     assert trio.leader != leader
     assert isinstance(send(trio), Sent)
-    trio.run(0.1)
+    trio.run(2 * trio.tuning.heartbeat_s)
     assert trio.replicas[leader].engine.applied_index == trio.replicas[trio.leader].engine.applied_index
     assert engine.handovers == {"no_room": 1}
 

@@ -10,7 +10,7 @@ import pytest
 
 import trimaran.cluster.leader.reads
 from tests.cluster.bench import Bench
-from tests.cluster.trio import Trio
+from tests.cluster.trio import STEP_S, Trio
 from trimaran.cluster.network.wire import AskLocalRead
 from trimaran.cluster.raft.messages import Append, Appended, Digest, Message, PreVote
 from trimaran.cluster.raft.tuning import Tuning
@@ -259,7 +259,7 @@ def test_who_has_nothing_to_do_opens_no_transaction() -> None:
     trio.run(10.0)
     assert all(trio.ticks[name] == 0 for name in trio.followers)
     assert trio.ticks[trio.leader] == trio.beats, "an answer has no tick"
-    assert trio.beats > 100
+    assert trio.beats >= 10.0 // (HEARTBEAT_S + STEP_S) - 1
 
 
 def test_an_entry_has_two_ticks_of_each() -> None:
@@ -307,7 +307,7 @@ def test_who_has_nothing_to_do_knows_how_fresh_it_is() -> None:
     for name in trio.names:
         told = trio.replicas[name].read_local(AskLocalRead(9, GetQueue("q")))
         assert told.staleness_ms is not None
-        assert told.staleness_ms <= 60
+        assert told.staleness_ms <= 1000 * (HEARTBEAT_S + STEP_S)
 
 
 def idle(trio: Trio) -> tuple[str, str, Append]:

@@ -7,9 +7,10 @@ from math import inf
 
 import pytest
 
-from tests.cluster.trio import Trio
+from tests.cluster.trio import STEP_S, Trio
 from trimaran.cluster.network.wire import AskLocalRead, LocalReadAnswer
 from trimaran.cluster.raft.messages import Appended
+from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.replica.staleness import Staleness
 from trimaran.storage.block import encode_block
 from trimaran.storage.database.memory_store import MemoryStore
@@ -17,6 +18,9 @@ from trimaran.storage.operations.queues import GetQueue, PutQueue, QueueInfo
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.send import Send
 from trimaran.storage.settings import QueueSettings
+
+FRESH_MS = 1000 * (Tuning().heartbeat_s + STEP_S)
+"""The oldest that the last heartbeat can be."""
 
 
 def look(trio: Trio, name: str) -> LocalReadAnswer:
@@ -48,7 +52,7 @@ def test_every_replica_answers_and_is_a_heartbeat_old_at_most() -> None:
         told = look(trio, name)
         assert (told.number, ready(told)) == (9, 1)
         assert told.staleness_ms is not None
-        assert told.staleness_ms <= 60
+        assert told.staleness_ms <= FRESH_MS
         assert told.applied_index == trio.replicas[leader].engine.applied_index
 
 
@@ -141,7 +145,7 @@ def test_the_word_of_a_leader_that_does_not_know_yet_what_was_committed_makes_no
     again = look(trio, other)
     assert ready(again) == 1
     assert again.staleness_ms is not None
-    assert again.staleness_ms <= 60
+    assert again.staleness_ms <= FRESH_MS
 
 
 def test_after_a_restart_without_a_leader_the_staleness_is_unknown() -> None:
@@ -158,7 +162,7 @@ def test_after_a_restart_without_a_leader_the_staleness_is_unknown() -> None:
     trio.run(3.0)
     again = look(trio, follower)
     assert again.staleness_ms is not None
-    assert again.staleness_ms <= 60
+    assert again.staleness_ms <= FRESH_MS
 
 
 def test_a_queue_that_is_not_there_yet_is_refused() -> None:

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.cluster.trio import START_MS, Trio
+from tests.cluster.trio import START_MS, STEP_S, Trio
 from trimaran.cluster.leader import schedules as occurrences
 from trimaran.cluster.leader.cron import parse_cron, parse_every
 from trimaran.cluster.leader.schedules import last_until
@@ -42,6 +42,8 @@ def put(trio: Trio, name: str = "s", **plan: Any) -> None:
 
 def sent(trio: Trio, queue: str = "q") -> list[int]:
     """The times for which messages are in the queue, in order of the messages, as every replica has them."""
+    while len({replica.engine.applied_index for replica in trio.replicas.values()}) > 1:  # until the next heartbeat
+        trio.run(STEP_S)
     pages = []
     for replica in trio.replicas.values():
         page, _ = answer(replica._store, Browse(queue, 0, 1000))

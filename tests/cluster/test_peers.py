@@ -11,8 +11,9 @@ import pytest
 
 from trimaran.cluster.network import peers
 from trimaran.cluster.network.peers import Peers
-from trimaran.cluster.network.wire import HELLO, REMOVED, VERSION, Connection, Hello, hello_decoder
+from trimaran.cluster.network.wire import HELLO, PING, RAFT, REMOVED, VERSION, Connection, Hello, hello_decoder
 from trimaran.cluster.process import forever
+from trimaran.cluster.raft.messages import Vote
 
 
 def hello(name: str) -> Hello:
@@ -56,6 +57,8 @@ class Other:
         self.hello = hello(name)
         self.refuses: tuple[int, str] | None = None
         self.present: list[Connection] = []
+        self.kinds: asyncio.Queue[int] = asyncio.Queue()
+        """Of the frames after a hello."""
 
     async def start(self) -> str:
         loop = asyncio.get_running_loop()
@@ -70,6 +73,8 @@ class Other:
             connection.introduce(hello_decoder.decode(payload))
             connection.send(HELLO, msgspec.json.encode(self.hello))
             self.present.append(connection)
+        else:
+            self.kinds.put_nowait(kind)
 
     def on_lost(self, connection: Connection) -> None:
         if connection in self.present:
@@ -126,6 +131,21 @@ async def test_members_come_and_go(mine: Mine, other: Other) -> None:
     mine.peers.follow({"n2": (other.address,)})
     assert await mine.next() == "+n2"
     assert mine.told.empty()
+
+
+async def test_a_message_stands_for_one_ping(other: Other, monkeypatch: pytest.MonkeyPatch) -> None:
+    beats, mine = asyncio.Queue[None](), Mine()
+    monkeypatch.setattr(peers, "next_beat", lambda period_s: beats.get())
+    mine.peers.start()
+    mine.peers.follow({"n2": (other.address,)})
+    await mine.next()
+    async with asyncio.timeout(5):
+        for _ in range(2):
+            mine.peers.send("n2", Vote(1))
+            beats.put_nowait(None)
+            beats.put_nowait(None)
+            assert [await other.kinds.get(), await other.kinds.get()] == [RAFT, PING]
+    await mine.peers.close()
 
 
 async def test_a_member_is_looked_for_wherever_it_may_be(mine: Mine, other: Other) -> None:

@@ -130,7 +130,7 @@ TUNED = {
 
 # Heartbeats (ms), the silence after which a leader may be doubted (ms), and the ease: in earnest, and more seldom. What
 # an idle cluster does is the same again and again, so most runs have little of it: time for what clients and faults do.
-TIMINGS = ((50, 600, 1.0), (100, 1000, 2.0), (200, 2000, 3.0), (500, 2000, 5.0), (500, 3000, 5.0), (800, 3000, 5.0))
+TIMINGS = ((100, 600, 1.0), (100, 1000, 2.0), (200, 2000, 3.0), (500, 2000, 5.0), (500, 3000, 5.0), (800, 3000, 5.0))
 TIMING_WEIGHTS = (2, 2, 3, 4, 3, 3)
 
 

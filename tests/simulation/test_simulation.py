@@ -59,8 +59,8 @@ def test_a_broken_rule_is_noticed(rule: str, faults: list[str]) -> None:
 
 
 def test_an_entry_made_of_two_leaders_parts_is_noticed() -> None:
-    """Not every seed has another large entry in the very place of the first."""
-    assert any(lived(make(seed, ["patchwork"]), BROKEN["mixes-parts"]).check for seed in (900006, 900005))
+    """Some four seeds of ten have another large entry in the very place of the first."""
+    assert any(lived(make(seed, ["patchwork"]), BROKEN["mixes-parts"]).check for seed in range(900000, 900012))
 
 
 def test_a_verdict_on_a_message_that_was_edited_since_is_noticed() -> None:
@@ -94,7 +94,7 @@ def test_a_failing_plan_is_cut_down_to_what_it_takes() -> None:
     assert smaller.minutes < 1.5
 
 
-def quiet(*events: Event, clients: int = 4, heartbeat_ms: int = 50) -> Plan:
+def quiet(*events: Event, clients: int = 4, heartbeat_ms: int = 100) -> Plan:
     """Three machines of which nothing is wrong but these events."""
     plan = make(0)
     plan.machines, plan.tuning, plan.delay_s, plan.commit_s = 3, "plain", (0.0002, 0.001), (0.0002, 0.002)

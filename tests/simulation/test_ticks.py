@@ -10,7 +10,9 @@ from tests.simulation.oracle import Watched
 from tests.simulation.plan import Plan
 from tests.simulation.run import lived
 from tests.simulation.test_simulation import quiet
-from trimaran.cluster.gateways import REPORT_S
+from trimaran.cluster.gateways import REPORT_S, SAME_REPORT_S
+from trimaran.cluster.network.peers import PING_S
+from trimaran.cluster.network.wire import PING, REPORT, Connection
 
 LINE = re.compile(r".* gateway +answers (\w+) \w+ after ([\d.]+) s")
 
@@ -47,4 +49,19 @@ def test_who_follows_ticks_to_report_and_who_leads_for_each_heartbeat() -> None:
     outcome = lived(plan, Variant(replica=Counting))
     assert outcome.check is None
     assert Counting.ticks[False] < 2 * outcome.simulated_s / REPORT_S * 1.5
-    assert Counting.ticks[True] < outcome.simulated_s / 0.05 * 1.5
+    assert Counting.ticks[True] < outcome.simulated_s / (plan.heartbeat_ms / 1000) * 1.5
+
+
+def test_an_idle_cluster_says_little() -> None:
+    """Each frame wakes a process, and that is what an idle cluster costs."""
+    frames, send = Counter[int](), Connection.send
+
+    def counted(connection: Connection, kind: int, *payload: bytes | memoryview) -> None:
+        frames[kind] += 1
+        send(connection, kind, *payload)
+
+    outcome = lived(quiet(clients=0), Variant(patches={Connection: {"send": counted}}))
+    assert outcome.check is None
+    pings, reports = (frames[kind] / outcome.simulated_s for kind in (PING, REPORT))
+    assert 1 / PING_S < pings < 3 / PING_S, "two followers ping each other; the leader has heartbeats and answers"
+    assert 0.5 * 9 / SAME_REPORT_S < reports < 1.2 * 9 / SAME_REPORT_S, "three replicas report to three gateways"

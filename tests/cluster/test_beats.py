@@ -1,0 +1,16 @@
+"""What recurs in a process shares its wake-ups."""
+
+from __future__ import annotations
+
+import pytest
+
+from trimaran.cluster.beats import next_beat_s
+
+
+@pytest.mark.parametrize(
+    ("now_s", "beat_s"),
+    [(10.0, 10.25), (9.999, 10.25), (10.02, 10.25), (10.2, 10.5)],
+    ids=["on time", "a little early", "a little late", "nearly a beat late"],
+)
+def test_a_beat_comes_once_and_keeps_to_multiples_of_its_period(now_s: float, beat_s: float) -> None:
+    assert next_beat_s(now_s, 0.25) == beat_s
