@@ -21,6 +21,9 @@ NO_OP = 1
 MARK_KIND = 3
 """Kind of an entry after which a replica ends its tick, so that its commit is the state at exactly this index."""
 
+CACHED_ENTRIES_MAX = 32_768
+"""Entries in memory, however small: each takes 200 bytes beside its payload, and one with an ack has 60."""
+
 _TERM = struct.Struct("<Q")
 
 
@@ -45,6 +48,8 @@ class Journal:
         self._asked = (0, 0)
         """The last index whose term was asked for, and that term: each part of a large entry names the one before."""
         self.last_index = store.last_index
+        self.cached_index = self.last_index + 1
+        """Index from which on all entries are in memory, so that it costs little to keep them."""
         self.last_term = 0
         self.durable_index = 0
         """Index of the last entry that a crash would not take away."""
@@ -89,8 +94,12 @@ class Journal:
         self.last_index, self.last_term = index, term
         self._cache[index] = Logged(index, term, payload)
         self._cached_bytes += len(payload)
-        while self._cached_bytes > self._cache_bytes_max and len(self._cache) > 1:
-            self._cached_bytes -= len(self._cache.pop(next(iter(self._cache))).payload)
+        # NB: to ask the dictionary for its first key would pass over all that were deleted since it last grew.
+        while self.cached_index < index and (
+            self._cached_bytes > self._cache_bytes_max or len(self._cache) > CACHED_ENTRIES_MAX
+        ):
+            self._cached_bytes -= len(self._cache.pop(self.cached_index).payload)
+            self.cached_index += 1
 
     def truncate(self, index: int) -> None:
         """Drop every entry from `index` on."""
@@ -100,14 +109,10 @@ class Journal:
             cached = self._cache.pop(dropped, None)
             if cached is not None:
                 self._cached_bytes -= len(cached.payload)
+        self.cached_index = min(self.cached_index, index)
         self.last_term = self.term(index - 1)
         self.last_index = index - 1
         self.durable_index = min(self.durable_index, self.last_index)
-
-    @property
-    def cached_index(self) -> int:
-        """Index from which on all entries are in memory, so that it costs little to keep them."""
-        return next(iter(self._cache), self.last_index + 1)
 
     def keep_from(self, index: int) -> None:
         """Let go of the entries before `index`. What the saved state lacks stays."""

@@ -125,6 +125,20 @@ def test_entries_that_left_the_cache_are_read_from_the_store() -> None:
         journal.entry(9)
 
 
+def test_small_entries_do_not_pile_up_in_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("trimaran.cluster.raft.journal.CACHED_ENTRIES_MAX", 3)
+    store = MemoryStore()
+    store.begin()
+    journal = Journal(store, 1000)
+    for index in range(2, 10):
+        journal.append(index, 1, b"\0")
+    assert (journal.cached_index, list(journal._cache)) == (7, [7, 8, 9])
+    journal.truncate(5)
+    for index in range(5, 9):
+        journal.append(index, 2, b"\0")
+    assert (journal.cached_index, list(journal._cache)) == (6, [6, 7, 8])
+
+
 def test_what_was_truncated_is_durable_again_only_when_its_successor_is() -> None:
     store = MemoryStore()
     store.begin()
