@@ -45,6 +45,10 @@ next entry. Bounds what a tick reads and holds."""
 SESSION_WINDOW_MS = 10 * 60 * 1000
 """How long the outcomes of a silent gateway are remembered. A gateway gives up a request long before."""
 
+FORGET_RUNS_MAX = 128
+"""Runs of a gateway's outcomes that are forgotten at once; timers see to the rest. While one of its receives waits none
+can go, and in 20 s a hundred thousand may pile up."""
+
 KEY_WINDOW_MS = 10 * 60 * 1000
 """How long an `Idempotency-Key` is remembered after its operation took effect."""
 

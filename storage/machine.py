@@ -29,6 +29,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from trimaran.storage import keys
 from trimaran.storage.base.protocols import State
 from trimaran.storage.operations.entry import (
     Forget,
@@ -116,7 +117,8 @@ def _once(work: UnitOfWork, item: Item) -> tuple[Outcome, bytes]:
     session = work.session(item.session)
     operation = item.operation
     if type(operation) is Forget:
-        session.forget(operation.below)
+        if session.forget(operation.below):
+            work.set_timer(work.now_ms, keys.TIMER_OUTCOMES, keys.u64(item.session))
         return Done(), b""
     if item.seq < session.record.below:
         outcome: Outcome = Refused(STALE_OPERATION)

@@ -26,7 +26,7 @@ from trimaran.cluster.network.tls import certified_name, why
 from trimaran.storage.limits import OPERATION_BYTES_MAX
 from trimaran.storage.operations.entry import Outcome, Query
 
-VERSION = 6
+VERSION = 7
 """Raised with whatever replicas say to each other, and with the rules: by different ones their states would differ."""
 FRAME_BYTES_MAX = 2 * OPERATION_BYTES_MAX
 """A frame carries at least one whole operation, and may be filled up with others to twice that."""

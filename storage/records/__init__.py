@@ -75,6 +75,7 @@ Timers by kind:
     R NAME           drop what was kept longer than the queue's retention
     S SESSION        forget a gateway that has been silent
     T NAME           forget where a topic's messages were routed to long ago
+    U SESSION        forget more of the outcomes that a gateway has received
     W NUMBER FILTER  forget a filter index that nobody has asked with for long, and its marks
     X NUMBER CHUNK   the chunk's messages expire
     Y NUMBER         forget histories of messages that went long ago

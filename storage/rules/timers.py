@@ -14,7 +14,7 @@ from trimaran.storage.rules.retries import keys_due
 from trimaran.storage.work import groups, history
 from trimaran.storage.work.chunks import OpenChunk
 from trimaran.storage.work.ranks import ranks_due
-from trimaran.storage.work.sessions import session_due
+from trimaran.storage.work.sessions import outcomes_due, session_due
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
 
@@ -41,8 +41,7 @@ def _step(work: UnitOfWork, timer: bytes, due_ms: int, kind: bytes, subject: byt
     if kind in (keys.TIMER_QUEUE, keys.TIMER_TOPIC):
         return _clean(work, timer, kind, keys.read_u32(subject), steps_max)
     if kind == keys.TIMER_SESSION:
-        session_due(work, timer, keys.read_u64(subject))
-        return 0
+        return session_due(work, timer, keys.read_u64(subject))
     if kind == keys.TIMER_FILTER:
         return filter_index_due(work, timer, *keys.read_filter_subject(subject), steps_max)
     if kind == keys.TIMER_KEYS:
@@ -56,6 +55,8 @@ def _step(work: UnitOfWork, timer: bytes, due_ms: int, kind: bytes, subject: byt
             free_name(work, subject.decode())
         case keys.TIMER_DEDUP:
             return dedups_due(work, keys.read_u32(subject), steps_max)
+        case keys.TIMER_OUTCOMES:
+            return outcomes_due(work, keys.read_u64(subject), steps_max)
         case keys.TIMER_ROUTES:
             return routes_due(work, subject.decode(), steps_max)
         case keys.TIMER_RATE:

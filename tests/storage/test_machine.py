@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from trimaran.storage import machine
 from trimaran.storage.block import encode_block, messages_in
 from trimaran.storage.database.memory_store import MemoryStore
-from trimaran.storage.limits import KEY_WINDOW_MS, SESSION_WINDOW_MS
+from trimaran.storage.limits import FORGET_RUNS_MAX, KEY_WINDOW_MS, SESSION_WINDOW_MS
 from trimaran.storage.lookup import find_queue
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.entry import Forget, Keyed, Operation, Outcome, encode_entry, encode_item
@@ -271,6 +271,40 @@ def test_what_a_session_has_received_is_forgotten_and_never_done_again(shard: Sh
     assert shard.do(Send("q", 1), block, seq=100) == Refused(refusals.STALE_OPERATION)
     assert shard.counts() == (1, 0, 0, 1)
     assert not list(shard.store.scan(b"o"))
+
+
+def remembered(shard: Shard) -> int:
+    return len(list(shard.store.scan(b"o")))
+
+
+def pile_up(shard: Shard, runs: int) -> None:
+    """Have outcomes remembered that are no neighbours, as they are while a receive of their gateway waits."""
+    block = encode_block([(b"a", b"")])
+    shard.entry(*(encode_item(SESSION, 100 + 2 * each, Send("q", 1), block) for each in range(runs)))
+
+
+def test_outcomes_that_have_piled_up_are_forgotten_a_few_at_a_time(shard: Shard) -> None:
+    pile_up(shard, 3 * FORGET_RUNS_MAX + 1)
+    before, last_seq = remembered(shard), 100 + 6 * FORGET_RUNS_MAX
+    shard.entry(encode_item(SESSION, 0, Forget(last_seq)))
+    assert before - remembered(shard) == FORGET_RUNS_MAX
+    assert shard.do(Send("q", 1), encode_block([(b"a", b"")]), seq=last_seq - 2) == Refused(refusals.STALE_OPERATION)
+    while (before := remembered(shard)) > 1:
+        shard.entry(encode_item(0, 0, RunTimers(50)))
+        assert 0 < before - remembered(shard) <= 50
+    shard.after(1)
+    assert remembered(shard) == 1, "the gateway may still ask for the last one"
+
+
+def test_a_silent_session_with_many_outcomes_goes_a_few_at_a_time(shard: Shard) -> None:
+    pile_up(shard, 3 * FORGET_RUNS_MAX)
+    shard.now_ms += SESSION_WINDOW_MS
+    while before := remembered(shard):
+        assert list(shard.store.scan(b"s"))
+        shard.entry(encode_item(0, 0, RunTimers(50)))
+        assert 0 < before - remembered(shard) <= FORGET_RUNS_MAX
+    shard.after(1)
+    assert not list(shard.store.scan(b"s"))
 
 
 def test_a_silent_session_is_forgotten(shard: Shard) -> None:
