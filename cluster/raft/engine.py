@@ -420,6 +420,7 @@ class Engine(LeaderRole):
     def _on_behind(self, node: str, message: Behind) -> None:
         self._follow(node, message.term)
         self._taking.behind(message.givers, message.last_index)
+        self._taking.committed(message.commit_index, self._monotonic())
         taking = self._taking
         self._send(node, CatchingUp(message.term, self.commit_index + 1, taking.percent, taking.comes_back_after))
 

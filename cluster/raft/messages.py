@@ -144,12 +144,13 @@ class Reminder(msgspec.Struct, array_like=True, frozen=True, tag=14):
 class Behind(msgspec.Struct, array_like=True, frozen=True, tag=9):
     """Tells a follower that the leader's log does not lead on from its own any more. → `CatchingUp`.
 
-    `givers` have what it lacks (`cluster.raft.taking`), the best first. `last_index`: of the leader's last entry.
+    `givers` have what it lacks (`cluster.raft.taking`), the best first. The indexes are the leader's.
     """
 
     urgent: ClassVar[bool] = True
     term: int
     last_index: int
+    commit_index: int
     givers: list[str]
 
 

@@ -248,7 +248,7 @@ class Replication:
             if not self.is_behind(follower):
                 self._replicate(name, follower, commit_index, now_s)
             elif follower.heartbeat_due:
-                self._send(name, Behind(self._term, self._journal.last_index, givers(name)))
+                self._send(name, Behind(self._term, self._journal.last_index, commit_index, givers(name)))
                 self._append(name, follower, 0, [], commit_index, now_s)
 
     def _replicate(self, name: str, follower: Follower, commit_index: int, now_s: float) -> None:

@@ -13,6 +13,9 @@ come stays, whoever leads or dies. Only a state is of one moment, and of one giv
 One question is under way at a time, for as much as was had lately in a fifth of a second. A giver that does not answer,
 or cannot give, makes way for the next. When all have failed, or this disk has no room, it is tried again after pauses
 that grow; the reason is logged once, and told as `trouble`.
+
+A giver may have known of more commits than the next leader does. Its bodies then fit no state that anybody has, and if
+the leader needs this replica to commit more, nobody ever will. So bodies that stay ahead of the leader are given up.
 """
 
 from __future__ import annotations
@@ -79,8 +82,6 @@ class Taking:
         self._giver = ""
         self._number = 0
         self._asked: _Asked | None = None
-        self._omitted = 0
-        """Of the bodies that came, those are left out which this entry's state does not need."""
         self._forget_all()
         self.next_s = inf
         """Monotonic time at which there is something to do, even if nothing arrives."""
@@ -93,6 +94,8 @@ class Taking:
         """The bodies on their way, and what they are."""
         self._state: StateHead | None = None
         self._state_came = 0
+        self._ahead: tuple[int, float] | None = None
+        """The leader's commit index, if the bodies need a later state, and since when it has stood there."""
 
     # --- what is told of it -------------------------------------------------------------------------------------------
 
@@ -127,6 +130,19 @@ class Taking:
     def behind(self, givers: list[str], last_index: int) -> None:
         """Begin, or go on: the leader's log does not help. `givers` can, the best first."""
         self._givers, self._last_index = givers, last_index
+
+    def committed(self, commit_index: int, now_s: float) -> None:
+        """Hear the leader's commit index, and begin anew if the bodies have been ahead of it for long."""
+        install = self._install
+        if install is None or self._state is not None or commit_index >= max(install.bodies_upto, install.omitted):
+            self._ahead = None
+        elif self._ahead is None or self._ahead[0] != commit_index:
+            self._ahead = (commit_index, now_s)
+        elif now_s - self._ahead[1] > self._tuning.giver_stall_s:
+            _log.warning("what was taken is newer than the leader's state: it is taken again", leader_has=commit_index)
+            install.forget()
+            self._asked = None
+            self._forget_all()
 
     def enough(self) -> None:
         """Stop: the leader's log goes on after this one."""
@@ -182,7 +198,7 @@ class Taking:
         size, upto, state = min(self._window.size, self._tuning.ask_bytes), install.bodies_upto, self._state
         if state is None and self._is_near:
             of_state, offset, size = True, 0, self._tuning.piece_bytes
-            after = max(upto, self._omitted, commit_index + 1)
+            after = max(upto, install.omitted, commit_index + 1)
         elif state is not None and upto >= state.index:
             of_state, after, offset = True, state.index, self._state_came
         else:
@@ -237,8 +253,8 @@ class Taking:
         if head.after != self._install.bodies_upto:
             return  # this replica has applied and saved more of its own log meanwhile
         self._install.add(Bodies(head.after, head.upto, head.saved, data))
-        self._is_near, self._omitted = head.is_end, max(self._omitted, head.saved)
-        if self._state is not None and self._state.index < self._omitted:
+        self._is_near = head.is_end
+        if self._state is not None and self._state.index < self._install.omitted:
             self._drop_state()  # it needs what was left out
 
     def _take_state(self, head: StateHead, piece: Piece) -> None:

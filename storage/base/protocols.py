@@ -190,6 +190,10 @@ class Install(Protocol):
         last."""
 
     @property
+    def omitted(self) -> int:
+        """Bodies were left out that this entry's state does not need: an older one may. 0: none were."""
+
+    @property
     def is_busy(self) -> bool:
         """Whether the disk is behind, so that no more bodies should come now. Raises `CopyError`: all is forgotten."""
 
@@ -223,6 +227,9 @@ class Install(Protocol):
 
     def abandon(self) -> None:
         """Forget the state. Bodies stay for the next try."""
+
+    def forget(self) -> None:
+        """Forget the bodies, too."""
 
 
 class BackgroundRead(Protocol):

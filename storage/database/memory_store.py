@@ -451,6 +451,11 @@ class MemoryInstall:
         """All bodies of entries up to this one are here that anybody may still need."""
         return max(self._store.saved_index, self._store._taken_upto)
 
+    @property
+    def omitted(self) -> int:
+        """Bodies were left out that this entry's state does not need."""
+        return self._store._taken_saved
+
     is_busy = False
 
     def add(self, bodies: Bodies) -> None:
@@ -474,7 +479,7 @@ class MemoryInstall:
         encoded, checksum = bytes(self._data[:-_CHECKSUM_BYTES]), self._data[-_CHECKSUM_BYTES:]
         if len(self._data) != self._size or crc32(encoded) != int.from_bytes(checksum, "little"):
             raise ValueError("the state is not whole")
-        if applied[0] < self._store._taken_saved:
+        if applied[0] < self.omitted:
             raise ValueError("the state is older than one by which bodies were left out")
         if applied[0] < self._store.saved_index:
             raise ValueError(f"the state is older than what is here: {applied[0]} is before {self._store.saved_index}")
@@ -500,6 +505,11 @@ class MemoryInstall:
     def abandon(self) -> None:
         """Forget the state. Bodies stay for the next try."""
         self._data, self._saved = bytearray(), None
+
+    def forget(self) -> None:
+        """Forget the bodies, too."""
+        self.abandon()
+        self._store._forget_taken()
 
 
 class MemoryRead:

@@ -197,6 +197,11 @@ class IncomingState:
         return max(self._own_index, self._log.taking.upto)
 
     @property
+    def omitted(self) -> int:
+        """Bodies were left out that this entry's state does not need."""
+        return self._log.taking.saved
+
+    @property
     def _own_index(self) -> int:
         """The saved state's last entry. If that state is gone, the last one that the log knows to be committed."""
         log, saved_index = self._log, self._state.saved.index
@@ -228,8 +233,7 @@ class IncomingState:
         try:
             return self._tried(ask)
         except CopyError:
-            self.abandon()
-            self._log.taking.forget()
+            self.forget()
             raise
 
     def _tried(self, work: Callable[[], _T]) -> _T:
@@ -272,7 +276,7 @@ class IncomingState:
         """Begin to check the whole state, and whether all bodies are here that it needs."""
         if self._descriptor < 0 or self._offset != self._size or self._checksum != int.from_bytes(self._tail, "little"):
             raise ValueError("the state is not whole")
-        if applied[0] < self._log.taking.saved:
+        if applied[0] < self.omitted:
             raise ValueError("the state is older than one by which bodies were left out")
         self._check_age(applied[0])
         if not (self._log.leads_to(*applied) or applied[0] <= self.bodies_upto):
@@ -360,6 +364,11 @@ class IncomingState:
             os.close(self._descriptor)
             self._descriptor = -1
             self._path.unlink(missing_ok=True)
+
+    def forget(self) -> None:
+        """Forget the bodies, too."""
+        self.abandon()
+        self._tried(self._log.taking.forget)
 
     def close(self) -> None:
         """Forget the state, and wait until nothing is read or written in the background any more."""

@@ -95,6 +95,35 @@ def test_it_dies_at_every_step_and_gets_there(ward: Ward) -> None:
     check_it_serves(ward, wiped, 60)
 
 
+def test_two_go_on_though_one_has_bodies_of_which_the_other_does_not_know_that_they_count(ward: Ward) -> None:
+    """The giver dies. The next leader needs the taker to commit its last entry, and the taker a state with that one."""
+    giver = ward.leader
+    taker, heir = (name for name in ward.names if name != giver)
+
+    def save() -> None:
+        for lifecycle in ward.lifecycles.values():
+            assert lifecycle.store is not None
+            lifecycle.store.save()
+
+    ward.stop(taker)
+    send(ward, 60)
+    send(ward, 63)
+    ward.run(0.2)
+    save()
+    ward.run(3.0)
+    send(ward, 66)
+    assert ward.replicas[heir].engine.commit_index < ward.replicas[giver].engine.commit_index
+    ward.stop(heir)
+    save()
+    ward.start(taker)
+    ward.run_until(lambda: ward.replicas[taker].engine._taking._is_near)
+    assert ward.replicas[taker].engine.applied_index < ward.replicas[giver].engine.applied_index
+    ward.stop(giver)
+    ward.start(heir)
+    ward.run_until(lambda: ward.replicas[heir].report().serving)
+    check_it_serves(ward, taker, 69)
+
+
 def test_messages_come_and_go_meanwhile(ward: Ward) -> None:
     wiped = next(name for name in ward.names if name != ward.leader)
     wipe(ward, wiped)

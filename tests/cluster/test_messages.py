@@ -38,7 +38,7 @@ URGENT = [
     TimeoutNow(3),
     Welcome(3),
     Reminder(3, 70, 2),
-    Behind(3, 900, ["b", "a"]),
+    Behind(3, 900, 890, ["b", "a"]),
     Ask(3, 17, True, 70, 0, 1000),
     Piece(3, 17, BodiesHead(1000, 70, 90, 0, True), 300, b"data"),
     Piece(3, 17, StateHead(1000, 70, 2, 4), 300, b"data"),

@@ -89,6 +89,22 @@ def test_bodies_come_first_and_the_state_last() -> None:
     assert pair.taking.trouble is None
 
 
+@pytest.mark.parametrize(
+    ("commit_indexes", "is_kept"),
+    [([LAST] * 3, True), ([LAST - 3, LAST - 2, LAST - 1], True), ([LAST - 1] * 2, True), ([LAST - 1] * 3, False)],
+    ids=["the leader has them", "it is getting there", "it stands for a moment", "it stands for long"],
+)
+def test_bodies_are_given_up_only_if_they_stay_ahead_of_the_leader(commit_indexes: list[int], is_kept: bool) -> None:
+    pair = Pair()
+    while not pair.taking.comes_back_after:
+        pair.step()
+    for commit_index in commit_indexes:
+        pair.taking.committed(commit_index, pair.now_s)
+        pair.now_s += 0.6 * TUNING.giver_stall_s
+    assert pair.store.start_install().bodies_upto == (LAST if is_kept else 1)
+    assert pair.run(5.0)
+
+
 def test_what_is_given_in_one_tick_is_bounded() -> None:
     pair = Pair()
     given: list[Message] = []
