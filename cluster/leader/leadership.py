@@ -225,6 +225,7 @@ class Leadership:
         if self.receives.lines:
             sends = [asked for request in chosen if type(asked := request.asked) is Send]
             chosen += self.receives.served_by(sends, cost_left)
+        if self.receives.lines.may_give_up(now_s):
             self._reads.ask_all(self.receives.lines.given_up(now_s))
         return chosen
 

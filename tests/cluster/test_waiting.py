@@ -245,3 +245,12 @@ def test_long_waits_end_together_and_none_ends_early(wait_ms: int, late_s: float
         ended_s |= {seq: trio.now_s for seq in due_s if trio.answer(seq) is not None}
     assert all(0 <= round(ended_s[seq] - due_s[seq], 6) <= late_s + 2 * STEP_S for seq in due_s)
     assert len(set(ended_s.values())) in moments
+
+
+def test_the_deadline_of_a_receive_that_was_served_keeps_no_leader_awake() -> None:
+    trio = ready(QueueSettings(), 0)
+    trio.ask(Receive("q", 1, 0, 1, 1000))
+    trio.run(0.1)
+    trio.do(Send("q", 1), encode_block([(b"x", b"")]))
+    trio.run(2.0)
+    assert trio.replicas[trio.leader].next_wakeup() >= trio.now_s
