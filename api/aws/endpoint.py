@@ -128,6 +128,7 @@ async def _answer(request: web.Request) -> web.Response:
     if refusal is not None:
         response[PROBLEM] = refusal.shape
     request.app[AUDIT].note(request, response.status, "" if refusal is None else refusal.shape)
+    del refusal  # its traceback holds this frame: as a circle, the body would wait for the garbage collector
     return response
 
 

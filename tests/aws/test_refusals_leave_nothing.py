@@ -1,0 +1,19 @@
+"""What is refused is forgotten at once: the garbage collector counts objects, and a body is one however large."""
+
+from __future__ import annotations
+
+import gc
+from types import FrameType
+
+from tests.aws.asking import URL, Caller, refused
+
+
+async def test_a_refusal_leaves_no_circle_that_holds_the_body(sqs: Caller) -> None:
+    gc.collect()
+    gc.disable()
+    try:
+        await refused(sqs, "SendMessage", QueueUrl=URL + "-none", MessageBody="x")
+        frames = [each for each in gc.get_objects() if type(each) is FrameType]
+        assert [each for each in frames if each.f_code.co_name == "send_message"] == []
+    finally:
+        gc.enable()
