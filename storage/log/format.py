@@ -23,6 +23,8 @@ at. So neither a frame that a message imitates, nor one that the disk has put el
 from __future__ import annotations
 
 import struct
+import sys
+from array import array
 from typing import Final, NamedTuple, TypeVar
 
 import msgspec
@@ -272,6 +274,14 @@ def encode_piece(parts: list[Part]) -> bytes:
 def decode_ranges(table: bytes | memoryview) -> list[tuple[int, int, int]]:
     """Offset, size and checksum of each part in a piece, by its table."""
     return list(_RANGE.iter_unpack(table))
+
+
+def decode_columns(table: bytes) -> tuple[array[int], array[int], array[int]]:
+    """The offsets, the sizes and the checksums of a piece's parts: far quicker for many thousands."""
+    numbers = array("I", table)
+    if sys.byteorder == "big":
+        numbers.byteswap()
+    return numbers[0::3], numbers[1::3], numbers[2::3]
 
 
 def part_crc(offset: int, data: bytes | memoryview) -> int:

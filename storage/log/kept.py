@@ -5,8 +5,12 @@ It is written once, and is whole before it has its name.
 
 from __future__ import annotations
 
-from bisect import bisect_left
-from collections.abc import Callable, Iterator
+from array import array
+from bisect import bisect_left, bisect_right
+from collections.abc import Callable, Iterator, Sequence
+from functools import lru_cache
+from itertools import accumulate
+from typing import NamedTuple
 
 from trimaran.storage.base.background import Pause, in_steps, no_pause
 from trimaran.storage.base.protocols import DamageError
@@ -22,6 +26,7 @@ from trimaran.storage.log.format import (
     Seal,
     Span,
     Tail,
+    decode_columns,
     decode_kept_row,
     decode_ranges,
     decode_record,
@@ -45,6 +50,15 @@ _ROWS = 1_000
 def kept_name(number: int, kind: str = KEPT) -> str:
     """The kept file `number`."""
     return f"{number:08}.{kind}"
+
+
+class Table(NamedTuple):
+    """The parts of an entry: offset and checksum of each, where each begins in the file, and last where they end."""
+
+    seal: Seal
+    starts: Sequence[int]
+    crcs: Sequence[int]
+    places: Sequence[int]
 
 
 class Kept:
@@ -106,15 +120,22 @@ class Kept:
 
     def _part(self, index: int, offset: int, size: int) -> tuple[Seal, int, int, int, int]:
         """The part of an entry in which a range lies: the entry's seal, then place, offset, size and checksum."""
-        row = self._find(index)
-        if row is not None:
-            table_bytes = row.parts * RANGE_BYTES
-            place = row.place + table_bytes
-            for start, length, crc in decode_ranges(read(self._files, self.name, table_bytes, row.place, index)):
-                if start <= offset and offset + size <= start + length:
-                    return row.seal, place, start, length, crc
-                place += length
+        found = _table_of(self, index)
+        position = -1 if found is None else bisect_right(found.starts, offset) - 1
+        if found is not None and position >= 0:
+            start, (place, end) = found.starts[position], found.places[position : position + 2]
+            if offset + size <= start + end - place:
+                return found.seal, place, start, end - place, found.crcs[position]
         raise DamageError(f"bytes {offset} to {offset + size} of log entry {index} were not kept", [index])
+
+    def table(self, index: int) -> Table | None:
+        """Read where the parts of an entry lie; None if it is not here."""
+        row = self._find(index)
+        if row is None:
+            return None
+        table_bytes = row.parts * RANGE_BYTES
+        starts, lengths, crcs = decode_columns(read(self._files, self.name, table_bytes, row.place, index))
+        return Table(row.seal, starts, crcs, array("Q", accumulate(lengths, initial=row.place + table_bytes)))
 
     def _find(self, index: int) -> KeptRow | None:
         place = self._row_place(index)
@@ -130,6 +151,10 @@ class Kept:
         places = range(self._rows_place, self._rows_place + self._count * KEPT_ROW_BYTES, KEPT_ROW_BYTES)
         position = bisect_left(places, index, key=lambda at: kept_row_entry(read(self._files, self.name, 8, at, index)))
         return self._rows_place + position * KEPT_ROW_BYTES
+
+
+_table_of = lru_cache(maxsize=32)(Kept.table)
+"""An entry may have many thousand parts, and one receive reads a thousand of them."""
 
 
 class KeptWriter:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from random import Random
+from unittest.mock import patch
 
 import pytest
 
@@ -10,6 +11,8 @@ from tests.simulation.files import MemoryFiles
 from tests.storage.log.replica import State
 from trimaran.storage.base.background import no_pause
 from trimaran.storage.base.protocols import DamageError, Logged, StorageFailure
+from trimaran.storage.log import kept
+from trimaran.storage.log.files import read
 from trimaran.storage.log.format import FRAMES_PLACE
 from trimaran.storage.log.log import Log
 
@@ -161,6 +164,18 @@ def test_what_was_moved_is_not_moved_again_while_nothing_dies(bench: Bench) -> N
     assert {name for name in bench.files.sizes() if name.endswith(".kept")} == {
         name for name in files if name.endswith(".kept")
     }
+
+
+def test_an_entry_that_was_kept_in_many_parts_has_its_table_read_once(bench: Bench) -> None:
+    """Else to receive what is left of large batches takes a time that grows with the square of it."""
+    bench.add(10, 100_000)
+    bench.log.keep_from(10)
+    ranges = [(offset, 10) for offset in range(0, 100_000, 100)]
+    bench.move(State(10, {1: ranges}))
+    payload = bench.payload(1, 100_000)
+    with patch.object(kept, "read", wraps=read) as reads:
+        assert all(bench.log.read(1, offset, size) == payload[offset : offset + size] for offset, size in ranges)
+    assert 10_000 <= sum(call.args[2] for call in reads.call_args_list) < 30_000
 
 
 def test_what_is_mostly_alive_is_not_moved(bench: Bench) -> None:
