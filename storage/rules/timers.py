@@ -138,7 +138,7 @@ def _sweep_retention(work: UnitOfWork, name: str, due_ms: int, steps_max: int) -
         else:
             steps += 1
         queue.swept_id = chunk.id + 1
-    work.schedule_retention(queue)
+    work.schedule_retention(queue, work.now_ms)  # the rest waits behind all that is due by now
     return steps
 
 
@@ -159,6 +159,7 @@ def _clean(work: UnitOfWork, timer: bytes, kind: bytes, number: int, steps_max: 
                 break
             work.state.delete(found[0])
             steps += 1
-    if steps < steps_max:
-        work.state.delete(timer)
+    work.state.delete(timer)
+    if steps >= steps_max:  # the rest waits behind all that is due by now
+        work.set_timer(work.now_ms, kind, keys.u32(number))
     return steps

@@ -216,13 +216,13 @@ class UnitOfWork:
                 self._counted_bytes[name] = queue.bytes
                 usage.count_bytes(self, name, queue.owner, more)
 
-    def schedule_retention(self, queue: Queue) -> None:
+    def schedule_retention(self, queue: Queue, earliest_ms: int = 0) -> None:
         """Set the timer for the oldest chunk not yet swept; none is needed while there is none."""
         self.cancel_retention(queue)
         found = self.state.first(keys.chunk_prefix(queue.number), keys.u64(queue.swept_id))
         if found is not None:
             oldest = self.chunk(queue, keys.read_u64(found[0][5:]))
-            queue.retention_due_ms = oldest.record.sent_ms + queue.settings.retention_ms
+            queue.retention_due_ms = max(earliest_ms, oldest.record.sent_ms + queue.settings.retention_ms)
             self.set_timer(queue.retention_due_ms, keys.TIMER_RETENTION, queue.name.encode())
 
     def cancel_retention(self, queue: Queue) -> None:

@@ -368,6 +368,21 @@ def test_purging_takes_everything_and_cleans_up_behind_itself(shard: Shard) -> N
         assert not list(shard.store.scan(prefix))
 
 
+@pytest.mark.parametrize("end", [DeleteQueue("long"), PutQueue("long", QueueSettings(retention_ms=60_000))])
+def test_cleaning_up_after_a_long_queue_holds_up_no_timer_of_another(shard: Shard, end: Operation) -> None:
+    shard.do(PutQueue("long", QueueSettings()))
+    for _ in range(100):
+        shard.send("a", queue="long")
+    shard.now_ms += 60_000
+    shard.send("b")
+    shard.receive(1)
+    shard.do(end)
+    shard.now_ms += 31_000
+    for _ in range(2):
+        shard.entry(encode_item(0, 0, RunTimers(10)))
+    assert shard.receive(token=2) == ["b"]
+
+
 def test_a_deleted_queue_is_gone_and_its_name_is_free(shard: Shard) -> None:
     shard.send("a")
     assert shard.do(DeleteQueue("q")) == Done()
