@@ -287,6 +287,9 @@ TRANSACTION_NOTE_BYTES_MAX = 1024 * 1024
 TRANSACTION_NACKS_MAX = 100
 """Messages that one transaction nacks: each may move to a dead-letter queue, and all in one tick."""
 
+TRANSACTION_CLAIMS_MAX = ENTRY_COST_MAX
+"""Runs of neighbouring receipts in one transaction: each may have a large chunk written anew, and all in one tick."""
+
 TRANSACTION_MESSAGES_MAX = BATCH_MESSAGES_MAX
 """Messages that one transaction settles and sends in all: as many as any other operation may touch."""
 

@@ -10,7 +10,6 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
-from trimaran.api.access.authentication import GRANT
 from trimaran.api.access.rights import Right
 from trimaran.api.http.fields import said, text
 from trimaran.api.http.problem import invalid
@@ -20,11 +19,13 @@ from trimaran.api.native.receipts import Lease, Receipts, Settling, in_pieces, n
 from trimaran.api.native.submit import Submit, submit
 from trimaran.api.openapi.route import KEY, Route
 from trimaran.cluster.client.errors import ClusterError
-from trimaran.storage.limits import NOTE_BYTES_MAX, REASON_BYTES_MAX
+from trimaran.storage.limits import ENTRY_COST_MAX, NOTE_BYTES_MAX, REASON_BYTES_MAX
 from trimaran.storage.operations.settle import Ack, Claim, Extend, Nack, Settled
 
 NACKS_AT_ONCE = 100
 """Messages that one operation nacks: one that moves to a dead-letter queue costs several times as much as an ack."""
+CLAIMS_AT_ONCE = ENTRY_COST_MAX
+"""Runs of neighbouring receipts that one operation acks or extends: each may have a large chunk written anew."""
 
 Reason = Annotated[str, text(REASON_BYTES_MAX, least=0)]
 Notes = Annotated[
@@ -92,10 +93,8 @@ async def ack_messages(request: web.Request) -> web.Response:
 async def ack(ask: Submit, queue: str, wish: AckIn) -> ResultsOut:
     """Ack the messages of a request."""
     settling = read_receipts(wish.receipts)
-    claims = settling.claims
-    outcome = (await ask(ack_of(queue, wish, claims))).outcome if claims else Settled([])
-    assert isinstance(outcome, Settled)
-    return _results(wish.receipts, settling, not_held(claims, outcome), "acked")
+    stale = await settle(ask, settling.claims, partial(ack_of, queue, wish))
+    return _results(wish.receipts, settling, stale, "acked")
 
 
 async def nack_messages(request: web.Request) -> web.Response:
@@ -153,7 +152,8 @@ async def _settle(
     request: web.Request, receipts: list[str], done: _Done, operation: Callable[[list[Claim]], Ack | Nack | Extend]
 ) -> web.Response:
     settling = read_receipts(receipts)
-    stale = await settle(request, settling.claims, operation)
+    idempotency_key(request)  # is refused also where nothing is asked for
+    stale = await settle(partial(submit, request), settling.claims, operation)
     return answer(request, _results(receipts, settling, stale, done))
 
 
@@ -166,32 +166,35 @@ def _results(receipts: list[str], settling: Settling, stale: set[tuple[int, int]
 
 
 async def settle(
-    request: web.Request, claims: list[Claim], operation: Callable[[list[Claim]], Ack | Nack | Extend]
+    ask: Submit, claims: list[Claim], operation: Callable[[list[Claim]], Ack | Nack | Extend]
 ) -> set[tuple[int, int]]:
-    """Settle claims; returns message id and token of what was not held."""
-    idempotency_key(request)  # is refused also where nothing is asked for
-    if not claims:
-        return set()
-    asked = operation(claims)
-    if type(asked) is Nack:
-        return await _nack_in_pieces(request, asked)
-    outcome = (await submit(request, asked)).outcome
-    assert isinstance(outcome, Settled)
-    return not_held(claims, outcome)
+    """Settle claims, so many at a time that others are served in between.
 
-
-async def _nack_in_pieces(request: web.Request, nack: Nack) -> set[tuple[int, int]]:
-    """Nack so many messages at a time that others are served in between."""
+    Returns message id and token of what was not held.
+    """
     stale: set[tuple[int, int]] = set()
-    for piece, claims in enumerate(in_pieces(nack.claims, NACKS_AT_ONCE)):
+    for piece, asked in enumerate(_pieces(operation(claims)) if claims else ()):
         try:
-            outcome = (await submit(request, msgspec.structs.replace(nack, claims=claims), piece=piece)).outcome
+            outcome = (await ask(asked, piece=piece)).outcome
         except ClusterError as error:
             raise ClusterError("unknown" if piece else error.outcome, error.detail) from error
         assert isinstance(outcome, Settled)
-        stale |= not_held(claims, outcome)
-        request[GRANT] = request[GRANT]._replace(throttle=None)  # for quotas it is one request, and was counted
+        stale |= not_held(asked.claims, outcome)
     return stale
+
+
+def _pieces(whole: Ack | Nack | Extend) -> list[Ack | Nack | Extend]:
+    replace = msgspec.structs.replace
+    if isinstance(whole, Nack):
+        return [replace(whole, claims=claims) for claims in in_pieces(whole.claims, NACKS_AT_ONCE)]
+    if len(whole.claims) <= CLAIMS_AT_ONCE:
+        return [whole]
+    pieces: list[Ack | Nack | Extend] = []
+    for first in range(0, len(whole.claims), CLAIMS_AT_ONCE):
+        claims = whole.claims[first : first + CLAIMS_AT_ONCE]
+        ids = [claim.message_id + at for claim in claims for at in range(claim.count)]
+        pieces.append(replace(whole, claims=claims, notes={id_: whole.notes[id_] for id_ in ids if id_ in whole.notes}))
+    return pieces
 
 
 ROUTES = (

@@ -40,8 +40,7 @@ class _Shortcut:
         return self._client.access_index() == self._access_index
 
     def _submit(self, key: str, body: bytes, hold: Hold) -> Submit:
-        digests = (self._scope.name(key, self.party), self._scope.fingerprint(body)) if key else None
-        return partial(self._asker.submit, hold, digests)
+        return partial(self._asker.submit, hold, (self._scope, key, body) if key else None)
 
 
 class _Send(_Shortcut):

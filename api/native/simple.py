@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any, Literal, TypedDict
 
 import msgspec
@@ -11,7 +12,7 @@ from trimaran.api.access.rights import Right
 from trimaran.api.http.encoder import in_pieces
 from trimaran.api.http.fields import Id, Time
 from trimaran.api.http.problem import Problem
-from trimaran.api.http.request import MESSAGE_ID_MAX, Wish, answer, integer, read, wants_msgpack
+from trimaran.api.http.request import MESSAGE_ID_MAX, Wish, answer, idempotency_key, integer, read, wants_msgpack
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.message_format import decode_part
 from trimaran.api.native.receipts import new_token, read_receipts
@@ -131,7 +132,8 @@ async def ack_to_default(request: web.Request) -> web.Response:
     """Ack a message that was received."""
     text = (await read(request, SeedAck)).receipt
     claims = read_receipts([text]).claims
-    stale = await settle(request, claims, lambda asked: Ack(QUEUE, asked))
+    idempotency_key(request)  # is refused also where nothing is asked for
+    stale = await settle(partial(submit, request), claims, lambda asked: Ack(QUEUE, asked))
     return answer(request, SeedAcked(text, "stale" if stale else "acked" if claims else "invalid"))
 
 

@@ -11,10 +11,19 @@ import msgspec
 from aiohttp import web
 
 from trimaran.api.access.authentication import GRANT, KEYS, admitted, granted, revoked
+from trimaran.api.access.rights import Grant
 from trimaran.api.http.decoder import AT_ONCE_BYTES
 from trimaran.api.http.memory_budget import UNCOUNTED_BYTES, Hold, hold_of, make_room
 from trimaran.api.http.problem import Problem, refused
-from trimaran.api.http.request import APPLIED_INDEX, SETTINGS, STALENESS_MS, choice, idempotency, idempotency_key
+from trimaran.api.http.request import (
+    APPLIED_INDEX,
+    SETTINGS,
+    STALENESS_MS,
+    KeyScope,
+    choice,
+    idempotency,
+    idempotency_key,
+)
 from trimaran.cluster.client.client import Client
 from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.network.wire import LocalReadAnswer
@@ -32,7 +41,12 @@ class Submit(Protocol):
     """`submit`, on behalf of one request."""
 
     def __call__(
-        self, operation: Operation, block: bytes = b"", *, as_problem: Callable[[Refused], Problem] = refused
+        self,
+        operation: Operation,
+        block: bytes = b"",
+        *,
+        piece: int = 0,
+        as_problem: Callable[[Refused], Problem] = refused,
     ) -> Awaitable[Reply]:
         """Have the cluster carry out an operation."""
 
@@ -49,16 +63,21 @@ class Asker:
     def submit(
         self,
         hold: Hold,
-        digests: tuple[bytes, bytes] | None,
+        keyed: tuple[KeyScope, str, bytes] | None,
         operation: Operation,
         block: bytes = b"",
         *,
+        piece: int = 0,
         as_problem: Callable[[Refused], Problem] = refused,
     ) -> Awaitable[Reply]:
-        """Do as `submit` does, for a further request of the same sender. `digests`: those of `idempotency`."""
-        operation = granted(self._grant, operation)
-        if digests is not None:
-            operation = _keyed(operation, *digests, self._grant.owner)
+        """Do as `submit` does, for a further request of the same sender.
+
+        keyed: the scope of its Idempotency-Key, the key, and its body; None: it has no key.
+        """
+        operation = granted(_counted(self._grant) if piece else self._grant, operation)
+        if keyed is not None:
+            (scope, key, body), owner = keyed, self._grant.owner
+            operation = _keyed(operation, scope.name(_key_of(key, piece), owner), scope.fingerprint(body), owner)
         return self.carry_out(hold, operation, block, as_problem)
 
     async def carry_out(
@@ -89,17 +108,28 @@ async def submit(
     keyed: the request's Idempotency-Key, if there is one, stands for this operation. as_problem: makes the problem of a
     refusal. piece: which of several operations of one request this is; each is remembered by itself.
     """
+    if piece:
+        request[GRANT] = _counted(request[GRANT])
     operation = admitted(request, operation)
     key = idempotency_key(request) if keyed and not is_query(operation) else None
     if key is not None:
         owner = request[GRANT].owner
         if isinstance(operation, CreateAccessKey):  # the first one may be asked for again with itself
             owner = ""
-        named, whole = await idempotency(request, f"{key}\n{piece}" if piece else key, owner)
+        named, whole = await idempotency(request, _key_of(key, piece), owner)
         operation = _keyed(operation, named, whole, owner)
     if len(block) > AT_ONCE_BYTES:
         await asyncio.sleep(0)  # it took a while to put together, and is copied on its way
     return await Asker(request).carry_out(hold_of(request), operation, block, as_problem)
+
+
+def _counted(grant: Grant) -> Grant:
+    """The grant for a request's further operations: for quotas it is one request, and was counted."""
+    return grant._replace(throttle=None)
+
+
+def _key_of(key: str, piece: int) -> str:
+    return f"{key}\n{piece}" if piece else key
 
 
 def _keyed(operation: Operation, named: bytes, whole: bytes, owner: str) -> Keyed:

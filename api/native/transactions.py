@@ -25,6 +25,7 @@ from trimaran.api.native.tracing import trace_of
 from trimaran.api.openapi.route import KEY, TRACEPARENT, Route
 from trimaran.storage.limits import (
     OPERATION_BYTES_MAX,
+    TRANSACTION_CLAIMS_MAX,
     TRANSACTION_MESSAGES_MAX,
     TRANSACTION_NACKS_MAX,
     TRANSACTION_NOTE_BYTES_MAX,
@@ -193,6 +194,11 @@ def _check_limits(steps: list[_Step], block_bytes: int) -> None:
     if nacks > TRANSACTION_NACKS_MAX:
         detail = f"{nacks} receipts to nack, at most {TRANSACTION_NACKS_MAX} are allowed"
         raise invalid("$.nacks", detail, "Nack the others by a request of their own.", TRANSACTION_NACKS_MAX)
+    claims = sum(len(step.operation.claims) for step in steps if not isinstance(step.operation, Send))
+    if claims > TRANSACTION_CLAIMS_MAX:
+        detail = f"{claims} runs of receipts, at most {TRANSACTION_CLAIMS_MAX} are allowed"
+        remedy = "Give the receipts of each receive in their order, or make several transactions."
+        raise invalid("$", detail, remedy, TRANSACTION_CLAIMS_MAX)
     noted = [step.operation for step in steps if isinstance(step.operation, Ack | Extend)]
     note_bytes = sum(len(note.encode()) for operation in noted for note in operation.notes.values())
     if note_bytes > TRANSACTION_NOTE_BYTES_MAX:

@@ -405,3 +405,19 @@ async def test_the_end_of_a_head_is_not_taken_for_a_known_request(node: Gateway)
         await talk.ask(SEND())
         await talk.ask(HEALTH + b"GET /v1/queues/jobs HTTP/1.1\r\nX-Swallowed: ")
         assert b'"queue":"jobs"' in (await talk.ask(SEND()))[1]
+
+
+async def test_an_ack_in_pieces_is_one_request_under_one_key(node: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("trimaran.api.native.settle.CLAIMS_AT_ONCE", 1)
+    await send(node, "jobs", *"abc")
+    first, _, last = (await ask(node, "POST", "/v1/queues/jobs/receive", {"max": 3}))["messages"]
+    body = b'{"receipts":["%b","%b"]}' % (first["receipt"].encode(), last["receipt"].encode())
+    async with connected(node.port) as streams:
+        talk = Talk(*streams)
+        await talk.ask(request("/v1/queues/jobs/ack", b'{"receipts":["none"]}', "Idempotency-Key: learn"))
+        assert known(node)
+        asked = request("/v1/queues/jobs/ack", body, "Idempotency-Key: k")
+        hot = [await talk.ask(asked) for _ in range(2)]
+    async with connected(node.port) as streams:
+        usual = await Talk(*streams).ask(request("/v1/queues/jobs/ack", body, "Idempotency-Key: k", "X-Other: head"))
+    assert [answer.count(b'"acked"') for _, answer in (*hot, usual)] == [2, 2, 2]

@@ -1,4 +1,4 @@
-"""A large nack is carried out in pieces, and stays one request for whoever sends it."""
+"""A large nack, ack or extend is carried out in pieces, and stays one request for whoever sends it."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ import pytest
 
 from tests.api.asking import ask, send
 from tests.api.fake_client import Gateway
-from trimaran.api.native.settle import NACKS_AT_ONCE
+from trimaran.api.native.settle import CLAIMS_AT_ONCE, NACKS_AT_ONCE
 from trimaran.cluster.client.errors import ClusterError
-from trimaran.storage.operations.settle import Nack
+from trimaran.storage.operations.settle import Ack, Extend, Nack
 
 COUNT = 2 * NACKS_AT_ONCE + 1
 NACK = "/v1/queues/jobs/nack"
@@ -49,3 +49,30 @@ async def test_one_that_fails_half_way_is_finished_under_its_key(
     again = await ask(node, "POST", NACK, {"receipts": held}, Idempotency_Key="k")
     assert {result["status"] for result in again["results"]} == {"nacked"}
     assert (await ask(node, "GET", "/v1/queues/jobs"))["counts"]["nacked"] == COUNT
+
+
+@pytest.fixture
+async def scattered(node: Gateway) -> list[str]:
+    """Receipts of which no two are neighbours: one more than a piece has."""
+    count = 2 * (CLAIMS_AT_ONCE + 1)
+    await send(node, "jobs", *"x" * count)
+    found = await ask(node, "POST", "/v1/queues/jobs/receive", {"max": count})
+    return [message["receipt"] for message in found["messages"][::2]]
+
+
+@pytest.mark.parametrize(("verb", "more"), [("ack", {}), ("extend", {"lease_ms": 60_000})])
+async def test_scattered_receipts_go_in_pieces_each_with_its_notes(
+    node: Gateway, scattered: list[str], verb: str, more: dict[str, int]
+) -> None:
+    notes = {scattered[0]: "first", scattered[-1]: "last"}
+    answer = await ask(node, "POST", f"/v1/queues/jobs/{verb}", {"receipts": scattered, "notes": notes, **more})
+    assert {result["status"] for result in answer["results"]} == {f"{verb}ed"}
+    pieces = [(len(each.claims), each.notes) for each in node.client.asked if isinstance(each, Ack | Extend)]
+    assert pieces == [(CLAIMS_AT_ONCE, {1: "first"}), (1, {2 * CLAIMS_AT_ONCE + 1: "last"})]
+
+
+async def test_a_transaction_cannot_go_in_pieces_and_says_so(node: Gateway, scattered: list[str]) -> None:
+    answer = await ask(node, "POST", "/v1/transactions", {"acks": [{"queue": "jobs", "receipts": scattered}]})
+    assert (answer.status, answer["limit"]) == (400, CLAIMS_AT_ONCE)
+    done = await ask(node, "POST", "/v1/transactions", {"acks": [{"queue": "jobs", "receipts": scattered[1:]}]})
+    assert done["acked"] == CLAIMS_AT_ONCE
