@@ -109,7 +109,8 @@ class Log:
         self.taking = Taking(files, found.numbers, found.taken, segment_bytes, self.spares.give)
         """Bodies that other replicas gave for a state that has not come yet."""
         self._segment = found.newest
-        self._is_full = True  # nothing is appended to what was there before
+        # A start begins a new file, unless spares are missing: on a full disk a few starts would use up the last one.
+        self._is_full = not (self.spares.missing > 0 and found.may_go_on)
         self._since, self.first_index = found.since, found.first_index
         self._taken_state = found.taken_state
         self._before_term = found.before_term

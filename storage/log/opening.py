@@ -1,8 +1,8 @@
 """Recovery: finds out what of the log is whole, what is torn, and what is damaged. Nothing is changed.
 
 Completed segments are taken as they are. The newest is synced, read from the disk and scanned, for that is all that a
-crash can have caught; then nothing is appended to it any more: the next frame begins a segment, whose head says where
-this one ended.
+crash can have caught. The next frame begins a segment, whose head says where this one ended. Only while spares are
+missing does it follow the last frame, if all is in order (`Opened.may_go_on`).
 
     the last frame does not check, and nothing follows     torn: its sync never returned, and the log ends before it
     bytes of an entry do not match its seal                damaged, with a name: others can be asked for these bytes
@@ -96,6 +96,14 @@ class Opened:
     """Bodies that came from other replicas for a state that has not come yet."""
     unused: list[tuple[str, int]] = field(default_factory=list)
     """Spares, and what was about to become a segment when the process ended, with their bytes."""
+
+    @property
+    def may_go_on(self) -> bool:
+        """Whether frames may be appended to the newest segment: all is in order, and its head tells of this log."""
+        if self.newest is None or self.is_lost or self.was_torn or self.damaged or self.unreadable:
+            return False
+        head = self.newest.head
+        return head.since == self.since and (self.taken_state is None or self.taken_state.number < head.number)
 
 
 def open_log(files: Files, saved: Saved) -> Opened:

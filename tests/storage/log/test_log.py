@@ -94,6 +94,19 @@ def test_a_large_entry_makes_its_segment_longer(bench: Bench) -> None:
     ]
 
 
+def test_starts_on_a_full_disk_do_not_use_up_the_spares(bench: Bench) -> None:
+    bench.add(1, 10)
+    bench.log.spares.fill(no_pause)
+    bench.files.free_bytes = 0
+    for _ in range(10):
+        bench.log = bench.open()
+        bench.add(1, 10)
+    log = bench.open()
+    assert [log.logged(index) for index in range(1, 12)] == [
+        Logged(index, 1, bench.payload(index, 10)) for index in range(1, 12)
+    ]
+
+
 def test_the_term_before_the_first_entry_is_known(bench: Bench) -> None:
     bench.add(200, 3_000)
     bench.log.keep_from(150)

@@ -166,6 +166,7 @@ def test_what_was_replaced_does_not_come_back_when_the_segment_is_gone_that_repl
         bench.log.append(index, 2, b"another")
         bench.log.write(index)
         bench.log.sync()
+        bench.log.spares.fill(no_pause)
         bench.log = bench.open()  # begins a segment
     _, name, _ = (file.name for file in bench.log.files)
     for place in (20, PAGE_BYTES + 20):
