@@ -442,6 +442,8 @@ class DiskStore:
             self._clearing = self._added(BackgroundTask("store-clearing", partial(drop_aside, self._directory), FULL))
         if not self._writes_in_place:  # writing to the spares takes their size again, before it gives any back
             disk_bytes -= spare - surplus + SPARES * self._segment_bytes
+        else:  # messages must leave the next segment and the file for a move, or the two take the last one in turn
+            disk_bytes -= 2 * self._segment_bytes
         return min(self._bytes_max - used, disk_bytes) + spare
 
     def close(self) -> None:

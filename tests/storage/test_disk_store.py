@@ -763,7 +763,7 @@ def test_acks_go_on_for_ever_in_blocks_that_are_there(monkeypatch: pytest.Monkey
     with tick(store):
         for index in range(1, sent + 1):
             store.append(index, 1, body(b"%d" % index * 10))
-            keep(store, index, 20)
+            keep(store, index, 10)
         store.set_applied(sent, 1)
     while not store._log.spares.is_filled:
         with tick(store):
@@ -937,6 +937,19 @@ def test_spares_are_no_room_on_a_file_system_that_never_writes_in_place(
     monkeypatch.setattr(disk_store, "free_bytes", lambda path: 4096)
     assert (store.room_bytes() > 0) == has_room
     store.close()
+
+
+def test_messages_are_refused_while_acks_and_a_move_still_have_a_spare_each(
+    store: DiskStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """With a reserve of two segments, as by default."""
+    while not store._log.spares.is_filled:
+        with tick(store):
+            store.save()
+    monkeypatch.setattr(disk_store, "free_bytes", lambda path: 0)
+    for _ in range(2):
+        store._log.spares.take(1, leave=0)
+    assert store.room_bytes() < 2 * store._segment_bytes
 
 
 def test_a_lack_of_address_space_is_not_blamed_on_the_disk(tmp_path: Path) -> None:
