@@ -35,6 +35,11 @@ from trimaran.storage.database.migrations import FORMAT
 RETRY_S = (5.0, 600.0)
 """Pause after something could not be had, from the first time to the last: each is twice the one before."""
 
+NO_ROOM_REMEDY = (
+    "Give this node more disk and start it again. Or, if the others are sound, start it with an empty data directory: "
+    "it keeps its old messages until it has all the new ones"
+)
+
 BODIES_PERCENT = 90
 """Share of the bodies in what is told of the progress: mostly they are more than the state."""
 
@@ -179,7 +184,7 @@ class Taking:
             else:
                 self._ask(self._install, term, commit_index, now_s)
         except CopyError as error:
-            self._fail(str(error), now_s)
+            self._fail(f"{error}. {NO_ROOM_REMEDY}", now_s)
 
     def _choose(self) -> bool:
         """Choose whom to ask. A state must come from one giver; bodies need not. Returns False if nobody is there."""
@@ -233,7 +238,7 @@ class Taking:
             else:
                 self._take_state(piece.head, piece)
         except CopyError as error:
-            self._fail(str(error), now_s)
+            self._fail(f"{error}. {NO_ROOM_REMEDY}", now_s)
         except ValueError as error:
             self._give_up(str(error), now_s)
         if self._is_whole:
@@ -311,7 +316,7 @@ class Taking:
                 self.next_s = now_s + self._tuning.poll_s
                 return False
         except CopyError as error:
-            self._fail(str(error), now_s)
+            self._fail(f"{error}. {NO_ROOM_REMEDY}", now_s)
             return False
         except ValueError as error:
             self._doubt(str(error), term, now_s)

@@ -438,6 +438,8 @@ class Replica:
             trouble = f"{self.name} was removed from the cluster: stop it"
         elif health.cause is not None:
             trouble = f"this replica is damaged, and waits for the others to repair it: {health.cause}"
+        elif engine.leader is not None and engine.taking_trouble is not None:
+            trouble = engine.taking_trouble
         elif engine.is_lost:
             trouble = "this replica was damaged, and gets everything anew from the others"
         elif engine.leader is None and not engine.is_trusted and engine.elders:
@@ -449,8 +451,6 @@ class Replica:
             trouble = "no leader is known"
         elif not engine.is_trusted:  # whoever stops another node now would leave the cluster without a majority
             trouble = "this replica began empty, and its word does not count before the leader welcomes it"
-        elif engine.taking_trouble is not None:
-            trouble = engine.taking_trouble
         elif engine.commit_index - engine.applied_index > 1000:
             trouble = "this replica is catching up"
         return Report(

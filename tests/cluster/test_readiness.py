@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.cluster.trio import STEP_S, Trio
+from trimaran.cluster.raft.taking import Taking
 from trimaran.storage.database.memory_store import MemoryStore
 
 
@@ -21,3 +24,19 @@ def test_a_wiped_replica_is_not_fit_before_its_word_counts() -> None:
     assert (True, True) in seen, "it becomes fit"
     assert (False, False) in seen, "it was not at first"
     assert (True, False) not in seen, "it said it was fit while its word did not count"
+
+
+def test_a_wiped_replica_says_why_it_cannot_get_what_it_lacks(monkeypatch: pytest.MonkeyPatch) -> None:
+    trio = Trio()
+    trio.start()
+    trio.run(1.0)
+    wiped = next(name for name in trio.names if name != trio.leader)
+    trio.crash(wiped)
+    trio.stores[wiped] = MemoryStore()
+    trio.start(wiped)
+    replica = trio.replicas[wiped]
+    monkeypatch.setattr(Taking, "trouble", "there is no room")
+    while replica.engine.leader is None:
+        trio.run(STEP_S)
+    assert not replica.engine.is_trusted
+    assert replica.report().trouble == "there is no room"
