@@ -418,6 +418,7 @@ async def test_an_ack_in_pieces_is_one_request_under_one_key(node: Gateway, monk
         assert known(node)
         asked = request("/v1/queues/jobs/ack", body, "Idempotency-Key: k")
         hot = [await talk.ask(asked) for _ in range(2)]
+    assert (await ask(node, "GET", "/v1/queues/jobs"))["counts"]["acked"] == 2
     async with connected(node.port) as streams:
         usual = await Talk(*streams).ask(request("/v1/queues/jobs/ack", body, "Idempotency-Key: k", "X-Other: head"))
     assert [answer.count(b'"acked"') for _, answer in (*hot, usual)] == [2, 2, 2]
