@@ -51,7 +51,7 @@ from trimaran.storage.base.protocols import BackgroundRead, DamageError
 REPORT_S = 0.2
 """Pause between two looks at how things are, and between two reports of which only figures differ."""
 SAME_REPORT_S = 0.5
-"""Least pause before the very same report is sent again. Gateways take silence for a lost connection."""
+"""Least pause before a follower sends the very same report again. Of a leader gateways doubt much shorter silences."""
 DIGEST_POLL_S = 0.02
 """Pause between two looks whether a digest is ready."""
 
@@ -198,7 +198,7 @@ class Gateways:
                 garbage_collection.look_again()
         self._last, self._last_s = report, now_s
         encoded = msgspec.msgpack.encode(self._with_members(report))
-        if encoded != self._sent or now_s - self._sent_s >= SAME_REPORT_S:
+        if report.serving or encoded != self._sent or now_s - self._sent_s >= SAME_REPORT_S:
             self._sent, self._sent_s = encoded, now_s
             for gateway in self._connected:
                 gateway.send(REPORT, encoded)

@@ -15,7 +15,7 @@ from typing import NamedTuple
 import msgspec
 import structlog
 
-from trimaran.cluster.network.peers import GIVE_UP_S
+from trimaran.cluster.network.peers import GIVE_UP_S, SILENCE_S
 from trimaran.cluster.network.sockets import dial, keep_dialling
 from trimaran.cluster.network.tls import Tls
 from trimaran.cluster.network.wire import (
@@ -116,9 +116,14 @@ class Links:
 
     @property
     def is_lonely(self) -> bool:
-        """Whether this node has been without a majority for longer than an election should be waited for."""
+        """Whether this node has been without a majority for longer than an election should be waited for.
+
+        A leader that is still heard will do. One that was cut off has said no goodbye.
+        """
         since_s = self._lonely_since_s
-        return self.leader is None and since_s is not None and time.monotonic() - since_s > NO_QUORUM_S
+        if since_s is None or (now_s := time.monotonic()) - since_s <= NO_QUORUM_S:
+            return False
+        return self.leader is None or now_s - self.leader.connection.heard_s > SILENCE_S
 
     async def _watch(self) -> None:
         while True:
@@ -127,7 +132,8 @@ class Links:
             if self.is_lonely:
                 self._on_lonely()
 
-    def _note_quorum(self, has_quorum: bool) -> None:
+    def note_quorum(self, has_quorum: bool) -> None:
+        """Note whether this node's replica hears a majority."""
         if has_quorum:
             self._lonely_since_s = None
             self._lacks_quorum.clear()
@@ -199,7 +205,7 @@ class Links:
                 link.report, link.heard_s = report_decoder.decode(payload), time.monotonic()
                 if name == self._node:
                     self.cluster = link.report.cluster
-                    self._note_quorum(link.report.has_quorum)
+                    self.note_quorum(link.report.has_quorum)
                 self._choose_leader()
                 self._follow()
 

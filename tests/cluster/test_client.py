@@ -16,6 +16,7 @@ from trimaran.cluster.network.wire import (
     OUTCOMES,
     REPORT,
     Connection,
+    MemberReport,
     Report,
 )
 from trimaran.storage.operations.entry import ITEM_HEADER, Item, Keyed, Operation, encode_outcome
@@ -65,6 +66,36 @@ async def test_who_waits_is_told_when_the_majority_is_lost(
     shard.on_operation = lambda connection, item: connection.send(REPORT, alone)
     with pytest.raises(ClusterError, match=ALONE):
         await client.submit(PurgeQueue("q"), timeout_ms=5000)
+
+
+async def test_a_follower_without_a_majority_does_not_wait_for_its_silent_leader(
+    shard: Shard, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The others are stopped, or cut off: no goodbye comes, and the leader's last report says that it serves."""
+    monkeypatch.setattr("trimaran.cluster.client.links.NO_QUORUM_S", 0.01)
+    monkeypatch.setattr("trimaran.cluster.client.links.SILENCE_S", 0.01)
+    monkeypatch.setattr("trimaran.cluster.client.links.GIVE_UP_S", 60.0)
+    members = [MemberReport("n1", f"unix:{tmp_path / 's'}", True), MemberReport("n2", "", True)]
+    own, gateways = Shard(), list[Connection]()
+
+    def report(connection: Connection, has_quorum: bool = True) -> None:
+        gateways.append(connection)
+        following = Report("n2", "n1", 1, 1, 1, False, has_quorum, None, members=members)
+        connection.send(REPORT, msgspec.msgpack.encode(following))
+
+    monkeypatch.setattr(own, "report", report)
+    shard.on_operation = lambda connection, item: report(gateways[0], has_quorum=False)
+    await own.start(tmp_path / "own")
+    client = Client("n2", f"unix:{tmp_path / 'own'}")
+    await client.start()
+    try:
+        while client._links.leader is None:  # noqa: ASYNC110
+            await asyncio.sleep(0)
+        with pytest.raises(ClusterError, match=ALONE):
+            await client.submit(PurgeQueue("q"), timeout_ms=2000)
+    finally:
+        await client.close()
+        own.server.close()
 
 
 async def test_a_silent_connection_is_dialled_again(

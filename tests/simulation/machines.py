@@ -270,7 +270,7 @@ class World:
             ease = self.plan.ease
             put(trimaran.cluster.network.peers, PING_S=PING_S * ease, SILENCE_S=SILENCE_S * ease)
             put(trimaran.cluster.gateways, REPORT_S=REPORT_S * ease)
-            put(trimaran.cluster.client.links, NO_QUORUM_S=NO_QUORUM_S * ease)
+            put(trimaran.cluster.client.links, NO_QUORUM_S=NO_QUORUM_S * ease, SILENCE_S=SILENCE_S * ease)
             put(trimaran.cluster.leader.leadership, RELIEF_S=RELIEF_S)
             put(trimaran.cluster.client.client, passes=Passes())  # that of this process knows another clock
             put(trimaran.cluster.metrics, LAG_PROBE_S=LAG_PROBE_S * 100)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -107,11 +108,20 @@ def quiet(*events: Event, clients: int = 4, heartbeat_ms: int = 100) -> Plan:
     return plan
 
 
+def first_failure_s(outcome: Told) -> float:
+    """Return when the first request failed, counted from the moment at which a node is cut off at the end of a run."""
+    cut_s, failed_s = (
+        float(next(line for line in outcome.transcript if re.search(words, line)).split()[0])
+        for words in ("is alone, and comes back", " is (not_done|unknown): ")
+    )
+    return failed_s - cut_s
+
+
 def test_nothing_happens_when_nothing_is_wrong() -> None:
-    outcome = lived(quiet())
+    outcome = lived(quiet(), transcript=True)
     assert outcome.check is None
     assert outcome.totals["elections"] == 1
-    assert "ClusterError not_done" not in outcome.totals
+    assert 0 < first_failure_s(outcome) < 1.0, "only the node without a majority fails requests, and says so soon"
     assert "BrokenError" not in outcome.totals
 
 
@@ -139,11 +149,11 @@ def test_with_two_disks_full_what_adds_is_refused_and_nobody_hands_over() -> Non
 
 
 def test_a_large_request_on_narrow_links_silences_nobody() -> None:
-    outcome = lived(quiet(Event(2.0, "bulk", ["leader", "follower"], value=6e6)))
+    outcome = lived(quiet(Event(2.0, "bulk", ["leader", "follower"], value=6e6)), transcript=True)
     assert outcome.check is None, told(outcome)
     assert outcome.totals["elections"] == 1
     assert outcome.totals["bulk Sent"] == 1
-    assert "ClusterError not_done" not in outcome.totals
+    assert first_failure_s(outcome) > 0
 
 
 @pytest.mark.parametrize(("story", "damaged"), [("moths", 3), ("muddle", 2)])

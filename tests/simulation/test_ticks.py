@@ -64,4 +64,5 @@ def test_an_idle_cluster_says_little() -> None:
     assert outcome.check is None
     pings, reports = (frames[kind] / outcome.simulated_s for kind in (PING, REPORT))
     assert 1 / PING_S < pings < 3 / PING_S, "two followers ping each other; the leader has heartbeats and answers"
-    assert 0.5 * 9 / SAME_REPORT_S < reports < 1.2 * 9 / SAME_REPORT_S, "three replicas report to three gateways"
+    most = 3 * (1 / REPORT_S + 2 / SAME_REPORT_S)
+    assert 0.7 * most < reports < 1.1 * most, "a leader and two followers report to three gateways"

@@ -74,6 +74,7 @@ class _Shard(Gateway):
         own = self._links.own
         own.connection = cast(Connection, self)
         self._links.leader = Leader(NAME, self._replica.report().term, own.connection)
+        self._links.note_quorum(has_quorum=True)
 
     async def close(self) -> None:
         """End it, and forget everything."""
