@@ -51,10 +51,11 @@ def tables(found: Found, loads: Iterable[Load]) -> str:
     """What each makes, how Trimaran compares, and what a message costs."""
     ours, *peers = found
     loads = list(loads)
+    rates = _table(("Messages a second", *found), loads, found, _rate)
     parts = [
-        _table(("Messages a second", *found), loads, found, _rate),
+        rates,
         "Medians, and in brackets the range of all rounds. In the last line: how long a message is on its way, half of "
-        f"them / 99 % of them. {AT_LEAST}: the client was the limit.",
+        "them / 99 % of them." + (f" {AT_LEAST}: the client was the limit." if AT_LEAST in rates else ""),
     ]
     if peers and _short(ours) == "Trimaran":
         compared = {peer: found[peer] for peer in peers}
