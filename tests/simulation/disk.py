@@ -10,7 +10,6 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
-from math import inf
 from typing import Any
 
 from tests.simulation.clockwork import Killed, Process
@@ -325,17 +324,29 @@ class DiskStore(MemoryStore):
         return self._disk.copy_s * self._disk.slowness
 
 
+class Work:
+    """Work beside the ticks that takes as long as so many `copies`, also on a slow disk that is healed meanwhile."""
+
+    def __init__(self, store: DiskStore, copies: float = 1.0) -> None:
+        self._store, self._copies = store, copies
+        self._done_s = store.elapsed_s + store.copy_s * copies
+
+    @property
+    def is_done(self) -> bool:
+        self._done_s = min(self._done_s, self._store.elapsed_s + self._store.copy_s * self._copies)
+        return self._store.elapsed_s >= self._done_s
+
+
 class SlowCopy(MemoryCopy):
     """A copy that is made beside the ticks, and takes its time."""
 
     def __init__(self, store: DiskStore, saved: Any) -> None:
         super().__init__(saved)
-        self._store = store
-        self._ready_s = store.elapsed_s + store.copy_s
+        self._work = Work(store)
 
     @property
     def ready(self) -> bool:  # type: ignore[override]
-        return self._store.elapsed_s >= self._ready_s
+        return self._work.is_done
 
 
 class SlowBodies(MemoryBodies):
@@ -344,21 +355,21 @@ class SlowBodies(MemoryBodies):
     def __init__(self, store: DiskStore, result: Bodies) -> None:
         super().__init__(result)
         self._store = store
-        self._ready_s = store.elapsed_s + store.copy_s / 10
+        self._work = Work(store, 0.1)
 
     @property
     def ready(self) -> bool:  # type: ignore[override]
         for index in sorted(self._store._disk.flipped):
             if self.result.after < index <= self.result.upto:
                 self._store._disk.read(index)
-        return self._store.elapsed_s >= self._ready_s
+        return self._work.is_done
 
 
 class DiskInstall(MemoryInstall):
     """What is taken from others, each step of which may be the last; a state is checked beside the ticks."""
 
     _store: DiskStore
-    _checked_s = inf
+    _checking: Work | None = None
 
     def add(self, bodies: Bodies) -> None:
         self._store._step()
@@ -371,11 +382,11 @@ class DiskInstall(MemoryInstall):
     def check(self, applied: tuple[int, int]) -> None:
         self._store._step()
         super().check(applied)
-        self._checked_s = self._store.elapsed_s + self._store.copy_s
+        self._checking = Work(self._store)
 
     @property
     def checked(self) -> bool:
-        return self._store.elapsed_s >= self._checked_s and super().checked
+        return self._checking is not None and self._checking.is_done and super().checked
 
     def finish(self) -> None:
         store = self._store
