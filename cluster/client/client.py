@@ -132,7 +132,7 @@ class Client(Questions):
                 self._leave(part)
                 raise
             finally:
-                del waiting[part]
+                del waiting[part], part  # it holds the error, whose traceback holds this frame: a cycle with the body
             if reply is not None:  # else it must be asked for alone
                 return reply
             timeout_s -= time.monotonic() - began_s
@@ -153,7 +153,7 @@ class Client(Questions):
             self._abandon(call)
             raise
         finally:
-            del waiting[call]
+            del waiting[call], call, answer  # as in `submit`
 
     def _time_out(self, waiter: _Call | Part) -> None:
         if isinstance(waiter, Part):
@@ -206,8 +206,8 @@ class Client(Questions):
         reply = _answer_of(part.answer)
         if reply is not None and isinstance(part.operation, Receive):
             self.give_back(part.operation, reply.outcome)
-        elif part.merged is not None and part.merged.lose_one():
-            self._abandon(self._calls[part.merged.seq])
+        elif (merged := part.merged) is not None and merged.lose_one():
+            self._abandon(self._calls[merged.seq])
 
     def _finish(self, call: _Call) -> None:
         self._calls.pop(call.seq, None)

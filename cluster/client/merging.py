@@ -50,17 +50,18 @@ Mergeable = Send | Ack | Receive
 class Part:
     """One request's operation, and its future answer: a reply, or None if it must be asked for alone."""
 
-    __slots__ = ("answer", "block", "merged", "messages", "operation")
+    __slots__ = ("answer", "block", "merged", "messages", "operation", "was_sent")
 
     def __init__(self, operation: Mergeable, block: bytes, answer: asyncio.Future[Reply | None]) -> None:
         self.operation, self.block, self.answer = operation, block, answer
         self.messages = _messages_in(operation)
+        self.was_sent = False
         self.merged: Merged | None = None
-        """The merged operation in which it was sent."""
+        """The merged operation in which it was sent, as long as anybody waits for that."""
 
     def give_up(self, detail: str) -> None:
         """Tell who waits that there will be no answer."""
-        self.fail("not_done" if self.merged is None else "unknown", detail)
+        self.fail("unknown" if self.was_sent else "not_done", detail)
 
     def fail(self, outcome: Literal["not_done", "unknown"], detail: str) -> None:
         """Tell who waits that there will be no answer, and what has become of it."""
@@ -80,7 +81,7 @@ class Merged:
         self.operation, self.block = _merge(parts)
         self.seq = 0
         for part in parts:
-            part.merged = self
+            part.merged, part.was_sent = self, True
 
     def lose_one(self) -> bool:
         """One of the requests is given up. Returns whether it was the last that waited."""
@@ -94,6 +95,8 @@ class Merged:
         """Nobody waits any more."""
         if self._left:
             self._left = 0
+            for part in self.parts:
+                part.merged = None  # a cycle would keep the reply, and all that arrived in one piece with it
             self._line.concluded()
 
     def conclude(self, reply: Reply) -> list[tuple[Receive, Outcome]]:

@@ -3,15 +3,22 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 
 import pytest
 
 from tests.cluster.one_shard import RulesShard, connected
-from trimaran.cluster.client.client import Client
+from trimaran.cluster.client.client import Client, _Call
 from trimaran.cluster.client.errors import ClusterError
-from trimaran.cluster.client.merging import MERGED_BYTES_MAX, MERGED_MESSAGES_MAX, REQUEST_BYTES_MAX, UNDER_WAY_MAX
+from trimaran.cluster.client.merging import (
+    MERGED_BYTES_MAX,
+    MERGED_MESSAGES_MAX,
+    REQUEST_BYTES_MAX,
+    UNDER_WAY_MAX,
+    Part,
+)
 from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.network.wire import Connection
 from trimaran.storage.block import encode_block, messages_in
@@ -402,3 +409,40 @@ async def test_who_leaves_just_as_its_message_comes_gives_it_back_unless_it_may_
     await asyncio.wait([task])
     await asyncio.gather(*client._givebacks)
     assert await received(client, 9) == ({} if is_keyed else {1: b"a"})
+
+
+@pytest.mark.parametrize("size", [1, REQUEST_BYTES_MAX + 1], ids=["merged", "alone"])
+@pytest.mark.parametrize("end", ["answered", "cancelled", "timed out"])
+async def test_a_request_that_has_ended_is_forgotten_without_the_garbage_collector(
+    shard: RulesShard, client: Client, end: str, size: int
+) -> None:
+    """A request holds its body, an answer all that arrived with it; a busy gateway looks for cycles once an hour."""
+
+    def kept() -> int:
+        return sum(type(each) in (Part, _Call) for each in gc.get_objects())
+
+    async def request() -> str:
+        block = encode_block([(bytes(size), b"")])
+        try:
+            await client.submit(Send("q", 1), block, timeout_ms=200 if end == "timed out" else 5000)
+        except ClusterError:
+            return "timed out"
+        except asyncio.CancelledError:
+            return "cancelled"
+        return "answered"
+
+    gc.collect()
+    gc.disable()
+    try:
+        before, shard.is_holding = kept(), True
+        sent = asyncio.create_task(request())
+        await until(lambda: shard.held)
+        assert kept() > before
+        if end == "answered":
+            shard.release()
+        elif end == "cancelled":
+            sent.cancel()
+        assert await sent == end
+        assert kept() == before
+    finally:
+        gc.enable()
