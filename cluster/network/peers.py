@@ -34,7 +34,7 @@ from trimaran.cluster.raft.messages import Message, encode_message
 
 PING_S = 0.125
 """A connection on which nothing was sent for so long gets a sign of life, so that silence means something. Heartbeats
-come a little oftener, so only followers ping each other."""
+come a little more often, so only followers ping each other."""
 SILENCE_S = 0.5
 """A replica not heard for so long does not count as reachable."""
 GIVE_UP_S = 3.0
