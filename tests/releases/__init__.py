@@ -1,0 +1,1 @@
+"""Earlier releases, taken from git history, against the working tree."""

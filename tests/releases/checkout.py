@@ -1,0 +1,127 @@
+"""Run the code of an earlier release, taken from git history, with the libraries of this virtual environment.
+
+old = checkout("1ee666e")                   # skips the test if the history is missing
+subprocess.run([*old.command, "--version"], env=os.environ | old.environment)
+old.install(node)                           # the node's next start runs that release
+WORKING_TREE.install(node)                  # and now today's code again
+"""
+
+from __future__ import annotations
+
+import fcntl
+import functools
+import io
+import shutil
+import subprocess
+import sys
+import tarfile
+import tomllib
+import zlib
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+
+from tests.processes.nodes import Node
+
+HERE = Path(__file__).resolve().parent
+REPOSITORY = HERE.parents[1]
+CACHE = Path(sys.prefix) / "releases"
+SOURCES = ("api", "cluster", "storage", "trimaran", "pyproject.toml")
+"""The top-level entries that a checkout needs, as far as the release has them."""
+
+
+@dataclass(frozen=True)
+class Release:
+    """An entry of `releases.toml`, which explains the fields."""
+
+    name: str
+    commit: str
+    module: str
+    store_format: int
+    rolling_upgrade: bool
+    level: int | None = None
+
+
+RELEASES = {name: Release(name, **entry) for name, entry in tomllib.loads((HERE / "releases.toml").read_text()).items()}
+
+
+@dataclass(frozen=True)
+class Checkout:
+    """A source tree, and how to run it. Python scripts run on it as `sys.executable SCRIPT` with `environment`."""
+
+    name: str
+    tree: Path
+    module: str
+
+    @property
+    def command(self) -> list[str]:
+        """The command line that stands for `trimaran`. It needs `environment`."""
+        return [sys.executable, "-m", self.module]
+
+    @property
+    def environment(self) -> dict[str, str]:
+        """Variables to add to the environment. Child processes inherit them, and so run the same code."""
+        return {"PYTHONPATH": "" if self.tree == REPOSITORY else str(self.tree), "PYTHONSAFEPATH": "1"}
+
+    def install(self, *nodes: Node) -> None:
+        """Make the nodes run this code from their next start on."""
+        for node in nodes:
+            node.argv[: node.argv.index("serve")] = self.command
+            node.environment |= self.environment
+
+
+WORKING_TREE = Checkout("the working tree", REPOSITORY, "trimaran.api.cli.main")
+
+
+@functools.cache
+def checkout(name: str) -> Checkout:
+    """The checkout of a release, extracted on first use. Skips the calling test if git does not have the commit."""
+    release = RELEASES[name]
+    guard = (HERE / "import_guard.py").read_bytes()
+    tree = CACHE / f"{release.commit}-{zlib.crc32(guard):08x}"
+    CACHE.mkdir(exist_ok=True)
+    with (CACHE / "lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        complete = tree / "complete"
+        if not complete.exists():
+            if reason := missing_history(release):
+                pytest.skip(reason)
+            shutil.rmtree(tree, ignore_errors=True)
+            _extract(release, tree)
+            (tree / "sitecustomize.py").write_bytes(guard)
+            subprocess.run([sys.executable, "-m", "compileall", "-q", tree], check=True)
+            complete.touch()
+    return Checkout(name, tree, release.module)
+
+
+def missing_history(release: Release, repository: Path = REPOSITORY) -> str | None:
+    """Why the release cannot be extracted here and what to do about it, or None if it can."""
+    needs = f"release {release.name} is taken from git history"
+    if not shutil.which("git"):
+        return f"{needs}, and git is not installed: install it"
+    if not (repository / ".git").exists():
+        return f"{needs}, and this source tree has none: run the tests in a full `git clone`"
+    if _git(repository, "rev-parse", "--is-shallow-repository").strip() == b"true":
+        found = subprocess.run(["git", "-C", repository, "cat-file", "-e", release.commit], capture_output=True)
+        if found.returncode:
+            return f"{needs}, and this clone is shallow: run `git fetch --unshallow`"
+    return None  # In a full clone an unknown commit is a mistake in releases.toml, and must fail.
+
+
+def _git(repository: Path, *arguments: str) -> bytes:
+    return subprocess.run(["git", "-C", repository, *arguments], stdout=subprocess.PIPE, check=True).stdout
+
+
+def _extract(release: Release, tree: Path) -> None:
+    present = _git(REPOSITORY, "ls-tree", "--name-only", release.commit, *SOURCES).decode().split()
+    with tarfile.open(fileobj=io.BytesIO(_git(REPOSITORY, "archive", release.commit, *present))) as archive:
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # Python 3.11 has filters from 3.11.4 on.
+        archive.extractall(tree)
+    # The release asks importlib.metadata for its version, which would otherwise be that of the working tree.
+    version = tomllib.loads((tree / "pyproject.toml").read_text())["project"].get("version")
+    if version is None:
+        version = (tree / "trimaran/__init__.py").read_text().partition('__version__ = "')[2].partition('"')[0]
+    metadata = tree / f"trimaran-{version}.dist-info/METADATA"
+    metadata.parent.mkdir()
+    metadata.write_text(f"Metadata-Version: 2.1\nName: trimaran\nVersion: {version}\n")
