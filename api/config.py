@@ -198,6 +198,10 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     log_format: Annotated[Literal["json", "console"], _setting("Log lines for programs or for people.")] = "json"
     log_level: Annotated[Literal["debug", "info", "warning", "error"], _setting("Least severe line logged.")] = "info"
 
+    # See `LEGACY_SETTINGS`.
+    journal_keep_bytes: Annotated[int, _setting("No effect: the log is kept as long as there is free space.", ge=0)] = 0
+    tls_insecure: Annotated[bool, _setting("Start without a seal key even if peers are on other machines.")] = False
+
     @property
     def members(self) -> Mapping[str, str]:
         """Every node of the cluster by name, with the address of its raft port; of a single node, only itself."""
@@ -220,6 +224,8 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
 
 TLS_FILES, HTTPS_FILES = ("tls_ca", "tls_cert", "tls_key"), ("https_cert", "https_key")
 FIELDS = {field.name: field for field in msgspec.structs.fields(Config)}
+LEGACY_SETTINGS = ("journal_keep_bytes", "tls_insecure")
+"""Settings of earlier releases: accepted as flags, in the environment and in the file, but never listed."""
 
 
 def load(flags: Mapping[str, Any], environment: Mapping[str, str] | None = None, file: Path | None = None) -> Config:
@@ -348,7 +354,8 @@ def _read(file: Path) -> dict[str, Any]:
             values |= {f"{kind}_{name}": value for name, value in table.items()}
     unknown = [name for name in values if name not in FIELDS]
     if unknown:
-        raise ConfigError(f"{unknown[0]} in {file} is no setting; there are: {', '.join(FIELDS)}")
+        listed = ", ".join(name for name in FIELDS if name not in LEGACY_SETTINGS)
+        raise ConfigError(f"{unknown[0]} in {file} is no setting; there are: {listed}")
     return values
 
 

@@ -14,6 +14,7 @@ from typing import Annotated
 
 from cyclopts import App, CycloptsError, Group, Parameter, UnusedCliTokensError
 
+from trimaran.api.cli.legacy_flags import translate
 from trimaran.api.terminal.output import CA_VARIABLE, CommandError, Exit, UsageError, complain, printable
 
 HELP = """A durable, highly available message queue over plain HTTP, replicated on three small machines.
@@ -121,7 +122,7 @@ def _app(is_listed: bool) -> App:
         if ca is not None:
             os.environ[CA_VARIABLE] = ca
         try:
-            return int(app(tokens, exit_on_error=False, print_error=False) or Exit.DONE)
+            return int(app(translate(tokens), exit_on_error=False, print_error=False) or Exit.DONE)
         except UnusedCliTokensError as error:
             unknown = " ".join(error.unused_tokens or ())
             raise UsageError(f"what is {printable(unknown)}? See: trimaran {tokens[0]} --help") from None

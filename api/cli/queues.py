@@ -74,7 +74,7 @@ def create(
     url: Url = DEFAULT_URL,
     json: Json = False,
 ) -> int:
-    """Create a queue. One that exists stays as it is; `set` changes its settings.
+    """Create a queue. If it exists, only the settings named by --set are changed.
 
     ```
     trimaran queues create orders
@@ -92,17 +92,28 @@ def create(
     except Refused as refused:
         if refused.slug != "queue-exists":
             raise
-        answer = client.request("GET", path_of("queue", queue))
-        others = [name for name, value in settings.items() if answer["settings"].get(name) != value]
-        if others:
-            wanted = " ".join(f"{name}={json_module.dumps(settings[name])}" for name in others)
-            raise CommandError(
-                f"queue {printable(queue)} exists, with other settings: nothing was changed\n"
-                f"Change them with: trimaran queues set {printable(queue)} {printable(wanted)}"
-            ) from None
+        answer = _update_existing(client, queue, settings, may_change=lease is None and retention is None)
     say_json(answer) if json else say(f"queue {printable(queue)} is ready")
     _warn(answer)
     return Exit.DONE
+
+
+def _update_existing(client: Client, queue: str, settings: dict[str, Any], *, may_change: bool) -> dict[str, Any]:
+    """Give an existing queue these settings, and return it. Raises `CommandError` if that needs a forbidden change."""
+    existing: dict[str, Any] = client.request("GET", path_of("queue", queue))
+    differing = [name for name, value in settings.items() if existing["settings"].get(name) != value]
+    if not differing:
+        return existing | {"changed": False}
+    if not may_change:
+        wanted = " ".join(f"{name}={json_module.dumps(settings[name])}" for name in differing)
+        raise CommandError(
+            f"queue {printable(queue)} exists, with other settings: nothing was changed\n"
+            f"Change them with: trimaran queues set {printable(queue)} {printable(wanted)}"
+        )
+    updated: dict[str, Any] = client.request("PATCH", path_of("queue", queue), settings)
+    if updated["changed"]:
+        complain(f"queue {printable(queue)} existed; changed: {printable(', '.join(differing))}")
+    return existing | updated
 
 
 @queues.command(name="set")

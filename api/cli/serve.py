@@ -10,7 +10,7 @@ from typing import Annotated, Any
 
 from cyclopts import Parameter
 
-from trimaran.api.config import FIELDS, ConfigError, flag, load
+from trimaran.api.config import FIELDS, LEGACY_SETTINGS, ConfigError, flag, load
 from trimaran.api.sizes import write_size
 from trimaran.api.terminal.output import UsageError
 
@@ -56,7 +56,9 @@ def _signature() -> inspect.Signature:
                 inspect.Parameter.KEYWORD_ONLY,
                 default=False if kind is bool else None,
                 annotation=Annotated[
-                    kind, Parameter(name=flag(name), help=meta.description, show_default=_default(name, field.default))
+                    kind,
+                    Parameter(name=flag(name), help=meta.description, show_default=_default(name, field.default)),
+                    Parameter(show=name not in LEGACY_SETTINGS),
                 ],
             )
         )

@@ -121,7 +121,7 @@ def printable(text: str) -> str:
     )
 
 
-_DURATION = re.compile(r"(\d+(?:\.\d+)?)(ms|s|m|h|d)?", re.ASCII)
+_DURATION = re.compile(r"\+?((?:\d+(?:_\d+)*\.?\d*|\.\d+)(?:[eE][-+]?\d{1,2})?)(ms|s|m|h|d)?", re.ASCII)
 _UNITS_MS = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
 
 
@@ -130,7 +130,7 @@ def duration_ms(name: str, text: str) -> int:
 
     Raises `UsageError`.
     """
-    found = _DURATION.fullmatch(text)
+    found = _DURATION.fullmatch(text.strip())
     if found is None:
         raise UsageError(f"{name} {text!r} is no duration: write 250ms, 30s, 5m, 12h or 7d")
     return round(float(found[1]) * _UNITS_MS[found[2] or "s"])
