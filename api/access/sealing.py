@@ -22,6 +22,7 @@ from trimaran.storage.base.files import write_whole
 KEY_BYTES = 32
 SEAL_KEY = "seal.key"
 """The name of the file, by default."""
+REMEDY = f"make one with `trimaran keys seal-key {SEAL_KEY}`, and restart every node with --seal-key {SEAL_KEY}"
 _FORM = b"\x01"
 _WHICH_BYTES, _NONCE_BYTES = 4, 12
 _log = structlog.get_logger()
@@ -70,7 +71,7 @@ class SealFile:
         """The sealer with the file's key. Raises `SealError`."""
         if self._sealer is None:
             if self._path is None:
-                raise SealError("this node has no seal key: name its file with --seal-key")
+                raise SealError(f"this node has no seal key: {REMEDY}")
             self._sealer = Sealer(read(self._path))
             _log.info("seal key read", file=str(self._path))
         return self._sealer

@@ -15,6 +15,7 @@ from aiohttp.typedefs import Middleware
 from trimaran.api.config import Address, Config
 from trimaran.api.http.memory_budget import default_bytes
 from trimaran.api.http.request import HttpSettings, prepare
+from trimaran.api.node import without_seal_key
 from trimaran.api.node.app import HttpServer
 from trimaran.api.node.metrics import hand_in
 from trimaran.api.node.serve import GatewayConfig, https, seal_key, tls_files
@@ -55,7 +56,7 @@ async def run(config: Config, gateway: GatewayConfig) -> None:
 async def _serve(config: Config, gateway: GatewayConfig, client_type: type[Client], *around: Middleware) -> None:
     loop = asyncio.get_running_loop()
     fail_on_surprise(loop)
-    files = tls_files(config)
+    files = tls_files(config, gateway.unsealed)
     tls = Tls(files, config.node) if files is not None else None
     certificate = https(config)
     client = client_type(config.node, f"unix:{gateway.socket}", tls, [certificate] if certificate is not None else [])
@@ -72,7 +73,7 @@ async def _serve(config: Config, gateway: GatewayConfig, client_type: type[Clien
             public_url=config.public_url,
             trust_forwarded=config.trust_forwarded,
             insecure_listen=config.insecure_listen,
-            seal_key=seal_key(config),
+            seal_key=None if gateway.unsealed else seal_key(config),
             connections_per_address_max=connections_per_address_max,
             under_way_bytes_max=config.under_way_bytes_max or default_bytes(config.gateways),
             gateway=f"gateway-{gateway.number}",
@@ -91,6 +92,8 @@ async def _serve(config: Config, gateway: GatewayConfig, client_type: type[Clien
     duties.append(forever(look_in_time()))
     if gateway.number == 0:
         duties.append(forever(FlowRecorder(client, FlowHistory(config.data / FLOW_FILE), server.tables).run()))
+    if gateway.number == 0 and gateway.unsealed:
+        duties.append(forever(_stop_at_access_key(client, config)))
     if config.gateways > 1:
         duties.append(forever(hand_in(client, server.meter)))
     _log.info("gateway started", http=config.http)
@@ -103,6 +106,14 @@ async def _serve(config: Config, gateway: GatewayConfig, client_type: type[Clien
         duty.cancel()
     await client.close()
     _log.info("gateway stopped")
+
+
+async def _stop_at_access_key(client: Client, config: Config) -> None:
+    """End this process, and so the node, if a cluster without a seal key turns out to have access keys."""
+    await without_seal_key.wait_for_access_key(client, config.request_timeout_ms)
+    remedy = "start it with --seal-key, naming the file that the access keys were made with"
+    _log.critical("the cluster has access keys, but this node has no seal key", remedy=remedy)
+    os._exit(1)
 
 
 def _connections_max(config: Config) -> tuple[int, int]:

@@ -11,8 +11,9 @@ from pathlib import Path
 import msgspec
 import structlog
 
-from trimaran.api.access.sealing import SEAL_KEY, SealError, make, read
+from trimaran.api.access.sealing import REMEDY, SEAL_KEY, SealError, make, read
 from trimaran.api.config import TLS_FILES, Address, Config
+from trimaran.api.node import without_seal_key
 from trimaran.api.node.https import Certificate
 from trimaran.cluster.network.tls import Tls, TlsError, TlsFiles, warn_of_readers
 from trimaran.cluster.process import configure_logging, worker
@@ -23,6 +24,8 @@ from trimaran.storage.base.files import own_folder
 
 STOP_SPARE_S = 2.0
 """How much longer than a request a process may take to stop: for what comes before and after the last answer."""
+TLS_FOLDER = "tls"
+"""Holds the certificates that a node derives from its seal key."""
 
 _log = structlog.get_logger()
 
@@ -34,6 +37,8 @@ class GatewayConfig(msgspec.Struct, frozen=True):
     socket: str
     config: str
     number: int
+    unsealed: bool = False
+    """The node runs without a seal key. Decided once, at its start: a file that appears later changes nothing."""
 
 
 def socket_path(config: Config) -> str:
@@ -48,13 +53,14 @@ def socket_path(config: Config) -> str:
     return f"/proc/{os.getpid()}/fd/{descriptor}/gateway.sock"
 
 
-def tls_files(config: Config) -> TlsFiles | None:
+def tls_files(config: Config, unsealed: bool = False) -> TlsFiles | None:
     """By which files other nodes know this one; None if it has no port for them."""
     if not config.raft:
         return None
     if config.tls_ca is not None:
         return TlsFiles(*(str(getattr(config, name).absolute()) for name in TLS_FILES))
-    return TlsFiles(*(str((config.data / "tls" / name).absolute()) for name in ("ca.crt", "node.crt", "node.key")))
+    folder = config.data / (without_seal_key.TLS_FOLDER if unsealed else TLS_FOLDER)
+    return TlsFiles(*(str((folder / name).absolute()) for name in ("ca.crt", "node.crt", "node.key")))
 
 
 def https(config: Config) -> Certificate | None:
@@ -73,6 +79,12 @@ def seal_key(config: Config) -> Path:
     return (config.data / SEAL_KEY).absolute()
 
 
+def is_unsealed(config: Config) -> bool:
+    """Whether the node runs without a seal key. A node that once had one does not: its file is missing by mistake."""
+    has_had_one = seal_key(config).exists() or (config.data / TLS_FOLDER).exists()
+    return without_seal_key.is_allowed(config) and not has_had_one
+
+
 def serve(config: Config) -> int:
     """Run a node until it is stopped. Returns its exit code."""
     configure_logging(config.log_format, config.log_level, node=config.node, process="supervisor")
@@ -85,28 +97,33 @@ def serve(config: Config) -> int:
         (config.data / "shard-0").chmod(0o700)  # whoever gets to its socket can do everything
         if not config.peers and config.seal_key is None:
             make(seal_key(config))  # a cluster's nodes must have the same one, so none makes it
-        _check_certificates(config)
+        unsealed = is_unsealed(config)
+        _check_certificates(config, unsealed)
     except (IdentityError, SealError, TlsError, OSError) as error:
         sys.stderr.write(f"trimaran: {error}\n")
         return 1
     _log.info("node starting", http=config.http, data=str(config.data))
-    return asyncio.run(supervise(_children(config, identity), stop_s=config.request_timeout_ms / 1000 + STOP_SPARE_S))
+    if unsealed:
+        _log.warning("no seal key: any program that reaches --raft can pose as a node", remedy=REMEDY)
+    children = _children(config, identity, unsealed)
+    return asyncio.run(supervise(children, stop_s=config.request_timeout_ms / 1000 + STOP_SPARE_S))
 
 
-def _check_certificates(config: Config) -> None:
+def _check_certificates(config: Config, unsealed: bool = False) -> None:
     """See whether the node's certificates can be used. The one for other nodes is made, unless it was given one.
 
     Raises `TlsError`, `SealError` and `OSError`.
     """
     https(config)
-    files = tls_files(config)
+    files = tls_files(config, unsealed)
     if files is None:
         return
     if config.tls_ca is None:
         from trimaran.api.node.certificates import issue_by_secret  # slow to import
 
         warn_of_readers(str(seal_key(config)))
-        issue_by_secret(Path(files.key).parent, config.node, read(seal_key(config)))
+        secret = without_seal_key.PUBLIC_SECRET if unsealed else read(seal_key(config))
+        issue_by_secret(Path(files.key).parent, config.node, secret)
     Tls(files, config.node)
 
 
@@ -127,7 +144,7 @@ def _check_free(flag: str, address: Address) -> None:
             raise OSError(f"{flag} {address}: cannot listen there: {error.strerror}") from error
 
 
-def _children(config: Config, identity: Identity) -> list[Child]:
+def _children(config: Config, identity: Identity, unsealed: bool = False) -> list[Child]:
     gateway_socket = socket_path(config)
     shard = ShardConfig(
         parent=os.getpid(),
@@ -148,10 +165,11 @@ def _children(config: Config, identity: Identity) -> list[Child]:
         election_max_ms=config.election_max_ms,
         log_format=config.log_format,
         log_level=config.log_level,
-        tls=tls_files(config),
+        tls=tls_files(config, unsealed),
     )
     gateways = [
-        GatewayConfig(os.getpid(), gateway_socket, config.to_json().decode(), n) for n in range(config.gateways)
+        GatewayConfig(os.getpid(), gateway_socket, config.to_json().decode(), n, unsealed)
+        for n in range(config.gateways)
     ]
     return [
         Child("shard-0", worker("trimaran.cluster.shard", msgspec.json.encode(shard).decode())),

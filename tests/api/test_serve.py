@@ -13,7 +13,7 @@ import pytest
 from tests.cluster.test_tls import shake_hands
 from trimaran.api.access.sealing import SealError, make
 from trimaran.api.config import Config, load
-from trimaran.api.node.serve import _check_certificates, _children, tls_files
+from trimaran.api.node.serve import _check_certificates, _children, is_unsealed, tls_files
 from trimaran.cluster.network.tls import Tls
 from trimaran.cluster.network.wire import HEADER, AskChange, ChangeAnswer, Connection, answer_decoder
 from trimaran.cluster.replica.identity import take_directory
@@ -73,8 +73,8 @@ def test_nodes_know_one_another_by_their_seal_key(tmp_path: Path) -> None:
             shake_hands(accepting.accepting(), dialling.dialling())
 
 
-def test_a_node_of_a_cluster_does_not_start_without_any_secret(tmp_path: Path) -> None:
-    config = load({"data": str(tmp_path), "peers": PEERS})
+def test_a_node_with_remote_peers_does_not_start_without_any_secret(tmp_path: Path) -> None:
+    config = load({"data": str(tmp_path), "peers": "n1=127.0.0.1:7800,n2=192.0.2.2:7800"})
     with pytest.raises(SealError, match="make one with `trimaran keys seal-key"):
-        _check_certificates(config)
+        _check_certificates(config, is_unsealed(config))
     assert not os.listdir(tmp_path)
