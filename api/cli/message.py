@@ -7,6 +7,7 @@ from urllib.parse import urlencode
 
 from cyclopts import App, Parameter, validators
 
+from trimaran.api.http.legacy import current_reasons
 from trimaran.api.terminal.client import Client, path_of
 from trimaran.api.terminal.messages import read_attribute, show_message
 from trimaran.api.terminal.output import DEFAULT_URL, Duration, Exit, Json, Url, UsageError, printable, say, say_json
@@ -213,7 +214,7 @@ def why(queue: Queue, message_id: Id, /, *, url: Url = DEFAULT_URL, json: Json =
         say_json(answer)
         return Exit.DONE
     say(f"message {message_id} is {answer['state']}")
-    for reason in answer["reasons"]:
+    for reason in current_reasons(answer["reasons"]):
         until = f", until {reason['until']}" if "until" in reason else ""
         detail = f": {printable(reason['detail'])}" if "detail" in reason else ""
         say(f"  {reason['code'].replace('_', ' ')}{until}{detail}")

@@ -13,6 +13,7 @@ from trimaran.api.console.bodies import show_body
 from trimaran.api.console.forms import read_number
 from trimaran.api.console.visit import Page, Visit, path_of
 from trimaran.api.console.words import clock, milliseconds, sentence, span
+from trimaran.api.http.legacy import current_reasons
 from trimaran.api.http.problem import Problem, invalid
 
 DELAYS = {60_000: "1 min", 600_000: "10 min", 3_600_000: "1 h", 86_400_000: "1 d", 604_800_000: "7 d"}
@@ -87,7 +88,7 @@ async def show(visit: Visit) -> web.Response:
 
 def _why(found: dict[str, Any]) -> list[str]:
     told = []
-    for reason in found["reasons"]:
+    for reason in current_reasons(found["reasons"]):
         until = reason.get("until")
         when = "then" if until is None else f"{clock(until)} UTC, in {span(_left(until))}" if _left(until) else "now"
         words = _REASONS.get(reason["code"], reason["code"].replace("_", " "))

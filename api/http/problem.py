@@ -11,6 +11,7 @@ from aiohttp import web
 from msgspec import UNSET, UnsetType
 
 from trimaran.api.http.fields import Count, Id, Time, said
+from trimaran.api.http.legacy import LEGACY, LEGACY_PROBLEM_TYPES
 from trimaran.api.http.meter import PROBLEM
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.leader.disk_space import STORE_FULL
@@ -59,6 +60,7 @@ class ProblemOut(_Cause, total=False):
     outcome: Literal["unknown", "not_done"]
     fate: FateOut
     id: Annotated[str, said("Under which the node's log tells more of its mistake.")]
+    former_type: Annotated[str, LEGACY]
 
 
 class Problem(Exception):
@@ -69,6 +71,8 @@ class Problem(Exception):
         self.status, self.slug = status, slug
         self.headers: dict[str, str] = {}
         self.document = {"type": _TYPE + slug, "title": title, "status": status, "detail": detail, **more}
+        if slug in LEGACY_PROBLEM_TYPES:
+            self.document["former_type"] = _TYPE + LEGACY_PROBLEM_TYPES[slug]
 
     @classmethod
     def of(cls, document: dict[str, Any]) -> Problem:

@@ -47,7 +47,7 @@ Patterns = Annotated[
 class KeyIn(Wish):
     """A key to make."""
 
-    roles: Annotated[list[Role], msgspec.Meta(min_length=1, max_length=4)]
+    roles: Annotated[list[Role], msgspec.Meta(min_length=1)]
     queues: Patterns = msgspec.field(default_factory=lambda: [ALL_QUEUES])
     note: Annotated[str, text(ACCESS_NOTE_BYTES_MAX, least=0)] = ""
 

@@ -39,8 +39,8 @@ _Text = Annotated[str, said(minLength=1)]
 
 
 class CloudEvent(msgspec.Struct):
-    """An event in structured mode. In binary mode the body is its data, of any type; and there are batches of events,
-    which generated clients could not tell from lists of anything else."""
+    """An event in structured mode. In binary mode the body is its data, of any type. A batch
+    (application/cloudevents-batch+json) is an array of 1 to 1,000 events."""
 
     specversion: Literal["1.0"]
     id: _Text
@@ -50,6 +50,11 @@ class CloudEvent(msgspec.Struct):
     partitionkey: Annotated[str, said("The message's group.")] | UnsetType = UNSET
     data: Any = UNSET
     data_base64: str | UnsetType = UNSET
+
+
+EVENT_TYPES = {EVENT: CloudEvent, EVENTS: None}
+"""The request body for each media type of CloudEvents. A batch has no schema: given an array, openapi-python-client
+generates a send that raises `TypeError` for every body."""
 
 
 def is_event(request: web.Request) -> bool:

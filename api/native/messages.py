@@ -16,6 +16,7 @@ from trimaran.api.http.decoder import AT_ONCE_BYTES
 from trimaran.api.http.drain import DRAIN
 from trimaran.api.http.encoder import ease, in_pieces
 from trimaran.api.http.fields import Count, Id, Time, said
+from trimaran.api.http.legacy import LEGACY_REASONS
 from trimaran.api.http.problem import SERVER, FateOut, Problem, invalid, refused
 from trimaran.api.http.request import (
     MESSAGE_ID_MAX,
@@ -245,6 +246,7 @@ async def explain_message(request: web.Request) -> web.Response:
         ReasonOut(reason.code, timestamp(reason.until_ms) if reason.until_ms else UNSET, reason.detail or UNSET)
         for reason in found.reasons
     ]
+    reasons += [ReasonOut(LEGACY_REASONS[r.code], r.until, r.detail) for r in reasons if r.code in LEGACY_REASONS]
     return answer(request, ReasonsOut(message_id, found.state, reasons), headers=headers)
 
 

@@ -11,6 +11,7 @@ from msgspec import UNSET, UnsetType
 
 from trimaran.api.access.rights import Right
 from trimaran.api.http.fields import Count, Time, ref, said
+from trimaran.api.http.legacy import LEGACY
 from trimaran.api.http.problem import SERVER, Problem, invalid, out_of_range, refused
 from trimaran.api.http.request import MESSAGE_ID_MAX, answer, integer, queue_name, read
 from trimaran.api.http.times import timestamp
@@ -60,6 +61,7 @@ class QueueFilterOut(msgspec.Struct, kw_only=True):
     filter_on: On
     last_used: Time
     unindexed: Annotated[Count, said("So many ids, at most, are still to be put to it.")]
+    unsifted: Annotated[Count, LEGACY]
     given_up: GivenUpOut | UnsetType = UNSET
 
 
@@ -241,6 +243,7 @@ def _filter(filter_index: FilterIndexInfo) -> QueueFilterOut:
         filter_on=filter_index.filter_on,
         last_used=timestamp(filter_index.used_ms),
         unindexed=filter_index.unindexed,
+        unsifted=filter_index.unindexed,
         given_up=given_up(filter_index.given_up_id),
     )
 

@@ -15,6 +15,7 @@ from trimaran.api.http.decoder import AT_ONCE_BYTES
 from trimaran.api.http.drain import DRAIN
 from trimaran.api.http.encoder import in_pieces
 from trimaran.api.http.fields import Id, Time, said, text
+from trimaran.api.http.legacy import LEGACY
 from trimaran.api.http.memory_budget import Hold, check_room, hold_of
 from trimaran.api.http.request import Wish, answer, media_type, queue_name, read, wants_msgpack
 from trimaran.api.http.times import timestamp
@@ -59,6 +60,7 @@ class ReceivedOut(TypedDict):
 
     messages: list[DeliveredOut]
     indexing: NotRequired[Annotated[bool, said("Nothing yet: not all messages have been put to the filter.")]]
+    sifting: NotRequired[Annotated[bool, LEGACY]]
     given_up: NotRequired[GivenUpOut]
 
 
@@ -88,7 +90,7 @@ async def receive(poll: Callable[[], Awaitable[Reply]], wish: ReceiveIn, hold: H
     messages = delivered(outcome, block, raw=raw) if outcome.deliveries else []
     if wish.body_json and not raw:
         await unquote_json(messages)
-    about: dict[str, Any] = {"indexing": True} if outcome.indexing else {}
+    about: dict[str, Any] = {"indexing": True, "sifting": True} if outcome.indexing else {}
     if outcome.given_up_id:
         about["given_up"] = given_up(outcome.given_up_id)
     if len(block) > AT_ONCE_BYTES and not raw:

@@ -14,7 +14,7 @@ from trimaran.api.http.fields import Duplicate, Id, Time
 from trimaran.api.http.problem import BATCH_PLACE, invalid, refused
 from trimaran.api.http.request import answer, queue_name, read_either, too_large
 from trimaran.api.http.times import timestamp
-from trimaran.api.native.cloud_events import EVENT, CloudEvent, is_event, read_events
+from trimaran.api.native.cloud_events import EVENT_TYPES, is_event, read_events
 from trimaran.api.native.message_format import Batch, MessageIn, PackedMessageIn, encode_message
 from trimaran.api.native.message_options import read_runs
 from trimaran.api.native.submit import ENVELOPE_BYTES, Submit, submit
@@ -140,6 +140,4 @@ def sent_messages(sent: Sent) -> list[SentMessageOut]:
 
 
 _SEND = "/v1/queues/{queue}/messages"
-ROUTES = (
-    Route("POST", _SEND, send_messages, Right.SEND, SendIn, {201: SentOut}, [KEY, TRACEPARENT], {EVENT: CloudEvent}),
-)
+ROUTES = (Route("POST", _SEND, send_messages, Right.SEND, SendIn, {201: SentOut}, [KEY, TRACEPARENT], EVENT_TYPES),)

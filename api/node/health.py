@@ -2,21 +2,29 @@
 
 from __future__ import annotations
 
-from typing import Any, Literal
+import asyncio
+from typing import Annotated, Any, Literal
 
 import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
-from trimaran.api.access.authentication import is_local
+from trimaran.api.access.authentication import identify, is_local
 from trimaran.api.access.rights import Right
 from trimaran.api.http.drain import DRAIN
-from trimaran.api.http.problem import SERVER
+from trimaran.api.http.legacy import LEGACY
+from trimaran.api.http.problem import SERVER, Problem
 from trimaran.api.http.request import answer, choice
 from trimaran.api.native.submit import CLIENT
 from trimaran.api.openapi.route import Route, in_query
 from trimaran.api.overview.problems import ProblemFoundOut, problem_out
+from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.problems import Finding, worst_first
+from trimaran.cluster.client.status import NodeStatus, Status
+
+IDENTIFY_TIMEOUT_S = 0.5
+"""How long a verbose readiness check waits for the access keys. After that the caller counts as anonymous."""
+HIDDEN_WARNING = "Details need an access key: ask GET /v1/cluster."
 
 
 class HealthOut(msgspec.Struct):
@@ -26,6 +34,8 @@ class HealthOut(msgspec.Struct):
     troubles: list[str] | UnsetType = UNSET
     problems: list[ProblemFoundOut] | UnsetType = UNSET
     outcome: Literal["not_done"] | UnsetType = UNSET
+    warnings: Annotated[list[str], LEGACY] | UnsetType = UNSET
+    nodes: Annotated[list[NodeStatus], LEGACY] | UnsetType = UNSET
 
 
 async def get_health(request: web.Request) -> web.Response:
@@ -52,12 +62,30 @@ async def get_readiness(request: web.Request) -> web.Response:
         health.troubles = troubles
         found = worst_first(request.config_dict[CLIENT].problems())
         health.problems = [problem_out(each if is_local(request) else _without_names(each)) for each in found]
+        shown = status if await _may_see_cluster(request) else _anonymous(status)
+        health.warnings, health.nodes = shown.warnings, shown.nodes
     if not troubles:
         return answer(request, health)
     health.outcome = "not_done"
     response = answer(request, health, 503)
     response.headers["Retry-After"] = "1"
     return response
+
+
+async def _may_see_cluster(request: web.Request) -> bool:
+    """Whether `GET /v1/cluster` would answer this caller. Every role may observe."""
+    try:
+        async with asyncio.timeout(IDENTIFY_TIMEOUT_S):
+            await identify(request, Right.OBSERVE)
+    except (Problem, ClusterError, TimeoutError):
+        return False
+    return True
+
+
+def _anonymous(status: Status) -> Status:
+    """Keep how many warnings and nodes there are, and which nodes are reachable; drop all names and addresses."""
+    nodes = [NodeStatus("", "", node.reachable, node.role) for node in status.nodes]
+    return Status("", nodes, [], [HIDDEN_WARNING] * len(status.warnings))
 
 
 def _without_names(found: Finding) -> Finding:

@@ -52,9 +52,9 @@ _STALENESS: dict[str, Any] = {
 }
 
 
-def document(routes: Sequence[Route]) -> dict[str, Any]:
-    """The OpenAPI document of these routes."""
-    schema_of, components = schemas([ProblemOut, *_types(routes)])
+def document(routes: Sequence[Route], *, with_legacy: bool = False) -> dict[str, Any]:
+    """The OpenAPI document of these routes. `with_legacy`: also the fields that are only kept for older programs."""
+    schema_of, components = schemas([ProblemOut, *_types(routes)], with_legacy)
     examples: dict[tuple[str, str], list[Example]] = {}
     for example in EXAMPLES:
         examples.setdefault((example.method, template(example.path, routes)), []).append(example)
@@ -71,7 +71,7 @@ def document(routes: Sequence[Route]) -> dict[str, Any]:
         if route.takes is not None:
             asked = [example.body for example in shown if example.body is not None and example.status < 400]
             wanted = schema_of[route.takes]
-            others = {kind: {"schema": schema_of[other]} for kind, other in route.also_takes.items()}
+            others = {kind: {"schema": schema_of[other]} if other else {} for kind, other in route.also_takes.items()}
             operation["requestBody"] = {
                 "content": _content(wanted, asked) | others,
                 "required": not _may_be_empty(components[wanted["$ref"].rpartition("/")[2]]),

@@ -39,7 +39,7 @@ class Route(NamedTuple):
     parameters: Sequence[Parameter] = ()
     """Those beside the names in the path."""
     also_takes: Mapping[str, Any] = {}
-    """Types of bodies in other media types than JSON and msgpack."""
+    """Types of bodies in other media types than JSON and msgpack; None lists the media type without a schema."""
 
     @property
     def name(self) -> str:

@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 
 from trimaran.api.http.fields import QueueName, ref
+from trimaran.api.http.legacy import LEGACY_KEYWORD
 from trimaran.storage.limits import SOURCES_MAX, TAGS_MAX
 from trimaran.storage.settings import LIMITS, SPECIAL
 
@@ -31,6 +32,7 @@ _RULES: dict[str, dict[str, Any]] = {
     "Publication": _exactly_one(("body", "body_base64", "body_json")),
     "ScheduleIn": {"required": ["message"], **_exactly_one(("cron", "every_ms"), ("queue", "topic"))},
     "Change": {"minProperties": 1, "not": {"required": ["delay_ms", "at"]}},
+    "NodeStatus": {"required": ["name", "address", "reachable", "role"]},
     "QuotaIn": {"minProperties": 1},
     "CloudEvent": {"additionalProperties": {"type": ["string", "integer", "boolean"]}},
     "Transaction": {
@@ -40,7 +42,7 @@ _RULES: dict[str, dict[str, Any]] = {
 """Rules that types cannot say: most of them hold between members."""
 
 
-def schemas(kinds: Iterable[Hashable]) -> tuple[dict[Hashable, dict[str, Any]], dict[str, Any]]:
+def schemas(kinds: Iterable[Hashable], with_legacy: bool) -> tuple[dict[Hashable, dict[str, Any]], dict[str, Any]]:
     """The schema of each type, and the components that these refer to, by name."""
     kinds = list(dict.fromkeys(kinds))
     roots, found = msgspec.json.schema_components(kinds, ref_template="#/components/schemas/{name}")
@@ -49,6 +51,8 @@ def schemas(kinds: Iterable[Hashable]) -> tuple[dict[Hashable, dict[str, Any]], 
     for name, schema in components.items():
         del schema["title"]  # generated clients would call it by that
         schema.update(_RULES.get(name, {}))
+        if not with_legacy:
+            _hide_legacy_fields(schema)
     for name in ("Settings", "SettingsChange"):
         _limit_settings(components[name]["properties"])
     _split(components, "Send", "Message", "Batch")
@@ -72,6 +76,12 @@ def _renamed(schema: Any, names: Mapping[str, str]) -> Any:
         name = to.rpartition("/")[2]
         return ref(names.get(name, name))
     return {key: _renamed(value, names) for key, value in schema.items()}
+
+
+def _hide_legacy_fields(schema: dict[str, Any]) -> None:
+    for name in [name for name, field in schema.get("properties", {}).items() if LEGACY_KEYWORD in field]:
+        del schema["properties"][name]
+        schema["required"] = [required for required in schema["required"] if required != name]
 
 
 def _limit_settings(settings: dict[str, Any]) -> None:

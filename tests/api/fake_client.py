@@ -190,6 +190,7 @@ class FakeClient(Client):
             {"n2": PeerMetrics(True, 7), "n3": PeerMetrics(False, 2, 50)},
             "leader" if self.has_leader else "follower",
             last_index=9,
+            file_bytes={"log": 4096, "spare": 1024, "state": 8192},
             queues=queue_count(self.store),
             given_up=given_up_count(self.store),
             clock_ms=self.now_ms,

@@ -107,7 +107,7 @@ def test_clients_can_be_generated_from_it() -> None:
         assert not ("properties" in part and part.keys() & {"oneOf", "anyOf", "allOf"}), "the properties are forgotten"
         assert not isinstance(part.get("title"), str), "it would be the name of the class"
     for operation in operations:
-        for content in operation.get("requestBody", {"content": {}})["content"].values():
+        for content in filter(None, operation.get("requestBody", {"content": {}})["content"].values()):
             name = content["schema"]["$ref"].rpartition("/")[2]
             assert described["components"]["schemas"][name].get("type") != "array", "no class can be told from a list"
 
@@ -202,7 +202,8 @@ async def test_health_and_the_description_are_served(node: Gateway) -> None:
     unfit = await ask(node, "GET", "/readyz?verbose=1")
     assert (unfit.status, unfit["troubles"]) == (503, ["shard 0: it is catching up"])
     assert unfit["problems"] == []
-    assert "nodes" not in unfit.document, "anybody may ask"
+    far = await ask(node, "GET", "/readyz?verbose=1", X_Forwarded_For="192.0.2.1")
+    assert {(each["name"], each["address"]) for each in far["nodes"]} == {("", "")}, "anybody may ask"
 
 
 async def test_a_node_that_is_short_of_room_is_there_for_consumers(node: Gateway) -> None:

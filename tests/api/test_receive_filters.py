@@ -52,7 +52,8 @@ async def test_a_filter_may_come_in_msgpack_and_white_space_does_not_make_anothe
         assert (await ask(node, "POST", "/v1/queues/q/receive", spaced)).status == 200
     told = await ask(node, "GET", "/v1/queues/q")
     (only,) = told["filters"]
-    assert only == {"filter": RED, "filter_on": "attributes", "last_used": only["last_used"], "unindexed": 0}
+    progress = {"unindexed": 0, "unsifted": 0}
+    assert only == {"filter": RED, "filter_on": "attributes", "last_used": only["last_used"], **progress}
     listed = await ask(node, "GET", "/v1/queues")
     assert "filters" not in listed["queues"][0], "they are told of one queue at a time"
 
@@ -128,7 +129,8 @@ async def test_why_names_that_a_message_is_still_to_be_put_to_filters(node: Gate
     await receive(node, filter=RED)
     await ask(node, "POST", "/v1/queues/q/messages", {"body": "x"})
     reasons = (await ask(node, "GET", "/v1/queues/q/messages/6/why"))["reasons"]
-    assert reasons == [{"code": "unindexed", "detail": "1 of 1 filters of consumers have not seen it yet"}]
+    detail = "1 of 1 filters of consumers have not seen it yet"
+    assert reasons == [{"code": "unindexed", "detail": detail}, {"code": "unsifted", "detail": detail}]
     assert (await ask(node, "GET", "/v1/queues/q"))["filters"][0]["unindexed"] == 1
     node.client.index_messages()
     assert (await ask(node, "GET", "/v1/queues/q/messages/6/why"))["reasons"] == []
@@ -137,4 +139,4 @@ async def test_why_names_that_a_message_is_still_to_be_put_to_filters(node: Gate
 async def test_an_empty_answer_says_that_not_all_is_indexed(node: Gateway) -> None:
     await prepare(node)
     node.client.refuses_with = Received(1, 0, [], indexing=True)
-    assert (await receive(node, filter=RED)).document == {"messages": [], "indexing": True}
+    assert (await receive(node, filter=RED)).document == {"messages": [], "indexing": True, "sifting": True}

@@ -1,0 +1,22 @@
+"""Names of earlier releases that the HTTP API still serves. /openapi.json and the docs leave them out."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+
+LEGACY_KEYWORD = "x-legacy"
+LEGACY = msgspec.Meta(extra_json_schema={LEGACY_KEYWORD: True})
+"""Marks a field that is kept for older programs: `old_name: Annotated[int, LEGACY]`."""
+
+LEGACY_REASONS = {"unindexed": "unsifted"}
+"""Former codes of the reasons why a message waits, by today's code. The reason is listed under both."""
+
+LEGACY_PROBLEM_TYPES = {"filter-limit": "selector-limit"}
+"""Former problem types, by today's. A problem has only one `type`, so the former one is given as `former_type`."""
+
+
+def current_reasons(reasons: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Return the reasons without those that repeat another under its former code, for showing them to people."""
+    return [reason for reason in reasons if reason["code"] not in LEGACY_REASONS.values()]
