@@ -1,0 +1,86 @@
+"""Collect the log entries that other tests apply, as candidates for golden logs.
+
+The tests of the rules, the model tests and the simulation already generate a great variety of entries. This module runs
+them with `machine.apply` wrapped, and keeps only the inputs: `replay` computes the results afterwards.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from unittest.mock import patch
+
+import pytest
+
+from tests.golden import symbols
+from tests.golden.logs import Script, limit_bindings
+
+RULE_TESTS = (
+    *("access", "fifo", "filter_indexes", "indexing_budget", "keyed", "late_receipts", "limits", "machine", "notes"),
+    *("quotas", "ranks", "redrive", "returns", "schedules"),
+    *("filter_indexes_model", "machine_model", "redrive_model", "rules_model", "topics_model"),
+)
+SIMULATION_SEEDS = range(4)
+SIMULATION_ENTRIES = 400
+
+
+class Collector:
+    """A pytest plugin that collects one script for each in-memory store to which a test applies entries."""
+
+    def __init__(self) -> None:
+        self.scripts: list[Script] = []
+        self._test = ""
+        self._store: object = None
+
+    def pytest_runtest_setup(self, item: pytest.Item) -> None:
+        self._test = f"{item.path.stem}: {item.name}"[:100]
+        self._bindings = [(vars(module), name, symbols.limits()[name]) for module, name in limit_bindings()]
+
+    def applied(self, store: object, _index: int, payload: bytes) -> None:
+        if not isinstance(store, symbols.MemoryStore):
+            return
+        if store is not self._store:
+            self._store = store
+            self.scripts.append(Script(f"{self._test} #{len(self.scripts)}", {}, []))
+        script = self.scripts[-1]
+        script.payloads.append(payload)
+        script.limits.update({name: names[name] for names, name, usual in self._bindings if names[name] != usual})
+
+
+@contextmanager
+def _observed(applied) -> Iterator[None]:
+    real = symbols.machine.apply
+
+    def apply(store, index, payload):
+        applied(store, index, bytes(payload))
+        return real(store, index, payload)
+
+    with patch.object(symbols.machine, "apply", apply):
+        yield
+
+
+def from_tests(names: tuple[str, ...] = RULE_TESTS) -> list[Script]:
+    """The scripts of the tests in `tests/storage/`."""
+    collector, folder = Collector(), Path(__file__).parent.parent / "storage"
+    with _observed(collector.applied):
+        status = pytest.main(["-q", *(str(folder / f"test_{name}.py") for name in names)], [collector])
+    if status != pytest.ExitCode.OK:
+        raise SystemExit("The tests of the rules fail. Fix them before you record their behaviour.")
+    return collector.scripts
+
+
+def from_simulation() -> list[Script]:
+    """The beginning of the committed log of some simulated clusters."""
+    from tests.simulation.plan import make
+    from tests.simulation.run import Run
+
+    scripts = []
+    for seed in SIMULATION_SEEDS:
+        log: dict[int, bytes] = {}
+        with _observed(lambda _store, index, payload, log=log: log.setdefault(index, payload)):
+            Run(make(seed, ())).live()
+        scripts.append(
+            Script(f"simulation: seed {seed}", {}, [log[index] for index in sorted(log)[:SIMULATION_ENTRIES]])
+        )
+    return scripts

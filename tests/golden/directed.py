@@ -1,0 +1,232 @@
+"""Scripts for the cases that the other tests do not generate, and the queries of all scripts."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import msgspec
+
+from tests.golden import logs
+from tests.golden.logs import Script
+from trimaran.storage import keys, records
+from trimaran.storage.block import encode_block
+from trimaran.storage.operations import (
+    access_keys,
+    messages,
+    parties,
+    queues,
+    quotas,
+    redrive,
+    schedules,
+    search,
+    topics,
+)
+from trimaran.storage.operations.entry import Forget, encode_entry, encode_item
+from trimaran.storage.operations.publish import Publish, Target
+from trimaran.storage.operations.receive import Receive
+from trimaran.storage.operations.send import Send
+from trimaran.storage.operations.settle import Ack, Claim, Nack
+from trimaran.storage.operations.timers import RunTimers
+from trimaran.storage.operations.transactions import Transaction
+from trimaran.storage.options import Options, Plan, Run
+from trimaran.storage.settings import QueueSettings
+
+START_MS = 1_700_000_000_000
+MINUTE_MS, DAY_MS = 60_000, 86_400_000
+
+
+class Writer:
+    """Writes a script, one entry for each call of `do`."""
+
+    def __init__(self, name: str, **limits: int) -> None:
+        self.script, self.now_ms = Script(f"directed: {name}", limits, []), START_MS
+
+    def do(self, *operations, session: int = 1) -> None:
+        items = []
+        for position, operation in enumerate(operations):
+            count = getattr(operation, "count", int(isinstance(operation, schedules.Occur)))
+            block = encode_block([(b"body %d" % each, b"") for each in range(count)]) if count else b""
+            items.append(encode_item(session, 10 * len(self.script.payloads) + position + 1, operation, block))
+        self.script.payloads.append(encode_entry(self.now_ms, items))
+
+    def queue(self, name: str, **settings) -> None:
+        self.do(queues.PutQueue(name, QueueSettings(**settings)))
+
+    def send(self, queue: str, count: int = 1, **options) -> None:
+        self.do(Send(queue, count, [Run(count, Options(**options))]))
+
+    def after(self, pause_ms: int, steps_max: int = 100, times: int = 2) -> None:
+        self.now_ms += pause_ms
+        for _ in range(times):
+            self.do(RunTimers(steps_max), session=0)
+
+    def stored(self, key: bytes) -> bytes:
+        with logs.lowered(self.script.limits):
+            *_, last = logs.steps(self.script)
+        return last.store.get(key)
+
+    def number(self, queue: str) -> int:
+        return keys.read_u32(self.stored(keys.name_key(queue)))
+
+
+def scripts() -> list[Script]:
+    cases = (_queue_pauses, _limits, _older_timers, _timers_in_steps, _purged_timers, _redrives, _scheduled_publishes)
+    return [case().script for case in cases]
+
+
+def _queue_pauses() -> Writer:
+    log = Writer("pauses after purge and delete")
+    log.queue("q")
+    log.send("q", 2)
+    log.do(queues.PurgeQueue("q", last_id=1), queues.DeleteQueue("q", last_id=1))
+    log.do(queues.PurgeQueue("q", pause=True, last_id=2))
+    for pause_ms in (MINUTE_MS - 1, 1):
+        log.after(pause_ms)
+        log.do(queues.PurgeQueue("q", pause=True))
+    log.do(queues.DeleteQueue("q", pause=True))
+    log.after(1000)
+    log.queue("q")
+    log.do(queues.DeleteQueue("q", pause=True))
+    for pause_ms in (MINUTE_MS - 1, 1):
+        log.after(pause_ms)
+        log.do(queues.PutQueue("q", QueueSettings(), pause=True))
+    return log
+
+
+def _limits() -> Writer:
+    log = Writer("limits and malformed operations", ACCESS_KEYS_MAX=1, SUBSCRIPTIONS_MAX=1, PUBLISH_RUNS_MAX=1)
+    for letter in "AB":
+        log.do(access_keys.CreateAccessKey(letter * 16, b"sealed", ["admin"], ["*"]))
+    log.queue("q")
+    log.do(topics.PutSubscription("t", "s", "q"), topics.DeleteSubscription("t", "s"), redrive.CancelRedrive("none", 1))
+    log.do(topics.PutTopic("t"), topics.PutSubscription("t", "s", "q"), topics.PutSubscription("t", "other", "q"))
+    version = records.decode_topic(log.stored(keys.topic_key("t"))).version
+    runs = [Run(1, Options(priority=1)), Run(1, Options(priority=2))]
+    log.do(Publish("t", 2, runs=runs, targets=[Target("s", version, [(0, 2)], "q")], version=version))
+    log.do(Forget(1), session=0)
+    log.do(Transaction([Send("q", 1)], []))
+    return log
+
+
+def _older_timers() -> Writer:
+    """Two timer kinds are set only by the rules of store format 2, whose stores still open."""
+    log, key, due_ms = Writer("timers of an older store, and numbers that wrap"), b"k" * 16, START_MS + 1000
+    log.script.records = {
+        keys.SHARD_KEY: records.encode(records.Shard(START_MS, (1 << 32) - 2, keys=1)),
+        keys.memory_key(key): records.encode(records.KeyMemory(b"f" * 16, b"\x91\x02")),
+        keys.timer_key(due_ms, keys.TIMER_KEY, key): keys.PRESENT,
+        keys.history_key(7, 1): records.encode(records.History(1, START_MS, [])),
+        keys.timer_key(due_ms, keys.TIMER_HISTORY, keys.chunk_subject(7, 1)): keys.PRESENT,
+    }
+    log.after(1000)
+    for name in "abc":
+        log.do(topics.PutTopic(name))
+        log.queue(name)
+    return log
+
+
+def _timers_in_steps() -> Writer:
+    log = Writer("timers that take several steps")
+    log.queue("q", history_ms=MINUTE_MS, dedup_window_ms=1000, retention_ms=MINUTE_MS)
+    log.send("q", 5, ttl_ms=5000)
+    log.do(Receive("q", 4, 20_000, 1))
+    log.do(Ack("q", [Claim(1, 2, 1)]), Ack("q", [Claim(1, 4, 1)]))
+    log.do(Nack("q", [Claim(1, 1, 1), Claim(1, 3, 1)], 0))
+    for name in "abc":
+        log.send("q", dedup_id=name, key=name)
+    log.send("q", ttl_ms=DAY_MS)
+    log.now_ms += 1000
+    log.send("q", dedup_id="a")
+    log.do(messages.CancelMessage("q", 6))
+    for pause_ms in (5000, MINUTE_MS, 2 * MINUTE_MS, DAY_MS):
+        log.after(pause_ms, steps_max=1, times=12)
+    return log
+
+
+def _purged_timers() -> Writer:
+    log = Writer("timers of a queue that was purged")
+    log.queue("q", ageing_ms=1000, group_concurrency_max=1)
+    log.send("q", 2, group="g", ttl_ms=5000)
+    log.send("q", 2, delay_ms=1000)
+    log.queue("filtered")
+    log.send("filtered")
+    log.do(Receive("q", 1, 2000, 1), Receive("filtered", 1, 2000, 2, filter='{"a":[1]}'))
+    log.queue("q", fair=True)
+    log.now_ms += DAY_MS
+    log.do(Receive("q", 1, 2000, 3), queues.PurgeQueue("q"), queues.PurgeQueue("filtered"))
+    log.after(0, steps_max=1, times=20)
+    return log
+
+
+def _redrives() -> Writer:
+    log = Writer("redrives that stop", REDRIVE_TARGETS_MAX=1)
+    log.queue("dead")
+    for token, name in enumerate("ab", 1):
+        log.queue(name, dead_letter_queue="dead")
+        log.send(name, 2)
+        log.do(Receive(name, 2, 1000, token), Nack(name, [Claim(token, 1, 2)], give_up=True))
+    log.queue("small", messages_max=1)
+    number = log.number("dead")
+    for task, to in enumerate(("small", "small", "dead", ""), 1):
+        log.do(redrive.StartRedrive("dead", to))
+        log.do(redrive.StepRedrive(number, task, 0, [(1, 4)], 4), session=0)
+    log.do(redrive.StartRedrive("dead", undo=1), queues.DeleteQueue("small"))
+    log.do(redrive.StepRedrive(number, 5, 0, [(1, 1)], 1, target=1), session=0)
+    log.do(redrive.StartRedrive("dead", "a"), queues.PurgeQueue("dead"))
+    return log
+
+
+def _scheduled_publishes() -> Writer:
+    log = Writer("schedules that publish")
+    log.queue("q", messages_max=3)
+    log.do(topics.PutTopic("t"), topics.PutSubscription("t", "s", "q"))
+    log.do(schedules.PutSchedule("s", Plan("", b"body 0", every_ms=1000, topic="t", routing_key="a.b")))
+    version = records.decode_topic(log.stored(keys.topic_key("t"))).version
+    targets = [Target("s", version, [(0, 1)], "q")]
+
+    def occur(**more) -> None:
+        schedule = records.decode_schedule(log.stored(keys.schedule_key("s")))
+        log.now_ms += 1000
+        occurs = schedules.Occur("s", schedule.version, schedule.next_ms, log.now_ms + 1000, log.now_ms, **more)
+        log.do(occurs, session=0)
+
+    occur(trouble="matching_too_long")
+    for _ in range(4):
+        occur(targets=targets, topic_version=version)
+    log.do(topics.PutSubscription("t", "s", "q", pattern="a.*"))
+    occur(targets=targets, topic_version=version)
+    log.after(DAY_MS - 4000, steps_max=1, times=4)
+    log.do(topics.DeleteTopic("t"))
+    log.after(0)
+    return log
+
+
+# --- queries ----------------------------------------------------------------------------------------------------------
+
+
+def with_queries(script: Script) -> Script:
+    """The script with every kind of query, asked when its state has the most records."""
+    with logs.lowered(script.limits):
+        states = ((dict(step.store.scan(b"")), step.index) for step in logs.steps(script))
+        state, index = max(states, key=lambda each: len(each[0]))
+    asked = [encode_item(0, 0, query) for query in _queries(state)]
+    return msgspec.structs.replace(script, queries=asked, queries_at=index)
+
+
+def _queries(state: dict[bytes, bytes]) -> Iterator[msgspec.Struct]:
+    def names(prefix: bytes) -> list[str]:
+        return [key[1:].decode() for key in state if key.startswith(prefix)][:2]
+
+    yield from (queues.ListQueues(oldest=True), topics.ListTopics(), schedules.ListSchedules(), quotas.ListQuotas())
+    yield from (access_keys.ListAccessKeys(), parties.ListParties("consumer"), parties.GetParty("producer", "p"))
+    yield search.SearchMessages("k", "key")
+    for queue in names(keys.QUEUE_NAMES):
+        yield from (queues.GetQueue(queue), messages.Browse(queue, 0, 20), messages.FindMessages(queue, "k", 0, 5))
+        for query in (messages.GetMessage, messages.GetHistory, messages.AskWhy, messages.AwaitFate):
+            yield query(queue, 1)
+        yield from (redrive.GetRedrive(queue, 1), redrive.ListRedrives(queue), redrive.PreviewRedrive(queue))
+        yield from (redrive.GroupDeadLetters(queue), search.SearchContent(queue, "1"), search.ListHolders(queue))
+    for topic in names(keys.TOPICS):
+        yield from (topics.GetTopic(topic), topics.ListSubscriptions(topic), topics.GetRoutes(topic, 1))
+        yield topics.PreviewPublish(topic, [topics.Sample("a.b", b"{}", b"")])
+    yield from map(schedules.GetSchedule, names(keys.SCHEDULES))

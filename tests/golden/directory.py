@@ -1,0 +1,107 @@
+"""The golden data directory: that of a node which was killed while its checkpoint was behind its log.
+
+The archive holds the directory `n1` and `expected.json`, which lists the bodies that each queue must deliver.
+"""
+
+from __future__ import annotations
+
+import json
+import shutil
+import tarfile
+import tempfile
+from pathlib import Path
+
+from tests.golden import symbols
+from tests.golden.logs import FOLDER
+from tests.processes.nodes import Cluster
+
+OPTIONS = ("--store-bytes-max", str(64 << 20), "--room-reserve-bytes", str(16 << 20), "--gateways", "1")
+QUEUES = {"plain": {}, "ordered": {"fifo": True}, "copies": {}, "dead": {}, "failing": {"dead_letter_queue": "dead"}}
+ATTEMPTS_MAX = 10
+UNAPPLIED_MIN = 5
+SOCKETS = shutil.ignore_patterns("*.sock")
+
+
+def path_of(level: int) -> Path:
+    return FOLDER / f"directory-{level}.tar.xz"
+
+
+def extract(level: int, directory: Path) -> dict[str, list[str]]:
+    """Unpack the archive, and return the bodies that each queue must deliver."""
+    with tarfile.open(path_of(level)) as archive:
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # Python 3.11 has filters from 3.11.4 on.
+        archive.extractall(directory)
+    return json.loads((directory / "expected.json").read_text())
+
+
+def checkpoint_and_log(node_directory: Path) -> tuple[int, int]:
+    """The last index in the checkpoint and in the log. Opening a store changes it, so this opens a copy."""
+    with tempfile.TemporaryDirectory() as scratch:
+        store = symbols.open_store(shutil.copytree(node_directory, Path(scratch) / "copy", ignore=SOCKETS))
+        try:
+            return store.saved_index, store.last_index
+        finally:
+            store.close()
+
+
+async def record(level: int) -> None:
+    """Run a node and kill it. A checkpoint may fall just before the kill, so this can take several attempts."""
+    for _ in range(ATTEMPTS_MAX):
+        with tempfile.TemporaryDirectory() as scratch:
+            directory = Path(scratch)
+            (directory / "expected.json").write_text(json.dumps(await _run_and_kill(directory), indent=1))
+            saved, last = checkpoint_and_log(directory / "n1")
+            if last - saved >= UNAPPLIED_MIN:
+                with tarfile.open(path_of(level), "w:xz") as archive:
+                    for name in ("n1", "expected.json"):
+                        archive.add(directory / name, name, filter=_anonymous)
+                return
+    raise SystemExit("Every attempt ended with a checkpoint of the whole log. Try again on a quieter machine.")
+
+
+def _anonymous(member: tarfile.TarInfo) -> tarfile.TarInfo | None:
+    if member.name == "n1/tls":  # certificates expire, and a single node makes new ones
+        return None
+    member.uid, member.gid, member.uname, member.gname = 0, 0, "", ""
+    return member
+
+
+async def _run_and_kill(directory: Path) -> dict[str, list[str]]:
+    expected: dict[str, list[str]] = {name: [] for name in QUEUES}
+    async with Cluster(directory, 1, OPTIONS) as cluster:
+        for name, settings in QUEUES.items():
+            await cluster.ok("n1", "PUT", f"/v1/queues/{name}", settings)
+        await cluster.ok("n1", "PUT", "/v1/topics/news", {})
+        await cluster.ok("n1", "PUT", "/v1/topics/news/subscriptions/all", {"queue": "copies"})
+        await _traffic(cluster, "checkpointed", expected)
+        cluster.nodes["n1"].kill()  # the next start writes a checkpoint and begins a second segment
+        cluster.nodes["n1"].start()
+        await cluster.ready("n1")
+        await _traffic(cluster, "logged", expected)
+        cluster.nodes["n1"].kill()
+    return expected
+
+
+async def _traffic(cluster: Cluster, label: str, expected: dict[str, list[str]]) -> None:
+    """Leave messages ready, delayed, leased, dead-lettered and acked."""
+
+    async def post(path: str, **document):
+        return await cluster.ok("n1", "POST", f"/v1/{path}", document)
+
+    async def send(path: str, arrives_in: str, count: int, **options) -> None:
+        bodies = [f"{label} {arrives_in} {len(expected[arrives_in]) + each} é" for each in range(count)]
+        await post(f"{path}/messages", messages=[{"body": body, **options} for body in bodies])
+        expected[arrives_in] += bodies
+
+    await send("queues/plain", "plain", 20, attributes={"size": 3})
+    await send("queues/plain", "plain", 2, delay_ms=1000)
+    await send("queues/ordered", "ordered", 5, group="g")
+    await send("topics/news", "copies", 3)
+    await send("queues/failing", "dead", 1)
+    failing = (await post("queues/failing/receive"))["messages"]
+    await post("queues/failing/nack", receipts=[failing[0]["receipt"]], give_up=True)
+    acked = (await post("queues/plain/receive", max=3))["messages"]
+    await post("queues/plain/ack", receipts=[message["receipt"] for message in acked])
+    for message in acked:
+        expected["plain"].remove(message["body"])
+    await post("queues/plain/receive", max=2, lease_ms=1000)

@@ -1,0 +1,135 @@
+"""The Python names through which the golden files are compared with the product.
+
+The golden files hold bytes, tags and labels. After you rename or move something in the product, change this file and
+leave the golden files as they are. The labels in quotes must stay.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from trimaran.cluster import metrics
+from trimaran.cluster.network import wire
+from trimaran.cluster.raft import membership
+from trimaran.cluster.raft import messages as raft_messages
+from trimaran.cluster.replica import identity
+from trimaran.storage import keys, machine, properties, records, settings
+from trimaran.storage import limits as _limits
+from trimaran.storage.database.disk_store import DiskStore
+from trimaran.storage.database.memory_store import MemoryStore
+from trimaran.storage.log import format as log_format
+from trimaran.storage.log.giving import Given
+from trimaran.storage.operations import entry, refusals
+from trimaran.storage.operations.access_keys import CreateAccessKey
+from trimaran.storage.queries.answer import answer
+from trimaran.storage.queries.shard import digest_of
+
+try:
+    from trimaran.storage.levels import LEVEL_MAX, LEVEL_MIN, RELEASED_LEVEL
+except ImportError:  # the release with level 7 has no such module
+    LEVEL_MIN = LEVEL_MAX = RELEASED_LEVEL = 7
+
+__all__ = [
+    "LEVEL_MAX",
+    "LEVEL_MIN",
+    "RELEASED_LEVEL",
+    "CreateAccessKey",
+    "MemoryStore",
+    "answer",
+    "digest_of",
+    "log_format",
+    "machine",
+    "refusals",
+]
+
+RENAMED: dict[str, str] = {}
+"""Limits, key constants and key functions that were renamed: the name in the golden files, and the name today."""
+
+CORRECTED_QUERIES: dict[int, str] = {}
+"""Tags of queries whose recorded answers were wrong, each with the reason. Answers are not replicated state."""
+
+REQUESTS = {"operation": entry.Change, "query": entry.Query}
+"""Types that may gain fields at a new level, behind `level_of`."""
+
+STORED = {
+    "outcome": entry.Outcome,
+    "queue settings": settings.QueueSettings,
+    "message properties": properties.Properties,
+    "record: access": records.Access,
+    "record: access key": records.AccessKey,
+    "record: chunk": records.Chunk,
+    "record: consumer filter": records.ConsumerFilter,
+    "record: dedup": records.Dedup,
+    "record: group": records.Group,
+    "record: history": records.History,
+    "record: idempotency key": records.KeyMemory,
+    "record: membership": membership.Membership,
+    "record: note": records.Note,
+    "record: party": records.Party,
+    "record: queue": records.Queue,
+    "record: quota": records.Quota,
+    "record: redrive": records.Redrive,
+    "record: routes": records.Routes,
+    "record: schedule": records.Schedule,
+    "record: session": records.Session,
+    "record: shard": records.Shard,
+    "record: subscription": records.Subscription,
+    "record: topic": records.Topic,
+    "record: usage": records.Usage,
+    "file: identity": identity.Identity,
+    "file: segment head": log_format.Head,
+    "file: segment tail": log_format.Tail,
+    "file: compacted cover": log_format.Cover,
+}
+"""Types whose bytes are stored. Outcomes are among them: sessions and idempotency records hold them encoded."""
+
+WIRE = {
+    "wire: hello": wire.Hello,
+    "wire: report": wire.Report,
+    "wire: question": wire.Ask,
+    "wire: answer": wire.Answer,
+    "wire: raft message": raft_messages.Message,
+    "wire: snapshot bodies": Given,
+}
+"""Types that nodes exchange. An older node ignores trailing fields, so these may gain fields with defaults."""
+
+STRUCT_MODULES = tuple(module.__name__ for module in (records, settings, wire, raft_messages, metrics))
+"""Every struct in these modules and packages must be reachable from the types above."""
+
+FRAME_KINDS = {
+    "hello": wire.HELLO,
+    "refused": wire.REFUSED,
+    "raft": wire.RAFT,
+    "ping": wire.PING,
+    "operations": wire.OPERATIONS,
+    "cancel": wire.CANCEL,
+    "outcomes": wire.OUTCOMES,
+    "report": wire.REPORT,
+    "question": wire.ASK,
+    "answer": wire.ANSWER,
+    "removed": wire.REMOVED,
+}
+LAYOUTS = {
+    "wire version": wire.VERSION,
+    "frame header": wire.HEADER.format,
+    "cancel frame": wire.CANCEL_PAYLOAD.format,
+    "entry header": entry.ENTRY_HEADER.format,
+    "entry kind": entry.ENTRY_KIND,
+    "item header": entry.ITEM_HEADER.format,
+}
+REDRIVE_PREFIX = keys.redrive_prefix(0)[:1]
+
+
+def redrive_cause(record: bytes) -> str:
+    return records.decode_redrive(record).cause
+
+
+def open_store(node_directory: Path) -> DiskStore:
+    known = identity.read(node_directory)
+    name = identity.store_name(0, known.node, known.cluster)
+    return DiskStore(node_directory / "shard-0", bytes_max=64 << 20, identity=name)
+
+
+def limits() -> dict[str, int]:
+    """The limits of the rules, by their names today."""
+    return {name: value for name, value in vars(_limits).items() if name.isupper()}
