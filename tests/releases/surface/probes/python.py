@@ -1,0 +1,99 @@
+"""Print the public Python names: the modules of `trimaran`, their functions and classes, and how each is called."""
+
+import importlib
+import inspect
+import json
+import pkgutil
+import re
+import sys
+import typing
+from inspect import Parameter
+
+PRIVATE_MODULES = ("api", "cluster", "storage", "client", "__main__")
+"""`trimaran.client` is public only through the names that `trimaran` exports."""
+PUBLIC_NAME = re.compile(r"[a-zA-Z]\w*|__(init|call|a?enter|a?exit|a?iter|a?next|await)__")
+
+
+def is_ours(thing):
+    return str(getattr(thing, "__module__", "")).partition(".")[0] == "trimaran"
+
+
+def public_modules():
+    try:
+        package = importlib.import_module("trimaran")
+    except ModuleNotFoundError:
+        return []  # The first release had no Python API.
+    names = [module.name for module in pkgutil.iter_modules(package.__path__) if module.name not in PRIVATE_MODULES]
+    return [package, *(importlib.import_module(f"trimaran.{name}") for name in names if not name.startswith("_"))]
+
+
+def exported(module):
+    defined = [name for name, thing in vars(module).items() if getattr(thing, "__module__", None) == module.__name__]
+    return getattr(module, "__all__", [name for name in defined if PUBLIC_NAME.fullmatch(name)])
+
+
+def annotated_classes(annotation, function):
+    """Our classes that an annotation names. Annotations are text here, and not all of them can be evaluated."""
+    scope = inspect.unwrap(function).__globals__
+    return [
+        scope[word]
+        for word in re.findall(r"\w+", str(annotation))
+        if inspect.isclass(scope.get(word)) and is_ours(scope[word])
+    ]
+
+
+def describe_function(name, function):
+    positions, keywords, required, defaults = [], [], [], {}
+    for parameter in inspect.signature(function).parameters.values():
+        if parameter.kind is Parameter.VAR_KEYWORD:
+            options = filter(typing.is_typeddict, annotated_classes(parameter.annotation, function))
+            keywords += [option for each in options for option in each.__annotations__] or ["**"]
+        elif parameter.kind is Parameter.VAR_POSITIONAL:
+            keywords.append("*")
+        else:
+            label = f"#{len(positions)}" if parameter.kind is Parameter.POSITIONAL_ONLY else parameter.name
+            positions += [] if parameter.kind is Parameter.KEYWORD_ONLY else [label]
+            keywords.append(label)
+            if parameter.default is Parameter.empty:
+                required.append(label)
+            elif isinstance(parameter.default, int | float | str | None):
+                defaults[f"default of {label}"] = parameter.default
+    is_async = inspect.iscoroutinefunction(function)
+    yield name, {"positions": positions, "keywords": keywords, "requires": required, "is async": is_async, **defaults}
+
+
+def describe_class(name, cls, known):
+    yield name, {"provides": [base.__name__ for base in cls.__mro__] if issubclass(cls, BaseException) else []}
+    for base in filter(is_ours, reversed(cls.__mro__)):
+        assigned = re.findall(r"self\.(\w+)(?=(?:, self\.\w+)*(?::[^=\n]+)? = )", inspect.getsource(base))
+        for member in filter(PUBLIC_NAME.fullmatch, {*vars(base), *inspect.get_annotations(base), *assigned}):
+            thing = inspect.getattr_static(cls, member, None)
+            yield from describe(f"{name}.{member}", getattr(thing, "__func__", thing), known)
+
+
+def describe(name, thing, known):
+    """`known` holds the classes that have a name of their own; others are described where a function returns them."""
+    if inspect.isclass(thing) and is_ours(thing):
+        yield from describe_class(name, thing, known)
+    elif inspect.isfunction(thing) and is_ours(thing):
+        yield from describe_function(name, thing)
+        for cls in {*annotated_classes(inspect.signature(thing).return_annotation, thing)} - known:
+            members = describe_class(f"{name}()", cls, known | {cls})
+            yield from ((member, aspects) for member, aspects in members if not member.endswith("__init__"))
+    else:
+        yield name, {}
+
+
+def main():
+    release, things = json.load(sys.stdin) or {}, {}
+    for module in public_modules():
+        things[module.__name__] = None
+        earlier = [name.rpartition(".")[2] for name in release if name.rpartition(".")[0] == module.__name__]
+        for name in {*exported(module), *earlier}:
+            if hasattr(module, name):
+                things[f"{module.__name__}.{name}"] = getattr(module, name)
+    known = {thing for thing in things.values() if inspect.isclass(thing)}
+    json.dump(dict(item for name, thing in things.items() for item in describe(name, thing, known)), sys.stdout)
+
+
+main()
