@@ -1,0 +1,92 @@
+"""The steps of an upgrade with all nodes stopped, and what must hold afterwards."""
+
+import asyncio
+import itertools
+import signal
+
+from tests.processes.nodes import PATIENCE_S, eventually
+from tests.releases.checkout import WORKING_TREE
+from tests.releases.data.session import HOUR_MS
+
+CONTENT_FIFO = {"fifo": True, "dedup_by": "content", "dedup_window_ms": HOUR_MS}
+SENDERS = 4
+
+
+async def stop(cluster, number, *names):
+    """Send a signal to the nodes at once, and wait until they have ended."""
+    for name in names:
+        if number == signal.SIGKILL:
+            cluster.nodes[name].signal(number)
+        else:
+            cluster.nodes[name].process.send_signal(number)  # The supervisor stops its children in order.
+    for name in names:
+        await asyncio.to_thread(cluster.nodes[name].process.wait, PATIENCE_S)
+        cluster.nodes[name].kill()
+
+
+async def stop_under_load(api, number, *names):
+    """Stop nodes while clients send to `load.fifo`. Returns the id of each body whose send was acknowledged."""
+    await api("PUT /v1/queues/load.fifo", CONTENT_FIFO)
+    acknowledged = {}
+
+    async def send(group):
+        for body in (f"{group} {count}" for count in itertools.count()):
+            status, response = await api.attempt("POST /v1/queues/load.fifo/messages", {"body": body, "group": group})
+            if status == 201:
+                acknowledged[body] = response["messages"][0]["message_id"]
+            else:
+                await asyncio.sleep(0.02)
+
+    async def is_busy():
+        return len(acknowledged) >= 100
+
+    async with asyncio.TaskGroup() as group:
+        senders = [group.create_task(send(f"sender-{each}")) for each in range(SENDERS)]
+        await eventually(is_busy, "100 sends are acknowledged")
+        await stop(api.cluster, number, *names)
+        for sender in senders:
+            sender.cancel()
+    return acknowledged
+
+
+async def start_working_tree(cluster):
+    WORKING_TREE.install(*cluster.nodes.values())
+    for node in cluster.nodes.values():
+        node.start()
+    await cluster.ready(*cluster.nodes)
+
+
+async def check_load(api, acknowledged):
+    messages = await api.messages("load.fifo")
+    stored = {message["body"]: message["message_id"] for message in messages}
+    assert len(stored) == len(messages), "a message is stored twice"
+    assert {body: stored.get(body) for body in acknowledged} == acknowledged
+
+
+async def check_replicas(cluster):
+    """All replicas have one state, and none got there by being declared damaged."""
+    await cluster.same_digest()
+    for node in cluster.nodes.values():
+        assert '"critical"' not in node.log.read_text(), f"see {node.log}"
+
+
+async def each_as_leader(api):
+    """Make every node the leader in turn, and yield its name. `api` then talks to that node."""
+    cluster = api.cluster
+    first = await cluster.leader()
+    for target in sorted(cluster.nodes, key=lambda name: name != first):
+        for _ in range(5):
+            if (leader := await cluster.leader()) == target:
+                break
+            # The third node misses a write, which leaves the target as the only possible successor.
+            [third] = {*cluster.nodes} - {leader, target}
+            api.node = target
+            await stop(cluster, signal.SIGKILL, third)
+            await api("PUT /v1/producers/elections", {"name": target})
+            await stop(cluster, signal.SIGTERM, leader)
+            for name in (third, leader):
+                cluster.nodes[name].start()
+            await cluster.ready(*cluster.nodes)
+        assert await cluster.leader() == target
+        api.node = target
+        yield target

@@ -1,0 +1,94 @@
+"""Data that three nodes of a release have stored opens whole in the working tree, with one state on every replica."""
+
+import signal
+
+import pytest
+
+from tests.processes.nodes import Cluster
+from tests.releases.checkout import RELEASES, checkout
+from tests.releases.data import access, messages, routing, upgrade
+from tests.releases.data.aws import Aws
+from tests.releases.data.session import Session
+
+pytestmark = pytest.mark.processes
+QUEUES = (*messages.QUEUES, *routing.QUEUES, *access.QUEUES)
+
+
+def cluster_of(release, directory):
+    cluster = Cluster(directory)
+    checkout(release).install(*cluster.nodes.values())
+    return cluster
+
+
+async def read_messages(api):
+    return {queue: await api.messages(queue) for queue in QUEUES}
+
+
+async def read_everything(api, aws):
+    paths = (*messages.paths(), *routing.paths(), *access.paths())
+    return {path: await api(f"GET {path}") for path in paths} | await read_messages(api) | aws.read()
+
+
+def losses(before, after, place=""):
+    """Where `after` does not say what `before` said. Objects may have gained members."""
+    if isinstance(before, dict) and isinstance(after, dict):
+        return [loss for key in before for loss in losses(before[key], after.get(key, ...), f"{place} {key}")]
+    if isinstance(before, list) and isinstance(after, list) and len(before) == len(after):
+        return [loss for index, item in enumerate(before) for loss in losses(item, after[index], f"{place}[{index}]")]
+    return [] if before == after else [f"{place}: was {before!r:.200}, is {after!r:.200}"]
+
+
+@pytest.mark.parametrize("release", [name for name in RELEASES if name != "4dba0a8"])
+async def test_stored_data_of_a_release_opens_whole_and_stays_usable(release, tmp_path):
+    async with cluster_of(release, tmp_path) as cluster:
+        api = Session(cluster, "n1")
+        await messages.create_queues(api)
+        await cluster.same_digest()
+        await upgrade.stop(cluster, signal.SIGKILL, "n3")
+        await routing.store(api)
+        leased = await messages.store(api)
+        kept = await access.store(api)
+        aws = Aws(cluster.nodes["n1"].url, api.key)
+        aws.store()
+        before = await read_everything(api, aws)
+        acknowledged = await upgrade.stop_under_load(api, signal.SIGKILL, "n1", "n2")
+
+        await upgrade.start_working_tree(cluster)
+        assert losses(before, await read_everything(api, aws)) == []
+        await upgrade.check_load(api, acknowledged)
+        await routing.check_and_stop_the_running_schedule(api)
+        await messages.check_deduplication(api)
+        stored = await read_messages(api)
+        async for leader in upgrade.each_as_leader(api):
+            assert losses(stored, await read_messages(api)) == [], f"while {leader} leads"
+
+        aws.resume()
+        await messages.resume(api, leased)
+        await routing.resume(api)
+        await access.resume(api, kept)
+        await upgrade.check_replicas(cluster)
+
+
+@pytest.mark.parametrize("release", [name for name in RELEASES if name != "4dba0a8"])
+async def test_upgrade_does_not_double_a_duplicate_that_a_stopped_node_missed(release, tmp_path):
+    async with cluster_of(release, tmp_path) as cluster:
+        api = Session(cluster, "n1")
+
+        async def pay(number):
+            [sent] = await api.send("q.fifo", {"body": f"pay {number}", "group": "a"})
+            return sent["message_id"], sent.get("duplicate", False)
+
+        await api("PUT /v1/queues/q.fifo", upgrade.CONTENT_FIFO)
+        assert await pay(1) == (1, False)
+        await cluster.same_digest()
+        await upgrade.stop(cluster, signal.SIGTERM, "n3")
+        assert [await pay(number) for number in (1, 2, 3)] == [(1, True), (2, False), (3, False)]
+        acknowledged = await upgrade.stop_under_load(api, signal.SIGTERM, "n1", "n2")
+
+        await upgrade.start_working_tree(cluster)
+        async for leader in upgrade.each_as_leader(api):
+            found = [(message["message_id"], message["body"]) for message in await api.messages("q.fifo")]
+            assert found == [(1, "pay 1"), (2, "pay 2"), (3, "pay 3")], f"while {leader} leads"
+            await upgrade.check_load(api, acknowledged)
+        assert await pay(1) == (1, True)
+        await upgrade.check_replicas(cluster)
