@@ -6,6 +6,13 @@ SHELL := bash
 # Containers often set this. Then each start of a node compiles all its sources again, which takes seconds.
 unexport PYTHONDONTWRITEBYTECODE
 
+# This stops `make run` before anything is installed. Windows has no uname, but sets OS.
+ifneq ($(filter run,$(MAKECMDGOALS)),)
+ifneq ($(if $(filter Windows_NT,$(OS)),Windows,$(shell uname -s)),Linux)
+$(error Nodes need Linux. Run three in containers instead: docker compose -f deploy/compose/compose.yaml up --build)
+endif
+endif
+
 # With uv all is there in seconds, with pip in half a minute. Of what pip tells, a line for each package is shown.
 UV := $(shell command -v uv)
 ifneq ($(UV),)
@@ -15,7 +22,7 @@ NAMES :=
 else
 MAKE_VENV := $(PYTHON) -m venv $(VENV)
 INSTALL := $(BIN)/pip install --disable-pip-version-check --progress-bar off
-NAMES := | sed --quiet --unbuffered 's/^Collecting \([^ ]*\).*/ + \1/p; s/^\(Installing\) .*/\1 them/p'
+NAMES := | sed -n -e 's/^Collecting \([^ ]*\).*/ + \1/p' -e 's/^\(Installing\) .*/\1 them/p'
 endif
 
 # A node needs little and the tests need much, so `make run` does not wait for what only `make test` uses.

@@ -188,7 +188,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     tls_cert: Annotated[Path | None, _setting("This node's certificate: its common name is --node.")] = None
     tls_key: Annotated[Path | None, _setting("The key of --tls-cert.")] = None
     otlp_url: Annotated[
-        str, _setting("Send traces to this collector, by OTLP over HTTP: http://HOST:4318. Needs trimaran[tracing].")
+        str, _setting("Send traces to this collector, by OTLP over HTTP: http://HOST:4318. Needs the extra tracing.")
     ] = ""
     trace_percent: Annotated[
         float,
@@ -285,7 +285,7 @@ def _check_exporter() -> None:
     with suppress(ModuleNotFoundError):
         if find_spec("opentelemetry.exporter.otlp.proto.http") is not None:
             return
-    raise ConfigError("--otlp-url needs OpenTelemetry: pip install 'trimaran[tracing]'")
+    raise ConfigError("--otlp-url needs OpenTelemetry: pip install '/path/to/trimaran[tracing]'")
 
 
 def _check_peers(config: Config, raft: Address | None) -> None:

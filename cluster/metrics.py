@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import sys
 import time
 from bisect import bisect_left
 from pathlib import Path
@@ -143,5 +144,5 @@ class ProcessMeter:
 
     def read(self) -> ProcessMetrics:
         """The numbers now."""
-        resident_pages = int(Path("/proc/self/statm").read_text().split()[1])
+        resident_pages = int(Path("/proc/self/statm").read_text().split()[1]) if sys.platform == "linux" else 0
         return ProcessMetrics(resident_pages * _PAGE_BYTES, time.process_time(), self._lag.copy())

@@ -15,6 +15,7 @@ from typing import Annotated
 from cyclopts import App, CycloptsError, Group, Parameter, UnusedCliTokensError
 
 from trimaran.api.cli.legacy_flags import translate
+from trimaran.api.cli.platforms import check_platform
 from trimaran.api.terminal.output import CA_VARIABLE, CommandError, Exit, UsageError, complain, printable
 
 HELP = """A durable, highly available message queue over plain HTTP, replicated on three small machines.
@@ -119,6 +120,7 @@ def _app(is_listed: bool) -> App:
         ] = None,
     ) -> int:
         """Take the options that every command has."""
+        check_platform(tokens)
         if ca is not None:
             os.environ[CA_VARIABLE] = ca
         try:
@@ -133,6 +135,7 @@ def _app(is_listed: bool) -> App:
 def run(tokens: Sequence[str]) -> int:
     """Carry out one command line and return its exit code. Only a bug ends in a trace."""
     try:
+        check_platform(tokens)  # also here, since --help imports a command without launching it
         return int(_app(NAMES.isdisjoint(tokens)).meta(tokens, exit_on_error=False, print_error=False) or Exit.DONE)
     except CycloptsError as error:
         complain(f"trimaran: {error}")
@@ -144,7 +147,7 @@ def run(tokens: Sequence[str]) -> int:
         missing = error.__cause__ or error  # cyclopts raises its own where a command cannot be imported
         if not isinstance(missing, ModuleNotFoundError) or f"{missing.name}.".startswith("trimaran."):
             raise
-        complain("trimaran: this command comes with the server: pip install 'trimaran[server]'")
+        complain("trimaran: this command needs the extra `server`: pip install '/path/to/trimaran[server]'")
         return Exit.USAGE
     except KeyboardInterrupt:
         return Exit.INTERRUPTED
@@ -152,6 +155,8 @@ def run(tokens: Sequence[str]) -> int:
 
 def main() -> None:
     """Run as a program."""
+    if sys.platform == "win32":  # redirected output would use a code page, which cannot encode every message
+        sys.stdout.reconfigure(encoding="utf-8")
     try:
         code = run(sys.argv[1:])
         sys.stdout.flush()

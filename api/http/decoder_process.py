@@ -73,11 +73,12 @@ def _serve(requests: BinaryIO, answers: BinaryIO) -> None:
 
 def main() -> None:
     """Read for the gateway whose process the first argument names, until it ends."""
-    die_with(int(sys.argv[1]))
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     gc.disable()  # it would look at millions of values again and again, and there are no cycles among them
-    own = int(Path("/proc/self/statm").read_text().split()[0]) * resource.getpagesize()
-    resource.setrlimit(resource.RLIMIT_AS, (own + MEMORY_BYTES_MAX, own + MEMORY_BYTES_MAX))
+    if sys.platform == "linux":  # on macOS, in `trimaran.testing`, the end of its input ends this process
+        die_with(int(sys.argv[1]))
+        own = int(Path("/proc/self/statm").read_text().split()[0]) * resource.getpagesize()
+        resource.setrlimit(resource.RLIMIT_AS, (own + MEMORY_BYTES_MAX, own + MEMORY_BYTES_MAX))
     _serve(sys.stdin.buffer, sys.stdout.buffer)
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import ipaddress
 import socket
+import sys
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine
@@ -143,7 +144,8 @@ class _Connection(RequestHandler):
         self._address, self.hold = address, Hold(self._guard.traffic, address)
         super().connection_made(transport)
         self._encrypted = transport.get_extra_info("sslcontext") is not None
-        if (connection := transport.get_extra_info("socket")) is not None:
+        # Both options are Linux's. On macOS this server runs only in `trimaran.testing`.
+        if sys.platform == "linux" and (connection := transport.get_extra_info("socket")) is not None:
             connection.setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, KERNEL_BYTES)
             # A small rest that is not read pauses no writing, and closing would wait for it for ever.
             unread_ms = min(self._guard.settings.body_timeout_ms, 2**31 - 1)

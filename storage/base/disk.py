@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import ctypes
-import fcntl
 import os
 import shutil
 import sys
@@ -46,6 +45,8 @@ def lock_directory(directory: Path) -> int:
 
     Raises `DirectoryInUseError` at once when it is in use. The lock goes with the process, however that ends.
     """
+    import fcntl  # Windows lacks it, and the client's commands import this module
+
     path = directory / "owner.lock"
     descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
@@ -62,7 +63,9 @@ def lock_directory(directory: Path) -> int:
 
 
 def sync_directory(path: Path) -> None:
-    """Make the names in a directory durable."""
+    """Make the names in a directory durable. Does nothing on Windows, where a directory cannot be opened."""
+    if sys.platform == "win32":
+        return
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         os.fsync(descriptor)

@@ -53,7 +53,7 @@ def write_whole(path: Path, content: bytes, *, replace: bool = True) -> bool:
         return False
     _make_folders(path.parent)
     temporary = path.with_name(f".{path.name}.{secrets.token_hex(4)}")
-    descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
+    descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)  # O_EXCL follows no link
     try:
         with os.fdopen(descriptor, "wb") as file:
             file.write(content)

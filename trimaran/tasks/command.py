@@ -9,11 +9,13 @@ import os
 import signal
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from importlib import import_module
 from importlib.util import find_spec
 from multiprocessing.connection import wait
+from multiprocessing.process import BaseProcess
+from threading import Thread
 from typing import Any, NamedTuple
 
 from trimaran.tasks.app import App
@@ -75,14 +77,15 @@ async def _work(app: App, work: Work) -> Worker:
     def interrupt() -> None:
         worker.hurry() if worker.is_stopping else worker.stop()
 
-    def on_parents_death(sentinel: int) -> None:
-        loop.remove_reader(sentinel)
-        worker.stop()
+    def stop_after(process: BaseProcess) -> None:
+        process.join()
+        with suppress(RuntimeError):  # the loop is closed: the worker has already stopped
+            loop.call_soon_threadsafe(worker.stop)
 
-    loop.add_signal_handler(signal.SIGTERM, worker.stop)
-    loop.add_signal_handler(signal.SIGINT, interrupt)
-    if parent is not None:  # else nobody would stop this one
-        loop.add_reader(parent.sentinel, on_parents_death, parent.sentinel)
+    _on_signal(loop, signal.SIGTERM, worker.stop)
+    _on_signal(loop, signal.SIGINT, interrupt)
+    if parent is not None:  # a thread, because the event loop of Windows cannot watch a process
+        Thread(target=stop_after, args=(parent,), daemon=True).start()
     await worker.run()
     if worker.is_blocked:  # Python would wait for it
         await app.close()
@@ -90,6 +93,13 @@ async def _work(app: App, work: Work) -> Worker:
         logging.shutdown()
         os._exit(1)
     return worker
+
+
+def _on_signal(loop: asyncio.AbstractEventLoop, number: int, handle: Callable[[], None]) -> None:
+    try:
+        loop.add_signal_handler(number, handle)
+    except NotImplementedError:  # Windows
+        signal.signal(number, lambda *_: loop.call_soon_threadsafe(handle))
 
 
 class _Parent:
@@ -107,7 +117,8 @@ class _Parent:
         self._processes = [self._start() for _ in range(self._many)]
         codes = list[int]()
         while self._processes:
-            wait([process.sentinel for process in self._processes])
+            with suppress(InterruptedError):  # Ctrl-C on Windows
+                wait([process.sentinel for process in self._processes])
             for process in [process for process in self._processes if not process.is_alive()]:
                 self._processes.remove(process)
                 had_not_begun = self._is_stopping and process.exitcode == -signal.SIGTERM
@@ -127,6 +138,8 @@ class _Parent:
 
     def _stop(self, *_: object) -> None:
         self._is_stopping = True
+        if sys.platform == "win32":  # `terminate` would kill running tasks, and Ctrl-C reaches the workers anyway
+            return
         for process in self._processes:
             with suppress(ProcessLookupError):
                 process.terminate()

@@ -9,13 +9,19 @@
             await client.pass_time(timedelta(days=1))
             assert (await reminders.take())[0].body == "water the plants"
 
-`with node() as client:` does the same without asyncio. It needs `trimaran[server]`.
+`with node() as client:` does the same without asyncio. It needs the extra `server`, and Linux or macOS.
 """
 
+import sys
 from importlib.util import find_spec
 
+if sys.platform == "win32":
+    raise ImportError(
+        "trimaran.testing runs the server's code, which needs Linux or macOS. On Windows, run the tests in WSL, or "
+        "against the containers of deploy/compose/compose.yaml"
+    )
 if find_spec("pysyncobj") is None:
-    raise ImportError("a cluster for tests is a real one, in this process: pip install 'trimaran[server]'")
+    raise ImportError("trimaran.testing needs the extra `server`: pip install '/path/to/trimaran[server]'")
 
 from trimaran.testing.cluster import AsyncTestClient, TestClient, node
 
