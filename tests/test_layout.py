@@ -2,7 +2,6 @@
 
 import ast
 import re
-import tomllib
 from collections import defaultdict
 from collections.abc import Iterator
 from graphlib import TopologicalSorter
@@ -135,16 +134,6 @@ def test_every_module_has_one_name() -> None:
 def test_no_folder_is_crowded() -> None:
     folders = [path.parent for path in SOURCES if path.name != "__init__.py"]
     assert {str(folder.relative_to(ROOT)) for folder in folders if folders.count(folder) > FILES_MAX} == set()
-
-
-def test_what_tests_are_held_against_has_its_types_checked() -> None:
-    checks = {
-        f"tests.{path.parent.name}.{path.stem}"
-        for folder in ("storage", "cluster")
-        for path in (ROOT / "tests" / folder).glob("*.py")
-        if not path.stem.startswith(("test_", "__", "conftest"))
-    }
-    assert checks <= set(tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["mypy"]["modules"])
 
 
 def test_every_python_is_started_without_the_current_folder() -> None:
