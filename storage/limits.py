@@ -285,10 +285,10 @@ TRANSACTION_NOTE_BYTES_MAX = 1024 * 1024
 """Bytes of all notes of one transaction: they are written into the state, all in one tick."""
 
 TRANSACTION_NACKS_MAX = 100
-"""Messages that one transaction nacks: each may move to a dead-letter queue, and all in one tick."""
+"""Messages that any transaction may nack. Gateways admit more if the estimated work fits into one tick."""
 
 TRANSACTION_CLAIMS_MAX = ENTRY_COST_MAX
-"""Runs of neighbouring receipts in one transaction: each may have a large chunk written anew, and all in one tick."""
+"""Runs of neighbouring receipts that any transaction may have. Gateways admit more if the estimated work fits too."""
 
 TRANSACTION_MESSAGES_MAX = BATCH_MESSAGES_MAX
 """Messages that one transaction settles and sends in all: as many as any other operation may touch."""

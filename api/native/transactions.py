@@ -24,6 +24,7 @@ from trimaran.api.native.submit import ENVELOPE_BYTES, submit
 from trimaran.api.native.tracing import trace_of
 from trimaran.api.openapi.route import KEY, TRACEPARENT, Route
 from trimaran.storage.limits import (
+    CHUNK_MESSAGES_MAX,
     OPERATION_BYTES_MAX,
     TRANSACTION_CLAIMS_MAX,
     TRANSACTION_MESSAGES_MAX,
@@ -36,6 +37,16 @@ from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.send import Send, Sent
 from trimaran.storage.operations.settle import Ack, Claim, Extend, Nack, Settled
 from trimaran.storage.operations.transactions import Committed, Transaction, count_messages
+
+# A transaction is applied in one tick, and a shard's loop may be held for 100 ms. The gateway knows neither the queues'
+# settings nor their chunks, so it assumes the worst. The costs are processor time: see `tests/holds`.
+RUN_US = 110
+"""Acking or extending one run of neighbouring receipts, in a queue with groups and a history."""
+NACK_US = 210
+"""Nacking one message into a dead-letter queue."""
+CHUNK_US = 260
+"""Reading and rewriting a full chunk in which no two neighbours are in the same state."""
+BUDGET_US = 90_000
 
 
 class AcksIn(AckIn, kw_only=True):
@@ -190,15 +201,7 @@ def _check_limits(steps: list[_Step], block_bytes: int) -> None:
     if messages > TRANSACTION_MESSAGES_MAX:
         detail = f"{messages} receipts and messages, at most {TRANSACTION_MESSAGES_MAX} are allowed"
         raise invalid("$", detail, "Make several transactions.", TRANSACTION_MESSAGES_MAX)
-    nacks = sum(count_messages(step.operation) for step in steps if isinstance(step.operation, Nack))
-    if nacks > TRANSACTION_NACKS_MAX:
-        detail = f"{nacks} receipts to nack, at most {TRANSACTION_NACKS_MAX} are allowed"
-        raise invalid("$.nacks", detail, "Nack the others by a request of their own.", TRANSACTION_NACKS_MAX)
-    claims = sum(len(step.operation.claims) for step in steps if not isinstance(step.operation, Send))
-    if claims > TRANSACTION_CLAIMS_MAX:
-        detail = f"{claims} runs of receipts, at most {TRANSACTION_CLAIMS_MAX} are allowed"
-        remedy = "Give the receipts of each receive in their order, or make several transactions."
-        raise invalid("$", detail, remedy, TRANSACTION_CLAIMS_MAX)
+    _check_cost([step.operation for step in steps if not isinstance(step.operation, Send)])
     noted = [step.operation for step in steps if isinstance(step.operation, Ack | Extend)]
     note_bytes = sum(len(note.encode()) for operation in noted for note in operation.notes.values())
     if note_bytes > TRANSACTION_NOTE_BYTES_MAX:
@@ -206,6 +209,38 @@ def _check_limits(steps: list[_Step], block_bytes: int) -> None:
         raise invalid("$", detail, "Send large results as messages.", TRANSACTION_NOTE_BYTES_MAX)
     if block_bytes > OPERATION_BYTES_MAX - ENVELOPE_BYTES:
         raise too_large(OPERATION_BYTES_MAX)
+
+
+def _check_cost(steps: Sequence[Ack | Nack | Extend]) -> None:
+    """Raise `Problem` if the steps exceed the counts that are always allowed, and may take too long."""
+    nacks = sum(count_messages(step) for step in steps if isinstance(step, Nack))
+    runs = sum(len(step.claims) for step in steps)
+    if (nacks <= TRANSACTION_NACKS_MAX and runs <= TRANSACTION_CLAIMS_MAX) or _cost_us(steps) <= BUDGET_US:
+        return
+    if nacks > TRANSACTION_NACKS_MAX:
+        detail = f"{nacks} receipts to nack would hold up other requests; {TRANSACTION_NACKS_MAX} are always allowed"
+        raise invalid("$.nacks", detail, "Nack the others by a request of their own.", TRANSACTION_NACKS_MAX)
+    detail = f"{runs} runs of receipts would hold up other requests; {TRANSACTION_CLAIMS_MAX} are always allowed"
+    remedy = "Give the receipts of each receive in their order, or make several transactions."
+    raise invalid("$", detail, remedy, TRANSACTION_CLAIMS_MAX)
+
+
+def _cost_us(steps: Sequence[Ack | Nack | Extend]) -> float:
+    cost_us = 0.0
+    for step in steps:
+        cost_us += NACK_US * count_messages(step) if isinstance(step, Nack) else RUN_US * len(step.claims)
+        cost_us += CHUNK_US * _full_chunks(step.claims)
+    return cost_us
+
+
+def _full_chunks(claims: Sequence[Claim]) -> float:
+    """Estimate how many full chunks the claims touch. A chunk holds consecutive ids, so close claims share theirs."""
+    ids = covered_end = 0
+    for claim in sorted(claims, key=lambda claim: claim.message_id):
+        end = claim.message_id + claim.count + CHUNK_MESSAGES_MAX
+        ids += max(0, end - max(claim.message_id - CHUNK_MESSAGES_MAX, covered_end))
+        covered_end = max(covered_end, end)
+    return min(ids / CHUNK_MESSAGES_MAX, sum(claim.count for claim in claims))
 
 
 def _refused(refusal: Refused, steps: list[_Step]) -> Problem:

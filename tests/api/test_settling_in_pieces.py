@@ -69,10 +69,3 @@ async def test_scattered_receipts_go_in_pieces_each_with_its_notes(
     assert {result["status"] for result in answer["results"]} == {f"{verb}ed"}
     pieces = [(len(each.claims), each.notes) for each in node.client.asked if isinstance(each, Ack | Extend)]
     assert pieces == [(CLAIMS_AT_ONCE, {1: "first"}), (1, {2 * CLAIMS_AT_ONCE + 1: "last"})]
-
-
-async def test_a_transaction_cannot_go_in_pieces_and_says_so(node: Gateway, scattered: list[str]) -> None:
-    answer = await ask(node, "POST", "/v1/transactions", {"acks": [{"queue": "jobs", "receipts": scattered}]})
-    assert (answer.status, answer["limit"]) == (400, CLAIMS_AT_ONCE)
-    done = await ask(node, "POST", "/v1/transactions", {"acks": [{"queue": "jobs", "receipts": scattered[1:]}]})
-    assert done["acked"] == CLAIMS_AT_ONCE

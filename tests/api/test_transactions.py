@@ -204,7 +204,7 @@ def sends(count: int, queue: str = "jobs") -> dict[str, Any]:
         ),
         ({"sends": [sends(1)] * 101}, "$.sends", 100),
         ({"acks": [acks(STALE)] * 60, "sends": [sends(1)] * 41}, "$", 100),
-        ({"nacks": [acks(*(f"{STALE}{number}" for number in range(101)))]}, "$.nacks", 100),
+        ({"nacks": [acks(*(f"{STALE}{number}" for number in range(500)))]}, "$.nacks", 100),
         ({"acks": [{**acks(STALE), "notes": {STALE: "n" * 65536}}] * 17}, "$", 1024 * 1024),
         ({"acks": [acks(STALE)], "sends": [sends(1000)]}, "$", 1000),
         (b'{"sends":[{"queue":"jobs","messages":[{"body":"","body":""}]}]}', "$", None),
