@@ -111,12 +111,12 @@ def replay(script: Script) -> Log:
     with lowered(script.limits):
         try:
             for index, store, applied in steps(script):
-                log.outcomes.append(_hash([each.encoded for each in applied]))
+                log.outcomes.append(hash_of([each.encoded for each in applied]))
                 log.states.append(bytes.fromhex(symbols.digest_of(store))[:HASH_BYTES])
                 if index == script.queries_at:
                     for query in map(_query, script.queries):
                         outcome, block = symbols.answer(store, query)
-                        log.answers.append(_hash([symbols.entry.encode_outcome(outcome), bytes(block)]))
+                        log.answers.append(hash_of([symbols.entry.encode_outcome(outcome), bytes(block)]))
         except Exception as error:
             error.add_note(f"in log {script.name!r}, after {len(log.states)} entries")
             raise
@@ -146,9 +146,9 @@ def different_answers(expected: Log, found: Log) -> list[str]:
     ]
 
 
-def check(level: int) -> None:
-    """Replay the logs of a level. Raises `AssertionError` at the first entry that differs."""
-    for log in read(level):
+def check(level: int, logs: list[Log]) -> None:
+    """Replay logs of a level. Raises `AssertionError` at the first entry that differs."""
+    for log in logs:
         found = replay(log.script)
         differs = difference(log, found)
         assert differs is None, f"{differs}\n{advice(level)}"
@@ -186,6 +186,6 @@ def _query(encoded: bytes) -> Any:
     return item.operation
 
 
-def _hash(parts: list[bytes]) -> bytes:
+def hash_of(parts: list[bytes]) -> bytes:
     sized = b"".join(len(part).to_bytes(4, "big") + part for part in parts)
     return hashlib.blake2b(sized, digest_size=HASH_BYTES).digest()

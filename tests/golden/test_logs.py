@@ -18,7 +18,7 @@ NOT_FROM_RULES = {
 
 @pytest.mark.parametrize("level", LEVELS)
 def test_golden_logs_replay_with_the_recorded_outcomes_states_and_answers(level):
-    logs.check(level)
+    logs.check(level, logs.read(level))
 
 
 @pytest.mark.parametrize("level", LEVELS)
