@@ -9,7 +9,7 @@ from tests.releases.surface.intended import PARTS, complaint, intended
 
 @pytest.mark.processes
 @pytest.mark.parametrize("part", PARTS)
-@pytest.mark.parametrize("release", [name for name in RELEASES if name != "4dba0a8"])
+@pytest.mark.parametrize("release", RELEASES)
 async def test_public_surface_of_a_release_is_kept(release, part, tmp_path):
     found = await differences_in(part, checkout(release), WORKING_TREE, tmp_path)
     if text := complaint(release, found, intended(release, part)):

@@ -29,9 +29,9 @@ def complaint(release, found, allowed):
         lines += [
             f"Programs written for release {release} would break:",
             *broken,
-            "Restore each one, if need be as an undocumented alias; an HTTP alias needs a request that shows it in "
-            "tests/releases/surface/requests.py. Only if the old behaviour was wrong or unsafe, add the name before "
-            "` -- ` to tests/releases/intended.toml with the reason, and describe the upgrade step in the changelog.",
+            "Restore each one, if need be as an undocumented alias; mark an HTTP field as LEGACY, or use the alias "
+            "in tests/releases/surface/requests.py. Only if the old behaviour was wrong or unsafe, add the name before "
+            "` -- ` to tests/releases/intended.toml with the reason, and the upgrade step to docs/compatibility.md.",
         ]
     if stale:
         lines += [f"These no longer differ from {release}; remove them from tests/releases/intended.toml:", *stale]

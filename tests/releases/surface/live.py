@@ -1,7 +1,7 @@
 """The surface of running nodes: their OpenAPI document, their responses to a series of requests, and their metrics.
 
-An undocumented alias is absent from the document. It counts as present if a request below uses it successfully, or if
-a response contains it.
+An undocumented alias is absent from /openapi.json. It counts as present if the working tree marks it as a legacy field,
+if a request uses it successfully, or if a response contains it.
 """
 
 import json
@@ -9,11 +9,15 @@ import re
 import runpy
 from urllib.parse import parse_qsl
 
+import msgspec
 from prometheus_client.parser import text_string_to_metric_families
 
 from tests.processes.nodes import Cluster, eventually
+from tests.releases.checkout import WORKING_TREE
 from tests.releases.surface.openapi import JSON, documented_surface, route_name
 from tests.releases.surface.requests import REQUESTS, Request
+from trimaran.api.node.routes import ROUTES
+from trimaran.api.openapi import document as openapi
 
 RECEIPT = re.compile(r'"receipt": "(\w+)"')
 TIMING_DEPENDENT = re.compile(r"/v1/(cluster|problems|flow|audit|queues/[^/]+/(flow|redrive))|/readyz")
@@ -35,11 +39,16 @@ async def live_surface(source, requests, directory, *, is_release):
     source.install(*cluster.nodes.values())
     async with cluster:
         leader = await cluster.leader()
-        document = await cluster.ok(leader, "GET", "/openapi.json")
+        if source == WORKING_TREE:
+            document = msgspec.to_builtins(openapi.document(ROUTES, with_legacy=True))
+        else:
+            document = await cluster.ok(leader, "GET", "/openapi.json")
         surface = documented_surface(document)
         receipts = {}
         for number, request in enumerate(requests, 1):
             status, response = await _send(cluster, leader, request, receipts)
+            if is_release and request.is_large and status >= 400:
+                continue
             name = f"response to {request.name or f'{request.line} (request {number})'}"
             surface[name] = {"status": status, "error type": response.get("type") if status >= 400 else None}
             if status < 400 and not (is_release and (request.name or TIMING_DEPENDENT.search(request.line))):

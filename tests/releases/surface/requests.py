@@ -15,6 +15,8 @@ class Request(NamedTuple):
     """What a failure calls it; by default its line and number."""
     key: str = ""
     media_type: str = JSON
+    is_large: bool = False
+    """Whether it tests a limit. A later release may accept it even if an earlier one did not."""
     example: Any = None
     """The documented response, whose receipts later requests use."""
 
@@ -32,7 +34,7 @@ def _receive(queue, numbers):
 
 def _transaction(kind, numbers, name):
     receipts = [f"receipt_{number}" for number in numbers]
-    return Request("POST /v1/transactions", {kind: [{"queue": "bulk", "receipts": receipts}]}, name)
+    return Request("POST /v1/transactions", {kind: [{"queue": "bulk", "receipts": receipts}]}, name, is_large=True)
 
 
 REQUESTS = [
@@ -48,7 +50,12 @@ REQUESTS = [
     _receive("bulk", range(1000)),
     _transaction("acks", range(0, 800, 2), "a transaction with 400 scattered acks"),
     _transaction("nacks", range(800, 901), "a transaction with 101 nacks"),
-    Request("PUT /v1/queues/wide", {"sqs": {f"a{n}": "x" for n in range(51)}}, "the setting sqs with 51 members"),
+    Request(
+        "PUT /v1/queues/wide",
+        {"sqs": {f"a{n}": "x" for n in range(51)}},
+        "the setting sqs with 51 members",
+        is_large=True,
+    ),
     # Other media types
     Request("PUT /v1/queues/events", {}),
     Request("PUT /v1/topics/events", {}),
