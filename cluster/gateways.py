@@ -33,6 +33,7 @@ from trimaran.cluster.network.wire import (
     AskDigest,
     AskLocalRead,
     AskMetrics,
+    AskResync,
     AskScrub,
     AuditAnswer,
     ChangeAnswer,
@@ -40,6 +41,7 @@ from trimaran.cluster.network.wire import (
     DigestAnswer,
     MetricsAnswer,
     Report,
+    ResyncAnswer,
     ScrubAnswer,
     ask_decoder,
 )
@@ -123,6 +125,12 @@ class Gateways:
         self._lifecycle.replica.forget_gateway(gateway)
         self._look_for_own()
 
+    def close_below(self, level: int) -> None:
+        """Close the connections of gateways that do not support `level`."""
+        for gateway in list(self._connected):
+            if gateway.peer is not None and gateway.peer.level_max < level:
+                gateway.close()
+
     async def own_gone(self) -> None:
         """Wait until this node's own gateways have answered what is under way, and have gone."""
         self._own_gone = asyncio.get_running_loop().create_future()
@@ -174,6 +182,9 @@ class Gateways:
                 _answer(gateway, AuditAnswer(question.number, self._audit.latest(question.limit)))
             case AskScrub():
                 _answer(gateway, self._begin_scrub(question.number))
+            case AskResync():
+                self._lifecycle.resync(question.source)
+                _answer(gateway, ResyncAnswer(question.number))
 
     def _begin_scrub(self, number: int) -> ScrubAnswer:
         replica = self._lifecycle.replica
@@ -252,6 +263,7 @@ def _gist(report: Report) -> tuple[object, ...]:
     return (
         *(report.leader, report.term, report.serving, report.has_quorum, report.trouble),
         *(report.members_version, report.is_removed, report.access_index, report.cluster, report.shortage),
+        report.level,
     )
 
 

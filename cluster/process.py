@@ -112,9 +112,9 @@ class Rarely:
             self._count, self._said_s = 0, now_s
 
 
-def fail(event: str, error: BaseException, *, code: int = EXIT_FAILED) -> NoReturn:
+def fail(event: str, error: BaseException, *, code: int = EXIT_FAILED, with_traceback: bool = True) -> NoReturn:
     """Log why, and end this process at once: nothing it holds can be trusted, and nothing more may leave it."""
-    structlog.get_logger().critical(event, error=f"{type(error).__name__}: {error}", exc_info=error)
+    structlog.get_logger().critical(event, error=f"{type(error).__name__}: {error}", exc_info=with_traceback and error)
     sys.stderr.flush()
     os._exit(code)
 

@@ -33,3 +33,4 @@ class ShardConfig(msgspec.Struct, frozen=True):
     log_format: str
     log_level: str
     tls: TlsFiles | None = None
+    auto_finish_upgrade: bool = False

@@ -102,3 +102,9 @@ def spread(state: State, name: str, message_id: int, count: int) -> int:
         found += 1 + len(chunk[1]) * min(count, CHUNK_MESSAGES_MAX) // CHUNK_MESSAGES_MAX // _RECORD_BYTES
         last_id = keys.read_u64(chunk[0][len(prefix) :]) - 1
     return max(1, min(found, count))
+
+
+def find_migration(state: State) -> records.Migration | None:
+    """Read the record of a migration from store format 2, if the state has one."""
+    found = state.get(keys.MIGRATION_KEY)
+    return None if found is None else records.decode_migration(found)

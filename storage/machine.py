@@ -44,7 +44,9 @@ from trimaran.storage.operations.entry import (
     is_query,
 )
 from trimaran.storage.operations.filter_indexes import StepIndexing
+from trimaran.storage.operations.levels import RaiseLevel
 from trimaran.storage.operations.messages import MessageOperation
+from trimaran.storage.operations.migration import AdoptMigration
 from trimaran.storage.operations.parties import PartyOperation
 from trimaran.storage.operations.publish import Publish
 from trimaran.storage.operations.queues import QueueOperation
@@ -67,6 +69,7 @@ from trimaran.storage.rules.send import send
 from trimaran.storage.rules.settle import settle
 from trimaran.storage.rules.timers import run_timers
 from trimaran.storage.rules.transactions import transact
+from trimaran.storage.rules.upgrades import adopt_migration, raise_level
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
 
@@ -87,6 +90,8 @@ class Result(NamedTuple):
     ended: dict[str, list[range]]
     timer_ms: float
     """Time at which the first of the timers is due that the entry has set; inf: it has set none."""
+    is_upgrade: bool
+    """Whether the entry has changed the level or the migration record."""
 
 
 def apply(state: State, index: int, entry: bytes | memoryview) -> Result:
@@ -100,7 +105,7 @@ def apply(state: State, index: int, entry: bytes | memoryview) -> Result:
     if work.keys:
         retries.finish(work)
     work.finish()
-    return Result(applied, work.more_ready, work.ended, work.timer_ms)
+    return Result(applied, work.more_ready, work.ended, work.timer_ms, work.is_upgrade)
 
 
 def _fresh(work: UnitOfWork, item: Item) -> tuple[Outcome, bytes]:
@@ -165,6 +170,10 @@ def _do(work: UnitOfWork, operation: Operation, bodies: Bodies) -> Outcome:
             return redrive.step_redrive(work, operation)
         case StepIndexing():
             return step_indexing(work, operation)
+        case RaiseLevel():
+            return raise_level(work, operation)
+        case AdoptMigration():
+            return adopt_migration(work, operation)
         case Forget():
             return Refused(MALFORMED)  # without a session there is nothing to forget
         case _:

@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from trimaran.client.queues import AsyncQueue, AsyncTopic
     from trimaran.client.schedules import AsyncSchedule
 
-__version__ = "0.1.0"
+__version__ = "0.2.0"
 __all__ = [
     "AsyncClient",
     "AsyncMessage",

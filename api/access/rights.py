@@ -18,6 +18,7 @@ from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.operations.access_keys import CreateAccessKey, ListAccessKeys, RevokeAccessKey
 from trimaran.storage.operations.entry import Forget, Keyed, Operation
 from trimaran.storage.operations.filter_indexes import StepIndexing
+from trimaran.storage.operations.levels import RaiseLevel
 from trimaran.storage.operations.messages import (
     AskWhy,
     AwaitFate,
@@ -28,6 +29,7 @@ from trimaran.storage.operations.messages import (
     GetHistory,
     GetMessage,
 )
+from trimaran.storage.operations.migration import AdoptMigration, FindIdempotencyKey
 from trimaran.storage.operations.parties import DeleteParty, GetParty, ListParties, PutParty
 from trimaran.storage.operations.publish import Publish
 from trimaran.storage.operations.queues import DeleteQueue, GetQueue, ListQueues, PurgeQueue, PutQueue
@@ -180,6 +182,8 @@ def needs(operation: Operation) -> Iterator[Need]:
         case PutParty() | DeleteParty():
             yield Need(Right.MANAGE, operation.id)
         case CreateAccessKey() | RevokeAccessKey() | ListAccessKeys() | PutQuota() | DeleteQuota() | ListQuotas():
+            yield Need(Right.ADMINISTER)
+        case RaiseLevel() | AdoptMigration() | FindIdempotencyKey():
             yield Need(Right.ADMINISTER)
         case RunTimers() | Forget() | Occur() | StepRedrive() | StepIndexing():  # the leader's own, or a gateway's
             yield Need(Right.ADMINISTER)

@@ -9,7 +9,7 @@ from typing import NamedTuple, Protocol
 from trimaran.api.aws.errors import AwsError, common, sqs
 from trimaran.api.aws.names import HOME, Place, no_such_queue
 from trimaran.api.aws.protocols import SQS
-from trimaran.api.http.problem import quota_detail
+from trimaran.api.http.problem import quota_detail, upgrade_detail
 from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.leader.disk_space import STORE_FULL
 from trimaran.storage.operations import refusals
@@ -104,6 +104,7 @@ _OF_OTHERS = (
     *(refusals.COPIES_LIMIT, refusals.MATCHING_TOO_LONG, refusals.SCHEDULE_NOT_FOUND, refusals.SCHEDULE_LIMIT),
     refusals.TARGETS_CHANGED,
     refusals.QUEUE_CHANGED,
+    refusals.MEMBERS_NOT_READY,
     *(
         refusals.QUOTA_NOT_FOUND,
         refusals.QUOTA_LIMIT,
@@ -173,6 +174,7 @@ REFUSALS: dict[str, Callable[[Refused], AwsError]] = {
     ),
     refusals.IDEMPOTENCY_MISMATCH: lambda _: invalid("The request was sent before with other parameters."),
     refusals.IDEMPOTENCY_WINDOW_FULL: lambda _: sqs("RequestThrottled", "Rate exceeded."),
+    refusals.UPGRADE_NOT_FINISHED: lambda refusal: sqs("UnsupportedOperation", upgrade_detail(refusal)),
     **dict.fromkeys(_OF_ACCESS_KEYS, lambda _: common("AccessDeniedException", "Access denied.")),
     **dict.fromkeys(_OF_OTHERS, lambda _: sqs("UnsupportedOperation", "SQS does not have this operation.")),
     STORE_FULL: lambda _: sqs("OverLimit", "There is no room for more messages. Receive and delete some first."),

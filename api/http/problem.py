@@ -288,6 +288,16 @@ REFUSALS: dict[str, tuple[int, str, str]] = {
         "The filter cannot be read",
         "Run the same version on all nodes; see docs/filters.md.",
     ),
+    refusals.UPGRADE_NOT_FINISHED: (
+        409,
+        "The cluster's upgrade is not finished",
+        "Upgrade every node, then run: trimaran cluster upgrade finish.",
+    ),
+    refusals.MEMBERS_NOT_READY: (
+        409,
+        "Not all members are ready",
+        "Start these nodes on the new release, or remove one that is gone for good. See: trimaran cluster upgrade.",
+    ),
     REPLICA_DAMAGED: (503, "This node's replica is damaged", "Ask another node; this one repairs itself if it can."),
     STORE_FULL: (507, "There is no room for more messages", "Receive and ack messages, or give the nodes more disk."),
 }
@@ -316,6 +326,10 @@ def refused(refusal: Refused, place: str = BATCH_PLACE) -> Problem:
         case refusals.QUOTA_EXCEEDED | refusals.SHARE_EXCEEDED:
             detail = quota_detail(refusal)
             more |= {"quota": refusal.queue, "used": refusal.used}
+        case refusals.UPGRADE_NOT_FINISHED:
+            detail = f"This request needs level {refusal.limit}."
+        case refusals.MEMBERS_NOT_READY:
+            detail = f"Unreachable, or on a release below level {refusal.limit}: {refusal.detail}."
         case refusals.SETTING_FIXED:
             more["field"] = f"$.{refusal.detail}"
         case refusals.GROUP_REQUIRED:
@@ -333,6 +347,12 @@ def quota_detail(refusal: Refused) -> str:
     if refusal.code == refusals.SHARE_EXCEEDED:
         return f"{refusal.queue} has made {refusal.used} {what}, and no more are left for all others."
     return f"{refusal.queue} has {refusal.used} {what}, and its quota is {refusal.limit}."
+
+
+def upgrade_detail(refusal: Refused) -> str:
+    """Explain in one message, for SQS and SNS, that a request needs a higher level."""
+    _, title, remedy = REFUSALS[refusals.UPGRADE_NOT_FINISHED]
+    return f"{title}: this request needs level {refusal.limit}. {remedy}"
 
 
 def of_http(error: web.HTTPException) -> web.Response:

@@ -26,6 +26,7 @@ from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.network.tls import Tls, Watched
 from trimaran.cluster.network.wire import CANCEL, CANCEL_PAYLOAD, FRAME_BYTES_MAX, OPERATIONS
 from trimaran.cluster.passes import passes
+from trimaran.storage.levels import LEVEL_MAX
 from trimaran.storage.limits import WAIT_MS_MAX
 from trimaran.storage.operations.entry import (
     ITEM_HEADER,
@@ -38,6 +39,8 @@ from trimaran.storage.operations.entry import (
 )
 from trimaran.storage.operations.messages import AwaitFate
 from trimaran.storage.operations.receive import Receive, Received
+from trimaran.storage.operations.refusals import UPGRADE_NOT_FINISHED, Refused
+from trimaran.storage.operations.required_level import level_of
 from trimaran.storage.operations.settle import Claim, Nack
 
 TIMED_OUT = "the cluster did not answer in time"
@@ -56,6 +59,7 @@ class _Call:
     """An operation under way, of one request or of several. `sent_to` is where it was last sent."""
 
     seq: int
+    operation: Operation
     item: bytes
     answer: asyncio.Future[Reply] | Merged
     receive: Receive | None
@@ -109,6 +113,11 @@ class Client(Questions):
     def submitted(self) -> int:
         """Number of operations that were ever submitted."""
         return self._seq
+
+    @property
+    def has_old_idempotency_keys(self) -> bool:
+        """Whether idempotency records from before a store migration may still exist."""
+        return self._links.has_old_idempotency_keys
 
     # --- operations ---------------------------------------------------------------------------------------------------
 
@@ -168,7 +177,7 @@ class Client(Questions):
         self._seq += 1
         item = encode_item(self._session, self._seq, operation, block)
         is_keyed, may_wait = type(operation) is Keyed, type(inner) in (Receive, AwaitFate)
-        call = self._calls[self._seq] = _Call(self._seq, item, answer, receive, is_keyed, may_wait)
+        call = self._calls[self._seq] = _Call(self._seq, operation, item, answer, receive, is_keyed, may_wait)
         self._unsent.append(call)
         return call
 
@@ -247,6 +256,10 @@ class Client(Questions):
         for call in calls:
             if call.seq not in self._calls or call.gone:
                 continue
+            if leader.level_max < LEVEL_MAX and (level := level_of(call.operation)) > leader.level_max:
+                # This leader would drop the connection, or ignore a field.
+                self._conclude(call, Reply(Refused(UPGRADE_NOT_FINISHED, level), memoryview(b"")))
+                continue
             if parts and size + len(call.item) > FRAME_BYTES_MAX // 2:
                 connection.send(OPERATIONS, *parts)
                 parts, size = [], 0
@@ -274,20 +287,24 @@ class Client(Questions):
             start = position + ITEM_HEADER.size
             position = start + outcome_bytes + block_bytes
             call = self._calls.get(seq)
-            if call is None:
-                continue
-            outcome = decode_outcome(payload[start : start + outcome_bytes])
-            self._finish(call)
-            if type(outcome) is Received and call.receive is not None:
-                self._merging.learn(call.receive.queue, outcome)
-            if isinstance(call.answer, Merged):
-                for receive, lost in call.answer.conclude(Reply(outcome, payload[start + outcome_bytes : position])):
-                    self.give_back(receive, lost)
-            elif call.gone or call.answer.done():
-                if call.receive is not None and not call.is_keyed:  # see `_abandon`
-                    self.give_back(call.receive, outcome)
-            else:
-                call.answer.set_result(Reply(outcome, payload[start + outcome_bytes : position]))
+            if call is not None:
+                outcome = decode_outcome(payload[start : start + outcome_bytes])
+                self._conclude(call, Reply(outcome, payload[start + outcome_bytes : position]))
+
+    def _conclude(self, call: _Call, reply: Reply) -> None:
+        """Pass a reply to the requests that wait for it."""
+        outcome = reply.outcome
+        self._finish(call)
+        if type(outcome) is Received and call.receive is not None:
+            self._merging.learn(call.receive.queue, outcome)
+        if isinstance(call.answer, Merged):
+            for receive, lost in call.answer.conclude(reply):
+                self.give_back(receive, lost)
+        elif call.gone or call.answer.done():
+            if call.receive is not None and not call.is_keyed:  # see `_abandon`
+                self.give_back(call.receive, outcome)
+        else:
+            call.answer.set_result(reply)
 
     def give_back(self, receive: Receive, outcome: Outcome) -> None:
         """Give back messages that do not reach their consumer. The next one need not wait for the lease to end, and a

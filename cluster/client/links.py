@@ -36,6 +36,7 @@ from trimaran.cluster.network.wire import (
     report_decoder,
 )
 from trimaran.cluster.process import forever
+from trimaran.storage.levels import LEVEL_MAX
 
 NO_QUORUM_S = 0.3
 """Time without a majority after which waiting requests are answered with 503: well under a second after the silence
@@ -50,6 +51,8 @@ class Leader(NamedTuple):
     name: str
     term: int
     connection: Connection
+    level_max: int = LEVEL_MAX
+    """The highest level that the leader supports. It cannot decode an operation above that."""
 
 
 class Link:
@@ -91,6 +94,8 @@ class Links:
         """The cluster's identity, as this node's replica says."""
         self.members: list[MemberReport] = []
         self.leader: Leader | None = None
+        self.has_old_idempotency_keys = False
+        """Whether idempotency records from before a store migration may still exist."""
         self.own = Link()
         self._addresses = {node: own}
         self._links = {node: self.own}
@@ -144,7 +149,7 @@ class Links:
     def _choose_leader(self) -> None:
         """Follow the newest leader."""
         leaders = [
-            Leader(name, link.report.term, link.connection)
+            Leader(name, link.report.term, link.connection, link.report.level_max)
             for name, link in self._links.items()
             if link.report is not None and link.report.serving and link.connection is not None
         ]
@@ -206,6 +211,8 @@ class Links:
                 if name == self._node:
                     self.cluster = link.report.cluster
                     self.note_quorum(link.report.has_quorum)
+                reports = [each.report for each in self._links.values() if each.report is not None]
+                self.has_old_idempotency_keys = any(report.has_old_idempotency_keys for report in reports)
                 self._choose_leader()
                 self._follow()
 
@@ -217,7 +224,7 @@ class Links:
             await dial(connection, address, name, self._tls)
         except ConnectionError as error:
             return str(error)
-        hello = Hello(VERSION, self.cluster, 0, "gateway", self._node)
+        hello = Hello(VERSION, self.cluster, 0, "gateway", self._node, level_max=LEVEL_MAX)
         connection.send(HELLO, msgspec.json.encode(hello))
         try:
             await self._hear_out(name, connection, lost)

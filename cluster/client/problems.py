@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Literal
 import msgspec
 
 if TYPE_CHECKING:
-    from trimaran.cluster.client.status import NodeStatus, ShardStatus
+    from trimaran.cluster.client.status import NodeStatus, ShardStatus, Status
 
 BEHIND_ENTRIES = 10_000
 """Number of missing entries from which on a node is reported as behind: seconds of a busy cluster."""
@@ -88,7 +88,26 @@ def find_problems(nodes: list[NodeStatus], shard: ShardStatus) -> Iterator[Findi
     for disagreement in {node.scrub.disagreement: None for node in nodes if node.scrub is not None}:
         if disagreement is not None:
             what = f"The nodes' states differ: {disagreement}"
-            yield Finding("states-differ", "critical", what, "Look at the nodes' logs, and at their memory.")
+            remedy = "Keep one node's state, by default the leader's, and have the other nodes replace theirs with it."
+            yield Finding("states-differ", "critical", what, remedy, "trimaran cluster resync")
+
+
+def find_upgrade_notes(status: Status) -> Iterator[Finding]:
+    """Find whether the nodes run different releases, and whether an upgrade waits to be finished."""
+    releases: dict[str, list[str]] = {}
+    for node in status.nodes:
+        if node.release is not None:
+            releases.setdefault(node.release, []).append(node.name)
+    if len(releases) > 1:
+        listed = "; ".join(f"{release} on {', '.join(names)}" for release, names in sorted(releases.items()))
+        remedy = "This is normal during a rolling upgrade. Upgrade the remaining nodes, one at a time."
+        what = f"The nodes run different releases: {listed}"
+        yield Finding("releases-differ", "note", what, remedy, "trimaran cluster upgrade")
+    possible = min((node.level_max or 0 for node in status.nodes), default=0)
+    if possible > status.level:
+        what = f"The upgrade is not finished: the cluster is at level {status.level}, and all nodes support {possible}"
+        remedy = "Finish it to turn on the new rules and features. Until then, any node can go back."
+        yield Finding("upgrade-not-finished", "note", what, remedy, "trimaran cluster upgrade finish")
 
 
 def _silence(nodes: list[NodeStatus], shard: ShardStatus) -> Iterator[Finding]:

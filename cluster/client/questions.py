@@ -15,7 +15,7 @@ import msgspec
 from trimaran.cluster.audit import ChangeRecord
 from trimaran.cluster.client.errors import ALONE, NO_SHARD, ClusterError
 from trimaran.cluster.client.links import Leader, Links
-from trimaran.cluster.client.problems import Dates, Finding, Severity, find_problems
+from trimaran.cluster.client.problems import Dates, Finding, Severity, find_problems, find_upgrade_notes
 from trimaran.cluster.client.status import Status, read_status
 from trimaran.cluster.metrics import GatewayMetrics
 from trimaran.cluster.network.tls import Tls, Watched
@@ -28,6 +28,7 @@ from trimaran.cluster.network.wire import (
     AskDigest,
     AskLocalRead,
     AskMetrics,
+    AskResync,
     AskScrub,
     AuditAnswer,
     ChangeAnswer,
@@ -116,7 +117,9 @@ class Questions:
 
     def problems(self) -> list[Finding]:
         """Return what is wrong with the cluster, and with this node's certificates. No I/O."""
-        return self._dates.date(self._find_problems(read_status(self._node, self._links)))
+        status = read_status(self._node, self._links)
+        # These notes are not among the status's warnings: scripts wait for those to clear between two restarts.
+        return self._dates.date([*self._find_problems(status), *find_upgrade_notes(status)])
 
     def _find_problems(self, status: Status) -> list[Finding]:
         found = [*find_problems(status.nodes, status.shards[0])]
@@ -178,6 +181,17 @@ class Questions:
         if answer.trouble is not None:
             raise ClusterError("not_done", answer.trouble)
         return answer.asked_ms
+
+    async def resync(self, nodes: list[str], source: str, *, timeout_ms: int) -> None:
+        """Have each of `nodes` replace its state with that of `source`. Raises `ClusterError`."""
+        connections = [link.connection for name in nodes if (link := self._links.of(name)) and link.connection]
+        if len(connections) < len(nodes):
+            raise ClusterError("not_done", "a node is unreachable")
+        asks = [self._ask(lambda number: AskResync(number, source), timeout_ms, each) for each in connections]
+        try:
+            await asyncio.gather(*asks)
+        except ClusterError as error:
+            raise ClusterError("unknown", "a node did not confirm the resync in time") from error
 
     # --- this node's replica ------------------------------------------------------------------------------------------
 

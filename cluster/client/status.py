@@ -10,6 +10,7 @@ import msgspec
 from trimaran.cluster.client.errors import ALONE, NO_SHARD
 from trimaran.cluster.client.links import Links
 from trimaran.cluster.network.wire import MemberReport, ScrubReport
+from trimaran.storage.levels import LEVEL_MIN
 
 STALE_S = 1.5
 """A replica that has not reported for so long is not shown as reachable."""
@@ -21,7 +22,8 @@ class NodeStatus(msgspec.Struct, frozen=True):
     What the leader says: `held_index`, up to where the member holds the log, and
     `copy_percent`, how much of a copy it has, while it gets one. What the member itself last reported: `scrub`, and
     `trouble`: why it is not fit to serve, or to be sent messages; None if it is. Of one that cannot be reached,
-    `trouble` is why not, as far as this node knows.
+    `trouble` is why not, as far as this node knows. `release` is the version that it runs, and `level_max` the highest
+    level that this version supports; both are null while it is not connected.
     """
 
     name: str
@@ -32,6 +34,8 @@ class NodeStatus(msgspec.Struct, frozen=True):
     copy_percent: int | None = None
     scrub: ScrubReport | None = None
     trouble: str | None = None
+    release: str | None = None
+    level_max: int | None = None
 
 
 class ShardStatus(msgspec.Struct, frozen=True):
@@ -53,6 +57,7 @@ class Status(msgspec.Struct, frozen=True):
     """The cluster as this node knows it, without asking.
 
     `warnings`: what is wrong with the cluster, in the sentences of `cluster.client.problems`. `cluster`: its identity.
+    `level` selects the rules that all replicas apply; finishing an upgrade raises it.
     """
 
     node: str
@@ -60,13 +65,19 @@ class Status(msgspec.Struct, frozen=True):
     shards: list[ShardStatus]
     warnings: list[str] = []
     cluster: str = ""
+    level: int = LEVEL_MIN
+
+    def not_ready_for(self, level: int) -> list[str]:
+        """Return the members that are unreachable, or whose release does not support `level`."""
+        return [node.name for node in self.nodes if not node.reachable or (node.level_max or 0) < level]
 
 
 def read_status(node: str, links: Links) -> Status:
     """Return the status that `node` knows by the last reports of the replicas, without warnings."""
     now_s = time.monotonic()
     nodes = [_node_status(member, links, now_s) for member in sorted(links.members, key=lambda member: member.name)]
-    return Status(node, nodes, [_shard_status(links)], cluster=links.cluster)
+    levels = [link.report.level for each in nodes if (link := links.of(each.name)) and link.report]
+    return Status(node, nodes, [_shard_status(links)], cluster=links.cluster, level=max(levels, default=LEVEL_MIN))
 
 
 def _node_status(member: MemberReport, links: Links, now_s: float) -> NodeStatus:
@@ -82,6 +93,8 @@ def _node_status(member: MemberReport, links: Links, now_s: float) -> NodeStatus
         member.copy_percent,
         report.scrub if report is not None else None,
         trouble,
+        report.release if report is not None else None,
+        report.level_max if report is not None else None,
     )
 
 

@@ -39,7 +39,15 @@ from trimaran.storage.lookup import find_queue, spread
 from trimaran.storage.machine import Result
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.checks import cost_of
-from trimaran.storage.operations.entry import Forget, encode_entry, encode_item, encode_outcome, is_query
+from trimaran.storage.operations.entry import (
+    Forget,
+    Operation,
+    Outcome,
+    encode_entry,
+    encode_item,
+    encode_outcome,
+    is_query,
+)
 from trimaran.storage.operations.messages import MessageFate
 from trimaran.storage.operations.parties import PartyList
 from trimaran.storage.operations.publish import Publish
@@ -78,7 +86,10 @@ class Leadership:
         monotonic: Callable[[], float],
         metrics: ReplicaMetrics,
         tuning: Tuning,
+        check_level: Callable[[Operation], Outcome | None],
     ) -> None:
+        """`check_level` returns the outcome of a request that the cluster's level decides, or None."""
+        self._check_level = check_level
         self.term = engine.current_term
         self._engine, self._store, self._clock = engine, store, clock
         self._outbox, self._disk_space = outbox, disk_space
@@ -192,6 +203,9 @@ class Leadership:
             if chosen and (bytes_left < len(request.raw) or cost_left < cost):
                 break
             del self._pending[request.session, request.seq]
+            if (decided := self._check_level(request.operation)) is not None:
+                self._outbox.reply(request, decided)
+                continue
             if request.is_damaged:
                 self._outbox.reply(request, Refused(refusals.DAMAGED))
                 continue
@@ -296,7 +310,9 @@ class Leadership:
     def _answer(self, request: Request) -> bool:
         """Answer from what is applied. False: what is to be answered is not known yet."""
         receive, operation = request.receive, request.operation
-        if isinstance(operation, PreviewPublish | PreviewRedrive):
+        if (decided := self._check_level(operation)) is not None:
+            self._outbox.reply(request, decided)
+        elif isinstance(operation, PreviewPublish | PreviewRedrive):
             line = f"look {operation.topic if isinstance(operation, PreviewPublish) else operation.queue}"
             self._matching.add(line, self._look(request, operation), (request.session, request.seq))
         elif receive is None:

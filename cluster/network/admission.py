@@ -18,6 +18,7 @@ from typing import NamedTuple
 
 from trimaran.cluster.network.wire import VERSION, Hello
 from trimaran.cluster.raft.membership import Membership
+from trimaran.storage.levels import LEVEL_MAX, LEVEL_MIN
 
 
 class Refusal(NamedTuple):
@@ -33,6 +34,7 @@ class Here(NamedTuple):
     membership: in force. removed: names whose removal is committed. configured: the nodes in the configuration.
     is_led: it knows of a leader, so that its membership is that of the cluster, or will be in a moment.
     clusters: of those in the configuration that have said hello and are not blank.
+    level: the level that it has applied. level_max: the highest that it supports.
     """
 
     node: str
@@ -43,6 +45,8 @@ class Here(NamedTuple):
     configured: Collection[str]
     is_led: bool = False
     clusters: Collection[str] = ()
+    level: int = LEVEL_MIN
+    level_max: int = LEVEL_MAX
 
 
 def refuse(hello: Hello, here: Here) -> Refusal | None:
@@ -52,6 +56,10 @@ def refuse(hello: Hello, here: Here) -> Refusal | None:
             f"{here.node} and {hello.name} are of different releases (protocol {VERSION} and {hello.version}): stop "
             "all nodes, and start them with the same release"
         )
+    if hello.level_max < here.level:
+        return _too_old(hello.name, hello.level_max, here.level)
+    if here.level_max < hello.level:
+        return _too_old(here.node, here.level_max, hello.level)
     if hello.role not in ("replica", "gateway"):
         return Refusal(f"the role {hello.role!r} is unknown")
     if hello.shard != here.shard:
@@ -75,6 +83,13 @@ def refuse(hello: Hello, here: Here) -> Refusal | None:
     if here.is_led and hello.name not in here.membership.members:
         return Refusal(f"{hello.name} is not a member of this cluster")
     return None
+
+
+def _too_old(name: str, level_max: int, level: int) -> Refusal:
+    return Refusal(
+        f"the cluster is at level {level}, and the release of {name} supports levels up to {level_max}: install the "
+        f"release of the other nodes on {name}"
+    )
 
 
 def _refuse_blank(hello: Hello, here: Here) -> Refusal | None:

@@ -52,14 +52,14 @@ class Peers:
         *,
         welcome: Callable[[Hello], str],
         removed: Callable[[str], None],
-        connected: Callable[[str, bool], None],
+        connected: Callable[[Hello], None],
         disconnected: Callable[[str], None],
         tls: Tls | None = None,
     ) -> None:
         """Begin without any.
 
         hello() returns what this replica says of itself. welcome(hello) returns why a replica that answers is refused,
-        or "". removed(words) is called when a member says that this replica was removed; connected(name, born) and
+        or "". removed(words) is called when a member says that this replica was removed; connected(hello) and
         disconnected(name) when a replica can be sent to, and when it cannot any more.
         """
         self._hello, self._welcome, self._removed = hello, welcome, removed
@@ -122,6 +122,12 @@ class Peers:
         if node in self._dialled:
             self._dialled[node].close()
 
+    def close_below(self, level: int) -> None:
+        """Close the connections to replicas that do not support `level`."""
+        for connection in [*self._dialled.values(), *self._inbound.values()]:
+            if connection.peer is not None and connection.peer.level_max < level:
+                connection.close()
+
     def announce(self, hello: Hello) -> None:
         """Tell all others that this replica belongs to a cluster now, and leave those of another one."""
         for connection in [*self._dialled.values(), *self._inbound.values()]:
@@ -155,9 +161,9 @@ class Peers:
         peer = connection.peer if connection is not None else None
         return peer is not None and peer.data != hello.data and self.reachable(hello.name)
 
-    def present(self) -> list[tuple[str, bool]]:
-        """The replicas this one can send to now, and whether each is born."""
-        return [(name, connection.peer.born) for name, connection in self._dialled.items() if connection.peer]
+    def present(self) -> list[Hello]:
+        """The hellos of the replicas that this one can send to now."""
+        return [connection.peer for connection in self._dialled.values() if connection.peer]
 
     def data(self) -> dict[str, str]:
         """Which data each of the replicas speaks for that this one can send to now."""
@@ -241,7 +247,7 @@ class Peers:
             return cause
         self._dialled[name], self._used[name] = connection, address
         _log.info("replica connected", peer=name)
-        self._connected(name, connection.peer.born)
+        self._connected(connection.peer)
         try:
             await lost.wait()
         finally:

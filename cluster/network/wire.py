@@ -23,11 +23,15 @@ import msgspec
 from trimaran.cluster.audit import ChangeRecord
 from trimaran.cluster.metrics import GatewayMetrics, ShardMetrics
 from trimaran.cluster.network.tls import certified_name, why
+from trimaran.storage.levels import LEVEL_MIN
 from trimaran.storage.limits import OPERATION_BYTES_MAX
 from trimaran.storage.operations.entry import Outcome, Query
 
 VERSION = 7
-"""Raised with whatever replicas say to each other, and with the rules: by different ones their states would differ."""
+"""The version in a hello. It never changes: releases differ by their levels (`storage.levels`). Hellos, reports and
+Raft messages may gain trailing fields with defaults at any time; any other change needs a new level."""
+FIRST_RELEASE = "0.1.0"
+"""The release of a peer that does not name its own."""
 FRAME_BYTES_MAX = 2 * OPERATION_BYTES_MAX
 """A frame carries at least one whole operation, and may be filled up with others to twice that."""
 HELLO_BYTES_MAX = 4096
@@ -46,6 +50,9 @@ class Hello(msgspec.Struct, frozen=True, tag="trimaran"):
 
     A replica also says whether it is born (`cluster.raft.trust`) and whether it is blank (`cluster.network.admission`),
     where the others reach it, and which data it speaks for: a number made with its data directory.
+
+    level: the level that a replica has applied. level_max: the highest level that the sender supports. migrated_index:
+    the entry at which a replica's state was migrated (`cluster.replica.migration`), if it was.
     """
 
     version: int
@@ -57,6 +64,9 @@ class Hello(msgspec.Struct, frozen=True, tag="trimaran"):
     blank: bool = False
     address: str = ""
     data: str = ""
+    level: int = LEVEL_MIN
+    level_max: int = LEVEL_MIN
+    migrated_index: int | None = None
 
 
 class MemberReport(msgspec.Struct, array_like=True, frozen=True):
@@ -94,6 +104,8 @@ class Report(msgspec.Struct, array_like=True, frozen=True):
     `members_version` counts how often that has changed. is_removed: this replica is none, and never will be again.
     access_index: the log entry that last made or revoked an access key, as far as this replica has applied.
     shortage: why this replica, though fit to serve, should not be sent messages, or None.
+    level: the level that it has applied; level_max: the highest that its `release` supports.
+    has_old_idempotency_keys: idempotency records from before a store migration may still exist.
     """
 
     node: str
@@ -111,6 +123,10 @@ class Report(msgspec.Struct, array_like=True, frozen=True):
     scrub: ScrubReport = ScrubReport()
     access_index: int = 0
     shortage: str | None = None
+    release: str = FIRST_RELEASE
+    level: int = LEVEL_MIN
+    level_max: int = LEVEL_MIN
+    has_old_idempotency_keys: bool = False
 
 
 class AskDigest(msgspec.Struct, array_like=True, frozen=True, tag=1):
@@ -213,8 +229,26 @@ class AuditAnswer(msgspec.Struct, array_like=True, frozen=True, tag=6):
     records: list[ChangeRecord]
 
 
-Ask = AskDigest | AskLocalRead | AskChange | AskScrub | AskMetrics | AskAudit
-Answer = DigestAnswer | LocalReadAnswer | ChangeAnswer | ScrubAnswer | MetricsAnswer | AuditAnswer
+class AskResync(msgspec.Struct, array_like=True, frozen=True, tag=7):
+    """A gateway asks this replica to replace its state with a snapshot from `source`. → `ResyncAnswer`.
+
+    Only for a replica whose `level_max` is at least `RESYNC_LEVEL`; the cluster's level does not matter.
+    """
+
+    number: int
+    source: str
+
+
+class ResyncAnswer(msgspec.Struct, array_like=True, frozen=True, tag=7):
+    """Confirms that the replica has stopped serving from its state, and will replace it."""
+
+    number: int
+
+
+RESYNC_LEVEL = 8
+
+Ask = AskDigest | AskLocalRead | AskChange | AskScrub | AskMetrics | AskAudit | AskResync
+Answer = DigestAnswer | LocalReadAnswer | ChangeAnswer | ScrubAnswer | MetricsAnswer | AuditAnswer | ResyncAnswer
 ask_decoder: msgspec.msgpack.Decoder[Ask] = msgspec.msgpack.Decoder(Ask)
 answer_decoder: msgspec.msgpack.Decoder[Answer] = msgspec.msgpack.Decoder(Answer)
 hello_decoder = msgspec.json.Decoder(Hello)

@@ -189,6 +189,11 @@ class Engine(LeaderRole):
         """The reason why this replica cannot get what the leader's log does not hold any more, or None."""
         return self._taking.trouble
 
+    @property
+    def needs_snapshot(self) -> bool:
+        """Whether this replica is behind the start of the leader's log, and is fetching a snapshot."""
+        return self._taking.is_active
+
     def next_wakeup(self) -> float:
         """Monotonic time in seconds at which `tick` must run even if nothing arrives."""
         if self.commit_index > self.applied_index or self.can_commit() or self._handover.is_new:

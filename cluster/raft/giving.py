@@ -16,7 +16,8 @@ from typing import NamedTuple
 from trimaran.cluster.raft.messages import Ask, BodiesHead, Message, Piece, StateHead
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.storage.base.protocols import BodiesRead, Copy, CopyError, Store
-from trimaran.storage.database.migrations import FORMAT
+from trimaran.storage.database.migrations import format_of
+from trimaran.storage.levels import read_level
 
 ALIVE_S = 1.0
 """Pause between two signs of life while something is prepared."""
@@ -45,6 +46,8 @@ class _Taker:
     is_near: bool = False
     """Whether it had everything a moment ago."""
     copy: Copy | None = None
+    format: int = 0
+    """The store's format when the copy began. The copy may be of an earlier checkpoint, so its own is no higher."""
 
     def drop_copy(self) -> None:
         if self.copy is not None:
@@ -162,7 +165,7 @@ class Giving:
                 self._store.save()  # or it may be long before anything changes
                 return None
             taker.drop_readings()
-            taker.copy = self._store.start_copy()
+            taker.copy, taker.format = self._store.start_copy(), format_of(read_level(self._store))
         if not taker.copy.ready:
             return None
         index, index_term = taker.copy.applied
@@ -172,4 +175,4 @@ class Giving:
         if ask.offset and index != ask.after:  # it had a part of another copy, which is gone
             taker.asked = ask = Ask(ask.term, ask.number, ask.of_state, index, 0, ask.size)
             taker.given = 0
-        return StateHead(taker.copy.size, index, index_term, FORMAT), taker.copy.read
+        return StateHead(taker.copy.size, index, index_term, taker.format), taker.copy.read

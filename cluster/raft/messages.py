@@ -235,7 +235,7 @@ class Digest(msgspec.Struct, array_like=True, frozen=True, tag=20):
     """Tells the digest of the span of the sender's state that the mark at `index` asks for, in the pass `pass_ms`
     (`cluster.replica.scrub`).
 
-    `format` is that of its store: states of different formats are not compared.
+    `format` is that of its store. A replica ignores the digest of a format that it does not know.
     """
 
     urgent: ClassVar[bool] = True

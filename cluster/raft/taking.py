@@ -30,7 +30,7 @@ from trimaran.cluster.raft.messages import Ask, BodiesHead, Message, Piece, Stat
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.raft.window import MEASURED_BYTES_MIN, Window
 from trimaran.storage.base.protocols import Bodies, CopyError, Install, Store
-from trimaran.storage.database.migrations import FORMAT
+from trimaran.storage.database.migrations import FORMAT_MAX
 
 RETRY_S = (5.0, 600.0)
 """Pause after something could not be had, from the first time to the last: each is twice the one before."""
@@ -108,6 +108,11 @@ class Taking:
     def trouble(self) -> str | None:
         """The reason why what is lacking cannot be had, or None."""
         return self._patience.trouble
+
+    @property
+    def is_active(self) -> bool:
+        """Whether the leader has said that this replica needs a snapshot, and the log has not continued since."""
+        return bool(self._givers)
 
     @property
     def is_checking(self) -> bool:
@@ -268,10 +273,10 @@ class Taking:
             if piece.offset:
                 self._asked = None
                 return
-            if head.format > FORMAT:
+            if head.format > FORMAT_MAX:
                 raise ValueError(
-                    f"the state of {self._giver} has format {head.format}, this release knows formats up to {FORMAT}: "
-                    "run the same release on this node, too"
+                    f"the state of {self._giver} has format {head.format}, this release knows formats up to "
+                    f"{FORMAT_MAX}: run the same release on this node, too"
                 )
             assert self._install is not None
             self._install.begin_state(head.size)

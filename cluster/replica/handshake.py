@@ -18,7 +18,8 @@ from trimaran.cluster.network.sockets import REDIAL_S
 from trimaran.cluster.network.wire import HELLO_TIMEOUT_S, VERSION, Connection, Hello
 from trimaran.cluster.raft.engine import Engine
 from trimaran.cluster.replica.identity import founded
-from trimaran.cluster.replica.repair import Absent
+from trimaran.cluster.replica.repair import Absent, Patient
+from trimaran.cluster.replica.replica import Replica
 
 _log = structlog.get_logger()
 
@@ -26,7 +27,7 @@ _log = structlog.get_logger()
 class Reception:
     """Says hello for one replica, and judges the hellos of others.
 
-    The replica's engine and connections are made later than this, and may be replaced. So they are asked for each time.
+    The replica and its connections are made later than this, and may be replaced. So they are asked for each time.
     """
 
     def __init__(
@@ -35,12 +36,11 @@ class Reception:
         shard: int,
         configured: Mapping[str, str],
         *,
-        engine: Callable[[], Engine | Absent],
-        is_led: Callable[[], bool],
+        replica: Callable[[], Replica | Patient],
         peers: Callable[[], Peers],
     ) -> None:
         self._node, self._shard, self._configured = node, shard, configured
-        self._engine, self._is_led, self._peers = engine, is_led, peers
+        self._replica, self._peers = replica, peers
         self._met: dict[str, Hello] = {}
         """The last hello of each replica, on the connection on which it sends."""
         self._refuted: dict[str, tuple[str, Refusal]] = {}
@@ -48,9 +48,13 @@ class Reception:
         self._strangers: dict[str, tuple[float, str]] = {}
         """Time and reason of the last refusal of each configured replica that is refused."""
 
+    def _engine(self) -> Engine | Absent:
+        return self._replica().engine
+
     def hello(self) -> Hello:
         """Return this replica's hello."""
-        engine = self._engine()
+        replica = self._replica()
+        engine, report = replica.engine, replica.report()
         return Hello(
             VERSION,
             engine.membership.cluster,
@@ -61,6 +65,9 @@ class Reception:
             engine.is_blank,
             self._configured[self._node],
             engine.data,
+            report.level,
+            report.level_max,
+            replica.migrated_index,
         )
 
     # --- others -------------------------------------------------------------------------------------------------------
@@ -110,7 +117,7 @@ class Reception:
         return refusal
 
     def _admit(self, hello: Hello) -> Refusal | None:
-        engine = self._engine()
+        engine, report = self._engine(), self._replica().report()
         applied = engine.memberships.applied
         removed = applied.removed if applied is not None else ()
         configured = [self._met[name] for name in self._configured.keys() & self._met.keys()]
@@ -121,8 +128,10 @@ class Reception:
             engine.membership,
             removed,
             self._configured,
-            self._is_led(),
+            report.leader is not None,
             {met.cluster for met in configured if not met.blank},
+            report.level,
+            report.level_max,
         )
         refusal = refuse(hello, here)
         if refusal is None:

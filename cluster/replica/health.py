@@ -74,10 +74,15 @@ class Health:
         """Monotonic time in seconds at which the others are asked again."""
         return self._repair.next_s if self._repair is not None else inf
 
+    def damaged(self, cause: str) -> None:
+        """Stop serving and begin a repair, unless one is in progress."""
+        if self._repair is None:
+            self._begin_repair(cause)
+
     def after_tick(self, now_s: float, damage: str | None) -> None:
         """Ask to be spared, and hand over, if the store is damaged. `damage`: what the scrub has found, or None."""
-        if self._repair is None and damage is not None:
-            self._begin_repair(damage)
+        if damage is not None:
+            self.damaged(damage)
         if self._repair is None:
             return
         self._repair.step(now_s)

@@ -177,10 +177,13 @@ class Lifecycle:
             return note
         elif entries:
             entries |= note.entries
-        self._note, self._cure = Note(cause, entries), None
-        if not self._write_note(self._note):
+        return self._set_note(Note(cause, entries))
+
+    def _set_note(self, note: Note) -> Note:
+        self._note, self._cure = note, None
+        if not self._write_note(note):
             _log.error("the disk is too full to note the damage", remedy="make room: a repair needs some")
-        return self._note
+        return note
 
     def _write_note(self, note: Note) -> bool:
         """Returns False on a full disk. That ends nothing: after a restart the damage is found again."""
@@ -252,6 +255,8 @@ class Lifecycle:
     def _look_after(self, replica: Replica) -> None:
         if replica.scrub.damage is not None:
             self._notice(replica.scrub.damage, replica.scrub.damaged_entries)
+        elif replica.ailing is not None and self._note is None:
+            self._diverge(replica.ailing)
         is_lost = replica.engine.is_lost
         if is_lost and not self._was_lost:
             self._was_lost = True
@@ -335,7 +340,7 @@ class Lifecycle:
             if note.entries:
                 self._cure = Mending(self.store, note.entries, self._post)
             elif now_s >= self._renews_from_s and isinstance(replica, Patient):
-                self._cure = Renewal(self.store, self._renewals, self._post, now_s)
+                self._cure = Renewal(self.store, self._renewals, self._post, now_s, note)
             elif now_s >= self._renews_from_s and isinstance(replica, Replica) and replica.may_pause:
                 self.replica = self._open(DamageError(note.cause))
                 return True
@@ -343,7 +348,10 @@ class Lifecycle:
         is_cured = cure is not None and cure.step(replica.reached, now_s)
         if isinstance(cure, Renewal) and (is_cured or cure.has_failed):
             self._renewals, self._renews_from_s = self._renewals + 1, now_s + RENEWAL_REST_S
-        if is_cured:
+        if is_cured and isinstance(cure, Renewal) and cure.missing_entries:
+            self._set_note(Note("the new state needs message bodies that this replica lacks", cure.missing_entries))
+            self.replica = self._open()
+        elif is_cured:
             self._recover(note)
         elif isinstance(cure, Renewal) and cure.has_failed:
             self.replica = self._open()
@@ -371,6 +379,22 @@ class Lifecycle:
         self._close()
         set_aside(self._directory, keeps_log)
         self.replica = self._open()
+
+    def resync(self, source: str) -> None:
+        """Stop serving, and replace the state with a snapshot from `source`, as the operator has asked."""
+        if source == self._name or (self._note is not None and self._note.source == source):
+            return
+        cause = f"the operator has chosen the state of {source}"
+        self._diverge(cause, source)
+        if isinstance(self.replica, Replica):
+            self.replica.damaged(cause)
+
+    def _diverge(self, cause: str, source: str = "") -> None:
+        """Note that the state is not the one that was chosen for the cluster."""
+        self.tally.damages += self._note is None
+        _log.warning("the state will be replaced with a snapshot", cause=cause)
+        self._set_note(Note(cause, is_diverged=True, source=source))
+        self._renews_from_s = -inf
 
     def suspect(self, error: DamageError | BadChecksumError) -> None:
         """Have the next tick deal with damage that was met between ticks."""

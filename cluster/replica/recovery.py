@@ -33,7 +33,7 @@ from trimaran.cluster.raft.journal import Journal
 from trimaran.cluster.raft.membership import Membership, Memberships, configured, encode_membership
 from trimaran.cluster.raft.trust import is_trusted, vouch
 from trimaran.cluster.replica.identity import Identity, read, store_name
-from trimaran.cluster.replica.repair import read_members, read_note, write_members
+from trimaran.cluster.replica.repair import read_members, read_note, remove_note, write_members
 from trimaran.storage.base.disk import STORE
 from trimaran.storage.base.protocols import Store
 from trimaran.storage.database.disk_store import DiskStore
@@ -140,6 +140,9 @@ class Survivor(NamedTuple):
         for shard in self.shards:
             alone = recover(shard.store, self.founders, self.identity.node, address, cluster)
             write_members(shard.directory, alone)
+            note = read_note(shard.directory)
+            if note is not None and note.is_diverged:
+                remove_note(shard.directory)  # the state is intact, and the one that was to replace it is gone
         return alone
 
 

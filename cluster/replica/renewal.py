@@ -3,6 +3,9 @@
 It asks as a follower does that fell behind (`cluster.raft.taking`), so it gets only the bodies of entries that it has
 not applied, and the same checks hold. Term, vote and entries stay: it forgets nothing that it has promised. No replica
 runs on the store meanwhile, for it would drop bodies that the coming state needs.
+
+If the two states had diverged, the new one may need bodies that this replica dropped earlier. The state is installed
+all the same, and these entries are then repaired like damaged ones (`cluster.replica.mending`).
 """
 
 from __future__ import annotations
@@ -13,7 +16,8 @@ from math import inf
 from trimaran.cluster.raft.messages import Message, Piece
 from trimaran.cluster.raft.taking import Taking
 from trimaran.cluster.raft.tuning import Tuning
-from trimaran.storage.base.protocols import Store
+from trimaran.cluster.replica.repair import Note
+from trimaran.storage.database.disk_store import DiskStore
 
 SILENCE_S = 60.0
 """Time in which a giver must have made its copy. One that is behind this replica may never have a state for it."""
@@ -28,9 +32,14 @@ SETTLE_S = 0.5
 class Renewal:
     """Takes a state for one open store, which must be opened again afterwards."""
 
-    def __init__(self, store: Store, turn: int, post: Callable[[str, Message], None], now_s: float) -> None:
-        """`turn`: the number of earlier tries, so that each begins with another giver."""
-        self._store, self._turn, self._post = store, turn, post
+    def __init__(
+        self, store: DiskStore, turn: int, post: Callable[[str, Message], None], now_s: float, note: Note
+    ) -> None:
+        """`turn`: the number of earlier tries, so that each begins with another replica. `note` has the damage."""
+        self._store, self._turn, self._post, self._source = store, turn, post, note.source
+        self._install = store.start_install() if note.is_diverged else None
+        if self._install is not None:
+            self._install.allows_missing_bodies = True
         self._reached: set[str] = set()
         self._since_s: dict[str, float] = {}
         self._taking = Taking(store, Tuning(), post, self._reached)
@@ -42,6 +51,11 @@ class Renewal:
         """Monotonic time at which there is something to do, even if nothing arrives."""
         return self._taking.next_s
 
+    @property
+    def missing_entries(self) -> frozenset[int]:
+        """The log entries with bodies that the installed state needs and this replica lacks."""
+        return frozenset() if self._install is None else self._install.missing_entries
+
     def take(self, node: str, message: Message, now_s: float) -> None:
         """Take an answer."""
         if type(message) is Piece:
@@ -51,6 +65,8 @@ class Renewal:
 
     def step(self, reached: Set[str], now_s: float) -> bool:
         """Ask for the next piece, if it is time. Returns whether the store has its new state."""
+        if self._source:
+            reached = reached & {self._source}
         self._since_s = {node: self._since_s.get(node, now_s) for node in reached}
         taking, givers = self._taking, sorted(node for node in reached if now_s - self._since_s[node] >= SETTLE_S)
         for node in self._reached - reached:

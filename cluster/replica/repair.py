@@ -45,6 +45,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from trimaran import __version__
 from trimaran.cluster.metrics import PeerMetrics, ProcessMetrics, ReplicaMetrics, ShardMetrics
 from trimaran.cluster.network.wire import AskChange, MemberReport, Report
 from trimaran.cluster.raft.membership import Membership
@@ -52,6 +53,7 @@ from trimaran.cluster.raft.messages import Ailing, Message, Spared
 from trimaran.cluster.replica.scrub import Tally
 from trimaran.storage.base.disk import sync_directory
 from trimaran.storage.base.files import write_whole
+from trimaran.storage.levels import LEVEL_MAX
 
 ROUND_S = 1.0
 """How often an ailing replica asks: answers of an earlier round count for nothing."""
@@ -72,6 +74,10 @@ class Note(msgspec.Struct, frozen=True):
     cause: str
     entries: frozenset[int] = frozenset()
     """The damaged log entries, if nothing else is known to be damaged."""
+    is_diverged: bool = False
+    """Whether the state is intact, and only differs from the one that was chosen for the cluster."""
+    source: str = ""
+    """The only replica whose state may replace this one, if the operator has named one."""
 
 
 def read_note(directory: Path) -> Note | None:
@@ -176,6 +182,7 @@ class Patient:
     """Stands in for a replica whose store cannot be used. It has the replica's methods, and only asks to be spared."""
 
     has_work = False
+    migrated_index = None
 
     def __init__(
         self,
@@ -220,7 +227,7 @@ class Patient:
                 self.engine.learn(theirs)
             self._repair.heard(node, message)
 
-    def connected(self, node: str, born: bool) -> None:
+    def connected(self, node: str, born: bool, level_max: int = LEVEL_MAX, migrated_index: int | None = None) -> None:
         """Note that another replica can be asked."""
         self.reached.add(node)
 
@@ -266,7 +273,8 @@ class Patient:
         trouble = f"this replica's store cannot be used, and waits for the others to repair it: {self._cause}"
         scrub = self._tally.report(None, {self.name: self._cause})
         cluster = self.engine.membership.cluster
-        return Report(self.name, None, 0, 0, 0, False, True, trouble, cluster, scrub=scrub)
+        report = Report(self.name, None, 0, 0, 0, False, True, trouble, cluster, scrub=scrub)
+        return msgspec.structs.replace(report, release=__version__, level_max=LEVEL_MAX)
 
     def next_wakeup(self) -> float:
         """Monotonic time in seconds at which `tick` must run."""

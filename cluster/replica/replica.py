@@ -19,6 +19,7 @@ import random
 from collections.abc import Callable, Container, Iterable, Mapping, Set
 from math import inf
 
+from trimaran import __version__
 from trimaran.cluster.leader.disk_space import DiskSpace
 from trimaran.cluster.leader.dispatcher import Request
 from trimaran.cluster.leader.leadership import Leadership
@@ -30,13 +31,17 @@ from trimaran.cluster.raft.engine import Engine
 from trimaran.cluster.raft.messages import Ailing, Append, Digest, Message, Spared
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.replica.health import Health
+from trimaran.cluster.replica.levels import Levels
+from trimaran.cluster.replica.migration import MigrationAgreement
+from trimaran.cluster.replica.readiness import not_ready_reason
 from trimaran.cluster.replica.repair import REPLICA_DAMAGED
 from trimaran.cluster.replica.scrub import Scrub, ScrubSettings, Tally
 from trimaran.cluster.replica.staleness import Staleness
 from trimaran.storage import machine
 from trimaran.storage.base.protocols import Store
+from trimaran.storage.levels import LEVEL_MAX
 from trimaran.storage.operations.checks import is_intact
-from trimaran.storage.operations.entry import ENTRY_HEADER, decode_items
+from trimaran.storage.operations.entry import ENTRY_HEADER, decode_items, encode_entry, encode_item
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.queries.access_keys import access_changed_index
 from trimaran.storage.queries.answer import answer
@@ -72,11 +77,13 @@ class Replica:
         tally: Tally | None = None,
         ailing: str | None = None,
         metrics: ReplicaMetrics | None = None,
+        level_max: int = LEVEL_MAX,
+        auto_finish_upgrade: bool = False,
     ) -> None:
         """Build a replica on an open store.
 
         ailing: what is known to be wrong with the store (`cluster.replica.repair`). tally, metrics: counters of this
-        process, which outlive a replica.
+        process, which outlive a replica. level_max, auto_finish_upgrade: see `cluster.replica.levels`.
         """
         self.name, self.metrics = name, metrics or ReplicaMetrics()
         self._store, self._monotonic, self._wall_ms, self._tuning = store, monotonic, wall_ms, tuning
@@ -110,6 +117,10 @@ class Replica:
             marked=lambda index, payload: self.scrub.marked(index, payload),
             doubted=self._doubt,
         )
+        self._levels = Levels(store, self.engine, self._connected, level_max=level_max, auto_finish=auto_finish_upgrade)
+        self._migration = MigrationAgreement(store, self.engine, self._connected)
+        self._upgrade_entry = (0, 0)
+        """Term and index of the last entry that this replica proposed to raise the level or to adopt a migration."""
         self._health = Health(name, self.engine, post=post, connected=self._connected, cause=ailing)
         self.scrub = Scrub(
             name,
@@ -125,11 +136,13 @@ class Replica:
 
     # --- what arrives -------------------------------------------------------------------------------------------------
 
-    def connected(self, node: str, born: bool) -> None:
-        """Begin to speak with another replica in the next tick: there is a new connection to it."""
+    def connected(self, node: str, born: bool, level_max: int = LEVEL_MAX, migrated_index: int | None = None) -> None:
+        """Begin to speak with another replica in the next tick. The arguments are from its hello."""
 
         def gain() -> None:
             self._connected.add(node)
+            self._levels.announced(node, level_max)
+            self._migration.announced(node, migrated_index)
             self.engine.connected(node, born)
             self.scrub.connected(node)
 
@@ -150,6 +163,10 @@ class Replica:
     def retire(self) -> None:
         """Remember that this replica was removed: a member says so."""
         self.engine.retire()
+
+    def damaged(self, cause: str) -> None:
+        """Stop serving from this state, and ask the others for a repair."""
+        self._health.damaged(cause)
 
     def receive_now(self, node: str, message: Message) -> bool:
         """Take a message of another replica at once, between two ticks, if it needs none (`Engine.receive_now`).
@@ -221,8 +238,9 @@ class Replica:
 
     def read_local(self, question: AskLocalRead) -> LocalReadAnswer:
         """Answer a query from what is applied here, whether this replica leads or not: cheap, and perhaps stale."""
-        if self._health.cause is not None:
-            return LocalReadAnswer(question.number, Refused(REPLICA_DAMAGED), b"", 0, None)
+        refusal = Refused(REPLICA_DAMAGED) if self._health.cause is not None else self._levels.check(question.query)
+        if refusal is not None:
+            return LocalReadAnswer(question.number, refusal, b"", 0, None)
         outcome, block = answer(self._store, question.query)
         since_s = self._staleness.since_s
         staleness_ms = None if since_s == -inf else max(0, round(1000 * (self._monotonic() - since_s)))
@@ -258,6 +276,8 @@ class Replica:
             self._steer(now_s)
         self._read_inbox()
         engine.tick()
+        if (damage := self._migration.damage) is not None:
+            self._health.damaged(damage)
         is_fit, leadership = not self._health.is_unfit, self._led()
         if leadership is not None and is_fit:
             self._lead(leadership, now_s)
@@ -293,7 +313,7 @@ class Replica:
             self._commit()
             return due_s
         # A leader without room hands over before it refuses anything, and that takes a whole tick.
-        if not (self._is_serving and leadership.only_flows and self._disk_space.is_here):
+        if self._holds_requests or not (self._is_serving and leadership.only_flows and self._disk_space.is_here):
             return now_s
         self._store.begin()
         engine.commit()
@@ -316,6 +336,11 @@ class Replica:
     def _is_serving(self) -> bool:
         """Whether this leader may stamp and propose entries."""
         return self.clock.anchored and self.engine.may_propose and self.engine.confirmed_since() > -inf
+
+    @property
+    def _holds_requests(self) -> bool:
+        """Whether a leader must first log the level of a new cluster, or the decision after a migration."""
+        return self._levels.holds_requests or self._migration.is_undecided
 
     def _read_inbox(self) -> None:
         inbox, self._inbox, self._appends = self._inbox, [], 0
@@ -348,12 +373,17 @@ class Replica:
                     monotonic=self._monotonic,
                     metrics=self.metrics,
                     tuning=self._tuning,
+                    check_level=self._levels.check,
                 )
         return self._leadership
 
     def _lead(self, leadership: Leadership, now_s: float) -> None:
         if not self.clock.anchored:
             self._steer(now_s)
+        if self._is_serving:
+            self._propose_upgrade(now_s)
+        if self._holds_requests:
+            return
         leadership.make_way(now_s)
         leadership.review_duties()
         if self._is_serving:
@@ -364,18 +394,32 @@ class Replica:
         leadership.answer_reads()
         self._outbox.tell(leadership.changes.advance())
 
+    def _propose_upgrade(self, now_s: float) -> None:
+        """Propose a raise of the level, or the decision after a migration, if one is due and none is in flight."""
+        engine = self.engine
+        if not engine.has_applied_own_term or (engine.current_term, engine.applied_index) < self._upgrade_entry:
+            return
+        operation = self._migration.due(now_s) if self._migration.is_undecided else self._levels.due()
+        if operation is not None:
+            index = engine.propose(encode_entry(self.clock.now_ms(), [encode_item(0, 0, operation)]))
+            self._upgrade_entry = (engine.current_term, index)
+
     def _update_staleness(self) -> None:
         """Note how complete the state is by now. A leader knows from its majority what is committed."""
         engine = self.engine
         if engine.is_leader:
             self._staleness.committed(engine.commit_index, engine.confirmed_since())
         if engine.has_applied_own_term:
-            self._staleness.applied(engine.applied_index)
+            self._staleness.applied(engine.applied_index, self._monotonic())
 
     def _apply(self, index: int, term: int, payload: bytes) -> None:
         if len(payload) < ENTRY_HEADER.size:
             raise ValueError(f"entry {index} is too short to be one")
         result = machine.apply(self._store, index, payload)
+        self._levels.is_founding = False
+        if result.is_upgrade:
+            self._levels.reload()
+            self._migration.reload()
         if self._leadership is not None:
             self._leadership.applied(index, term, result)
 
@@ -410,6 +454,11 @@ class Replica:
         return self.engine.born
 
     @property
+    def migrated_index(self) -> int | None:
+        """The entry at which this replica's state was migrated from store format 2, if it was."""
+        return self._migration.applied_index
+
+    @property
     def ailing(self) -> str | None:
         """The damage of this replica's store, or None."""
         return self._health.cause
@@ -433,35 +482,15 @@ class Replica:
         """Return the report for gateways. It does not read the store, where damage may be met."""
         engine, health, room = self.engine, self._health, self._disk_space
         serving = engine.is_leader and not health.is_unfit and engine.confirmed_since() > -inf and self.clock.anchored
-        trouble = None
-        if engine.is_removed:
-            trouble = f"{self.name} was removed from the cluster: stop it"
-        elif health.cause is not None:
-            trouble = f"this replica is damaged, and waits for the others to repair it: {health.cause}"
-        elif engine.leader is not None and engine.taking_trouble is not None:
-            trouble = engine.taking_trouble
-        elif engine.is_lost:
-            trouble = "this replica was damaged, and gets everything anew from the others"
-        elif engine.leader is None and not engine.is_trusted and engine.elders:
-            trouble = (
-                f"{self.name} is empty, and waits for a leader of the cluster of {', '.join(engine.elders)}: start "
-                "more of its nodes, or, if its data are of an earlier life, stop all and empty its data directory"
-            )
-        elif engine.leader is None:
-            trouble = "no leader is known"
-        elif not engine.is_trusted:  # whoever stops another node now would leave the cluster without a majority
-            trouble = "this replica began empty, and its word does not count before the leader welcomes it"
-        elif engine.commit_index - engine.applied_index > 1000:
-            trouble = "this replica is catching up"
         return Report(
             self.name,
             engine.leader,
             engine.current_term,
             engine.commit_index,
             engine.applied_index,
-            serving,
+            serving and not self._holds_requests,
             engine.has_quorum,
-            trouble,
+            not_ready_reason(engine, health.cause, self._staleness, is_migrating=self._migration.is_undecided),
             engine.membership.cluster,
             engine.memberships.version,
             is_removed=engine.is_removed,
@@ -470,6 +499,10 @@ class Replica:
             shortage=None
             if room.is_here
             else f"the disk is full: less than {room.reserve_bytes} bytes are free for this node's store",
+            release=__version__,
+            level=self._levels.level,
+            level_max=self._levels.level_max,
+            has_old_idempotency_keys=self._migration.has_old_idempotency_keys(self.clock.now_ms()),
         )
 
     def measure(self, process: ProcessMetrics, connected: Container[str]) -> ShardMetrics:
@@ -511,13 +544,13 @@ class Replica:
         engine = self.engine
         if self._leadership is None:
             return engine.commit_index > engine.applied_index
-        return engine.can_commit() or self._leadership.has_reads_due
+        return engine.can_commit() or (self._leadership.has_reads_due and not self._holds_requests)
 
     def next_wakeup(self) -> float:
         """Monotonic time in seconds at which `tick` must run even if nothing arrives."""
         if self._outbox.has_outcomes:
             return self._monotonic()
         wakeup_s = min(self.engine.next_wakeup(), self._health.next_s, self._store.due_s)
-        if self._leadership is None or self._health.is_unfit:
+        if self._leadership is None or self._health.is_unfit or self._holds_requests:
             return wakeup_s
         return min(wakeup_s, self._leadership.next_wakeup())

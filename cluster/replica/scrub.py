@@ -34,7 +34,8 @@ from trimaran.cluster.raft.messages import Digest, Message
 from trimaran.storage.base.background import Pace
 from trimaran.storage.base.digests import Span, SpanDigest
 from trimaran.storage.base.protocols import BackgroundRead, DamageError, Store
-from trimaran.storage.database.migrations import FORMAT
+from trimaran.storage.database.migrations import FORMAT_MAX, FORMAT_MIN, format_of
+from trimaran.storage.levels import read_level
 
 SPAN_RECORDS = 20_000
 """Records of a span: they are read in a third of a second, for so long no page of that commit is used again."""
@@ -139,6 +140,8 @@ class Scrub:
         found = store.meta("scrub")
         self._mark = _decode(found) if found is not None else None
         self._mark_index = 0
+        self._format = FORMAT_MIN
+        """The store's format at the last mark."""
         self._marked_s = -inf
         self._is_new = False
         self._sweep: BackgroundRead | None = None
@@ -164,6 +167,7 @@ class Scrub:
         self._store.set_meta("scrub", payload)
         self._store.save()  # what is digested is a saved state: that of exactly this index
         self._mark, self._mark_index, self._swept = _decode(payload), index, None
+        self._format = format_of(read_level(self._store))
         self._is_new = True
         if index >= self._awaited_index:
             self._awaited_index = 0
@@ -242,12 +246,12 @@ class Scrub:
 
     def heard(self, node: str, message: Digest, now_s: float) -> None:
         """Take the digest of another replica."""
-        if message.format == FORMAT:
+        if message.format <= FORMAT_MAX:
             self._vote(message.index, message.pass_ms, node, message.digest, now_s)
 
     def _tell_digest(self, node: str, index: int) -> None:
         votes = self._votes[index]
-        self._tell(node, Digest(self._term(), index, votes.pass_ms, FORMAT, votes.digests[self._name]))
+        self._tell(node, Digest(self._term(), index, votes.pass_ms, self._format, votes.digests[self._name]))
 
     def _vote(self, index: int, pass_ms: int, node: str, digest: bytes, now_s: float) -> None:
         if index not in self._votes:

@@ -15,6 +15,9 @@ from math import inf
 
 import msgspec
 
+CAUGHT_UP_S = 2.0
+"""A replica has caught up when its state is at most this stale."""
+
 
 class _Heard(msgspec.Struct, frozen=True):
     commit_index: int
@@ -27,6 +30,10 @@ class Staleness:
     def __init__(self) -> None:
         self.since_s = -inf
         """Monotonic time of that moment; -inf: none since the start."""
+        self.has_caught_up = False
+        """Whether the state has been recent at some moment since the start."""
+        self.commit_index = 0
+        """The last commit index that was heard. A follower's own ends with its log."""
         # The first goal not reached yet is kept while newer ones arrive: under load the newest is never reached.
         self._goal: _Heard | None = None
         self._newest: _Heard | None = None
@@ -34,12 +41,14 @@ class Staleness:
     def committed(self, commit_index: int, at_s: float) -> None:
         """Note that at `at_s` everything up to `commit_index` was committed, and nothing else."""
         self._newest = _Heard(commit_index, at_s)
+        self.commit_index = commit_index
         self._goal = self._goal or self._newest
 
-    def applied(self, index: int) -> None:
+    def applied(self, index: int, now_s: float) -> None:
         """Note that everything up to `index` is applied here."""
         for _ in range(2):
             if self._goal is None or index < self._goal.commit_index:
                 return
             self.since_s = max(self.since_s, self._goal.at_s)
+            self.has_caught_up |= now_s - self.since_s <= CAUGHT_UP_S
             self._goal, self._newest = self._newest, None

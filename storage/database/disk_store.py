@@ -49,7 +49,6 @@ from trimaran.storage.database.lmdb_tables import (
     failure,
     get_format,
     get_meta,
-    put_format,
     put_meta,
 )
 from trimaran.storage.database.older_stores import migrate
@@ -150,12 +149,11 @@ class DiskStore:
         self._state = LmdbState(folder / STATE, 2 * self._bytes_max)
         try:
             txn, tables = self._state.transaction, self._state.tables
-            migrations.check(get_format(txn, tables) or migrations.FORMAT)
+            migrations.check(get_format(txn, tables) or migrations.FORMAT_MIN)
             owner = (get_meta(txn, tables, IDENTITY_META) or b"").decode()
             check_identity(self._directory, owner, identity)
             saved = self._state.saved
             if not get_format(txn, tables) or owner != identity:
-                put_format(txn, tables, migrations.FORMAT)
                 put_meta(txn, tables, IDENTITY_META, identity.encode())
                 self._state.save(saved)
             self._log = Log(Folder(folder / LOG), saved, segment_bytes=self._segment_bytes)

@@ -26,9 +26,13 @@ from trimaran.storage.database.lmdb_tables import (
     Transaction,
     get_saved,
     open_tables,
+    put_format,
     put_saved,
     used_bytes,
 )
+from trimaran.storage.database.migrations import format_of
+from trimaran.storage.keys import LEVEL_KEY
+from trimaran.storage.levels import decode_level
 from trimaran.storage.log.opening import Saved
 from trimaran.storage.log.spares import is_full
 
@@ -174,9 +178,10 @@ class LmdbState:
         self._hot.clear()
 
     def save(self, saved: Saved) -> None:
-        """Make all changes durable. `saved` is what the state knows of the log now."""
+        """Make all changes durable. `saved` is what the state knows of the log now. The format follows the level."""
         self._write_hot()
         put_saved(self._txn, self.tables, saved)
+        put_format(self._txn, self.tables, format_of(decode_level(self.get(LEVEL_KEY))))
         self._txn.commit()
         self._txn = self.tables.env.begin(write=True, buffers=True)
         self.saved, self.changes = saved, 0

@@ -1,18 +1,29 @@
-"""Formats: how the files of a store lie (`storage.database.disk_store`), and what the records in them are.
+"""Store formats: the number by which a release decides whether it may open a store or install a snapshot.
 
-A store of another format is refused, and so is a state from a replica that has one. What a migration has to keep to:
+    1, 2    one LMDB file for everything; migrated at the first start (`storage.database.older_stores`)
+    3       the log in files, at level 7
+    8, …    the same files at that level (`storage.levels`)
 
-* The same records in, the same bytes out: replicas compare the digests of their states.
-* The log's entries stay as they are: they are the same bytes on every replica, and some are yet to be applied. So an
-  operation only ever gains fields that have defaults.
+The format follows the level, and is written in the same transaction. An older release therefore refuses a store as soon
+as it may hold records that this release would misread, and not earlier.
 """
 
 from __future__ import annotations
 
 from trimaran.storage.base.disk import UnusableError
+from trimaran.storage.levels import LEVEL_MAX, LEVEL_MIN
 
-FORMAT = 3
-"""Version of the files and of the records (`storage.records`)."""
+FORMAT_MIN = 3
+"""The oldest format that is opened without a migration."""
+
+
+def format_of(level: int) -> int:
+    """Return the format of a store at `level`."""
+    return FORMAT_MIN if level == LEVEL_MIN else level
+
+
+FORMAT_MAX = format_of(LEVEL_MAX)
+"""The newest format that this release opens."""
 
 
 class NewerFormatError(UnusableError):
@@ -20,18 +31,18 @@ class NewerFormatError(UnusableError):
 
 
 class OlderFormatError(UnusableError):
-    """The store was written by a release from which there is no way to this one."""
+    """The store was written by a release from which there is no migration."""
 
 
 def check(found: int) -> None:
     """Check that this release knows format `found`. Raises `NewerFormatError`, `OlderFormatError`."""
-    if found > FORMAT:
+    if found > FORMAT_MAX:
         raise NewerFormatError(
-            f"the store has format {found}, this release knows formats up to {FORMAT}: "
-            f"run the release that wrote it, or empty the directory and let the replica copy its peers"
+            f"the store has format {found}, this release knows formats up to {FORMAT_MAX}: run the release that wrote "
+            "it, or a later one; after an upgrade is finished, a node cannot go back"
         )
-    if found < FORMAT:
+    if found < FORMAT_MIN:
         raise OlderFormatError(
-            f"the store has format {found}, this release reads format {FORMAT}: "
-            f"run a release between the two first, or empty the directory and let the replica copy its peers"
+            f"the store has format {found}, this release reads formats from {FORMAT_MIN} on: "
+            "empty the directory and let the replica copy its peers"
         )

@@ -8,6 +8,9 @@
 The new store is built beside the old one. When it is whole the old file is moved into it, and it gets its name; then
 the old file goes. So a crash leaves the old store, or the new one with the old file still in it, and the next start
 goes on from there.
+
+The new store is at `MIGRATED_LEVEL`. Its log begins after the last applied entry, and its state records that entry,
+so that the replicas can agree on one state (`cluster.replica.migration`).
 """
 
 from __future__ import annotations
@@ -42,21 +45,24 @@ from trimaran.storage.database.lmdb_tables import (
     Transaction,
     get_meta,
     open_tables,
-    put_format,
     put_meta,
     used_bytes,
 )
-from trimaran.storage.database.migrations import FORMAT
+from trimaran.storage.database.migrations import format_of
 from trimaran.storage.database.older_records import convert
-from trimaran.storage.keys import read_u64, u64
+from trimaran.storage.keys import LEVEL_KEY, MIGRATION_KEY, read_u64, u32, u64
 from trimaran.storage.log.files import Folder
 from trimaran.storage.log.format import KEPT_ROW_BYTES, RANGE_BYTES, Seal, entry_crc
 from trimaran.storage.log.kept import KeptWriter, kept_name
 from trimaran.storage.log.log import Log
 from trimaran.storage.log.opening import NOTHING, Saved
 from trimaran.storage.log.spares import is_full
+from trimaran.storage.records import Migration, decode_dedup, encode
 
 MIGRATING = "migrating"
+
+MIGRATED_LEVEL = 8
+"""The level of a migrated store in every release: the first that recognises the records of format 2."""
 
 _CHANGES_MAX = 50_000
 """Records that are written in one transaction: they wait in memory."""
@@ -64,6 +70,7 @@ _CHANGES_MAX = 50_000
 _FRAME_BYTES = 4 << 20
 """Bytes of the journal that are written at once."""
 
+_DEDUP_RECORDS = b"u"
 _APPLIED = struct.Struct("<QQ")
 _HEADER = struct.Struct("<QI")
 
@@ -125,7 +132,6 @@ class _Old(NamedTuple):
     txn: Transaction
     tables: Tables
     journal: Database
-    first_index: int
     last_index: int
     applied: tuple[int, int]
 
@@ -152,15 +158,15 @@ class _Old(NamedTuple):
 
 
 def _read(txn: Transaction, tables: Tables, journal: Database) -> _Old:
-    """Find out where the journal begins and ends. Raises `DamageError` when it does not end where it was written to:
+    """Find out where the journal ends. Raises `DamageError` when it does not end where it was written to:
     it would forget entries that this replica has acknowledged."""
-    first, last, applied = (get_meta(txn, tables, name) for name in (b":first_index", b":last_index", b"applied"))
+    last, applied = (get_meta(txn, tables, name) for name in (b":last_index", b"applied"))
     cursor = txn.cursor(db=journal)
     found = read_u64(bytes(cursor.key())) if cursor.last() else 0
     if last is not None and read_u64(last) != found:
         raise DamageError(f"the journal ends at entry {found}, but was written up to {read_u64(last)}")
     index, term = _APPLIED.unpack(applied) if applied else (0, 0)
-    return _Old(txn, tables, journal, read_u64(first) if first else 1, found, (index, term))
+    return _Old(txn, tables, journal, found, (index, term))
 
 
 class _Migration:
@@ -178,7 +184,7 @@ class _Migration:
             with tables.env.begin(buffers=True) as txn:
                 found = int.from_bytes(get_meta(txn, tables, b":format") or b"", "little")
                 check_identity(self._path.parent, (get_meta(txn, tables, b":identity") or b"").decode(), identity)
-                migrating(found, FORMAT)
+                migrating(found, format_of(MIGRATED_LEVEL))
                 old = _read(txn, tables, journal)
                 self._check_room(used_bytes(txn, tables.state) * 3 // 2)
                 self._build(old, identity)
@@ -190,11 +196,9 @@ class _Migration:
             own_folder(folder)
         state = LmdbState(self._building / STATE, 2 * self._path.stat().st_size + (64 << 20))
         try:
-            put_format(state.transaction, state.tables, FORMAT)
             put_meta(state.transaction, state.tables, IDENTITY_META, identity.encode())
             self._convert(old, state)
-            # Entry 1 follows on nothing. Of any other, the term of the one before must be known.
-            before = 0 if old.first_index == 1 else old.first_index
+            before = old.applied[0]
             living, files = SavedLiving(state.tables), Folder(self._building / LOG)
             self._all_bytes = sum(
                 KEPT_ROW_BYTES + sum(RANGE_BYTES + size for _, size in ranges)
@@ -226,6 +230,9 @@ class _Migration:
             state.put(key, value)
             if state.changes >= _CHANGES_MAX:
                 state.save(NOTHING)
+        dedup_until_ms = max((decode_dedup(value).until_ms for _, value in state.scan(_DEDUP_RECORDS)), default=0)
+        state.put(MIGRATION_KEY, encode(Migration(old.applied[0], dedup_until_ms)))
+        state.put(LEVEL_KEY, u32(MIGRATED_LEVEL))
         state.save(NOTHING)
 
     def _keep(self, old: _Old, living: SavedLiving, files: Folder, last: int) -> None:
@@ -249,8 +256,7 @@ class _Migration:
 
     def _copy(self, old: _Old, files: Folder, before: int) -> Log:
         """Write the entries after `before`, and the replica's own values, into a log."""
-        term = old.sealed(before)[0].term if before else 0
-        log = Log(files, Saved(before, term), segment_bytes=self._segment_bytes)
+        log = Log(files, Saved(*old.applied), segment_bytes=self._segment_bytes)
         for name, value in old.own_values().items():
             log.set_own(name, value)
         waiting_bytes = 0

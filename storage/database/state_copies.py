@@ -10,7 +10,7 @@ from __future__ import annotations
 import errno
 import os
 import tempfile
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import replace
 from pathlib import Path
 from typing import TypeVar
@@ -22,6 +22,7 @@ from trimaran.storage.base.disk import UnusableError, free_bytes, sync_directory
 from trimaran.storage.base.protocols import Bodies, CopyError, DamageError, StorageFailure
 from trimaran.storage.database import migrations
 from trimaran.storage.database.checksums import check_value
+from trimaran.storage.database.lmdb_living import SavedLiving
 from trimaran.storage.database.lmdb_state import LmdbState
 from trimaran.storage.database.lmdb_tables import (
     IDENTITY_META,
@@ -188,6 +189,10 @@ class IncomingState:
         self._works: list[BackgroundTask[None]] = []
         """The check of the state, and of earlier ones that are not over yet."""
         self._is_checking = False
+        self.allows_missing_bodies = False
+        """Whether a state is accepted though some of its bodies are not here. The caller must then fetch them."""
+        self.missing_entries = frozenset[int]()
+        """The entries with such bodies, once the state is checked."""
 
     # --- bodies -------------------------------------------------------------------------------------------------------
 
@@ -324,7 +329,10 @@ class IncomingState:
                 for view, stored in txn.cursor(db=copy.state):
                     check_value(bytes(view), stored)
                     step(len(stored))
-                _check_bodies(txn, copy, homes, step)
+                if not self.allows_missing_bodies:
+                    _check_bodies(txn, copy, homes, step)
+            if self.allows_missing_bodies:
+                self.missing_entries = frozenset(_incomplete_entries(copy, homes, applied[0], step))
             with path.open("rb") as file:
                 os.fsync(file.fileno())  # gigabytes perhaps: `finish` shall find little left to sync
         except (Error, DamageError, UnusableError) as error:
@@ -376,6 +384,21 @@ class IncomingState:
         for work in self._works:
             work.join()
         self._log.taking.close()
+
+
+def _incomplete_entries(copy: Tables, homes: Homes, last_index: int, step: Pause) -> Iterator[int]:
+    """Yield the entries of which a state needs bytes that are not here. A compacted file holds only parts of an entry,
+    so the entry's fingerprint alone proves nothing."""
+    needed = SavedLiving(copy)
+    for index, ranges in needed.ranges(0, last_index + 1):
+        home = homes.find(index)
+        try:
+            is_complete = home is not None and home.checked(index, ranges)[0] == decode_seal(needed.seal(index))
+        except DamageError:
+            is_complete = False
+        if not is_complete:
+            yield index
+        step(sum(size for _, size in ranges))
 
 
 def _check_bodies(txn: Transaction, copy: Tables, homes: Homes, step: Pause) -> None:

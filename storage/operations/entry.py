@@ -31,7 +31,9 @@ from trimaran.storage.limits import ACCESS_KEY_ID_MAX, fits
 from trimaran.storage.operations.access_keys import AccessKeyOperation, AccessKeyOutcome, AccessKeyQuery
 from trimaran.storage.operations.command import Command
 from trimaran.storage.operations.filter_indexes import StepIndexing
+from trimaran.storage.operations.levels import CurrentLevel, RaiseLevel
 from trimaran.storage.operations.messages import MessageOperation, MessageOutcome, MessageQuery
+from trimaran.storage.operations.migration import AdoptMigration, FindIdempotencyKey, IdempotencyKeyFound
 from trimaran.storage.operations.parties import PartyOperation, PartyOutcome, PartyQuery
 from trimaran.storage.operations.publish import Publish, Published
 from trimaran.storage.operations.queues import QueueOperation, QueueOutcome, QueueQuery
@@ -97,7 +99,7 @@ class Keyed(Command, frozen=True, tag=11):
         return len(self.key) == 16 and fits(self.owner, ACCESS_KEY_ID_MAX)
 
 
-Change = Plain | Keyed | Forget | RunTimers | Occur | StepRedrive | StepIndexing
+Change = Plain | Keyed | Forget | RunTimers | Occur | StepRedrive | StepIndexing | RaiseLevel | AdoptMigration
 
 
 # --- queries: answered by the leader from what it has applied ---------------------------------------------------------
@@ -113,6 +115,7 @@ Query = (
     | QuotaQuery
     | AccessKeyQuery
     | SearchQuery
+    | FindIdempotencyKey
 )
 Operation = Change | Query
 _QUERIES = frozenset(get_args(Query))
@@ -144,6 +147,8 @@ Outcome = (
     | QuotaOutcome
     | AccessKeyOutcome
     | SearchOutcome
+    | CurrentLevel
+    | IdempotencyKeyFound
 )
 
 

@@ -120,5 +120,9 @@ FIRST_ADMIN = "first_admin"
 """As long as there is no admin's key, no other can be made."""
 LAST_ADMIN = "last_admin"
 """The last admin's key is revoked after all others, or not at all."""
+UPGRADE_NOT_FINISHED = "upgrade_not_finished"
+"""Refusal by the leader or a gateway: the operation needs level `limit`, and the cluster's level is lower."""
+MEMBERS_NOT_READY = "members_not_ready"
+"""Refusal by the leader or a gateway: the members in `detail` are disconnected, or do not support level `limit`."""
 
 CODES = frozenset(value for name, value in globals().items() if name.isupper())

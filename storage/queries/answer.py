@@ -6,6 +6,7 @@ from trimaran.storage.base.protocols import State
 from trimaran.storage.operations.access_keys import AccessKeyQuery
 from trimaran.storage.operations.entry import Outcome, Query
 from trimaran.storage.operations.messages import MessageQuery
+from trimaran.storage.operations.migration import FindIdempotencyKey, IdempotencyKeyFound
 from trimaran.storage.operations.parties import PartyQuery
 from trimaran.storage.operations.queues import QueueQuery
 from trimaran.storage.operations.quotas import QuotaQuery
@@ -14,12 +15,15 @@ from trimaran.storage.operations.schedules import ScheduleQuery
 from trimaran.storage.operations.search import SearchQuery
 from trimaran.storage.operations.topics import TopicQuery
 from trimaran.storage.queries import access_keys, messages, parties, queues, quotas, redrive, schedules, search, topics
+from trimaran.storage.queries.shard import stored_fingerprint
 
 
 def answer(state: State, query: Query) -> tuple[Outcome, bytes]:
     """Answer a query, with the block of bodies that belongs to the outcome."""
     if isinstance(query, MessageQuery):
         return messages.answer(state, query)
+    if isinstance(query, FindIdempotencyKey):
+        return IdempotencyKeyFound(stored_fingerprint(state, query.key)), b""
     return _answer(state, query), b""
 
 

@@ -52,3 +52,9 @@ def is_remembered(state: State, session: int, seq: int) -> bool:
 def is_key_remembered(state: State, key: bytes) -> bool:
     """Whether an operation under this idempotency key took effect and is remembered."""
     return state.get(keys.memory_key(key)) is not None
+
+
+def stored_fingerprint(state: State, key: bytes) -> bytes | None:
+    """Read the fingerprint of the request that took effect under this idempotency key, if one did."""
+    found = state.get(keys.memory_key(key))
+    return None if found is None else records.decode_key_memory(found).fingerprint

@@ -42,6 +42,8 @@ order and types are not: a store of an older release is read with them.
     L                    [Quota]    the quotas, by pattern
     U HOLDER             Usage      what counts for an access key, or for the pattern of a quota
     M                    -          the members of the cluster: the engine's, not the rules' (`cluster.raft.membership`)
+    V                    u32        the level of the rules (`storage.levels`); absent at level 7
+    W                    Migration  only in a state that was migrated from store format 2
 
 A *chunk* is named by the id of its first message: message `id` lies in the chunk with the greatest name ≤ `id`, at
 position `id - name`. Its *segments* say in which state its messages are; a position in no segment is gone (acked or
@@ -134,6 +136,7 @@ from trimaran.storage.records.messages import (
     decode_history,
     decode_note,
 )
+from trimaran.storage.records.migration import Migration, decode_migration
 from trimaran.storage.records.queues import (
     ConsumerFilter,
     Counts,
@@ -186,6 +189,7 @@ __all__ = [
     "Group",
     "History",
     "KeyMemory",
+    "Migration",
     "Moved",
     "Note",
     "PartlyIndexed",
@@ -212,6 +216,7 @@ __all__ = [
     "decode_group",
     "decode_history",
     "decode_key_memory",
+    "decode_migration",
     "decode_note",
     "decode_outcomes",
     "decode_party",

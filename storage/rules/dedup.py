@@ -9,6 +9,7 @@ from hashlib import blake2b, sha256
 from trimaran.storage import keys, records
 from trimaran.storage.block import unchecked_body
 from trimaran.storage.limits import DEDUP_FORGET_MAX, ID_END, UNIQUE_LOOKS_MAX
+from trimaran.storage.lookup import find_migration
 from trimaran.storage.options import Options
 from trimaran.storage.records import DEAD, Dedup, Queue
 from trimaran.storage.rules.blocks import Block, Lot, Part, Source
@@ -40,6 +41,8 @@ def parts_of(work: UnitOfWork, queue: Queue, lots: list[Lot], block: Block, know
             dedup = _dedup_id(queue, options, block, position) if has_id else b""
             original = fresh.get(dedup)
             known = _find(work, queue, dedup, known_ms) if has_id and original is None else None
+            if has_id and by_content and original is None and known is None and _has_format_2_records(work):
+                known = _find(work, queue, _format_2_content_id(queue, options, block, position), known_ms)
             if options.unique and original is None and known is None:
                 original = keyed.get(options.key)
                 known = _find_living(work, queue, options.key) if original is None else None
@@ -87,6 +90,20 @@ def _dedup_id(queue: Queue, options: Options, block: Block, position: int) -> by
         # An error here would end every replica, at every start.
         dedup_id = sha256(unchecked_body(block.bodies.block, len(block.sizes), position)).hexdigest()
     return blake2b(bytes((len(scope), 1)) + scope + dedup_id.encode(), digest_size=16).digest()
+
+
+def _has_format_2_records(work: UnitOfWork) -> bool:
+    """Whether deduplication records from before a migration may still be valid. No state below level 8 has any."""
+    migration = find_migration(work.state)
+    return migration is not None and work.now_ms < migration.dedup_until_ms
+
+
+def _format_2_content_id(queue: Queue, options: Options, block: Block, position: int) -> bytes:
+    """The digest under which store format 2 recorded a message's content. Explicit dedup ids did not change."""
+    scope = options.group.encode() if queue.settings.dedup_scope == "group" else b""
+    hashed = blake2b(bytes((len(scope), 0)) + scope, digest_size=16)
+    hashed.update(unchecked_body(block.bodies.block, len(block.sizes), position))
+    return hashed.digest()
 
 
 def remember(work: UnitOfWork, queue: Queue, dedup: bytes, message_id: int, known_ms: int) -> None:

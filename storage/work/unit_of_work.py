@@ -8,6 +8,7 @@ histories, groups and sessions.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import cached_property
 from math import inf
 from typing import NamedTuple
 
@@ -16,6 +17,7 @@ import msgspec
 from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import State
 from trimaran.storage.keys import PRESENT
+from trimaran.storage.levels import read_level
 from trimaran.storage.limits import (
     ENTRY_RECEIVE_BYTES_MAX,
     ENTRY_TAKES_MAX,
@@ -70,6 +72,8 @@ class UnitOfWork:
         """Ids of messages that have gone, or were given up, by queue. What is taken back is there again."""
         self.timer_ms = inf
         """Time at which the first of the timers is due that the entry has set."""
+        self.is_upgrade = False
+        """Whether the entry has changed the level or the migration record."""
         self.sessions: dict[int, OpenSession] = {}
         self.keys: dict[str, OpenKeys] = {}
         """The memory of Idempotency-Keys, by access key."""
@@ -82,6 +86,11 @@ class UnitOfWork:
         self._groups: dict[tuple[int, str], OpenGroup] = {}
         self._seal = b""
         """The seal of the entry, once it is needed."""
+
+    @cached_property
+    def level(self) -> int:
+        """The level whose rules apply to the whole entry (`storage.levels`)."""
+        return read_level(self.state)
 
     def finish(self) -> None:
         """Write what waited."""

@@ -48,6 +48,8 @@ START_MS = 1_700_000_000_000
 class FakeClient(Client):
     """`fails_with`: what the next operations run into. `asked`: every operation, in order. `now_ms`: cluster time."""
 
+    has_old_idempotency_keys = False
+
     def __init__(self) -> None:
         self.store = MemoryStore()
         self.now_ms = START_MS

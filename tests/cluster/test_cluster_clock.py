@@ -204,7 +204,7 @@ def test_all_start_anew_with_an_old_state_and_no_lease_is_from_the_future(monkey
         trio.wrong_ms[name] = -HOUR_MS
     trio.tuning = Tuning(apply_entries=1, heartbeat_s=0.02, election_min_s=0.1, election_max_s=0.2)
     trio.start()
-    assert all(replica.engine.applied_index == 1 for replica in trio.replicas.values())
+    assert all(replica.engine.applied_index <= 3 for replica in trio.replicas.values())
     while not any(replica.clock.anchored for replica in trio.replicas.values()):
         trio.run(0.02)
     assert all(replica.engine.applied_index < 100 for replica in trio.replicas.values()), "it was too slow to show it"

@@ -186,12 +186,12 @@ def test_it_is_fresh_when_it_has_applied_what_it_was_told() -> None:
     staleness = Staleness()
     assert staleness.since_s == -inf
     staleness.committed(5, 1.0)
-    staleness.applied(4)
+    staleness.applied(4, 0.0)
     assert staleness.since_s == -inf
-    staleness.applied(5)
+    staleness.applied(5, 0.0)
     assert staleness.since_s == 1.0
     staleness.committed(5, 2.0)
-    staleness.applied(5)
+    staleness.applied(5, 0.0)
     assert staleness.since_s == 2.0
 
 
@@ -199,14 +199,14 @@ def test_one_that_is_always_a_little_behind_is_not_taken_for_one_that_stands_sti
     staleness = Staleness()
     for second in range(100):
         staleness.committed(10 * second, float(second))
-        staleness.applied(10 * second - 5)
+        staleness.applied(10 * second - 5, 0.0)
     assert 96.0 <= staleness.since_s <= 98.0
 
 
 def test_an_older_word_takes_nothing_back() -> None:
     staleness = Staleness()
     staleness.committed(5, 3.0)
-    staleness.applied(5)
+    staleness.applied(5, 0.0)
     staleness.committed(4, 1.0)
-    staleness.applied(5)
+    staleness.applied(5, 0.0)
     assert staleness.since_s == 3.0

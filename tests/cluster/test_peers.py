@@ -39,7 +39,7 @@ async def test_a_peer_that_did_not_answer_is_dialled_again(monkeypatch: pytest.M
         lambda: hello("n1"),
         welcome=lambda hello: "",
         removed=lambda words: None,
-        connected=lambda name, born: connected.set_result(name),
+        connected=lambda hello: connected.set_result(hello.name),
         disconnected=lambda name: None,
     )
     mine.start()
@@ -91,7 +91,7 @@ class Mine:
             lambda: hello("n1"),
             welcome=self.welcome,
             removed=lambda words: self.told.put_nowait(f"removed: {words}"),
-            connected=lambda name, born: self.told.put_nowait(f"+{name}"),
+            connected=lambda hello: self.told.put_nowait(f"+{hello.name}"),
             disconnected=lambda name: self.told.put_nowait(f"-{name}"),
         )
 

@@ -15,7 +15,7 @@ from trimaran.cluster.replica import scrub
 from trimaran.cluster.replica.scrub import Scrub, ScrubSettings, Tally
 from trimaran.storage.block import encode_block
 from trimaran.storage.database.memory_store import MemoryStore
-from trimaran.storage.database.migrations import FORMAT
+from trimaran.storage.database.migrations import FORMAT_MAX
 from trimaran.storage.operations.queues import PutQueue
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.send import Send
@@ -274,7 +274,7 @@ def test_a_digest_that_comes_before_the_mark_is_not_forgotten() -> None:
         term=lambda: 1,
     )
     for node in "bc":
-        alone.heard(node, Digest(1, 7, 500, FORMAT, b"theirs"), 0.0)
+        alone.heard(node, Digest(1, 7, 500, FORMAT_MAX, b"theirs"), 0.0)
     store.begin()
     store.put(b"n", b"another value")
     alone.marked(7, struct.pack("<BQ", MARK_KIND, 500))
@@ -288,7 +288,7 @@ def test_digests_of_another_format_are_not_compared() -> None:
     for name in trio.names:
         for index, votes in trio.replicas[name].scrub._votes.items():
             for other in set(trio.names) - {name}:
-                digest = Digest(1, index, votes.pass_ms, FORMAT + 1, b"of an upgraded node")
+                digest = Digest(1, index, votes.pass_ms, FORMAT_MAX + 1, b"of an upgraded node")
                 trio.replicas[name].deliver(other, digest)
     trio.run(1.0)
     assert not ailing(trio)

@@ -14,7 +14,7 @@ from trimaran.cluster.raft.taking import RETRY_S, Taking
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.storage.base.protocols import CopyError
 from trimaran.storage.database.memory_store import MemoryBodies, MemoryCopy, MemoryInstall, MemoryStore
-from trimaran.storage.database.migrations import FORMAT
+from trimaran.storage.database.migrations import FORMAT_MAX
 
 TUNING = Tuning(piece_bytes=50, ask_bytes=200, giving_bytes=100, poll_s=0.01, giver_stall_s=3.0, giver_linger_s=5.0)
 TERM, LAST = 3, 40
@@ -193,8 +193,8 @@ def fail_for_damage(pair: Pair, patch: pytest.MonkeyPatch) -> str:
 
 
 def fail_for_format(pair: Pair, patch: pytest.MonkeyPatch) -> str:
-    patch.setattr("trimaran.cluster.raft.giving.FORMAT", FORMAT + 1)
-    return f"format {FORMAT + 1}, this release knows formats up to {FORMAT}"
+    patch.setattr("trimaran.cluster.raft.giving.format_of", lambda level: FORMAT_MAX + 1)
+    return f"format {FORMAT_MAX + 1}, this release knows formats up to {FORMAT_MAX}"
 
 
 @pytest.mark.parametrize("fail", [fail_for_room, fail_for_refusals, fail_for_damage, fail_for_format])

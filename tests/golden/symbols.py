@@ -64,6 +64,7 @@ STORED = {
     "record: history": records.History,
     "record: idempotency key": records.KeyMemory,
     "record: membership": membership.Membership,
+    "record: migration": records.Migration,
     "record: note": records.Note,
     "record: party": records.Party,
     "record: queue": records.Queue,

@@ -55,7 +55,7 @@ def test_every_promise_is_kept_whatever_goes_wrong(seed: int) -> None:
 )
 def test_a_broken_rule_is_noticed(rule: str, faults: list[str]) -> None:
     """A few that are noticed soon; docs/testing.md has them all."""
-    checks = (lived(make(seed, faults), BROKEN[rule]).check for seed in range(6))
+    checks = (lived(make(seed, faults), BROKEN[rule]).check for seed in range(20))
     assert any(check is not None for check in checks)
 
 

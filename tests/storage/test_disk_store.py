@@ -43,7 +43,7 @@ from trimaran.storage.database import checksums, disk_store, lmdb_living, lmdb_s
 from trimaran.storage.database.disk_store import DiskStore
 from trimaran.storage.database.lmdb_living import SavedLiving
 from trimaran.storage.database.lmdb_tables import FORMAT_META, open_tables, put_format
-from trimaran.storage.database.migrations import FORMAT, NewerFormatError
+from trimaran.storage.database.migrations import FORMAT_MAX, NewerFormatError
 from trimaran.storage.log import dropping, housekeeping, log, taking
 from trimaran.storage.log.giving import encode_given
 from trimaran.storage.log.moving import Move
@@ -219,11 +219,13 @@ def test_a_newer_format_is_refused_with_both_versions(tmp_path: Path) -> None:
     opened(tmp_path).close()
     tables = open_tables(tmp_path / "store" / "state", BYTES_MAX, shared=True)
     with tables.env.begin(write=True, buffers=True) as txn:
-        put_format(txn, tables, FORMAT + 1)
+        put_format(txn, tables, FORMAT_MAX + 1)
     tables.env.close()
-    with pytest.raises(NewerFormatError, match=rf"format {FORMAT + 1}.* up to {FORMAT}: run the release") as refusal:
+    with pytest.raises(
+        NewerFormatError, match=rf"format {FORMAT_MAX + 1}.* up to {FORMAT_MAX}: run the release"
+    ) as refusal:
         opened(tmp_path)
-    assert "empty the directory" in str(refusal.value)
+    assert "cannot go back" in str(refusal.value)
 
 
 def test_a_second_process_is_refused_and_told_who_is_first(tmp_path: Path) -> None:

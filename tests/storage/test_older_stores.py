@@ -27,7 +27,7 @@ from trimaran.storage.database import disk_store, older_stores
 from trimaran.storage.database.checksums import add_checksum
 from trimaran.storage.database.disk_store import DiskStore
 from trimaran.storage.database.memory_store import MemoryStore
-from trimaran.storage.keys import u64
+from trimaran.storage.keys import LEVEL_KEY, MIGRATION_KEY, u32, u64
 from trimaran.storage.log.format import entry_crc
 from trimaran.storage.lookup import read_messages
 from trimaran.storage.operations.entry import encode_entry, encode_item
@@ -99,6 +99,9 @@ def test_the_state_is_what_the_rules_of_today_make_of_the_same_log(tmp_path: Pat
         for index, payload in enumerate(written.journal, start=1):
             replayed.append(index, TERM, payload)
             machine.apply(replayed, index, payload)
+        replayed.put(LEVEL_KEY, u32(8))
+        dedups = [records.decode_dedup(value).until_ms for _, value in replayed.scan(b"u")]
+        replayed.put(MIGRATION_KEY, records.encode(records.Migration(len(written.journal), max(dedups, default=0))))
     written.write(tmp_path, first_index, later=2)
     said: list[tuple[int, int]] = []
     for _ in range(2):
@@ -109,13 +112,10 @@ def test_the_state_is_what_the_rules_of_today_make_of_the_same_log(tmp_path: Pat
         last = len(written.journal)
         assert (store.applied, store.last_index, store.meta("hard")) == ((last, TERM), last + 2, b"mine")
         assert store.logged(last + 1) == Logged(last + 1, TERM, b"later")
-        assert store.first_index == (first_index + 1 if first_index > 1 else 1)
-        assert [store.logged(index) for index in range(store.first_index, last + 1)] == [
-            Logged(index, TERM, written.journal[index - 1]) for index in range(store.first_index, last + 1)
-        ]
+        assert store.first_index == last + 1, "no replica may replay entries that the old rules have applied"
         assert bodies(store) == bodies(replayed)
         store.close()
-    assert said == [(2, 3)]
+    assert said == [(2, 8)]
     assert {path.name for path in tmp_path.iterdir()} == {"store", "owner.lock"}
 
 

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from trimaran.api.aws.calls import Call, Once
 from trimaran.api.aws.errors import AwsError, common, sns
 from trimaran.api.aws.sns.checks import invalid
-from trimaran.api.http.problem import quota_detail
+from trimaran.api.http.problem import quota_detail, upgrade_detail
 from trimaran.cluster.leader.disk_space import STORE_FULL
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.entry import Operation, Outcome
@@ -87,6 +87,7 @@ REFUSALS: dict[str, Callable[[Refused], AwsError]] = {
     ),
     refusals.IDEMPOTENCY_MISMATCH: lambda _: invalid("the request was sent before with other parameters"),
     refusals.IDEMPOTENCY_WINDOW_FULL: lambda _: sns("ThrottledException", "Rate exceeded"),
+    refusals.UPGRADE_NOT_FINISHED: lambda refusal: sns("InvalidParameterException", upgrade_detail(refusal)),
     STORE_FULL: lambda _: sns(
         "ThrottledException", "There is no room for more messages. Receive and delete some first."
     ),

@@ -1,0 +1,33 @@
+"""Retries of requests that took effect before the stores were migrated from format 2.
+
+That format's release computed other digests: a key's name did not include the access key, and the fingerprint of a
+receive covered the whole request. While such records may exist, which is for ten minutes after the migration, a
+gateway looks for one before it submits a request with an idempotency key.
+"""
+
+from __future__ import annotations
+
+from trimaran.cluster.client.client import Client
+from trimaran.cluster.client.errors import ClusterError
+from trimaran.storage.operations.migration import FindIdempotencyKey, IdempotencyKeyFound
+
+Digests = tuple[bytes, bytes]
+"""The name of an idempotency record, and the fingerprint of its request."""
+
+
+async def choose_digests(client: Client, new: Digests, old: Digests, timeout_ms: int) -> Digests:
+    """Return `old` if a record of format 2 exists under that name, and else `new`.
+
+    Such records are only ever deleted, so a name that has none now never gets one. Raises `ClusterError`.
+    """
+    if old == new:
+        return new
+    name, fingerprint = old
+    try:
+        found = (await client.submit(FindIdempotencyKey(name), timeout_ms=timeout_ms)).outcome
+    except ClusterError as error:
+        raise ClusterError("not_done", error.detail) from error
+    if not isinstance(found, IdempotencyKeyFound) or found.fingerprint is None:
+        return new
+    is_of_this_release = name == new[0] and found.fingerprint != fingerprint
+    return new if is_of_this_release else old

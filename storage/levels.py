@@ -1,0 +1,34 @@
+"""Levels: the versions of the replicated rules and of the stored bytes.
+
+The level is a record in the replicated state, so every replica switches rules at the same log entry. A release
+implements every level from `LEVEL_MIN` to its own `LEVEL_MAX`. At a given level, all releases turn the same log into
+the same state and the same outcomes, byte for byte. `CONTRIBUTING.md` explains how to change a rule or a record.
+
+    7   the rules of release 0.1.0; the state has no level record
+    8   the level record; agreement on one state after a migration from store format 2; deduplication and idempotency
+        records of that format are recognised
+"""
+
+from __future__ import annotations
+
+from trimaran.storage import keys
+from trimaran.storage.base.protocols import State
+
+LEVEL_MIN = 7
+"""The oldest level. Its number is that of the wire protocol of release 0.1.0."""
+
+LEVEL_MAX = 8
+"""The highest level that this release implements."""
+
+RELEASED_LEVEL = 7
+"""The highest level that has been released. Levels up to this one never change; a higher one may until its release."""
+
+
+def decode_level(record: bytes | None) -> int:
+    """Decode the level record. A state without one is at `LEVEL_MIN`."""
+    return LEVEL_MIN if record is None else int.from_bytes(record)
+
+
+def read_level(state: State) -> int:
+    """Read the level of a state."""
+    return decode_level(state.get(keys.LEVEL_KEY))

@@ -1,0 +1,31 @@
+"""The lowest level (`storage.levels`) that can carry an operation or a query.
+
+Gateways and the leader refuse an operation above the cluster's level, so the log never holds an entry that a replica of
+an older release would reject, or would apply while ignoring a field.
+"""
+
+from __future__ import annotations
+
+from trimaran.storage.levels import LEVEL_MIN
+from trimaran.storage.operations.entry import Keyed, Operation
+from trimaran.storage.operations.levels import RaiseLevel
+from trimaran.storage.operations.migration import AdoptMigration, FindIdempotencyKey
+from trimaran.storage.operations.transactions import Transaction
+
+
+def level_of(operation: Operation) -> int:
+    """Return the level that `operation` needs.
+
+    Add a case for every new operation and query, and for every new field or queue setting that is not at its default.
+    """
+    match operation:
+        case Keyed():
+            return level_of(operation.operation)
+        case Transaction():
+            return max(map(level_of, operation.steps), default=LEVEL_MIN)
+        case RaiseLevel():
+            return max(8, operation.level)
+        case AdoptMigration() | FindIdempotencyKey():
+            return 8
+        case _:
+            return LEVEL_MIN

@@ -1,0 +1,21 @@
+"""The record that a migration from store format 2 leaves in the state."""
+
+from __future__ import annotations
+
+import msgspec
+
+
+class Migration(msgspec.Struct, array_like=True, frozen=True):
+    """Where this state comes from, and which migrated state the cluster has adopted (`cluster.replica.migration`)."""
+
+    applied_index: int
+    """The last entry that was applied by the rules of format 2."""
+    dedup_until_ms: int = 0
+    """Time at which the last deduplication record of format 2 expires."""
+    adopted_index: int | None = None
+    """The `applied_index` of the state that the cluster has adopted; None until it has decided."""
+    adopted_ms: int = 0
+    """Time of that decision. Idempotency records of format 2 are all older."""
+
+
+decode_migration = msgspec.msgpack.Decoder(Migration).decode

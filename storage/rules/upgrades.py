@@ -1,0 +1,34 @@
+"""Rules for upgrades: raising the level, and adopting one replica's migrated state."""
+
+from __future__ import annotations
+
+import msgspec
+
+from trimaran.storage import keys, records
+from trimaran.storage.levels import read_level
+from trimaran.storage.lookup import find_migration
+from trimaran.storage.operations.levels import CurrentLevel, RaiseLevel
+from trimaran.storage.operations.migration import AdoptMigration
+from trimaran.storage.operations.refusals import Done
+from trimaran.storage.records import Migration
+from trimaran.storage.work.unit_of_work import UnitOfWork
+
+
+def raise_level(work: UnitOfWork, operation: RaiseLevel) -> CurrentLevel:
+    """Store the higher level. The rest of this entry still runs at the old one."""
+    # Reading `work.level` caches it before the record changes. An earlier raise in this entry is only in the record.
+    level = max(work.level, read_level(work.state))
+    if operation.level > level:
+        level = operation.level
+        work.state.put(keys.LEVEL_KEY, keys.u32(level))
+        work.is_upgrade = True
+    return CurrentLevel(level)
+
+
+def adopt_migration(work: UnitOfWork, operation: AdoptMigration) -> Done:
+    """Record which migrated state is valid. A state without a migration record is not that one."""
+    own = find_migration(work.state) or Migration(applied_index=-1)
+    adopted = msgspec.structs.replace(own, adopted_index=operation.applied_index, adopted_ms=work.now_ms)
+    work.state.put(keys.MIGRATION_KEY, records.encode(adopted))
+    work.is_upgrade = True
+    return Done()
