@@ -109,6 +109,14 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         int, _setting("How fast it is read again at most: a small part of what a disk can do.", ge=64 * KIB)
     ] = 16 * MIB
 
+    auto_finish_upgrade: Annotated[
+        bool,
+        _setting(
+            "Finish an upgrade as soon as all nodes run the new release, without `trimaran cluster upgrade finish`. "
+            "No node can go back after that. Set it on every node."
+        ),
+    ] = False
+
     heartbeat_ms: Annotated[int, _setting("How often the leader says that it lives.", ge=10, le=10_000)] = 100
     election_min_ms: Annotated[int, _setting("Shortest silence after which a new leader is sought.", ge=100)] = 600
     election_max_ms: Annotated[int, _setting("Longest such silence. The actual one is random.", le=60_000)] = 1200

@@ -43,6 +43,7 @@ from trimaran.api.http.request import SETTINGS
 from trimaran.api.native.submit import CLIENT, under_key
 from trimaran.api.openapi.route import Route
 from trimaran.cluster.client.errors import ClusterError
+from trimaran.cluster.client.old_idempotency_keys import choose_digests
 from trimaran.cluster.client.reply import Reply
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.entry import Keyed, Operation
@@ -201,6 +202,11 @@ def _call(request: web.Request, body: bytes, submit: Submit) -> Call:
     return Call(submit, partial(base_url, request), trace, invocation, whole, pauses, place_of(signature))
 
 
+def _once_key(name: str) -> bytes:
+    """Compute the idempotency key under which the cluster stores the outcome of the request `name`."""
+    return hashlib.blake2b(name.encode(), digest_size=16, person=b"sqs").digest()
+
+
 def _digest(request: web.Request, body: bytes) -> bytes:
     """Compute a digest of the whole request: its query and its body."""
     _, mark, asked = request.raw_path.partition("?")
@@ -243,11 +249,13 @@ def _submit(request: web.Request, grant: Grant, service: str, action: str) -> Su
         return await client.submit(operation, block, timeout_ms=timeout_ms)
 
     async def submit_once(operation: Operation, block: bytes, once: Once) -> Reply:
-        key = hashlib.blake2b((grant.owner + once.name).encode(), digest_size=16, person=b"sqs").digest()
+        key, fingerprint = _once_key(grant.owner + once.name), once.whole or bytes(16)
         operation = under_key(operation, key)
+        if client.has_old_idempotency_keys:
+            key, _ = await choose_digests(client, (key, fingerprint), (_once_key(once.name), fingerprint), timeout_ms)
 
         def named(asked: Operation) -> Keyed:
-            return Keyed(key, once.whole or bytes(16), asked, grant.owner)  # type: ignore[arg-type]
+            return Keyed(key, fingerprint, asked, grant.owner)  # type: ignore[arg-type]
 
         if isinstance(operation, Receive):
             return await receive(operation, named)

@@ -8,6 +8,8 @@ from urllib.parse import quote
 
 from cyclopts import App, Parameter
 
+from trimaran.api.cli.resync import resync
+from trimaran.api.cli.upgrade import may_stop, upgrade
 from trimaran.api.terminal.client import Client, Unavailable
 from trimaran.api.terminal.output import DEFAULT_URL, CommandError, Exit, Json, Url, complain, say, say_json, say_table
 
@@ -21,15 +23,19 @@ Timeout = Annotated[int, Parameter(help="Seconds to wait. What was begun goes on
 
 cluster = App(
     name="cluster",
-    help="""Show the members and who leads; add, move, remove and replace members. By itself, it shows them.
+    help="""Show the members and who leads; add, move, remove and replace members; upgrade them.
 
     ```
     trimaran cluster
     trimaran cluster add n4 10.0.0.4:7800
     trimaran cluster replace n2 n5 10.0.0.5:7800
+    trimaran cluster may-stop n2 --wait 10m
     ```
     """,
 )
+cluster.command(may_stop)
+cluster.command(upgrade)
+cluster.command(resync)
 
 
 @cluster.default

@@ -45,7 +45,7 @@ COMMANDS = {
     "Nodes": {
         "local": ("serve:local", "Run a cluster on this machine, to try it."),
         "serve": ("serve:serve", "Run a node."),
-        "cluster": ("cluster:cluster", "Show who leads; add, remove and replace nodes."),
+        "cluster": ("cluster:cluster", "Show who leads; add, remove, replace and upgrade nodes."),
         "certs": ("certs:certs", "Make certificates for nodes."),
         "doctor": ("doctor:doctor", "Say what is wrong, and what to do."),
         "top": ("top.command:top", "Watch problems, nodes and queues in the terminal."),

@@ -55,7 +55,9 @@ def scrub(
 
 def _trouble(scrub: dict[str, Any]) -> list[str]:
     found = [f"{name} is damaged: {cause}" for name, cause in scrub.get("ailing", {}).items()]
-    return found if scrub.get("disagreement") is None else [*found, scrub["disagreement"]]
+    if scrub.get("disagreement") is not None:
+        found.append(f"{scrub['disagreement']}. To resolve it: trimaran cluster resync")
+    return found
 
 
 def _damages(answer: dict[str, Any]) -> dict[str, int]:

@@ -25,6 +25,7 @@ from trimaran.api.http.request import (
     idempotency_key,
 )
 from trimaran.cluster.client.client import Client
+from trimaran.cluster.client.old_idempotency_keys import Digests, choose_digests
 from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.network.wire import LocalReadAnswer
 from trimaran.storage.operations.access_keys import CreateAccessKey
@@ -75,15 +76,31 @@ class Asker:
         keyed: the scope of its Idempotency-Key, the key, and its body; None: it has no key.
         """
         operation = granted(_counted(self._grant) if piece else self._grant, operation)
+        old = None
         if keyed is not None:
             (scope, key, body), owner = keyed, self._grant.owner
-            operation = _keyed(operation, scope.name(_key_of(key, piece), owner), scope.fingerprint(body), owner)
-        return self.carry_out(hold, operation, block, as_problem)
+            whole = scope.fingerprint(body)
+            operation = _keyed(operation, scope.name(_key_of(key, piece), owner), whole, owner)
+            if self._client.has_old_idempotency_keys and not piece:
+                old = scope.name(key, ""), whole
+        return self.carry_out(hold, operation, block, as_problem, old)
 
     async def carry_out(
-        self, hold: Hold, operation: Operation, block: bytes, as_problem: Callable[[Refused], Problem]
+        self,
+        hold: Hold,
+        operation: Operation,
+        block: bytes,
+        as_problem: Callable[[Refused], Problem],
+        old: Digests | None = None,
     ) -> Reply:
-        """Have the cluster carry out an operation that was admitted. Raises as `submit`."""
+        """Have the cluster carry out an operation that was admitted. Raises as `submit`.
+
+        old: the digests that its Idempotency-Key had before a store migration, while records of those may exist.
+        """
+        if old is not None and isinstance(operation, Keyed):
+            new = operation.key, operation.fingerprint
+            name, fingerprint = await choose_digests(self._client, new, old, self._timeout_ms)
+            operation = msgspec.structs.replace(operation, key=name, fingerprint=fingerprint)
         reply = await self._client.submit(operation, block, timeout_ms=self._timeout_ms)
         if type(reply.outcome) is Refused:
             raise as_problem(reply.outcome)
@@ -112,15 +129,18 @@ async def submit(
         request[GRANT] = _counted(request[GRANT])
     operation = admitted(request, operation)
     key = idempotency_key(request) if keyed and not is_query(operation) else None
+    old = None
     if key is not None:
         owner = request[GRANT].owner
         if isinstance(operation, CreateAccessKey):  # the first one may be asked for again with itself
             owner = ""
         named, whole = await idempotency(request, _key_of(key, piece), owner)
         operation = _keyed(operation, named, whole, owner)
+        if request.config_dict[CLIENT].has_old_idempotency_keys and not piece:
+            old = KeyScope(request).name(key, ""), whole
     if len(block) > AT_ONCE_BYTES:
         await asyncio.sleep(0)  # it took a while to put together, and is copied on its way
-    return await Asker(request).carry_out(hold_of(request), operation, block, as_problem)
+    return await Asker(request).carry_out(hold_of(request), operation, block, as_problem, old)
 
 
 def _counted(grant: Grant) -> Grant:
@@ -134,9 +154,21 @@ def _key_of(key: str, piece: int) -> str:
 
 def _keyed(operation: Operation, named: bytes, whole: bytes, owner: str) -> Keyed:
     if isinstance(operation, Receive):  # who goes away may ask without waiting for what it had by then
-        asked = msgspec.structs.replace(operation, wait_ms=0, token=0)
-        whole = hashlib.blake2b(msgspec.msgpack.encode(asked), digest_size=16).digest()
+        whole = _receive_fingerprint(operation)
     return Keyed(named, whole, under_key(operation, named), owner)  # type: ignore[arg-type]
+
+
+def _receive_fingerprint(receive: Receive) -> bytes:
+    """Digest a receive without its wait and its token.
+
+    A retry may reach a node of another release, so these bytes never change: they are the encoding of `Receive` at
+    level 7. Append a later field only where it differs from its default.
+    """
+    asked = (
+        *(5, receive.queue, receive.messages_max, receive.lease_ms, 0, 0, receive.consumer),
+        *(receive.filter, receive.filter_on, receive.filter_index, receive.owner, receive.others),
+    )
+    return hashlib.blake2b(msgspec.msgpack.encode(asked), digest_size=16).digest()
 
 
 async def query(

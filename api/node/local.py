@@ -124,7 +124,7 @@ def local_cluster(nodes: int, data: Path, http_port: int) -> list[LocalNode]:
     own_folder(data)
     make(data / SEAL_KEY)
     # People who try it out create and delete queues in quick succession.
-    extra = ("--seal-key", str(data / SEAL_KEY), "--sqs-without-pauses")
+    extra = ("--seal-key", str(data / SEAL_KEY), "--sqs-without-pauses", "--auto-finish-upgrade")
     return [LocalNode(name, data, port, peers if nodes > 1 else "", extra) for name, port in ports.items()]
 
 

@@ -11,8 +11,6 @@ import asyncio
 import time
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from functools import cache
-from importlib.metadata import PackageNotFoundError, version
 from typing import get_args
 
 import msgspec
@@ -21,6 +19,7 @@ from prometheus_client import CONTENT_TYPE_PLAIN_0_0_4, CollectorRegistry, gener
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
 from prometheus_client.registry import Collector
 
+from trimaran import __version__
 from trimaran.api.access.authentication import GRANT, admitted
 from trimaran.api.access.rights import Right
 from trimaran.api.http.meter import METER, Meter
@@ -71,7 +70,7 @@ class Scrape:
 
     def collect(self) -> Iterator[Metric]:
         """All metrics, by families."""
-        named = {"node": self.node, "cluster": self.status.cluster, "version": _own_version()}
+        named = {"node": self.node, "cluster": self.status.cluster, "version": __version__}
         yield _gauge("trimaran_info", "What runs here.", named)
         yield _gauge("trimaran_replica_up", "1: the node's replica answers.", value=self.shard is not None)
         yield from self._cluster()
@@ -91,6 +90,7 @@ class Scrape:
         yield _gauge("trimaran_ready", "1: this node is fit for work.", value=shard.trouble is None)
         yield _gauge("trimaran_has_leader", "1: this node knows a leader.", value=shard.leader is not None)
         yield _gauge("trimaran_leader", "1: this node's replica leads.", value=shard.leader == self.node)
+        yield _gauge("trimaran_level", "The cluster's level. Finishing an upgrade raises it.", value=self.status.level)
         yield _gauge("trimaran_term", "The Raft term.", value=shard.term)
         yield _gauge("trimaran_commit_index", "The last entry known to be committed.", value=shard.commit_index)
         yield _gauge("trimaran_applied_index", "The last entry applied here.", value=shard.applied_index)
@@ -224,14 +224,6 @@ class Scrape:
                 events.add_metric([queue.queue, event], getattr(queue.counts, event))
         yield from (messages, sizes, ages, events)
         yield _gauge("trimaran_queues_told", "Queues that have numbers of their own here.", value=len(self.queues))
-
-
-@cache
-def _own_version() -> str:
-    try:
-        return version("trimaran")
-    except PackageNotFoundError:
-        return "unknown"
 
 
 def _family(name: str, help_: str, *labels: str) -> GaugeMetricFamily:

@@ -21,7 +21,7 @@ from trimaran.api.native import (
     topics,
     transactions,
 )
-from trimaran.api.node import health, metrics
+from trimaran.api.node import health, metrics, upgrade
 from trimaran.api.openapi import document
 from trimaran.api.openapi.route import Route
 from trimaran.api.overview import audit, flow, holders, problems, search
@@ -47,6 +47,7 @@ ROUTES: tuple[Route, ...] = (
     *holders.ROUTES,
     *cluster.ROUTES,
     *members.ROUTES,
+    *upgrade.ROUTES,
     *access_keys.ROUTES,
     *simple.ROUTES,
     *health.ROUTES,

@@ -166,6 +166,7 @@ def _children(config: Config, identity: Identity, unsealed: bool = False) -> lis
         log_format=config.log_format,
         log_level=config.log_level,
         tls=tls_files(config, unsealed),
+        auto_finish_upgrade=config.auto_finish_upgrade,
     )
     gateways = [
         GatewayConfig(os.getpid(), gateway_socket, config.to_json().decode(), n, unsealed)

@@ -1,0 +1,118 @@
+"""Finishing an upgrade by raising the level, and replacing the states of replicas that have diverged."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import msgspec
+from aiohttp import web
+
+from trimaran.api.access.rights import Right
+from trimaran.api.http.fields import said
+from trimaran.api.http.problem import Problem, invalid, out_of_range, refused
+from trimaran.api.http.request import SETTINGS, Wish, answer, read
+from trimaran.api.native.submit import CLIENT, submit
+from trimaran.api.openapi.route import Route
+from trimaran.cluster.client.status import Status
+from trimaran.cluster.network.wire import RESYNC_LEVEL
+from trimaran.storage.levels import LEVEL_MIN
+from trimaran.storage.operations.levels import LEVEL_NUMBER_MAX, CurrentLevel, RaiseLevel
+from trimaran.storage.operations.refusals import MEMBERS_NOT_READY, UPGRADE_NOT_FINISHED, Refused
+
+RESYNC_VOTERS_MIN = 3
+"""A replica pauses while it installs a snapshot, so the others must be a majority without it."""
+
+
+class LevelIn(Wish):
+    """The level to raise the cluster to."""
+
+    level: Annotated[
+        int, said("At most the lowest level_max in GET /v1/cluster.", minimum=LEVEL_MIN, maximum=LEVEL_NUMBER_MAX)
+    ]
+
+
+class LevelOut(msgspec.Struct):
+    """The cluster's level."""
+
+    level: int
+
+
+class ResyncIn(Wish):
+    """The node whose state is kept."""
+
+    source: Annotated[str, said("The name of a member.")]
+
+
+class ResyncOut(msgspec.Struct):
+    """A resync that has started."""
+
+    source: str
+    nodes: Annotated[list[str], said("The nodes that are replacing their states. Each is not ready until it is done.")]
+
+
+async def raise_level(request: web.Request) -> web.Response:
+    """Finish an upgrade: raise the cluster's level. Releases below that level can no longer run in this cluster.
+
+    Every member must be connected and support the level. The request may be repeated.
+    """
+    wanted, client = (await read(request, LevelIn)).level, request.config_dict[CLIENT]
+    if not LEVEL_MIN <= wanted <= LEVEL_NUMBER_MAX:
+        raise out_of_range("$.level", LEVEL_MIN, LEVEL_NUMBER_MAX)
+
+    def as_problem(refusal: Refused) -> Problem:
+        if refusal.code == UPGRADE_NOT_FINISHED:  # the leader's release cannot even decode the request
+            return _not_ready(client.status(), wanted)
+        return refused(refusal)
+
+    level = client.status().level
+    if wanted > level:
+        outcome = (await submit(request, RaiseLevel(wanted), keyed=False, as_problem=as_problem)).outcome
+        assert isinstance(outcome, CurrentLevel)
+        level = outcome.level
+    if wanted < level:
+        detail, remedy = f"The cluster is at level {level}.", "To go back, restore copies of the data directories."
+        raise Problem(409, "level-cannot-be-lowered", "The level cannot be lowered", detail, remedy=remedy)
+    return answer(request, LevelOut(level))
+
+
+def _not_ready(status: Status, level: int) -> Problem:
+    return refused(Refused(MEMBERS_NOT_READY, level, detail=", ".join(status.not_ready_for(level))))
+
+
+async def start_resync(request: web.Request) -> web.Response:
+    """Keep one node's state, and have all other nodes replace theirs with it.
+
+    This is for the problem states-differ, and is refused without it. Whatever only the other states hold is lost.
+    """
+    source, app = (await read(request, ResyncIn)).source, request.config_dict
+    status = app[CLIENT].status()
+    _check_resync(status, source)
+    nodes = [node.name for node in status.nodes if node.name != source]
+    await app[CLIENT].resync(nodes, source, timeout_ms=app[SETTINGS].request_timeout_ms)
+    return answer(request, ResyncOut(source, nodes), 202)
+
+
+def _check_resync(status: Status, source: str) -> None:
+    """Raise `Problem` unless the other nodes need the state of `source`, and can get it."""
+    nodes = {node.name: node for node in status.nodes}
+    if source not in nodes:
+        raise invalid("$.source", "there is no such member", f"Name one of {', '.join(nodes)}.")
+    if status.not_ready_for(RESYNC_LEVEL):
+        raise _not_ready(status, RESYNC_LEVEL)
+    if not any(node.scrub is not None and node.scrub.disagreement is not None for node in status.nodes):
+        detail, remedy = "No node reports states that differ without a majority.", "Compare them: trimaran scrub."
+        raise Problem(409, "resync-not-needed", "No resync is needed", detail, remedy=remedy)
+    scrub = nodes[source].scrub
+    if scrub is not None and source in scrub.ailing:
+        detail, remedy = f"{source} is damaged: {scrub.ailing[source]}.", "Choose another source."
+    elif sum(node.role == "voter" for node in status.nodes) < RESYNC_VOTERS_MIN:
+        detail, remedy = f"The cluster has fewer than {RESYNC_VOTERS_MIN} voters.", "Add a node: trimaran cluster add."
+    else:
+        return
+    raise Problem(409, "resync-not-possible", "A resync is not possible", detail, remedy=remedy)
+
+
+ROUTES = (
+    Route("PUT", "/v1/cluster/level", raise_level, Right.ADMINISTER, LevelIn, {200: LevelOut}),
+    Route("POST", "/v1/cluster/resync", start_resync, Right.ADMINISTER, ResyncIn, {202: ResyncOut}),
+)
