@@ -57,6 +57,7 @@ BREAKS = {
     ],
     "package": [("pyproject.toml", "\ntaskiq = ", "\nother = ", ["extra taskiq"])],
     "http": [
+        ("api/terminal/output.py", " = 3\n", " = 5\n", ["trimaran receive inbox --json: exit code"]),
         ("api/native/quotas.py", 'Route("DELETE"', 'Route("POST"', ["DELETE /v1/quotas/{}"]),
         (
             "api/native/receive.py",

@@ -43,6 +43,8 @@ def _is_kept(aspect, before, after):
             return {*(new or ())} <= {*(old or ())}
         case "provides" | "keywords":
             return {*(old or ())} <= {*(new or ())}
+        case "default":  # of a request field; not every document states it
+            return None in (old, new) or old == new
         case "positions":
             return (new or [])[: len(old or ())] == (old or [])
         case "pattern":

@@ -1,4 +1,4 @@
-"""The surface of running nodes: their OpenAPI document, their responses to a series of requests, and their metrics.
+"""The surface of running nodes: the OpenAPI document, responses to requests, metrics, and the output of commands.
 
 An undocumented alias is absent from /openapi.json. It counts as present if the working tree marks it as a legacy field,
 if a request uses it successfully, or if a response contains it.
@@ -16,6 +16,7 @@ from tests.processes.nodes import Cluster, eventually
 from tests.releases.checkout import WORKING_TREE
 from tests.releases.surface.openapi import JSON, documented_surface, route_name
 from tests.releases.surface.requests import REQUESTS, Request
+from tests.releases.surface.static import probe
 from trimaran.api.node.routes import ROUTES
 from trimaran.api.openapi import document as openapi
 
@@ -54,7 +55,8 @@ async def live_surface(source, requests, directory, *, is_release):
             if status < 400 and not (is_release and (request.name or TIMING_DEPENDENT.search(request.line))):
                 for subject in _used(document, request, status, response):
                     surface.setdefault(subject, {"undocumented": True})
-        return surface | await eventually(lambda: _metrics(cluster), "the leader exports metrics of queues")
+        surface |= await eventually(lambda: _metrics(cluster), "the leader exports metrics of queues")
+        return surface | probe(source, "outputs", directory, TRIMARAN_URL=cluster.nodes[leader].url)
 
 
 async def _send(cluster, node, request, receipts):

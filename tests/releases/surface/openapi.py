@@ -97,11 +97,13 @@ def _required(forms):
 
 
 def _response_aspects(forms, is_required):
-    return {"returns": _types(forms)} | ({"always present": True} if is_required else {})
+    values = sorted({value for form in forms for value in form.get("enum", ()) if isinstance(value, str)})
+    return {"returns": _types(forms), "provides": values} | ({"always present": True} if is_required else {})
 
 
 def _request_aspects(forms):
     aspects = {"types": _types(forms), "requires": _required(forms)}
+    aspects["default"] = next((form["default"] for form in forms if "default" in form), None)
     forms = [form for form in forms if form["type"] != "null"]
     if all("enum" in form for form in forms):
         return aspects | {"values": sorted({json.dumps(value) for form in forms for value in form["enum"]})}

@@ -10,7 +10,7 @@ from pathlib import Path
 PROBES = Path(__file__).parent / "probes"
 
 
-def probe(source, name, directory, release_surface=None):
+def probe(source, name, directory, release_surface=None, **variables):
     """Run a script of `probes/` on a source tree, and return the surface that it prints.
 
     A probe lists the subjects of a release by itself. Given the surface of a release, it tries those subjects instead,
@@ -20,7 +20,7 @@ def probe(source, name, directory, release_surface=None):
     done = subprocess.run(
         [sys.executable, PROBES / f"{name}.py", source.module],
         input=json.dumps(release_surface),
-        env=environment | source.environment | {"XDG_CONFIG_HOME": str(directory)},
+        env=environment | source.environment | {"XDG_CONFIG_HOME": str(directory)} | variables,
         cwd=directory,
         capture_output=True,
         text=True,
