@@ -3,22 +3,65 @@
 from __future__ import annotations
 
 import argparse
+import asyncio
 import sys
 
-from tests.golden import schema, symbols
+import msgspec
+
+from tests.golden import capture, directed, directory, logs, schema, selection, symbols
+from tests.golden.logs import Script
+
+COLLECTED_ENTRIES = 4000
+QUERIED_ENTRIES_MIN = 12
 
 
-def main() -> None:
+def main(argv: list[str] | None = None) -> None:
     parser = argparse.ArgumentParser(prog="python -m tests.golden", description=__doc__)
-    parser.parse_args()
-    level = symbols.LEVEL_MAX
+    parser.add_argument(
+        "--release",
+        action="store_true",
+        help="also record logs from the tests of the rules and the simulation, and a data directory; takes minutes. "
+        "Run it just before RELEASED_LEVEL is raised",
+    )
+    arguments, level = parser.parse_args(argv), symbols.LEVEL_MAX
     if level <= symbols.RELEASED_LEVEL:
         raise SystemExit(
             f"Level {level} is released, so its golden files are never written again. "
             "Add a level in storage/levels.py for your change. See CONTRIBUTING.md."
         )
+    scripts = [directed.with_queries(with_raise(script, level)) for script in directed.scripts()]
+    written = [schema.path_of(level), logs.path_of(level)]
+    if arguments.release:
+        candidates = [with_raise(script, level) for script in capture.from_tests() + capture.from_simulation()]
+        for script in selection.choose(candidates, COLLECTED_ENTRIES):
+            scripts.append(directed.with_queries(script) if len(script.payloads) >= QUERIED_ENTRIES_MIN else script)
+        asyncio.run(directory.record(level))
+        written.append(directory.path_of(level))
+    else:  # without it the level cannot be released, so the collected logs cannot be forgotten either
+        directory.path_of(level).unlink(missing_ok=True)
+    logs.write(level, [logs.replay(script) for script in scripts])
     schema.write(level, schema.Description().schema)
-    sys.stdout.write(f"Wrote {schema.path_of(level)}\n")
+    sys.stdout.writelines(f"Wrote {path}\n" for path in written)
+
+
+def with_raise(script: Script, level: int) -> Script:
+    """The script with a raise to `level`: after its first quarter, or else just before the first entry that needs it.
+
+    The raise joins an existing entry, so that all entries keep their indexes. A script's own raise to `level` suffices.
+    """
+    entry, raise_level = symbols.entry, symbols.RaiseLevel(level)
+    if raise_level in logs.requests_in(script):
+        return script
+    payloads = list(script.payloads)
+    at = len(payloads) // 4
+    for position, payload in enumerate(payloads[: at + 1]):
+        if any(symbols.level_of(item.operation) > symbols.LEVEL_MIN for item in entry.decode_entry(payload)[1]):
+            at = position - 1
+            break
+    if at < 0:
+        payloads.insert(0, entry.encode_entry(entry.decode_entry(payloads[0])[0], []))
+    payloads[max(at, 0)] += entry.encode_item(0, 0, raise_level)
+    return msgspec.structs.replace(script, payloads=payloads)
 
 
 if __name__ == "__main__":

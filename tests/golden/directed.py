@@ -1,7 +1,11 @@
-"""Scripts for the cases that the other tests do not generate, and the queries of all scripts."""
+"""Scripts for the cases that the other tests do not generate, and the queries of all scripts.
+
+Only the recorder uses this file. Add a script here for each new operation, timer kind, refusal and gated rule.
+"""
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Iterator
 
 import msgspec
@@ -22,6 +26,8 @@ from trimaran.storage.operations import (
     topics,
 )
 from trimaran.storage.operations.entry import Forget, encode_entry, encode_item
+from trimaran.storage.operations.levels import RaiseLevel
+from trimaran.storage.operations.migration import AdoptMigration, FindIdempotencyKey
 from trimaran.storage.operations.publish import Publish, Target
 from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.send import Send
@@ -71,6 +77,7 @@ class Writer:
 
 def scripts() -> list[Script]:
     cases = (_queue_pauses, _limits, _older_timers, _timers_in_steps, _purged_timers, _redrives, _scheduled_publishes)
+    cases += (_raises, _migrated_state)
     return [case().script for case in cases]
 
 
@@ -201,6 +208,33 @@ def _scheduled_publishes() -> Writer:
     return log
 
 
+def _raises() -> Writer:
+    log = Writer("raises of the level")
+    log.queue("q")
+    log.do(RaiseLevel(0), RaiseLevel(7))
+    log.do(Send("q", 1), RaiseLevel(8), RaiseLevel(8), Send("q", 1))
+    log.do(RaiseLevel(7), Receive("q", 2, 1000, 1))
+    log.do(AdoptMigration(5), session=0)
+    return log
+
+
+def _migrated_state() -> Writer:
+    """A message that was sent under store format 2 is still recognised by its content, until its window ends."""
+    log, until_ms = Writer("a state that was migrated from store format 2"), START_MS + MINUTE_MS
+    log.queue("q", dedup_by="content", dedup_window_ms=MINUTE_MS)
+    older_digest = hashlib.blake2b(b"\0\0body 0", digest_size=16).digest()
+    log.script.records = {
+        keys.MIGRATION_KEY: records.encode(records.Migration(5, until_ms)),
+        keys.dedup_key(log.number("q"), older_digest): records.encode(records.Dedup(9, until_ms)),
+    }
+    log.do(RaiseLevel(8))
+    log.do(AdoptMigration(5), session=0)
+    log.send("q", 2)
+    log.now_ms += MINUTE_MS
+    log.send("q")
+    return log
+
+
 # --- queries ----------------------------------------------------------------------------------------------------------
 
 
@@ -219,7 +253,7 @@ def _queries(state: dict[bytes, bytes]) -> Iterator[msgspec.Struct]:
 
     yield from (queues.ListQueues(oldest=True), topics.ListTopics(), schedules.ListSchedules(), quotas.ListQuotas())
     yield from (access_keys.ListAccessKeys(), parties.ListParties("consumer"), parties.GetParty("producer", "p"))
-    yield search.SearchMessages("k", "key")
+    yield from (search.SearchMessages("k", "key"), FindIdempotencyKey(b"k" * 16))
     for queue in names(keys.QUEUE_NAMES):
         yield from (queues.GetQueue(queue), messages.Browse(queue, 0, 20), messages.FindMessages(queue, "k", 0, 5))
         for query in (messages.GetMessage, messages.GetHistory, messages.AskWhy, messages.AwaitFate):

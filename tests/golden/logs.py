@@ -177,6 +177,13 @@ def reached(script: Script) -> set[tuple[str, Any]]:
     return found
 
 
+def requests_in(script: Script) -> Iterator[Any]:
+    """The operations and queries of a script."""
+    for payload in script.payloads:
+        yield from (item.operation for item in symbols.entry.decode_entry(payload)[1])
+    yield from map(_query, script.queries)
+
+
 def tag_of(struct: msgspec.Struct) -> int:
     return struct.__struct_config__.tag
 

@@ -7,6 +7,7 @@ array-like structs are not encoded, so they may change; they are in the file for
 from __future__ import annotations
 
 import inspect
+import itertools
 import json
 import sys
 from collections.abc import Iterator
@@ -139,7 +140,7 @@ def _sample_key(function: Any) -> str | None:
     kinds = [each.annotation for each in signature.parameters.values()]
     if signature.return_annotation != "bytes" or not set(kinds) <= _KEY_ARGUMENTS.keys():
         return None
-    values = {kind: iter(each) for kind, each in _KEY_ARGUMENTS.items()}
+    values = {kind: itertools.cycle(each) for kind, each in _KEY_ARGUMENTS.items()}
     return function(*(next(values[kind]) for kind in kinds)).hex()
 
 
@@ -147,7 +148,10 @@ def _sample_key(function: Any) -> str | None:
 
 
 class Addition(NamedTuple):
-    """Something that only the newer schema has. `struct` and `position` locate a new or widened field in it."""
+    """Something that only the newer schema has.
+
+    `struct` and `position` locate a new or widened field. For a widened top-level union, `struct` is its label.
+    """
 
     text: str
     struct: str = ""
@@ -168,7 +172,7 @@ class Comparison:
             for labels in (symbols.STORED, symbols.REQUESTS)
         )
         for label, before, after in self._pairs("type", old["types"], new["types"]):
-            self._type(label, before, after, "", 0)
+            self._type(label, before, after, label, 0)
         for section, values in old["constants"].items():
             renamed = {symbols.RENAMED.get(name, name): value for name, value in values.items()}
             for name, before, after in self._pairs(f"{section}:", renamed, new["constants"][section]):

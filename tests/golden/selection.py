@@ -1,4 +1,4 @@
-"""Choose a small set of scripts that takes every branch which the candidates take, and add queries to them."""
+"""Choose a small set of scripts that takes every branch which the candidates take."""
 
 from __future__ import annotations
 

@@ -17,17 +17,15 @@ from trimaran.storage import keys, machine, properties, records, settings
 from trimaran.storage import limits as _limits
 from trimaran.storage.database.disk_store import DiskStore
 from trimaran.storage.database.memory_store import MemoryStore
+from trimaran.storage.levels import LEVEL_MAX, LEVEL_MIN, RELEASED_LEVEL, read_level
 from trimaran.storage.log import format as log_format
 from trimaran.storage.log.giving import Given
 from trimaran.storage.operations import entry, refusals
 from trimaran.storage.operations.access_keys import CreateAccessKey
+from trimaran.storage.operations.levels import RaiseLevel
+from trimaran.storage.operations.required_level import level_of
 from trimaran.storage.queries.answer import answer
 from trimaran.storage.queries.shard import digest_of
-
-try:
-    from trimaran.storage.levels import LEVEL_MAX, LEVEL_MIN, RELEASED_LEVEL
-except ImportError:  # the release with level 7 has no such module
-    LEVEL_MIN = LEVEL_MAX = RELEASED_LEVEL = 7
 
 __all__ = [
     "LEVEL_MAX",
@@ -35,10 +33,13 @@ __all__ = [
     "RELEASED_LEVEL",
     "CreateAccessKey",
     "MemoryStore",
+    "RaiseLevel",
     "answer",
     "digest_of",
+    "level_of",
     "log_format",
     "machine",
+    "read_level",
     "refusals",
 ]
 

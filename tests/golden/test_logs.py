@@ -2,18 +2,27 @@
 
 from __future__ import annotations
 
+import functools
+
 import pytest
 
 from tests.golden import logs, schema, symbols
 
-LEVELS = range(symbols.LEVEL_MIN, symbols.RELEASED_LEVEL + 1)
+LEVELS = range(symbols.LEVEL_MIN, symbols.LEVEL_MAX + 1)
 NOT_FROM_RULES = {
     "damaged": "the leader refuses before it proposes, when a message that it reads fails its checksum",
     "matching_too_long": "the leader refuses before it proposes, when routing a publish takes too many steps",
+    "members_not_ready": "the leader or a gateway refuses to propose a raise of the level",
     "redrive_filter": "the leader or a query finds that a stored filter does not compile",
     "routes_not_found": "only a query gives it",
+    "upgrade_not_finished": "the leader or a gateway refuses to propose an operation above the level",
 }
 """Refusals that no rule can give, so no log can reach them."""
+
+
+@functools.cache
+def reached_at(level):
+    return set().union(*(logs.reached(log.script) for log in logs.read(level)))
 
 
 @pytest.mark.parametrize("level", LEVELS)
@@ -27,6 +36,27 @@ def test_golden_logs_reach_every_operation_query_timer_and_refusal(level):
     wanted = {(label, tag) for label in symbols.REQUESTS for tag in schema.tags(known, label)}
     wanted |= {("timer", kind) for kind in known["constants"]["timer kinds"].values()}
     wanted |= {("refusal", code) for code in known["constants"]["refusal codes"] if code not in NOT_FROM_RULES}
-    for log in (log for each in range(level, symbols.LEVEL_MIN - 1, -1) for log in logs.read(each)):
-        wanted -= logs.reached(log.script)
-    assert not wanted, "Add entries that reach these to tests/golden/directed.py, and run `python -m tests.golden`."
+    for each in range(symbols.LEVEL_MIN, level + 1):
+        wanted -= reached_at(each)
+    assert not wanted, (
+        "Add entries that reach these to tests/golden/directed.py, and run `python -m tests.golden`. "
+        "A refusal that no rule gives belongs in NOT_FROM_RULES."
+    )
+
+
+@pytest.mark.parametrize("level", LEVELS)
+def test_level_of_admits_every_request_in_the_logs_of_a_level(level):
+    requests = (request for log in logs.read(level) for request in logs.requests_in(log.script))
+    refused = [request for request in requests if symbols.level_of(request) > level]
+    assert not refused[:3], f"A cluster at level {level} accepts these, so `level_of` must not ask for more."
+
+
+@pytest.mark.parametrize("level", LEVELS[1:])
+def test_golden_logs_of_a_later_level_cross_the_raise(level):
+    crossing = 0
+    for log in logs.read(level):
+        with logs.lowered(log.script.limits):
+            levels = [symbols.read_level(step.store) for step in logs.steps(log.script)]
+        assert levels[-1] == level, log.script.name
+        crossing += levels[0] == symbols.LEVEL_MIN
+    assert crossing

@@ -4,12 +4,17 @@ from __future__ import annotations
 
 import pytest
 
-from tests.golden import schema, symbols
+from tests.golden import gates, schema, symbols
 
 
 @pytest.mark.parametrize("level", range(symbols.LEVEL_MIN, symbols.RELEASED_LEVEL + 1))
 def test_schema_of_a_released_level_is_unchanged(level):
     schema.check_released(level)
+
+
+@pytest.mark.parametrize("level", range(symbols.LEVEL_MIN, symbols.RELEASED_LEVEL + 1))
+def test_level_of_gates_everything_that_is_newer_than_a_released_level(level):
+    gates.check(level)
 
 
 def test_schema_file_of_the_newest_level_has_everything():
