@@ -12,6 +12,7 @@ from aiohttp import ClientSession, TCPConnector
 from aiohttp.typedefs import Middleware
 
 from tests.cluster.routed import due, routed
+from tests.storage.harness import at_level
 from trimaran.api.http.memory_budget import Traffic
 from trimaran.api.http.request import HttpSettings
 from trimaran.api.http.server import GuardedServer
@@ -30,6 +31,7 @@ from trimaran.cluster.network.wire import LocalReadAnswer, MetricsAnswer, ScrubR
 from trimaran.storage.database.memory_store import MemoryStore
 from trimaran.storage.filters.budget import Budget
 from trimaran.storage.filters.indexer import Indexer
+from trimaran.storage.levels import read_level
 from trimaran.storage.lookup import find_queue
 from trimaran.storage.machine import apply
 from trimaran.storage.operations.entry import Keyed, Operation, Outcome, Query, encode_entry, encode_item
@@ -51,7 +53,7 @@ class FakeClient(Client):
     has_old_idempotency_keys = False
 
     def __init__(self) -> None:
-        self.store = MemoryStore()
+        self.store = at_level(MemoryStore())
         self.now_ms = START_MS
         self.asked: list[Operation] = []
         self.fails_with: Exception | None = None
@@ -210,8 +212,8 @@ class FakeClient(Client):
 
     def status(self) -> Status:
         nodes = [NodeStatus("n1", "a:1", True, scrub=ScrubReport())]
-        leader = "n1" if self.has_leader else None
-        return Status("n1", nodes, [ShardStatus(0, leader, 3, 9, 9, self.trouble, self.shortage)])
+        leader, level = "n1" if self.has_leader else None, read_level(self.store)
+        return Status("n1", nodes, [ShardStatus(0, leader, 3, 9, 9, self.trouble, self.shortage)], level=level)
 
 
 class Gateway:

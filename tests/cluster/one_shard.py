@@ -8,6 +8,7 @@ from pathlib import Path
 
 import msgspec
 
+from tests.storage.harness import at_level
 from trimaran.cluster.client.client import Client
 from trimaran.cluster.network.wire import (
     ANSWER,
@@ -98,7 +99,7 @@ class RulesShard(Shard):
 
     def __init__(self) -> None:
         super().__init__()
-        self.store = MemoryStore()
+        self.store = at_level(MemoryStore())
         self.now_ms = 1_700_000_000_000
         self.asked: list[Operation] = []
         self.is_holding = False

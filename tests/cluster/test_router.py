@@ -7,6 +7,7 @@ from collections.abc import Iterable
 import pytest
 
 from tests.cluster.routed import routed
+from tests.storage.harness import at_level
 from trimaran.cluster.leader.dispatcher import Request
 from trimaran.storage.block import encode_block, messages_in
 from trimaran.storage.database.memory_store import MemoryStore
@@ -23,7 +24,7 @@ PLAIN, ENVELOPED = [(b"a", b"\x80"), (b"b", b"")], [(b"<a>", b""), (b"<b>", b"")
 
 def store(enveloped: Iterable[bool]) -> MemoryStore:
     """A topic with a subscription for each: whether it is enveloped."""
-    opened = MemoryStore()
+    opened = at_level(MemoryStore())
     subscriptions = [PutSubscription("t", f"s{number}", "q", enveloped=each) for number, each in enumerate(enveloped)]
     asked: list[Operation] = [PutQueue("q", QueueSettings()), PutTopic("t"), *subscriptions]
     entry = encode_entry(1, [encode_item(1, seq, each) for seq, each in enumerate(asked, 1)])

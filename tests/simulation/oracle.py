@@ -29,7 +29,6 @@ from trimaran.storage.block import messages_in
 from trimaran.storage.lookup import find_queue
 from trimaran.storage.operations.entry import Change, Operation, Outcome, decode_outcome
 from trimaran.storage.operations.filter_indexes import StepIndexing
-from trimaran.storage.operations.levels import RaiseLevel
 from trimaran.storage.operations.receive import Received
 from trimaran.storage.operations.send import Send, Sent
 from trimaran.storage.operations.timers import RunTimers, TimersRun
@@ -207,8 +206,6 @@ class Oracle(Watch):
                 if outcome.steps < operation.steps_max:
                     model.all_that_is_due()
                 names.update(model.queues)
-                continue
-            if isinstance(operation, RaiseLevel):
                 continue
             if isinstance(operation, StepIndexing):
                 look_index = self.looks[index, store._log.values[index][0]]

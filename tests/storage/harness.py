@@ -16,9 +16,11 @@ from trimaran.storage.block import ROW_BYTES
 from trimaran.storage.database.disk_store import DiskStore
 from trimaran.storage.database.memory_store import MemoryStore
 from trimaran.storage.database.saving import Saving
-from trimaran.storage.keys import chunk_key, entry_key, read_entry_key
+from trimaran.storage.keys import LEVEL_KEY, chunk_key, entry_key, read_entry_key, u32
+from trimaran.storage.levels import LEVEL_MAX, LEVEL_MIN
 from trimaran.storage.records import Blocks, Chunk, Segment
 
+_Store = TypeVar("_Store", bound=Store)
 _Work = TypeVar("_Work", Copy, BackgroundRead, BodiesRead)
 
 KINDS = ("memory", "disk")
@@ -83,6 +85,15 @@ def tick(store: Store) -> Iterator[Store]:
     store.begin()
     yield store
     store.commit()
+
+
+def at_level(store: _Store, level: int = LEVEL_MAX) -> _Store:
+    """Put an empty store at `level`, as a new cluster's first entry does."""
+    if level > LEVEL_MIN:
+        with tick(store):
+            store.put(LEVEL_KEY, u32(level))
+            store.save()
+    return store
 
 
 def set_applied(store: Store, index: int, term: int) -> None:

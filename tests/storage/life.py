@@ -18,7 +18,7 @@ import msgspec
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine
 
-from tests.storage.harness import KINDS, Place, quick_directory, tick
+from tests.storage.harness import KINDS, Place, at_level, quick_directory, tick
 from tests.storage.naive import UNIQUE_LOOKS_MAX, Body, Message, Naive, Queue, in_order
 from tests.storage.naive_filter_indexes import FILTER_INDEXES_MAX, WINDOW_MS
 from tests.storage.naive_parties import PARTIES_MAX
@@ -29,6 +29,7 @@ from trimaran.storage.block import encode_block, messages_in
 from trimaran.storage.filters.budget import Budget, finish
 from trimaran.storage.filters.indexer import Indexer
 from trimaran.storage.filters.subscriptions import find_topic, table_of
+from trimaran.storage.levels import LEVEL_MAX
 from trimaran.storage.limits import KEY_BYTES
 from trimaran.storage.lookup import find_chunk, find_queue
 from trimaran.storage.operations import refusals
@@ -118,15 +119,18 @@ def tokens_of(outcome: Received) -> list[int]:
 class Life(RuleBasedStateMachine):
     """The stores, the model, and what was asked so far."""
 
-    def prepare(self, queues_max: int = 3) -> None:
+    def prepare(self, queues_max: int = 3, level: int = LEVEL_MAX) -> None:
         """Empty stores and an empty model."""
         self.temporary = quick_directory()
         self.patches = ExitStack()
         for name, value in {**SMALL, "rules.queues.QUEUES_MAX": queues_max}.items():
             self.patches.enter_context(patch(f"trimaran.storage.{name}", value))
         self.places = [Place(kind, Path(self.temporary.name) / kind) for kind in KINDS]
+        for store in self.stores:
+            at_level(store, level)
         self.indexers = [Indexer(store) for store in self.stores]
         self.model = Naive(queues_max, RECEIVE_BYTES, ACCESS_KEYS_MAX)
+        self.model.level = level
         self.model.keys.roomy_bytes, self.model.keys.bytes_max = ROOMY_BYTES, KEYS_BYTES_MAX
         self.now_ms = 1_000_000
         self.tokens = 0

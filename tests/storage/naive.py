@@ -24,10 +24,12 @@ from tests.storage.naive_redrive import Redrives
 from tests.storage.naive_schedules import Schedules
 from tests.storage.naive_topics import Topics
 from trimaran.storage import limits
+from trimaran.storage.levels import LEVEL_MIN
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.access_keys import CreateAccessKey, RevokeAccessKey
 from trimaran.storage.operations.entry import Forget, Keyed, Operation, Outcome
 from trimaran.storage.operations.filter_indexes import StepIndexing
+from trimaran.storage.operations.levels import CurrentLevel, RaiseLevel
 from trimaran.storage.operations.messages import CancelMessage, ChangeMessage
 from trimaran.storage.operations.parties import DeleteParty, PutParty
 from trimaran.storage.operations.publish import Publish
@@ -254,6 +256,8 @@ class Naive:
 
     def __init__(self, queues_max: int, receive_bytes_max: int, access_keys_max: int = 0) -> None:
         self.queues_max, self.receive_bytes_max = queues_max, receive_bytes_max
+        self.level = LEVEL_MIN
+        """The level of the rules. A `RaiseLevel` must be the last operation of its entry: here it counts at once."""
         self.now_ms = 0
         self.given_up = 0
         self.queues: dict[str, Queue] = {}
@@ -292,6 +296,9 @@ class Naive:
         match operation:
             case Keyed():
                 return self.keyed(operation, bodies, actual)
+            case RaiseLevel():
+                self.level = max(self.level, operation.level)
+                return CurrentLevel(self.level)
             case PutQueue():
                 return self.put_queue(operation)
             case Transaction():

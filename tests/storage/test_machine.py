@@ -8,6 +8,7 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
+from tests.storage.harness import at_level
 from trimaran.storage import machine
 from trimaran.storage.block import encode_block, messages_in
 from trimaran.storage.database.memory_store import MemoryStore
@@ -38,7 +39,7 @@ class Shard:
     """A state, and the log that made it."""
 
     def __init__(self) -> None:
-        self.store = MemoryStore()
+        self.store = at_level(MemoryStore())
         self.now_ms = START_MS
         self.seq = 0
 

@@ -7,6 +7,7 @@ from unittest.mock import patch
 import msgspec
 import pytest
 
+from tests.storage.harness import at_level
 from trimaran.storage.block import encode_block
 from trimaran.storage.database.memory_store import MemoryStore
 from trimaran.storage.filters.budget import Budget
@@ -47,7 +48,7 @@ class Shard:
     """A shard whose clock is stepped by hand, with the leader's part played by `lead`."""
 
     def __init__(self) -> None:
-        self.store, self.now_ms, self._seq, self._token = MemoryStore(), 1_000_000, 0, 0
+        self.store, self.now_ms, self._seq, self._token = at_level(MemoryStore()), 1_000_000, 0, 0
 
     def do(self, operation: Operation, block: bytes = b"", session: int = 7) -> Outcome:
         self._seq += 1
