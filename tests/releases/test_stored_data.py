@@ -12,6 +12,11 @@ from tests.releases.data.session import Session
 
 pytestmark = pytest.mark.processes
 QUEUES = (*messages.QUEUES, *routing.QUEUES, *access.QUEUES)
+UPGRADES = [
+    *(pytest.param(name, False, id=name) for name in RELEASES),
+    *(pytest.param(name, True, id=f"{name}-finished") for name, release in RELEASES.items() if release.level),
+]
+"""A release with a level is checked at that level and, separately, after the operator has raised it."""
 
 
 def cluster_of(release, directory):
@@ -38,8 +43,8 @@ def losses(before, after, place=""):
     return [] if before == after else [f"{place}: was {before!r:.200}, is {after!r:.200}"]
 
 
-@pytest.mark.parametrize("release", [name for name in RELEASES if name != "4dba0a8"])
-async def test_stored_data_of_a_release_opens_whole_and_stays_usable(release, tmp_path):
+@pytest.mark.parametrize(("release", "finish"), UPGRADES)
+async def test_stored_data_of_a_release_opens_whole_and_stays_usable(release, finish, tmp_path):
     async with cluster_of(release, tmp_path) as cluster:
         api = Session(cluster, "n1")
         await messages.create_queues(api)
@@ -54,6 +59,10 @@ async def test_stored_data_of_a_release_opens_whole_and_stays_usable(release, tm
         acknowledged = await upgrade.stop_under_load(api, signal.SIGKILL, "n1", "n2")
 
         await upgrade.start_working_tree(cluster)
+        if level := RELEASES[release].level:
+            assert (await api("GET /v1/cluster"))["level"] == level
+        if finish:
+            await upgrade.finish(api)
         assert losses(before, await read_everything(api, aws)) == []
         await upgrade.check_load(api, acknowledged)
         await routing.check_and_stop_the_running_schedule(api)
@@ -69,9 +78,9 @@ async def test_stored_data_of_a_release_opens_whole_and_stays_usable(release, tm
         await upgrade.check_replicas(cluster)
 
 
-@pytest.mark.parametrize("release", [name for name in RELEASES if name != "4dba0a8"])
-async def test_upgrade_does_not_double_a_duplicate_that_a_stopped_node_missed(release, tmp_path):
-    async with cluster_of(release, tmp_path) as cluster:
+async def test_migration_does_not_double_a_duplicate_that_a_stopped_node_missed(tmp_path):
+    """Later rules hash contents differently, so n3 must not apply the entries that it missed by those rules."""
+    async with cluster_of("4dba0a8", tmp_path) as cluster:
         api = Session(cluster, "n1")
 
         async def pay(number):

@@ -7,6 +7,7 @@ import signal
 from tests.processes.nodes import PATIENCE_S, eventually
 from tests.releases.checkout import WORKING_TREE
 from tests.releases.data.session import HOUR_MS
+from trimaran.storage.levels import LEVEL_MAX
 
 CONTENT_FIFO = {"fifo": True, "dedup_by": "content", "dedup_window_ms": HOUR_MS}
 SENDERS = 4
@@ -54,6 +55,18 @@ async def start_working_tree(cluster):
     for node in cluster.nodes.values():
         node.start()
     await cluster.ready(*cluster.nodes)
+
+
+async def finish(api):
+    """Raise the level, as soon as the leader has heard from every node that it can."""
+
+    async def is_accepted():
+        status, response = await api.request("PUT /v1/cluster/level", {"level": LEVEL_MAX})
+        assert status == 200 or response["type"] == "urn:trimaran:members-not-ready", response
+        return status == 200
+
+    await eventually(is_accepted, "the level is raised")
+    await api.until("GET /v1/cluster", lambda status: status["level"] == LEVEL_MAX)
 
 
 async def check_load(api, acknowledged):
