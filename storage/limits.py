@@ -264,7 +264,10 @@ WAIT_MS_MAX = 20_000
 """How long a receive may wait for messages: long polls end before proxies end them."""
 
 TAGS_MAX = 50
-"""Tags of a queue, as SQS has it; and its attributes for SQS. All are read with every message that comes or goes."""
+"""Tags of a queue, as SQS has it; at level 7 also the members of its setting `sqs`."""
+
+SQS_MEMBERS_MAX = 256
+"""Members of a queue's setting `sqs`, from level 8 on. All are decoded with every message that comes or goes."""
 
 LABELS_BYTES_MAX = 12 * 1024
 """Bytes of a queue's tags, and of its attributes for SQS, names and values: a thousand queues fit into one frame."""

@@ -8,7 +8,7 @@ from typing import Literal
 
 import msgspec
 
-from trimaran.storage.limits import LABELS_BYTES_MAX, SOURCES_MAX, TAGS_MAX, WAIT_MS_MAX
+from trimaran.storage.limits import LABELS_BYTES_MAX, SOURCES_MAX, SQS_MEMBERS_MAX, TAGS_MAX, WAIT_MS_MAX
 
 SECOND_MS = 1000
 MINUTE_MS = 60 * SECOND_MS
@@ -49,6 +49,9 @@ LIMITS: dict[str, tuple[int, int]] = {
     # 0 keeps what explains trouble, and only while the message is there.
     "history_ms": (0, 366 * DAY_MS),
 }
+
+LABELS_MAX = {"tags": TAGS_MAX, "sqs": SQS_MEMBERS_MAX}
+"""Members of the settings that map names to texts."""
 
 SPECIAL = {"lease_ms": 0}
 """Values outside the limits that mean something of their own. lease_ms 0: what is received is held for nobody, and is
@@ -202,10 +205,11 @@ def out_of_range(settings: QueueSettings) -> tuple[str, int, int] | None:
 
 def malformed(settings: QueueSettings) -> tuple[str, str, int, str] | None:
     """Find the first setting that is no number and breaks a limit, as (name, why, limit, remedy)."""
-    for name in ("tags", "sqs"):
+    for name, members_max in LABELS_MAX.items():
         labels = getattr(settings, name)
-        if len(labels) > TAGS_MAX:
-            return name, f"it has {len(labels)} members, at most {TAGS_MAX} are allowed", TAGS_MAX, "Leave some out."
+        if len(labels) > members_max:
+            why = f"it has {len(labels)} members, at most {members_max} are allowed"
+            return name, why, members_max, "Leave some out."
         if "" in labels:
             return name, "a name is empty", 1, "Give each a name."
         size = sum(len(text.encode()) for pair in labels.items() for text in pair)

@@ -10,8 +10,8 @@ import msgspec
 
 from trimaran.api.http.fields import QueueName, ref
 from trimaran.api.http.legacy import LEGACY_KEYWORD
-from trimaran.storage.limits import SOURCES_MAX, TAGS_MAX
-from trimaran.storage.settings import LIMITS, SPECIAL
+from trimaran.storage.limits import SOURCES_MAX
+from trimaran.storage.settings import LABELS_MAX, LIMITS, SPECIAL
 
 _NAMES = {"QueueSettings": "Settings", "Status": "Cluster", "ScrubReport": "Scrub"}
 """Types of the floors below that have another name here."""
@@ -95,8 +95,8 @@ def _limit_settings(settings: dict[str, Any]) -> None:
                 "not": {"minimum": SPECIAL[name] + 1, "maximum": low - 1},
             }
         settings[name] |= bounds
-    for name in ("tags", "sqs"):
-        settings[name] |= {"maxProperties": TAGS_MAX, "propertyNames": {"minLength": 1}}
+    for name, members_max in LABELS_MAX.items():
+        settings[name] |= {"maxProperties": members_max, "propertyNames": {"minLength": 1}}
     sources = {"type": "array", "items": msgspec.json.schema(QueueName), "maxItems": SOURCES_MAX}
     settings["dead_letters_from"]["anyOf"] = [sources, {"type": "null"}]
 

@@ -7,9 +7,11 @@ an older release would reject, or would apply while ignoring a field.
 from __future__ import annotations
 
 from trimaran.storage.levels import LEVEL_MIN
+from trimaran.storage.limits import TAGS_MAX
 from trimaran.storage.operations.entry import Keyed, Operation
 from trimaran.storage.operations.levels import RaiseLevel
 from trimaran.storage.operations.migration import AdoptMigration, FindIdempotencyKey
+from trimaran.storage.operations.queues import PutQueue
 from trimaran.storage.operations.transactions import Transaction
 
 
@@ -26,6 +28,8 @@ def level_of(operation: Operation) -> int:
         case RaiseLevel():
             return max(8, operation.level)
         case AdoptMigration() | FindIdempotencyKey():
+            return 8
+        case PutQueue() if len(operation.settings.sqs) > TAGS_MAX:
             return 8
         case _:
             return LEVEL_MIN

@@ -9,6 +9,7 @@ from trimaran.storage.operations.queues import DeleteQueue, Purged, PurgeQueue, 
 from trimaran.storage.operations.refusals import (
     DEAD_LETTER_DENIED,
     DEAD_LETTER_KIND,
+    MALFORMED,
     QUEUE_CHANGED,
     QUEUE_DELETED_LATELY,
     QUEUE_EXISTS,
@@ -20,6 +21,7 @@ from trimaran.storage.operations.refusals import (
     Done,
     Refused,
 )
+from trimaran.storage.operations.required_level import level_of
 from trimaran.storage.records import Queue
 from trimaran.storage.rules.filter_indexes import drop_filter_indexes
 from trimaran.storage.rules.redrive import queue_emptied
@@ -42,6 +44,8 @@ def apply(work: UnitOfWork, operation: QueueOperation) -> Outcome:
 
 def put_queue(work: UnitOfWork, operation: PutQueue) -> Outcome:
     """Create a queue, or replace its settings."""
+    if level_of(operation) > work.level:
+        return Refused(MALFORMED)  # as releases of that level answer
     name, settings = operation.queue, operation.settings
     queue = work.queue(name)
     if operation.only_new and queue is not None:

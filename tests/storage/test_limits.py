@@ -94,8 +94,9 @@ def test_looking_for_the_oldest_messages_counts_towards_a_page_of_queues(monkeyp
     assert [len(page.queues) for page in pages_of_queues(shard)] == [2, 2, 2]
 
 
-def test_a_queue_has_as_few_attributes_for_sqs_as_tags() -> None:
+def test_tags_and_sqs_settings_have_a_bounded_number_of_members() -> None:
     """Every message that comes or goes has them read."""
     many = {str(number): "" for number in range(51)}
     assert (malformed(QueueSettings(tags=many)) or ())[0::2] == ("tags", 50)
-    assert (malformed(QueueSettings(sqs=many)) or ())[0::2] == ("sqs", 50)
+    assert malformed(QueueSettings(sqs={str(number): "" for number in range(256)})) is None
+    assert (malformed(QueueSettings(sqs={str(number): "" for number in range(257)})) or ())[0::2] == ("sqs", 256)

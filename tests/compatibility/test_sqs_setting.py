@@ -1,0 +1,41 @@
+"""The queue setting `sqs` may have more than 50 members from level 8 on. Level 7 keeps the rule of 1ee666e."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.api.asking import ask
+from tests.api.conftest import node
+from trimaran.storage.operations.levels import RaiseLevel
+from trimaran.storage.operations.queues import PutQueue, QueuePut
+from trimaran.storage.operations.refusals import MALFORMED, Refused
+from trimaran.storage.operations.required_level import level_of
+from trimaran.storage.settings import QueueSettings
+
+__all__ = ["node"]
+
+
+def members(count):
+    return {f"a{number}": "x" for number in range(count)}
+
+
+def put(count):
+    return PutQueue("wide", QueueSettings(sqs=members(count)))
+
+
+@pytest.mark.parametrize(("count", "level"), [(50, 7), (51, 8)])
+def test_sqs_setting_needs_level_8_above_50_members(count, level):
+    assert level_of(put(count)) == level
+
+
+async def test_sqs_setting_with_51_members_is_malformed_in_a_log_of_level_7(node):
+    assert node.client._apply(put(51)).outcome == Refused(MALFORMED)
+    assert isinstance(node.client._apply(put(50)).outcome, QueuePut)
+
+
+async def test_sqs_setting_takes_256_members_at_level_8(node):
+    node.client._apply(RaiseLevel(8))
+    assert (await ask(node, "PUT", "/v1/queues/wide", {"sqs": members(256)})).status == 201
+    assert (await ask(node, "GET", "/v1/queues/wide"))["settings"]["sqs"] == members(256)
+    refused = await ask(node, "PUT", "/v1/queues/wide", {"sqs": members(257)})
+    assert (refused.status, refused["field"], refused["limit"]) == (400, "$.sqs", 256)
