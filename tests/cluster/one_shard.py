@@ -27,6 +27,7 @@ from trimaran.cluster.network.wire import (
     hello_decoder,
 )
 from trimaran.storage.database.memory_store import MemoryStore
+from trimaran.storage.levels import LEVEL_MAX
 from trimaran.storage.machine import apply
 from trimaran.storage.operations.entry import (
     ITEM_HEADER,
@@ -55,6 +56,7 @@ class Shard:
         self.on_operation: Answer = self.done
         self.on_question: Callable[[Connection, Ask], None] = self.tell
         self.term = 1
+        self.level_max = LEVEL_MAX
 
     async def start(self, path: Path) -> None:
         loop = asyncio.get_running_loop()
@@ -74,7 +76,7 @@ class Shard:
             self.on_question(connection, ask_decoder.decode(payload))
 
     def report(self, connection: Connection) -> None:
-        report = Report("n1", "n1", self.term, 1, 1, True, True, None)
+        report = Report("n1", "n1", self.term, 1, 1, True, True, None, level_max=self.level_max)
         connection.send(REPORT, msgspec.msgpack.encode(report))
 
     def done(self, connection: Connection, item: Item) -> None:

@@ -100,3 +100,18 @@ def test_no_stranger_is_told_the_identity_of_the_cluster() -> None:
         refusal = refuse(msgspec.structs.replace(said, cluster="x"), here(membership=secret))
         assert refusal is not None
         assert secret.cluster not in refusal.detail
+
+
+@pytest.mark.parametrize("role", ["replica", "gateway"])
+def test_level_above_a_peers_release_refuses_the_peer(role: str) -> None:
+    assert refuse(hello("n2", role=role), here()) is None
+    assert refuse(hello("n2", role=role, level_max=8), here()._replace(level=8)) is None
+    refusal = refuse(hello("n2", role=role), here()._replace(level=8))
+    assert refusal is not None
+    assert "the release of n2 supports levels up to 7" in refusal.detail
+
+
+def test_level_above_the_own_release_names_this_node_as_too_old() -> None:
+    refusal = refuse(hello("n2", level=99, level_max=99), here())
+    assert refusal is not None
+    assert "install the release of the other nodes on n1" in refusal.detail

@@ -20,9 +20,10 @@ from trimaran.cluster.network.wire import (
     Report,
 )
 from trimaran.storage.operations.entry import ITEM_HEADER, Item, Keyed, Operation, encode_outcome
+from trimaran.storage.operations.migration import FindIdempotencyKey
 from trimaran.storage.operations.queues import GetQueue, PurgeQueue
 from trimaran.storage.operations.receive import Delivery, Receive, Received
-from trimaran.storage.operations.refusals import Done
+from trimaran.storage.operations.refusals import UPGRADE_NOT_FINISHED, Done, Refused
 from trimaran.storage.operations.settle import Claim, Nack
 
 Answer = Callable[[Connection, Item], None]
@@ -188,3 +189,17 @@ async def test_a_question_to_a_replica_that_goes_away_is_given_up_at_once(shard:
     with pytest.raises(ClusterError, match="does not answer") as trouble:
         await client.read_local(GetQueue("q"), timeout_ms=60_000)
     assert trouble.value.outcome == "not_done"
+
+
+async def test_level_gate_sends_an_old_leader_nothing_that_it_cannot_decode(shard: Shard, tmp_path: Path) -> None:
+    shard.level_max = 7
+    client = await connected(tmp_path / "s")
+    try:
+        new, old = await asyncio.gather(
+            client.submit(FindIdempotencyKey(bytes(16)), timeout_ms=5000),
+            client.submit(PurgeQueue("q"), timeout_ms=5000),
+        )
+    finally:
+        await client.close()
+    assert (new.outcome, old.outcome) == (Refused(UPGRADE_NOT_FINISHED, 8), Done())
+    assert [seq for _, seq in shard.seen] == [2]

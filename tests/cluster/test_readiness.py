@@ -5,8 +5,14 @@ from __future__ import annotations
 import pytest
 
 from tests.cluster.trio import STEP_S, Trio
+from trimaran.cluster.raft.engine import ReinstalledError
 from trimaran.cluster.raft.taking import Taking
+from trimaran.cluster.raft.tuning import Tuning
+from trimaran.storage.block import encode_block
 from trimaran.storage.database.memory_store import MemoryStore
+from trimaran.storage.operations.queues import PutQueue
+from trimaran.storage.operations.send import Send
+from trimaran.storage.settings import QueueSettings
 
 
 def with_one_wiped() -> tuple[Trio, str]:
@@ -42,3 +48,34 @@ def test_a_wiped_replica_says_why_it_cannot_get_what_it_lacks(monkeypatch: pytes
         trio.run(STEP_S)
     assert not replica.engine.is_trusted
     assert replica.report().trouble == "there is no room"
+
+
+@pytest.mark.parametrize(
+    "tuning", [Tuning(apply_entries=2), Tuning(keep_s=0.1, cache_bytes=0)], ids=["log", "snapshot"]
+)
+def test_readiness_fails_until_a_restarted_replica_has_caught_up(tuning: Tuning) -> None:
+    trio = Trio()
+    trio.tuning = tuning
+    trio.start()
+    trio.run(1.0)
+    trio.do(PutQueue("q", QueueSettings()))
+    behind = next(name for name in trio.names if name != trio.leader)
+    trio.crash(behind)
+    for _ in range(150):
+        trio.do(Send("q", 1), encode_block([(b"x", b"")]))
+    needed_index, reasons = trio.replicas[trio.leader].engine.commit_index, set()
+    trio.start(behind)
+    for _ in range(300):
+        trio.now_s += STEP_S
+        for name in trio.names:
+            try:
+                trio.replicas[name].tick()
+            except ReinstalledError:
+                trio.crash(name)
+                trio.start(name)
+        trio._deliver()
+        report = trio.replicas[behind].report()
+        reasons.add(report.trouble)
+        assert report.trouble is not None or report.applied_index >= needed_index
+    assert report.trouble is None
+    assert f"this replica is catching up{'' if tuning.cache_bytes else ' from a snapshot'}" in reasons

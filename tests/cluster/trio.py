@@ -12,6 +12,7 @@ from trimaran.cluster.replica.replica import NO_SCRUB, Replica
 from trimaran.cluster.replica.scrub import ScrubSettings, Tally
 from trimaran.storage.base.protocols import Store
 from trimaran.storage.database.memory_store import MemoryStore
+from trimaran.storage.levels import LEVEL_MAX
 from trimaran.storage.operations.entry import ITEM_HEADER, Operation, Outcome, decode_outcome, encode_item
 
 START_MS = 1_700_000_000_000
@@ -24,6 +25,9 @@ class Trio:
     def __init__(self, names: str = "abc", scrub: ScrubSettings = NO_SCRUB) -> None:
         self.names, self.now_s, self.scrub, self.tuning = names, 1000.0, scrub, Tuning()
         self.wrong_ms = dict.fromkeys(names, 0)
+        self.level_max = dict.fromkeys(names, LEVEL_MAX)
+        """The highest level of the release that each replica runs at its next start."""
+        self.auto_finish_upgrade = False
         self.stores = {name: MemoryStore() for name in names}
         self.replicas: dict[str, Replica] = {}
         self._blocked: set[str] = set()
@@ -40,8 +44,13 @@ class Trio:
             self.replicas[name] = self._build(name)
             for other in self.replicas:
                 if other != name:
-                    self.replicas[name].connected(other, self.replicas[other].born)
-                    self.replicas[other].connected(name, self.replicas[name].born)
+                    self.introduce(other, to=name)
+                    self.introduce(name, to=other)
+
+    def introduce(self, name: str, *, to: str) -> None:
+        """Give replica `to` the contents of the hello of `name`."""
+        replica = self.replicas[name]
+        self.replicas[to].connected(name, replica.born, replica.report().level_max, replica.migrated_index)
 
     def _build(self, name: str) -> Replica:
         return self._replica(name, self.stores[name])
@@ -70,6 +79,8 @@ class Trio:
             scrub=self.scrub,
             tally=tally,
             ailing=ailing,
+            level_max=self.level_max[name],
+            auto_finish_upgrade=self.auto_finish_upgrade,
         )
 
     def crash(self, name: str) -> None:

@@ -60,9 +60,9 @@ class Ward(Trio):
             self._mail = type(self._mail)(mail for mail in self._mail if name not in mail[:2])
             for other in others:
                 self.replicas[other].disconnected(name)
-                self.replicas[other].connected(name, self.replicas[name].born)
+                self.introduce(name, to=other)
         for other in others:
-            self.replicas[name].connected(other, self.replicas[other].born)
+            self.introduce(other, to=name)
 
     def _arrive(self, source: str, target: str, message: Message) -> None:
         if isinstance(message, Patches):

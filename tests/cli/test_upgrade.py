@@ -1,0 +1,148 @@
+"""`cluster may-stop` and `cluster upgrade`, against scripted answers of `GET /v1/cluster`."""
+
+import io
+import json
+
+import pytest
+
+from trimaran.api.cli import upgrade
+from trimaran.api.cli.main import run
+from trimaran.api.terminal.client import Unavailable
+
+
+def member(name, **fields):
+    healthy = {"reachable": True, "role": "voter", "held_index": 100, "copy_percent": None, "trouble": None}
+    return {"name": name, **healthy, "release": "0.2.0", "level_max": 8} | fields
+
+
+def cluster(*nodes, leader="n1", level=7):
+    return {"node": "n1", "nodes": list(nodes), "shards": [{"leader": leader}], "level": level}
+
+
+def three(**n3):
+    return cluster(member("n1"), member("n2"), member("n3", **n3))
+
+
+class Script:
+    """Returns `answers` in turn and then repeats the last. Each pause of the command advances its clock."""
+
+    def __init__(self):
+        self.answers, self.writes, self.now_s = [], [], 0.0
+
+    def request(self, method, path, content=None):
+        if method != "GET":
+            self.writes.append((method, path, content))
+            return content
+        answer = self.answers.pop(0) if len(self.answers) > 1 else self.answers[0]
+        if isinstance(answer, Exception):
+            raise answer
+        return answer
+
+    def monotonic(self):
+        return self.now_s
+
+    def sleep(self, duration_s):
+        self.now_s += duration_s
+
+
+@pytest.fixture
+def script(monkeypatch):
+    script = Script()
+    monkeypatch.setattr(upgrade, "Client", lambda url: script)
+    monkeypatch.setattr(upgrade, "time", script)
+    return script
+
+
+@pytest.mark.parametrize(
+    ("n3", "reason"),
+    [
+        ({"reachable": False}, "n3 is unreachable"),
+        ({"trouble": "no leader is known"}, "n3 is not ready (no leader is known)"),
+        ({"copy_percent": 40}, "n3 is catching up from a snapshot (40 %)"),
+        ({"held_index": 99}, "n3 is catching up (entry 99 of 100)"),
+        ({"held_index": None}, "n3 is catching up (entry 0 of 100)"),
+    ],
+)
+def test_may_stop_refuses_while_the_majority_needs_the_node(script, capsys, n3, reason):
+    script.answers = [three(**n3)]
+    assert run(["cluster", "may-stop", "n2", "--json"]) == 1
+    assert json.loads(capsys.readouterr().out) == {"node": "n2", "may_stop": False, "reasons": [reason]}
+    assert run(["cluster", "may-stop", "n3"]) == 0
+
+
+def test_may_stop_counts_only_voters_and_tolerates_one_failure_of_five(script):
+    down = member("n4", reachable=False)
+    script.answers = [cluster(*three()["nodes"], down, member("n5"))]
+    assert run(["cluster", "may-stop", "n2"]) == 0
+    script.answers = [cluster(member("n1"), member("n2"), down, member("n5", role="learner"))]
+    assert run(["cluster", "may-stop", "n2"]) == 1
+
+
+def test_may_stop_waits_for_the_index_at_its_start_although_the_leader_moves_on(script):
+    later = cluster(member("n1", held_index=900), member("n2"), member("n3", held_index=100))
+    script.answers = [Unavailable("refused"), cluster(), *[three(held_index=5)] * 100, later]
+    assert run(["cluster", "may-stop", "n2", "--wait", "1m"]) == 0
+    assert script.answers == [later]
+
+
+@pytest.mark.parametrize(
+    ("answer", "node", "error"),
+    [
+        (three(), "n9", "n9 is not a member: name one of n1, n2, n3"),
+        (cluster(member("n1")), "n1", "needs three voters"),
+    ],
+)
+def test_may_stop_does_not_wait_when_waiting_cannot_help(script, capsys, answer, node, error):
+    script.answers = [answer]
+    assert run(["cluster", "may-stop", node, "--wait", "10m"]) == 1
+    assert error in capsys.readouterr().err
+    assert script.now_s == 0
+
+
+def test_may_stop_refuses_without_a_leader(script):
+    script.answers = [cluster(*three()["nodes"], leader=None)]
+    assert run(["cluster", "may-stop", "n2"]) == 1
+
+
+def from_old_release():
+    nodes = [{k: v for k, v in node.items() if k not in ("release", "level_max")} for node in three()["nodes"]]
+    return {"node": "n1", "nodes": nodes, "shards": [{"leader": "n1"}]}
+
+
+@pytest.mark.parametrize(
+    ("answer", "advice"),
+    [
+        (from_old_release(), "runs release 0.1.0"),
+        (three(release="0.1.0", level_max=7), "Upgrade n3 next"),
+        (three(reachable=False, release=None, level_max=None), "Start n3"),
+    ],
+)
+def test_upgrade_names_the_next_step_and_does_not_finish_before_it(script, capsys, answer, advice):
+    script.answers = [answer]
+    assert run(["cluster", "upgrade"]) == 0
+    assert advice in capsys.readouterr().out
+    assert run(["cluster", "upgrade", "finish", "--yes"]) == 1
+    assert advice in capsys.readouterr().err
+    assert not script.writes
+
+
+class Terminal(io.StringIO):
+    def isatty(self):
+        return True
+
+
+@pytest.mark.parametrize(
+    ("flags", "stdin", "code"),
+    [(["--yes"], io.StringIO(), 0), ([], Terminal("Y\n"), 0), ([], Terminal("\n"), 1), ([], io.StringIO("y\n"), 2)],
+)
+def test_upgrade_finish_needs_a_confirmation(script, monkeypatch, flags, stdin, code):
+    script.answers = [three()]
+    monkeypatch.setattr("sys.stdin", stdin)
+    assert run(["cluster", "upgrade", "finish", *flags]) == code
+    assert script.writes == ([] if code else [("PUT", "/v1/cluster/level", {"level": 8})])
+
+
+def test_upgrade_finish_may_be_repeated(script, capsys):
+    script.answers = [cluster(*three()["nodes"], level=8)]
+    assert run(["cluster", "upgrade", "finish"]) == 0
+    assert (capsys.readouterr().out, script.writes) == ("level 8\n", [])
