@@ -66,6 +66,9 @@ lock:
 bench: $(VENV)/ready
 	$(BIN)/python -m benchmarks.local $(BENCH)
 
+bench-checks: $(VENV)/ready
+	$(BIN)/python -m pytest benchmarks/checks
+
 bench-sizes: $(VENV)/ready
 	$(BIN)/python -m benchmarks.sizes $(SIZES)
 

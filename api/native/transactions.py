@@ -39,7 +39,7 @@ from trimaran.storage.operations.settle import Ack, Claim, Extend, Nack, Settled
 from trimaran.storage.operations.transactions import Committed, Transaction, count_messages
 
 # A transaction is applied in one tick, and a shard's loop may be held for 100 ms. The gateway knows neither the queues'
-# settings nor their chunks, so it assumes the worst. The costs are processor time: see `tests/holds`.
+# settings nor their chunks, so it assumes the worst. The costs are processor time: see `benchmarks/holds`.
 RUN_US = 110
 """Acking or extending one run of neighbouring receipts, in a queue with groups and a history."""
 NACK_US = 210

@@ -1,38 +1,53 @@
-"""No request or answer, however large or odd, holds up a gateway's loop, in which everybody is served."""
+"""Very large requests and responses get the right status, and costly bodies are decoded outside the event loop.
+
+benchmarks/checks/test_event_loop.py times the same requests.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
 import pytest
-from aiohttp import ClientSession
+import pytest_asyncio
 
 from tests.api import large_answers, large_requests
-from tests.api.served import Served, served
-from tests.costs import slowness
+from tests.api.asking import ask
+from tests.api.fake_client import gateway
+from trimaran.api.http.decoder import Beside
 
-HOLD_S_MAX = 0.05
-TRIES = 3
-"""Other programs share the processor's caches, and make any one try dearer; none makes it cheaper."""
-ATTACKS = large_requests.ATTACKS | large_answers.ATTACKS
+pytestmark = pytest.mark.asyncio(loop_scope="module")
+
+STATUSES = {
+    "a large batch": 201,
+    "a batch with all attributes": 201,
+    "deeply nested JSON": 201,
+    "a page's form with a long text": 200,
+    "large answers": 200,
+    "very many messages": 400,
+    "a batch again and again in msgpack": 400,
+    "a large form": 400,
+    "a form with many parameters": 400,
+    "a page's form with very many fields": 400,
+    "a large batch for SQS": 400,
+}
+"""All other requests are too large: 413."""
+NOT_FOR_THE_DECODER = {"a large filter", "many receipts", "a stranger's form with very many fields", "large answers"}
+"""The first three are refused by their length alone; the last has only small requests."""
 
 
-@pytest.fixture(scope="module")
-def node() -> Iterator[Served]:
-    with served({}, under_way_bytes_max=256 * 1024 * 1024) as opened:
-        yield opened
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def url():
+    async with gateway(under_way_bytes_max=256 * 1024 * 1024) as node:
+        await ask(node, "PUT", "/v1/queues/jobs", {})
+        yield f"http://127.0.0.1:{node.port}"
 
 
-@pytest.mark.parametrize("name", ATTACKS)
-async def test_no_request_holds_up_the_others(node: Served, name: str) -> None:
-    async with ClientSession(node.url) as http:
-        await http.put("/v1/queues/jobs", json={})
-    held_s = []
-    while len(held_s) < TRIES:
-        node.longest_hold_s()
-        status = await ATTACKS[name](node.url)
-        assert status < 500
-        held_s.append(node.longest_hold_s() / slowness())
-        if held_s[-1] < HOLD_S_MAX:
-            return
-    pytest.fail(f"the loop was held for {held_s} seconds")
+@pytest.mark.parametrize("name", large_requests.ATTACKS)
+async def test_large_request_is_refused_unread_or_decoded_by_the_child_process(url, name, monkeypatch):
+    decoded, read = [], Beside.read
+    monkeypatch.setattr(Beside, "read", lambda *arguments: decoded.append(name) or read(*arguments))
+    assert await large_requests.ATTACKS[name](url) == STATUSES.get(name, 413)
+    assert bool(decoded) == (name not in NOT_FOR_THE_DECODER)
+
+
+@pytest.mark.parametrize("name", large_answers.ATTACKS)
+async def test_large_response_is_sent(url, name):
+    assert await large_answers.ATTACKS[name](url) == 200

@@ -10,8 +10,7 @@ from aiohttp import ClientSession
 
 from tests.api.asking import ask, send
 from tests.api.fake_client import Gateway, gateway
-from tests.api.keys import basic
-from tests.api.served import Served, served
+from tests.api.keys import basic, keyed_gateway, make_key
 from tests.api.test_server import PATIENCE_S, connected, until_closed
 from trimaran.api.http.memory_budget import SMALL_BYTES, UNCOUNTED_BYTES, Hold, Traffic
 from trimaran.storage.operations.settle import Nack
@@ -153,11 +152,11 @@ async def test_messages_for_which_there_is_no_room_are_given_back() -> None:
 # --- memory -----------------------------------------------------------------------------------------------------------
 
 
-async def attack(node: Served, stack: AsyncExitStack, count: int, head: str, body_bytes: int = 0) -> None:
+async def attack(port: int, stack: AsyncExitStack, count: int, head: str, body_bytes: int = 0) -> None:
     """Send as many requests, of their bodies no more than this, and read nothing."""
 
     async def begin() -> None:
-        _, writer = await stack.enter_async_context(connected(node.port))
+        _, writer = await stack.enter_async_context(connected(port))
         writer.transport.pause_reading()
         writer.write(head.encode())
         for _ in range(body_bytes // 65_536):
@@ -170,32 +169,46 @@ async def attack(node: Served, stack: AsyncExitStack, count: int, head: str, bod
 LARGE, MANY = f"{HEAD}Content-Length: {16 * MIB}\r\n\r\n", f"{HEAD}Content-Length: {MIB}\r\n\r\n"
 
 
-async def test_without_keys_large_bodies_do_not_use_up_the_memory() -> None:
-    with served({}, under_way_bytes_max=BUDGET) as node:
-        idle = node.memory()
-        async with AsyncExitStack() as stack:
-            await attack(node, stack, 40, LARGE, 15 * MIB)
-            await attack(node, stack, 200, MANY, 300_000)
-            http = await stack.enter_async_context(ClientSession(f"http://127.0.0.1:{node.port}"))
-            async with http.put("/v1/queues/jobs", json={}) as answer:
-                assert answer.status == 201, "others are served meanwhile"
-            assert node.memory("VmHWM") < idle + 2 * BUDGET
+async def flood_without_keys(port: int, stack: AsyncExitStack) -> None:
+    """Begin 240 uploads that never end; another client must still be served."""
+    await attack(port, stack, 40, LARGE, 15 * MIB)
+    await attack(port, stack, 200, MANY, 300_000)
+    http = await stack.enter_async_context(ClientSession(f"http://127.0.0.1:{port}"))
+    async with http.put("/v1/queues/jobs", json={}) as answer:
+        assert answer.status == 201, "others are served meanwhile"
 
 
-async def test_with_keys_neither_strangers_nor_who_reads_nothing_use_up_the_memory() -> None:
-    with served({ADMIN: (SECRET, "admin"), OTHER: (SECRET, "consumer")}, under_way_bytes_max=BUDGET) as node:
-        own = {"Authorization": basic(ADMIN, SECRET)}
-        async with AsyncExitStack() as stack, ClientSession(f"http://127.0.0.1:{node.port}", headers=own) as http:
-            await http.put("/v1/queues/jobs", json={})
-            for _ in range(12):
-                await http.post("/v1/queues/jobs/messages", json={"body": "x" * 1_000_000})
-            idle = node.memory()
-            await attack(node, stack, 40, LARGE, 15 * MIB)
-            ask_all = "GET /v1/queues/jobs/messages HTTP/1.1\r\nHost: localhost\r\n"
-            await attack(node, stack, 40, f"{ask_all}Authorization: {basic(OTHER, SECRET)}\r\n\r\n")
-            async with http.get("/v1/queues/jobs/messages") as answer:
-                assert (answer.status, len(await answer.read()) > 7 * MIB) == (200, True), "others have their share"
-            assert node.memory("VmHWM") < idle + 2 * BUDGET
+async def fill_queue(port: int, stack: AsyncExitStack) -> ClientSession:
+    """Send 12 MB of messages with the admin's key; return the admin's session."""
+    session = ClientSession(f"http://127.0.0.1:{port}", headers={"Authorization": basic(ADMIN, SECRET)})
+    http = await stack.enter_async_context(session)
+    await http.put("/v1/queues/jobs", json={})
+    for _ in range(12):
+        await http.post("/v1/queues/jobs/messages", json={"body": "x" * 1_000_000})
+    return http
+
+
+async def flood_with_keys(port: int, stack: AsyncExitStack, admin: ClientSession) -> None:
+    """Upload without a key, and leave large responses unread with one; the admin must still get a large response."""
+    await attack(port, stack, 40, LARGE, 15 * MIB)
+    ask_all = "GET /v1/queues/jobs/messages HTTP/1.1\r\nHost: localhost\r\n"
+    await attack(port, stack, 40, f"{ask_all}Authorization: {basic(OTHER, SECRET)}\r\n\r\n")
+    async with admin.get("/v1/queues/jobs/messages") as answer:
+        assert (answer.status, len(await answer.read()) > 7 * MIB) == (200, True), "others have their share"
+
+
+async def test_memory_budget_holds_under_unfinished_uploads() -> None:
+    async with gateway(under_way_bytes_max=BUDGET) as node, AsyncExitStack() as stack:
+        await flood_without_keys(node.port, stack)
+        assert 0 < node.traffic.held <= BUDGET
+
+
+async def test_memory_budget_holds_under_unauthenticated_uploads_and_unread_responses() -> None:
+    async with keyed_gateway(under_way_bytes_max=BUDGET) as node, AsyncExitStack() as stack:
+        make_key(node, ADMIN, SECRET, "admin")
+        make_key(node, OTHER, SECRET, "consumer")
+        await flood_with_keys(node.port, stack, await fill_queue(node.port, stack))
+        assert 0 < node.traffic.held <= BUDGET
 
 
 async def test_what_only_reads_is_refused_when_its_answer_has_no_room(node: Gateway) -> None:

@@ -164,10 +164,10 @@ async def test_a_lease_that_nobody_can_extend_stops_the_block_when_it_ends(
     queue: AsyncQueue[str], node: Gateway, caplog: pytest.LogCaptureFixture
 ) -> None:
     await queue.send("x")
-    (message,) = await queue.take(lease=1)
-    node.client.fails_with = unknown()
-    async with asyncio.timeout(4):  # the client itself is more patient
-        async with message:
+    async with AsyncClient(f"http://127.0.0.1:{node.port}", patience=3600) as retrying:  # only the lease can end it
+        (message,) = await retrying.queue(queue.name, str).take(lease=1)
+        node.client.fails_with = unknown()
+        async with asyncio.timeout(30), message:
             await asyncio.Event().wait()
     assert "no node has extended its lease in time" in caplog.text
 

@@ -25,6 +25,8 @@ POLL_S = 0.02
 PATIENCE_S = 30.0
 GONE_S = 5.0
 """How long a killed process may take to go."""
+LONG_TIMEOUTS = ("--election-min-ms", "3000", "--election-max-ms", "4000", "--request-timeout-ms", "25000")
+"""Flags for a cluster that must keep its leader even when a busy machine stalls a node."""
 
 
 FIRST_PORT, PORTS = 15_000, 17_000
@@ -161,7 +163,8 @@ class Cluster:
         return node
 
     async def __aenter__(self) -> Cluster:
-        self.http = aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=self.answer_s, sock_connect=1))
+        timeout = aiohttp.ClientTimeout(total=self.answer_s, sock_connect=self.answer_s / 5)
+        self.http = aiohttp.ClientSession(timeout=timeout)
         for node in self.nodes.values():
             node.start()
         try:

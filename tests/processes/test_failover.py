@@ -19,7 +19,7 @@ from trimaran.api.bench import failover
 from trimaran.api.bench.failover import Failover, Findings
 from trimaran.api.node.local import local_cluster, wait_until_ready
 
-pytestmark = [pytest.mark.processes, pytest.mark.alone]
+pytestmark = pytest.mark.processes
 
 KINDS = {"send", "send with a key", "receive", "ack", "receive that waits", "read"}
 
@@ -29,7 +29,10 @@ Run = Callable[[list[str | None], bool], Awaitable[Findings]]
 @pytest.fixture
 async def run(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Run]:
     """Go through rounds with these victims, planned or not."""
-    monkeypatch.setattr(failover, "SETTLE_S", 0.7)  # a node that has just come back votes after 0.6 s
+    # With the default of 0.6 s, a node that a busy machine stalls would count as a second failure.
+    monkeypatch.setenv("TRIMARAN_ELECTION_MIN_MS", "2000")
+    monkeypatch.setenv("TRIMARAN_ELECTION_MAX_MS", "3000")
+    monkeypatch.setattr(failover, "SETTLE_S", 2.1)  # a node that has just come back votes after that timeout
     monkeypatch.setattr(failover, "HOLD_S", 0.1)
     # In memory: with one node gone, a disk that keeps another waiting for most of a second is a lost majority.
     with quick_directory() as directory:

@@ -6,25 +6,26 @@ import asyncio
 import random
 import time
 from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from tests.chaos.proxy import SlowLink
-from tests.processes.nodes import Cluster
+from tests.processes.nodes import LONG_TIMEOUTS, Cluster
 
-pytestmark = [pytest.mark.processes, pytest.mark.alone]
+pytestmark = pytest.mark.processes
 
 BYTES_PER_S = 6e6
 MIB = 1 << 20
 
 
-@pytest.fixture
-async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
+@asynccontextmanager
+async def narrow_cluster(directory: Path, extra: tuple[str, ...] = ()) -> AsyncIterator[Cluster]:
     """Three nodes that have moved behind narrow links, and were started again to reach each other there."""
     links: list[SlowLink] = []
-    async with Cluster(tmp_path) as cluster:
+    async with Cluster(directory, extra=extra) as cluster:
         try:
             moved: dict[str, str] = {}
             for name, node in cluster.nodes.items():
@@ -49,7 +50,9 @@ async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
                 link.close()
 
 
-async def test_a_request_of_12_mib_costs_no_election_and_no_other_request_fails(cluster: Cluster) -> None:
+async def send_12_mib(cluster: Cluster) -> int:
+    """Send 12 MiB, and small messages meanwhile; return their number. No request may fail, and no election start."""
+
     async def shard() -> dict[str, Any]:
         return dict((await cluster.ok("n1", "GET", "/v1/cluster"))["shards"][0])
 
@@ -65,4 +68,10 @@ async def test_a_request_of_12_mib_costs_no_election_and_no_other_request_fails(
     assert time.monotonic() - began_s > 12 * MIB / BYTES_PER_S, "the links were not narrow"
     after = await shard()
     assert (after["leader"], after["term"]) == (before["leader"], before["term"])
-    assert small > 10
+    return small
+
+
+async def test_large_request_on_narrow_links_fails_no_other_request(tmp_path: Path) -> None:
+    async with narrow_cluster(tmp_path, LONG_TIMEOUTS) as cluster:
+        small = await send_12_mib(cluster)
+        assert (await cluster.counts("n3", "q"))["ready"] == 12 + small

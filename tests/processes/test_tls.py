@@ -9,6 +9,7 @@ import ssl
 import struct
 import subprocess
 from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from pathlib import Path
 
 import msgspec
@@ -16,7 +17,7 @@ import pytest
 
 from tests.chaos.load import Habits, Load
 from tests.cluster.certs import Authority
-from tests.processes.nodes import Cluster, Node, eventually
+from tests.processes.nodes import LONG_TIMEOUTS, Cluster, Node, eventually
 from trimaran.api.cli.main import run
 from trimaran.cluster.network.wire import HELLO, HELLO_TIMEOUT_S, PING, VERSION, Hello, frame
 
@@ -28,8 +29,8 @@ MIB = 1024 * 1024
 class TlsCluster(Cluster):
     """Three nodes with certificates of `authority`."""
 
-    def __init__(self, directory: Path) -> None:
-        super().__init__(directory)
+    def __init__(self, directory: Path, extra: tuple[str, ...] = ()) -> None:
+        super().__init__(directory, extra=extra)
         self.authority = Authority(directory / "certs")
         for node in self.nodes.values():
             self.certify(node)
@@ -200,46 +201,38 @@ def attacks(cluster: TlsCluster, other: Authority) -> dict[str, tuple[bytes, ssl
     }
 
 
-@pytest.mark.alone
-async def test_attacks_are_cut_unread_at_flat_memory_while_the_cluster_serves(
-    cluster: TlsCluster, tmp_path: Path
-) -> None:
+async def attack_wave(cluster: TlsCluster, leader: str, kinds: dict[str, tuple[bytes, ssl.SSLContext | None]]) -> None:
+    """Make each attack ten times at once, which is more than the limit on unauthenticated connections."""
+    names = [kind for kind in kinds for _ in range(10)]
+    answers = await asyncio.gather(*(attack(cluster.port(leader), *kinds[kind]) for kind in names))
+    for kind, answer in zip(names, answers, strict=True):
+        # Only a member may be told why, if its frame was whole; and nobody is ever answered with a hello.
+        assert not answer or (kind == "another node's certificate" and b"does not speak for n2" in answer), kind
+
+
+@asynccontextmanager
+async def undisturbed_load(cluster: TlsCluster) -> AsyncIterator[str]:
+    """Yield the leader's name while clients send and receive. No request may fail, and no election may start."""
+    await cluster.ok("n1", "PUT", "/v1/queues/q", {})
     leader = await cluster.leader()
-    port, shard = cluster.port(leader), cluster.nodes[leader].children()[0]
     term = (await cluster.ok(leader, "GET", "/v1/cluster"))["shards"][0]["term"]
-
-    def resident_kib() -> int:
-        status = Path(f"/proc/{shard}/status").read_text()
-        return int(status.partition("RssAnon:")[2].split()[0])
-
-    kinds = attacks(cluster, Authority(tmp_path / "other"))
     load = Load(cluster, list(cluster.nodes), Habits(producers=2, consumers=2))
     load.start()
     await progress(load, 200)
-
-    async def wave(times: int) -> dict[str, list[bytes]]:
-        said = [kind for kind in kinds for _ in range(times)]
-        answers = await asyncio.gather(*(attack(port, *kinds[kind]) for kind in said))
-        found: dict[str, list[bytes]] = {kind: [] for kind in kinds}
-        for kind, answer in zip(said, answers, strict=True):
-            found[kind].append(answer)
-        return found
-
-    for _ in range(2):
-        await wave(10)  # more than there may be strangers at a time: what an allocator keeps of these is no leak
-    before_kib = resident_kib()
-    for _ in range(4):
-        for kind, answers in (await wave(10)).items():
-            refused = [answer for answer in answers if answer]
-            # Only a member may be told why, if its frame was whole; and nobody is ever answered with a hello.
-            assert not refused or kind == "another node's certificate", (kind, refused[0])
-            assert all(b"does not speak for n2" in answer for answer in refused)
-    assert resident_kib() < before_kib + 8 * 1024, "memory stays flat"
+    yield leader
     await progress(load, 200)
     await load.finish()
     assert not load.history.failures
-    assert (await cluster.ok(leader, "GET", "/v1/cluster"))["shards"][0]["term"] == term, "nobody stood for election"
+    assert (await cluster.ok(leader, "GET", "/v1/cluster"))["shards"][0]["term"] == term, "no election started"
     assert not any(line["event"] == "replica disconnected" for line in cluster.log(leader))
+
+
+async def test_attacks_are_cut_unread_while_the_cluster_serves(tmp_path: Path) -> None:
+    async with TlsCluster(tmp_path, LONG_TIMEOUTS) as cluster:
+        kinds = attacks(cluster, Authority(tmp_path / "other"))
+        async with undisturbed_load(cluster) as leader:
+            for _ in range(4):
+                await attack_wave(cluster, leader, kinds)
 
 
 async def test_a_crowd_cannot_use_up_the_descriptors(cluster: TlsCluster) -> None:

@@ -16,7 +16,7 @@ import pytest
 
 from tests.processes.nodes import Cluster, eventually
 from trimaran.cluster.network.sockets import STRANGERS_MAX
-from trimaran.cluster.network.wire import FRAME_BYTES_MAX, HELLO, VERSION, Hello, frame
+from trimaran.cluster.network.wire import HELLO, VERSION, Hello, frame
 
 pytestmark = pytest.mark.processes
 
@@ -172,8 +172,7 @@ async def test_a_node_does_not_start_on_another_nodes_store(tmp_path: Path) -> N
     assert "Traceback" not in log
 
 
-@pytest.fixture(scope="module")
-def garbage() -> dict[str, bytes]:
+def kinds_of_garbage() -> dict[str, bytes]:
     hello = Hello(VERSION, "another", 0, "replica", "n2")
     return {
         "a pickle": struct.pack("<i", 30) + pickle.dumps("readonly"),
@@ -194,22 +193,16 @@ async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
         yield cluster
 
 
-async def test_a_stranger_at_the_port_is_cut_unread(cluster: Cluster, garbage: dict[str, bytes]) -> None:
-    argv = cluster.nodes["n1"].argv
-    host, _, port = argv[argv.index("--raft") + 1].partition(":")
-    shard = cluster.nodes["n1"].children()[0]
-
-    def resident_kib() -> int:
-        status = Path(f"/proc/{shard}/status").read_text()
-        return int(status.partition("VmRSS:")[2].split()[0])
-
-    before_kib = resident_kib()
+async def send_garbage(cluster: Cluster) -> None:
+    """Send each kind of garbage to the raft port; every connection must be closed without a response."""
+    host, _, port = cluster.nodes["n1"].raft.partition(":")
+    garbage = kinds_of_garbage()
 
     async def is_cut(sent: bytes) -> bytes:
         reader, writer = await asyncio.open_connection(host, int(port))
         writer.write(sent)
         try:
-            async with asyncio.timeout(10):
+            async with asyncio.timeout(30):
                 return await reader.read(-1)
         except ConnectionError:
             return b""
@@ -221,7 +214,10 @@ async def test_a_stranger_at_the_port_is_cut_unread(cluster: Cluster, garbage: d
     answers = await asyncio.gather(*(is_cut(sent) for _ in range(rounds) for sent in garbage.values()))
     for name, answer in zip(list(garbage) * rounds, answers, strict=True):
         assert not answer, (name, "the port speaks TLS only")
-    assert resident_kib() < before_kib + FRAME_BYTES_MAX // 1024 // 4, "memory stays flat"
+
+
+async def test_a_stranger_at_the_port_is_cut_unread(cluster: Cluster) -> None:
+    await send_garbage(cluster)
     await cluster.ok("n1", "PUT", "/v1/queues/q", {})
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import mmap
 import os
 import shutil
 import subprocess
@@ -16,6 +17,7 @@ from pathlib import Path
 from time import monotonic
 from types import FrameType
 from typing import Any
+from unittest.mock import Mock
 from weakref import ref
 
 import pytest
@@ -1060,10 +1062,6 @@ def test_what_was_set_aside_goes_when_its_room_is_needed(tmp_path: Path, monkeyp
 # --- memory -----------------------------------------------------------------------------------------------------------
 
 
-def resident_bytes() -> int:
-    return int(Path("/proc/self/statm").read_text().split()[2]) * os.sysconf("SC_PAGE_SIZE")
-
-
 def test_bodies_that_were_given_do_not_stay_in_memory(store: DiskStore) -> None:
     """A replica may give all it has while nobody sends anything, and so nothing is saved."""
     with tick(store):
@@ -1073,20 +1071,19 @@ def test_bodies_that_were_given_do_not_stay_in_memory(store: DiskStore) -> None:
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
-def test_what_was_read_does_not_stay_in_memory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    mebibyte = 1024 * 1024
-    monkeypatch.setattr(lmdb_state, "RESIDENT_BYTES_MAX", 1 * mebibyte)
+@pytest.mark.parametrize(("shared_mib", "releases"), [(1, 0), (2, 1)])
+def test_mapped_pages_are_released_at_a_checkpoint_above_the_limit(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, shared_mib: int, releases: int
+) -> None:
+    monkeypatch.setattr(lmdb_state, "RESIDENT_BYTES_MAX", 2**20)
+    monkeypatch.setattr("trimaran.storage.base.disk._shared_bytes", lambda: shared_mib * 2**20)
     store = opened(tmp_path)
     with tick(store):
-        for number in range(48):
-            store.put(b"%d" % number, bytes(mebibyte))
+        store.put(b"key", b"value")
+    resident = store._state._resident
+    libc = resident._libc = Mock(wraps=resident._libc)
+    with tick(store):
+        store.save()
+    assert [call.args[2] for call in libc.madvise.call_args_list] == [mmap.MADV_DONTNEED] * releases
+    assert store.get(b"key") == b"value"
     store.close()
-    store = opened(tmp_path)
-    before, highest = resident_bytes(), 0
-    for number in range(48):
-        with tick(store):
-            assert store.get(b"%d" % number) == bytes(mebibyte)
-            store.save()
-        highest = max(highest, resident_bytes() - before)
-    store.close()
-    assert highest < 16 * mebibyte

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
-from tests.holds.heavy import filter_of, text
-from tests.holds.watch import Watched
+from benchmarks.holds.heavy import filter_of, text
+from benchmarks.holds.watch import Watched
 
 SUBSCRIPTIONS = 1000
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from itertools import count
 
-from tests.holds.watch import Watched
+from benchmarks.holds.watch import Watched
 from trimaran.api.bench.connection import Connection
 
 

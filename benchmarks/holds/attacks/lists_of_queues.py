@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from tests.holds.watch import Watched
+from benchmarks.holds.watch import Watched
 
 QUEUES = 500
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
-from tests.holds.batches import BATCH, HOUR_MS, unlike
-from tests.holds.watch import Watched
+from benchmarks.holds.batches import BATCH, HOUR_MS, unlike
+from benchmarks.holds.watch import Watched
 
 
 async def attack(node: Watched) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 
-from tests.holds.watch import Watched
+from benchmarks.holds.watch import Watched
 from tests.processes.nodes import eventually
 
 FILTERS, MESSAGES = 8, 30

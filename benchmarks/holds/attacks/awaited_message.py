@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
-from tests.holds.batches import receive
-from tests.holds.watch import Watched
+from benchmarks.holds.batches import receive
+from benchmarks.holds.watch import Watched
 from tests.processes.nodes import eventually
 
 WAITERS = 2000

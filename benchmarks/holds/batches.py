@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from tests.holds.watch import Watched
+from benchmarks.holds.watch import Watched
 
 BATCH = 1000
 HOUR_MS = 3_600_000

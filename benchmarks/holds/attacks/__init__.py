@@ -9,7 +9,7 @@ import importlib
 import pkgutil
 from collections.abc import Awaitable, Callable
 
-from tests.holds.watch import Watched
+from benchmarks.holds.watch import Watched
 
 Attack = Callable[[Watched], Awaitable[None]]
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from tests.holds.heavy import filter_of, text
-from tests.holds.watch import Watched
+from benchmarks.holds.heavy import filter_of, text
+from benchmarks.holds.watch import Watched
 from tests.processes.nodes import eventually
 
 

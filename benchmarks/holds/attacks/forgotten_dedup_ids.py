@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.holds.watch import Watched
+from benchmarks.holds.watch import Watched
 
 KNOWN = 20_000
 

@@ -1,4 +1,4 @@
-"""`python -m tests.holds [PART OF A NAME]`: how long each attack held the loops of a node, as a table."""
+"""`python -m benchmarks.holds [PART OF A NAME]`: how long each attack held the loops of a node, as a table."""
 
 from __future__ import annotations
 
@@ -7,9 +7,9 @@ import sys
 import tempfile
 from pathlib import Path
 
-from tests.costs import slowness
-from tests.holds.attacks import attacks
-from tests.holds.watch import Watched
+from benchmarks.holds.attacks import attacks
+from benchmarks.holds.watch import Watched
+from benchmarks.slowness import slowness
 
 
 async def main(part: str) -> None:

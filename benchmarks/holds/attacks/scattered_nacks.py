@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from tests.holds.batches import BATCH, REASON, receive
-from tests.holds.watch import Watched
+from benchmarks.holds.batches import BATCH, REASON, receive
+from benchmarks.holds.watch import Watched
 
 
 async def attack(node: Watched) -> None:

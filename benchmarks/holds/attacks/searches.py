@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from tests.holds.batches import BATCH, HOUR_MS, receive
-from tests.holds.watch import Watched
+from benchmarks.holds.batches import BATCH, HOUR_MS, receive
+from benchmarks.holds.watch import Watched
 
 
 async def attack(node: Watched) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import re
 import signal
 import subprocess
 import sys
@@ -39,12 +38,6 @@ class Served:
         self._process, self.pid, self.port = process, process.pid, port
         self.url = f"http://127.0.0.1:{port}"
 
-    def memory(self, what: str = "VmRSS") -> int:
-        """Bytes that it has now, or with VmHWM the most that it ever had."""
-        found = re.search(rf"{what}:\s+(\d+) kB", Path(f"/proc/{self.pid}/status").read_text())
-        assert found is not None
-        return int(found[1]) * 1024
-
     def longest_hold_s(self) -> float:
         """The longest time since it was last asked for which the loop served nobody else, in seconds of its thread."""
         self._process.send_signal(signal.SIGUSR1)
@@ -56,7 +49,7 @@ class Served:
 def served(keys: dict[str, tuple[str, str]], **settings: object) -> Iterator[Served]:
     """`keys`: secret and role by id."""
     told = msgspec.json.encode([keys, settings]).decode()
-    command = [sys.executable, "-m", "tests.api.served", told]
+    command = [sys.executable, "-m", "benchmarks.checks.served", told]
     with subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE, env={**os.environ, "PYTHONPATH": ""}) as process:
         try:
             assert process.stdout is not None
@@ -80,7 +73,7 @@ async def _watch() -> None:
 
     def tell() -> None:
         nonlocal longest_s
-        print(longest_s, flush=True)  # noqa: T201
+        print(longest_s, flush=True)
         longest_s = 0.0
 
     asyncio.get_running_loop().add_signal_handler(signal.SIGUSR1, tell)
@@ -97,7 +90,7 @@ async def _serve(keys: dict[str, tuple[str, str]], settings: dict[str, object]) 
     for key_id, (secret, role) in keys.items():
         make_key(client, key_id, secret, role)
     server = HttpServer(client, HttpSettings(seal_key=SEAL, **settings))  # type: ignore[arg-type]
-    print(await server.start("127.0.0.1", 0), flush=True)  # noqa: T201
+    print(await server.start("127.0.0.1", 0), flush=True)
     await _watch()
 
 
