@@ -6,6 +6,9 @@ import pytest
 
 from tests.api.asking import ask
 from tests.api.conftest import node
+from tests.storage.test_machine import Shard
+from trimaran.storage.database.memory_store import MemoryStore
+from trimaran.storage.levels import read_level
 from trimaran.storage.operations.levels import RaiseLevel
 from trimaran.storage.operations.queues import PutQueue, QueuePut
 from trimaran.storage.operations.refusals import MALFORMED, Refused
@@ -28,9 +31,12 @@ def test_sqs_setting_needs_level_8_above_50_members(count, level):
     assert level_of(put(count)) == level
 
 
-async def test_sqs_setting_with_51_members_is_malformed_in_a_log_of_level_7(node):
-    assert node.client._apply(put(51)).outcome == Refused(MALFORMED)
-    assert isinstance(node.client._apply(put(50)).outcome, QueuePut)
+def test_sqs_setting_with_51_members_is_malformed_in_a_log_of_level_7():
+    shard = Shard()
+    shard.store = MemoryStore()
+    assert read_level(shard.store) == 7
+    assert shard.do(put(51)) == Refused(MALFORMED)
+    assert isinstance(shard.do(put(50)), QueuePut)
 
 
 async def test_sqs_setting_takes_256_members_at_level_8(node):
