@@ -126,7 +126,7 @@ groups:
     labels: {severity: warning}
     annotations:
       summary: "Nodes run different releases"
-      action: "Install the same on all"
+      action: "Complete the rolling upgrade or roll it back: trimaran cluster upgrade shows the next step"
 
   # --- queues ---
   - alert: TrimaranQueueFull
