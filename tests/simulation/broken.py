@@ -271,5 +271,5 @@ BROKEN: dict[str, Variant] = {
     "tells-nobody-of-marks": Variant(patches={trimaran.storage.machine: {"step_indexing": _index_untold}}),
     "indexes-for-ever": Variant(replica=IndexesForever),
     "leads-without-room": Variant(patches={Leadership: {"make_way": lambda self, now_s: None}}),
-    "wakes-nobody": Variant(patches={Dispatcher: {"wake": lambda *_: []}}),
+    "wakes-nobody": Variant(patches={Dispatcher: {"wake": lambda *_, **__: []}}),
 }

@@ -156,9 +156,11 @@ class ToldClient(Client):
 class Machine:
     """One machine: its clocks and its disk, which outlive its processes."""
 
-    def __init__(self, name: str, network: Network, disk: Disk, pace: float, skew_s: float) -> None:
+    def __init__(self, name: str, network: Network, disk: Disk, pace: float, skew_s: float, level_max: int) -> None:
         self.name, self.network, self.disk = name, network, disk
         self.pace, self.skew_s = pace, skew_s
+        self.level_max = self.installed_level_max = level_max
+        """The highest level of the release that runs, and of the release that runs from the next start on."""
         self.boot_s = random.Random(f"boot {name}").uniform(10.0, 1e6)
         self.shard: Process | None = None
         self.gateway: Process | None = None
@@ -219,7 +221,7 @@ class World:
         """Of all machines that there ever were: a name is not used again."""
         for name, skew_s, pace in zip(plan.names, plan.skews_s, plan.paces, strict=True):
             self.machines[name] = self._machine(name, skew_s, pace)
-        outside = Machine("outside", self.network, variant.disk(self.rng, plan.commit_s, 0.0), 1.0, 0.0)
+        outside = Machine("outside", self.network, variant.disk(self.rng, plan.commit_s, 0.0), 1.0, 0.0, plan.level_max)
         self.outside = Process(self.clockwork, "clients", outside, self._client_failed)
         self.outside.loop.set_exception_handler(self._client_surprised)
         self._log = log
@@ -237,7 +239,7 @@ class World:
 
     def _machine(self, name: str, skew_s: float, pace: float) -> Machine:
         disk = self.variant.disk(random.Random(f"disk {self.plan.chance} {name}"), self.plan.commit_s, self.plan.copy_s)
-        return Machine(name, self.network, disk, pace, skew_s)
+        return Machine(name, self.network, disk, pace, skew_s, self.plan.level_max)
 
     # --- what is replaced under the product's code -------------------------------------------------------------------
 
@@ -347,7 +349,7 @@ class World:
     def _make_replica(self, *args: Any, **kwargs: Any) -> Replica:
         if not self.has_strangers:
             kwargs["contradicted"] = lambda node, words: self.oracle.violate("replicas agree", words)
-        replica: Replica = self.variant.replica(self.oracle, *args, **kwargs)
+        replica: Replica = self.variant.replica(self.oracle, *args, **kwargs, level_max=self.present.machine.level_max)
         self.oracle.began(replica)
         return replica
 

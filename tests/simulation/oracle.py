@@ -29,6 +29,7 @@ from trimaran.storage.block import messages_in
 from trimaran.storage.lookup import find_queue
 from trimaran.storage.operations.entry import Change, Operation, Outcome, decode_outcome
 from trimaran.storage.operations.filter_indexes import StepIndexing
+from trimaran.storage.operations.levels import RaiseLevel
 from trimaran.storage.operations.receive import Received
 from trimaran.storage.operations.send import Send, Sent
 from trimaran.storage.operations.timers import RunTimers, TimersRun
@@ -198,7 +199,8 @@ class Oracle(Watch):
         model.now_ms = max(model.now_ms, int.from_bytes(entry[1:9], "little"))
         model.indexing.index = index
         names = set()
-        for applied in result.applied:
+        # A raise counts from the next entry on, but in the model at once, so the model gets it last.
+        for applied in sorted(result.applied, key=lambda each: isinstance(each.item.operation, RaiseLevel)):
             item, outcome, encoded = applied.item, applied.outcome, applied.encoded
             operation = item.operation
             if isinstance(operation, RunTimers):

@@ -11,6 +11,8 @@ from collections.abc import Collection
 
 import msgspec
 
+from trimaran.storage.levels import LEVEL_MAX
+
 NAMES = ("n1", "n2", "n3", "n4", "n5")
 
 
@@ -46,6 +48,7 @@ class Plan(msgspec.Struct):
     network carries arrives at multiples of `grain_s`, what clients ask at multiples of `beat_s`: often together, so
     that it is taken together, as under load.
     `boots_s` is when each machine starts, `salt` another stream of chance for the same plan.
+    `level_max` is the highest level of the release with which every machine starts.
     """
 
     seed: int
@@ -67,6 +70,7 @@ class Plan(msgspec.Struct):
     clients: list[Clients]
     episodes: list[Episode]
     salt: int = 0
+    level_max: int = LEVEL_MAX
 
     @property
     def chance(self) -> str:

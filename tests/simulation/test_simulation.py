@@ -6,6 +6,7 @@ import os
 import re
 import subprocess
 import sys
+from collections.abc import Iterable
 from pathlib import Path
 
 import msgspec
@@ -16,6 +17,7 @@ from tests.simulation.broken import BROKEN
 from tests.simulation.minimise import Minimiser
 from tests.simulation.plan import Clients, Episode, Event, Plan, make
 from tests.simulation.run import Told, lived
+from trimaran.storage.levels import LEVEL_MIN
 
 
 def short(seed: int) -> Plan:
@@ -23,6 +25,17 @@ def short(seed: int) -> Plan:
     plan = make(seed)
     plan.episodes = plan.episodes[:1]
     return plan
+
+
+def is_noticed(rule: str, faults: list[str], seeds: Iterable[int]) -> bool:
+    """Whether one of the seeds catches a broken variant. They run at the oldest level, which is frozen, so that a
+    change of the rules does not shift their timelines."""
+    plans = (msgspec.structs.replace(make(seed, faults), level_max=LEVEL_MIN) for seed in seeds)
+    caught = next((outcome for plan in plans if (outcome := lived(plan, BROKEN[rule])).check is not None), None)
+    assert caught is None or not re.search("TypeError|AttributeError", told(caught)), (
+        "the variant no longer fits the code"
+    )
+    return caught is not None
 
 
 def told(told: Told) -> str:
@@ -55,18 +68,18 @@ def test_every_promise_is_kept_whatever_goes_wrong(seed: int) -> None:
 )
 def test_a_broken_rule_is_noticed(rule: str, faults: list[str]) -> None:
     """A few that are noticed soon; docs/testing.md has them all."""
-    checks = (lived(make(seed, faults), BROKEN[rule]).check for seed in range(20))
-    assert any(check is not None for check in checks)
+    first = {"welcomes-at-once": 1, "drops-the-suffix": 2}.get(rule, 0)  # the first seed that catches it
+    assert is_noticed(rule, faults, range(first, first + 20))
 
 
 def test_an_entry_made_of_two_leaders_parts_is_noticed() -> None:
     """Some four seeds of ten have another large entry in the very place of the first."""
-    assert any(lived(make(seed, ["patchwork"]), BROKEN["mixes-parts"]).check for seed in range(900000, 900012))
+    assert is_noticed("mixes-parts", ["patchwork"], range(900000, 900012))
 
 
 def test_a_verdict_on_a_message_that_was_edited_since_is_noticed() -> None:
     """Few seeds edit a message just while it is indexed."""
-    assert any(lived(make(seed, ["slow_disk"]), BROKEN["believes-old-verdicts"]).check for seed in (900015, 900029))
+    assert is_noticed("believes-old-verdicts", ["slow_disk"], (900015, 900029))
 
 
 def test_a_plan_repeats_exactly_in_every_process(tmp_path: Path) -> None:
