@@ -13,6 +13,7 @@ _NUMBER_CHUNK = struct.Struct(">IQ")
 _NUMBER_RANK_CHUNK = struct.Struct(">IQQ")
 _RANK_CHUNK = struct.Struct(">QQ")
 _ENTRY_CHUNK = struct.Struct(">QIQ")
+_TURN = struct.Struct(">QQQ")
 
 PRESENT = b"\x01"
 SHARD_KEY = b"m"
@@ -24,6 +25,9 @@ LATE_NAMES = b"Q"
 CHUNKS = b"c"
 KEYED = b"i"
 TIMERS = b"d"
+LANE_TIMERS = b"T"
+LANES = b"H"
+TURNS = b"D"
 SCHEDULES = b"j"
 ALARMS = b"a"
 ENTRIES = b"e"
@@ -52,6 +56,25 @@ TIMER_OUTCOMES = b"U"
 TIMER_FILTER = b"W"
 TIMER_EXPIRY = b"X"
 TIMER_HISTORIES = b"Y"
+
+NUMBERED_TIMERS = frozenset(
+    (
+        TIMER_CHUNK,
+        TIMER_DEDUP,
+        TIMER_EXPIRY,
+        TIMER_FILTER,
+        TIMER_GROUPS,
+        TIMER_HISTORIES,
+        TIMER_QUEUE,
+        TIMER_RANKS,
+        TIMER_RATE,
+        TIMER_TOPIC,
+    )
+)
+"""Kinds of timers whose subject begins with the number of a queue or topic, and which have a lane for each number."""
+
+OLD_LANE = bytes(5)
+"""The lane of the timers that were set at level 7."""
 
 QUEUE_PREFIXES = b"rghiuvyYINwxfF"
 """Prefixes of all keys that a queue's number follows, but for its record, its chunks and its redrive tasks."""
@@ -381,8 +404,38 @@ def access_key(key_id: str) -> bytes:
 
 
 def timer_key(due_ms: int, kind: bytes, subject: bytes) -> bytes:
-    """Key of a timer."""
+    """Key of a timer that is set at level 7."""
     return TIMERS + _U64.pack(due_ms) + kind + subject
+
+
+def lane_of(kind: bytes, subject: bytes) -> bytes:
+    """Name the lane of a timer: five bytes. See `storage.work.lanes`."""
+    return kind + (subject[:4] if kind in NUMBERED_TIMERS else b"\0\0\0\0")
+
+
+def lane_prefix(lane: bytes) -> bytes:
+    """Prefix of the keys of a lane's timers."""
+    return TIMERS if lane == OLD_LANE else LANE_TIMERS + lane
+
+
+def lane_timer_key(lane: bytes, due_ms: int, subject: bytes) -> bytes:
+    """Key of a timer that is set from level 8 on."""
+    return LANE_TIMERS + lane + _U64.pack(due_ms) + subject
+
+
+def lane_key(lane: bytes) -> bytes:
+    """Key of the record that holds the key of a lane's turn."""
+    return LANES + lane
+
+
+def turn_key(turn_ms: int, index: int, steps: int, lane: bytes) -> bytes:
+    """Key of a lane's turn. `index` and `steps` order the lanes that were put back in the same millisecond."""
+    return TURNS + _TURN.pack(turn_ms, index, steps) + lane
+
+
+def read_turn(key: bytes) -> tuple[int, bytes]:
+    """A turn's due time and lane."""
+    return _U64.unpack_from(key, 1)[0], key[-5:]
 
 
 def chunk_subject(number: int, chunk_id: int) -> bytes:
@@ -390,13 +443,10 @@ def chunk_subject(number: int, chunk_id: int) -> bytes:
     return _NUMBER_CHUNK.pack(number, chunk_id)
 
 
-def chunk_timer_key(due_ms: int, number: int, chunk_id: int) -> bytes:
-    """Key of the timer for leases or delays that end at `due_ms` in a chunk."""
-    return timer_key(due_ms, TIMER_CHUNK, _NUMBER_CHUNK.pack(number, chunk_id))
-
-
 def read_timer(key: bytes) -> tuple[int, bytes, bytes]:
-    """A timer's due time, kind and subject."""
+    """A timer's due time, kind and subject, from a key of either form."""
+    if key.startswith(LANE_TIMERS):
+        return int(_U64.unpack_from(key, 6)[0]), key[1:2], key[14:]
     return int(_U64.unpack_from(key, 1)[0]), key[9:10], key[10:]
 
 

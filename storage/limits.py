@@ -84,6 +84,12 @@ TIMER_STEPS_MAX = 256
 """Steps of due timers in one entry, leases that end and messages that expire among them: a million due leases never
 stall a tick."""
 
+TIMER_TURN_STEPS = 32
+"""Steps of one lane's timers before the next lane has its turn (`storage.work.lanes`): a few milliseconds."""
+
+TIMER_TURN_ROUNDING_MS = 1000
+"""Turns that lie ahead are rounded down to a multiple of this, so that those that find nothing share a log entry."""
+
 FILTER_BYTES_MAX = 64 * 1024
 """Bytes of a filter's JSON: every replica keeps it, compiled too, for every subscription."""
 

@@ -6,7 +6,8 @@ has any, so queues without keys, or without messages, cost nothing. Of leases, t
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import heapq
+from collections.abc import Iterable, Iterator
 from itertools import islice
 
 from trimaran.storage import keys, records
@@ -34,6 +35,8 @@ QUEUES_LOOKED_AT = 200
 """Queues in one look: about a millisecond, and the replica goes on to serve."""
 TIMERS_LOOKED_AT = 500
 """Leases, and delays among them, that are looked through for a consumer: those that end soonest."""
+TURNS_LOOKED_AT = 1000
+"""Lanes in which those are looked for: the lanes whose turns come soonest."""
 HELD_BYTES_LOOKED_AT = 4 * 1024 * 1024
 """Bytes of their records that are read for that: one with hundreds of leases is large."""
 MATCH_COST = 4
@@ -43,7 +46,7 @@ HELD_MAX = 100
 KEYED_MAX = 20
 """Messages of one queue that have the key."""
 HOLDER_TIMERS, HOLDER_SEGMENTS = 5000, 1000
-"""Timers of all queues, and segments of the one, that are looked through for its holders: some milliseconds."""
+"""Timers and segments that are looked through for the holders of a queue: some milliseconds."""
 HOLDERS_MAX = 100
 """Holders that are told: a page of them."""
 
@@ -119,10 +122,20 @@ def _found_in(state: State, queue: records.Queue, query: SearchMessages) -> Iter
         yield FoundMessage(queue.name, query.message_id, state_of(segment), chunk.sent_ms, "id")
 
 
+def _chunk_timers(state: State, lanes: Iterable[bytes], timers_max: int) -> Iterator[bytes]:
+    """Yield the subjects of the chunk timers in these lanes and of level 7, the soonest first."""
+    scans = [
+        (keys.read_timer(key) for key, _ in islice(state.scan(keys.lane_prefix(lane)), timers_max))
+        for lane in (keys.OLD_LANE, *lanes)
+    ]
+    return (subject for _, kind, subject in heapq.merge(*scans) if kind == keys.TIMER_CHUNK)
+
+
 def _held_by(state: State, query: SearchMessages) -> Iterator[FoundMessage]:
     """Messages that a consumer of this name works on."""
-    timers = (keys.read_timer(key) for key, _ in islice(state.scan(keys.TIMERS), TIMERS_LOOKED_AT))
-    subjects = dict.fromkeys(subject for _, kind, subject in timers if kind == keys.TIMER_CHUNK)  # each chunk once
+    soonest = (keys.read_turn(key)[1] for key, _ in islice(state.scan(keys.TURNS), TURNS_LOOKED_AT))
+    timers = _chunk_timers(state, [lane for lane in soonest if lane.startswith(keys.TIMER_CHUNK)], TIMERS_LOOKED_AT)
+    subjects = dict.fromkeys(islice(timers, TIMERS_LOOKED_AT))  # each chunk once
     is_wanted, consumer, bytes_left = matcher(query.patterns), query.text.encode(), HELD_BYTES_LOOKED_AT
     for number, chunk_id in map(keys.read_chunk_subject, subjects):
         record, queue = state.get(keys.chunk_key(number, chunk_id)), state.get(keys.queue_key(number))
@@ -161,10 +174,7 @@ def _holders(state: State, queue: records.Queue) -> HolderList:
 def _timed_segments(state: State, queue: records.Queue) -> Iterator[tuple[int, records.Segment]]:
     """Yield the segments of a queue's chunks that have a timer, each with its chunk's id; the soonest first."""
     seen: set[int] = set()
-    for key, _ in islice(state.scan(keys.TIMERS), HOLDER_TIMERS):
-        _, kind, subject = keys.read_timer(key)
-        if kind != keys.TIMER_CHUNK:
-            continue
+    for subject in _chunk_timers(state, [keys.lane_of(keys.TIMER_CHUNK, keys.u32(queue.number))], HOLDER_TIMERS):
         number, chunk_id = keys.read_chunk_subject(subject)
         if number == queue.number and chunk_id not in seen and (record := state.get(keys.chunk_key(number, chunk_id))):
             seen.add(chunk_id)

@@ -9,9 +9,12 @@ from trimaran.storage.base.protocols import State
 
 
 def next_timer_ms(state: State) -> int | None:
-    """Find when the earliest timer is due (cluster time)."""
-    found = state.first(keys.TIMERS)
-    return None if found is None else keys.read_timer(found[0])[0]
+    """Find when timers must run next (cluster time). That may be before a timer is due: see `storage.work.lanes`."""
+    timer, turn = state.first(keys.TIMERS), state.first(keys.TURNS)
+    dues_ms = [keys.read_timer(timer[0])[0]] if timer else []
+    if turn:
+        dues_ms.append(keys.read_turn(turn[0])[0])
+    return min(dues_ms, default=None)
 
 
 def clock_ms(state: State) -> int:

@@ -30,7 +30,10 @@ order and types are not: a store of an older release is read with them.
     x NUMBER FILTER      ConsumerFilter  that filter
     f NUMBER FILTER RANK (PLACE) CHUNK -  what may be received through the filter index; the first such key comes next
     F NUMBER CHUNK       u64        the chunk is to be indexed, since this log entry; CHUNK 0: a filter index is behind
-    d DUE KIND SUBJECT   -          a timer: at DUE (cluster milliseconds) something is done (below)
+    T LANE DUE SUBJECT   -          a timer: at DUE (cluster milliseconds) something is done (below); LANE: KIND NUMBER
+    D DUE INDEX STEP LANE  -        the next turn of a lane of timers (`storage.work.lanes`)
+    H LANE               key        a lane → its `D`
+    d DUE KIND SUBJECT   -          a timer that was set at level 7
     e INDEX NUMBER CHUNK seal       the chunk has its bodies in the log entry INDEX, the one with this seal
     s SESSION            Session    a gateway's run: up to where it has its answers, when it was last heard
     o SESSION SEQ        [bytes]    outcomes of the session's operations SEQ, SEQ + 1, …
@@ -85,7 +88,8 @@ Timers by kind:
 Invariants, checked by the model test after every step:
     `r` exists for a chunk without a group ⇔ one of its segments is ready
     `r` exists for a group ⇔ it may be served and its first chunk is ready
-    `d … C` exists for exactly the `due_ms` of its segments
+    a timer C exists for exactly the `due_ms` of its segments
+    a lane with a `T` has one `D`, which is due by its first timer or due already;  `H` names exactly the `D`
     a queue's ready + leased + delayed + dead = the messages in its chunks' segments;  bytes = the sum of their sizes
     `Z` exists for exactly the `due_ms` of the tasks that run, at most one of a queue
     a group's in_flight = its leased messages;  a queue's marks = its marked groups

@@ -1,8 +1,12 @@
-"""Timers that are due. Each step removes its timer or leaves something done, so that this always ends."""
+"""Runs the timers that are due. Each step removes its timer or makes progress, so a run always ends.
+
+At level 7 all timers run in the order of their due times. From level 8 on, lanes take turns (`storage.work.lanes`).
+"""
 
 from __future__ import annotations
 
 from trimaran.storage import keys
+from trimaran.storage.limits import TIMER_TURN_STEPS
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.timers import TimersRun
 from trimaran.storage.rules.dead_letters import LEASE_ENDED, expire, give_back, is_over
@@ -11,7 +15,7 @@ from trimaran.storage.rules.filter_indexes import filter_index_due
 from trimaran.storage.rules.publish import routes_due
 from trimaran.storage.rules.queues import free_name
 from trimaran.storage.rules.retries import keys_due
-from trimaran.storage.work import groups, history
+from trimaran.storage.work import groups, history, lanes
 from trimaran.storage.work.chunks import OpenChunk
 from trimaran.storage.work.ranks import ranks_due
 from trimaran.storage.work.sessions import outcomes_due, session_due
@@ -20,16 +24,32 @@ from trimaran.storage.work.unit_of_work import UnitOfWork
 
 def run_timers(work: UnitOfWork, steps_max: int) -> Outcome:
     """Do up to `steps_max` steps of what is due."""
+    return TimersRun(_take_turns(work, steps_max) if work.level >= 8 else _run_lane(work, keys.OLD_LANE, steps_max))
+
+
+def _take_turns(work: UnitOfWork, steps_max: int) -> int:
+    """Give the lanes that are due their turns, in order. Returns the steps done; an idle turn counts as one."""
+    if (old := lanes.first_timer(work.state, keys.OLD_LANE)) is not None:
+        lanes.ensure_turn(work, keys.OLD_LANE, keys.read_timer(old)[0])  # level 7 wrote no turn
     steps = 0
-    while steps < steps_max:
-        found = work.state.first(keys.TIMERS)
-        if found is None:
+    while steps < steps_max and (found := work.state.first(keys.TURNS)) is not None:
+        turn_ms, lane = keys.read_turn(found[0])
+        if turn_ms > work.now_ms:
             break
-        due_ms, kind, subject = keys.read_timer(found[0])
+        steps += max(1, _run_lane(work, lane, min(TIMER_TURN_STEPS, steps_max - steps)))
+        lanes.renew_turn(work, lane, steps)
+    return steps
+
+
+def _run_lane(work: UnitOfWork, lane: bytes, steps_max: int) -> int:
+    """Run a lane's timers that are due, the earliest first. Returns the steps done."""
+    steps = 0
+    while steps < steps_max and (timer := lanes.first_timer(work.state, lane)) is not None:
+        due_ms, kind, subject = keys.read_timer(timer)
         if due_ms > work.now_ms:
             break
-        steps += 1 + _step(work, found[0], due_ms, kind, subject, steps_max - steps)
-    return TimersRun(steps)
+        steps += 1 + _step(work, timer, due_ms, kind, subject, steps_max - steps)
+    return steps
 
 
 def _step(work: UnitOfWork, timer: bytes, due_ms: int, kind: bytes, subject: bytes, steps_max: int) -> int:
@@ -80,7 +100,7 @@ def _end_holds(work: UnitOfWork, due_ms: int, number: int, chunk_id: int, steps_
     """End leases and delays of a chunk, so many at most: the timer stays for the others."""
     queue = work.queue_by_number(number)
     if queue is None:  # purged meanwhile: another timer cleans what it has left
-        work.state.delete(keys.chunk_timer_key(due_ms, number, chunk_id))
+        work.cancel_timer(due_ms, keys.TIMER_CHUNK, keys.chunk_subject(number, chunk_id))
         return 0
     with work.chunk(queue, chunk_id) as chunk:
         ended = [segment for segment in chunk.segments if segment.due_ms == due_ms][:steps_max]
@@ -162,4 +182,7 @@ def _clean(work: UnitOfWork, timer: bytes, kind: bytes, number: int, steps_max: 
     work.state.delete(timer)
     if steps >= steps_max:  # the rest waits behind all that is due by now
         work.set_timer(work.now_ms, kind, keys.u32(number))
+    elif is_queue and work.level >= 8:  # the turns of cancelled delays and lifetimes may lie years ahead
+        for cancelled in (keys.TIMER_CHUNK, keys.TIMER_EXPIRY):
+            lanes.renew_turn(work, keys.lane_of(cancelled, keys.u32(number)), steps)
     return steps

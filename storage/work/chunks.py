@@ -74,11 +74,11 @@ class OpenChunk:
         elif before.ready and not after.ready:
             work.state.delete(keys.ready_key(queue.number, record.rank, self.id, record.place))
         if before.dues != after.dues:
+            subject = keys.chunk_subject(queue.number, self.id)
             for due_ms in sorted(before.dues - after.dues):
-                work.state.delete(keys.chunk_timer_key(due_ms, queue.number, self.id))
+                work.cancel_timer(due_ms, keys.TIMER_CHUNK, subject)
             for due_ms in sorted(after.dues - before.dues):
-                work.state.put(keys.chunk_timer_key(due_ms, queue.number, self.id), PRESENT)
-                work.timer_ms = min(work.timer_ms, due_ms)
+                work.set_timer(due_ms, keys.TIMER_CHUNK, subject)
         if record.matches is not None:
             self._mark_matches()
         if self.segments:

@@ -27,7 +27,7 @@ from trimaran.storage.limits import (
     SESSION_WINDOW_MS,
 )
 from trimaran.storage.records import Chunk, Group, History, Queue, Session, Shard, Topic
-from trimaran.storage.work import usage
+from trimaran.storage.work import lanes, usage
 from trimaran.storage.work.chunks import OpenChunk
 from trimaran.storage.work.groups import OpenGroup
 from trimaran.storage.work.segments import NO_MESSAGES, tally
@@ -72,6 +72,8 @@ class UnitOfWork:
         """Ids of messages that have gone, or were given up, by queue. What is taken back is there again."""
         self.timer_ms = inf
         """Time at which the first of the timers is due that the entry has set."""
+        self.turns: dict[bytes, bytes] = {}
+        """The keys of the lanes' turns that the entry has read or written."""
         self.is_upgrade = False
         """Whether the entry has changed the level or the migration record."""
         self.sessions: dict[int, OpenSession] = {}
@@ -140,6 +142,7 @@ class UnitOfWork:
         """Read records again from here on. Call it after `write_back`."""
         self._queues.clear()
         self._counted_bytes.clear()
+        self.turns.clear()
         self.histories.clear()
         self._chunks.clear()
         self._groups.clear()
@@ -160,12 +163,26 @@ class UnitOfWork:
 
     def set_timer(self, due_ms: int, kind: bytes, subject: bytes) -> None:
         """Have something done at `due_ms`. See `storage.rules.timers`."""
-        self.state.put(keys.timer_key(due_ms, kind, subject), PRESENT)
-        self.timer_ms = min(self.timer_ms, due_ms)
+        if self.level >= 8:
+            lane = keys.lane_of(kind, subject)
+            self.state.put(keys.lane_timer_key(lane, due_ms, subject), PRESENT)
+            lanes.ensure_turn(self, lane, due_ms)
+        else:
+            self.state.put(keys.timer_key(due_ms, kind, subject), PRESENT)
+            self.timer_ms = min(self.timer_ms, due_ms)
 
     def cancel_timer(self, due_ms: int, kind: bytes, subject: bytes) -> None:
-        """Take a timer back."""
+        """Take a timer back, at whichever level it was set."""
+        if self.level >= 8:
+            self.state.delete(keys.lane_timer_key(keys.lane_of(kind, subject), due_ms, subject))
+            if not self._has_old_timers:
+                return
         self.state.delete(keys.timer_key(due_ms, kind, subject))
+
+    @cached_property
+    def _has_old_timers(self) -> bool:
+        """Whether timers that were set at level 7 are left."""
+        return self.state.first(keys.TIMERS) is not None
 
     # --- queues ---
 
@@ -357,7 +374,7 @@ class UnitOfWork:
         known, found = self._chunks.get((number, chunk_id)), self.state.get(keys.chunk_key(number, chunk_id))
         record = records.decode_chunk(found or b"") if known is None else known.record
         for due_ms in sorted(tally(record.segments).dues):
-            self.state.delete(keys.chunk_timer_key(due_ms, number, chunk_id))
+            self.cancel_timer(due_ms, keys.TIMER_CHUNK, keys.chunk_subject(number, chunk_id))
         self.forget_chunk(number, chunk_id, record)
 
     def forget_chunk(self, number: int, chunk_id: int, record: Chunk) -> None:

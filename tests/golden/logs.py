@@ -162,10 +162,10 @@ def check(level: int, logs: list[Log]) -> None:
 def reached(script: Script) -> set[tuple[str, Any]]:
     """The operations, queries, timer kinds and refusals in a script. The cause that stops a redrive is a refusal."""
     found: set[tuple[str, Any]] = {("query", tag_of(_query(query))) for query in script.queries}
-    timers = {key for key in script.records if key.startswith(symbols.keys.TIMERS)}
+    timers = {key for key in script.records if key.startswith(symbols.TIMER_PREFIXES)}
     with lowered(script.limits):
         for _, store, applied in steps(script):
-            before, timers = timers, {key for key, _ in store.scan(symbols.keys.TIMERS)}
+            before, timers = timers, {key for each in symbols.TIMER_PREFIXES for key, _ in store.scan(each)}
             for each in applied:
                 refused = isinstance(each.outcome, symbols.refusals.Refused)
                 found.add(("refusal", each.outcome.code) if refused else ("operation", tag_of(each.item.operation)))

@@ -174,7 +174,8 @@ class Comparison:
         for label, before, after in self._pairs("type", old["types"], new["types"]):
             self._type(label, before, after, label, 0)
         for section, values in old["constants"].items():
-            renamed = {symbols.RENAMED.get(name, name): value for name, value in values.items()}
+            kept = {name: value for name, value in values.items() if name not in symbols.REMOVED}
+            renamed = {symbols.RENAMED.get(name, name): value for name, value in kept.items()}
             for name, before, after in self._pairs(f"{section}:", renamed, new["constants"][section]):
                 if before != after:
                     self.breaks.append(f"{section}: {name} was {before}, is {after}")

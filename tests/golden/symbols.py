@@ -46,8 +46,14 @@ __all__ = [
 RENAMED: dict[str, str] = {}
 """Limits, key constants and key functions that were renamed: the name in the golden files, and the name today."""
 
+REMOVED = {"chunk_timer_key"}
+"""Key functions that were removed because another function builds the same keys."""
+
 CORRECTED_QUERIES: dict[int, str] = {}
 """Tags of queries whose recorded answers were wrong, each with the reason. Answers are not replicated state."""
+
+TIMER_PREFIXES = (b"d", b"T")
+"""Prefixes of the keys of timers: those set at level 7, and those set later."""
 
 REQUESTS = {"operation": entry.Change, "query": entry.Query}
 """Types that may gain fields at a new level, behind `level_of`."""

@@ -70,7 +70,7 @@ from trimaran.storage.operations.transactions import Committed, Transaction
 from trimaran.storage.queries.answer import answer
 from trimaran.storage.queries.deliveries import Deliverer
 from trimaran.storage.queries.redrive import next_step
-from trimaran.storage.queries.shard import given_up_count, next_timer_ms
+from trimaran.storage.queries.shard import clock_ms, given_up_count, next_timer_ms
 from trimaran.storage.records import Extras, Placed, Routed
 from trimaran.storage.rules import quotas
 from trimaran.storage.rules.filter_indexes import find_filter_index
@@ -473,8 +473,7 @@ class Life(RuleBasedStateMachine):
     def keys_due(self) -> dict[bytes, int]:
         """When each key that clients have used is to be forgotten."""
         store, due = self.stores[0], dict[bytes, int]()
-        for timer, _ in store.scan(keys.TIMERS):
-            due_ms, kind, subject = keys.read_timer(timer)
+        for due_ms, kind, subject in timers_of(store):
             if kind == keys.TIMER_KEYS:
                 used = store.get(keys.used_key(subject)) or b""
                 due.update((key, due_ms) for key, _ in struct.iter_unpack(">16sI", used))
@@ -583,8 +582,25 @@ def listed(store: Store) -> list[QueueInfo]:
         found += page.queues
 
 
+def timers_of(store: Store) -> list[tuple[int, bytes, bytes]]:
+    """The due time, kind and subject of every timer, at whichever level it was set."""
+    return [keys.read_timer(key) for prefix in (keys.TIMERS, keys.LANE_TIMERS) for key, _ in store.scan(prefix)]
+
+
+def check_lanes(store: Store) -> None:
+    """Every lane with timers has one turn, which comes in time."""
+    turns = {key[1:]: turn for key, turn in store.scan(keys.LANES)}
+    assert turns == {keys.read_turn(key)[1]: key for key, _ in store.scan(keys.TURNS)}
+    assert len(turns) == sum(1 for _ in store.scan(keys.TURNS))
+    for key, _ in store.scan(keys.LANE_TIMERS):
+        due_ms, kind, subject = keys.read_timer(key)
+        assert keys.read_turn(turns[keys.lane_of(kind, subject)])[0] <= max(due_ms, clock_ms(store))
+
+
 def check_records(store: Store) -> None:
     """The invariants that `storage.records` states."""
+    check_lanes(store)
+    all_timers = timers_of(store)
     shard = records.decode_shard(store.get(keys.SHARD_KEY) or b"")
     queues = {queue.number: queue for queue in map(records.decode_queue, (value for _, value in store.scan(b"n")))}
     assert shard.queues == len(queues) == sum(1 for _ in store.scan(keys.QUEUE_NAMES))
@@ -596,8 +612,7 @@ def check_records(store: Store) -> None:
             assert size == memories[key] + KEY_BYTES
             used[key] += 1
             owners[run_key[9:]] += size
-    timers_of_old = (keys.read_timer(key) for key, _ in store.scan(b"d"))
-    used.update(subject for _, kind, subject in timers_of_old if kind == keys.TIMER_KEY)
+    used.update(subject for _, kind, subject in all_timers if kind == keys.TIMER_KEY)
     assert used == Counter(memories.keys())
     assert owners == {key[1:]: keys.read_u64(value) for key, value in store.scan(b"O")}
     schedules = [records.decode_schedule(value) for _, value in store.scan(keys.SCHEDULES)]
@@ -615,7 +630,7 @@ def check_records(store: Store) -> None:
         assert chunk.segments, "a chunk without segments does not exist"
         assert in_order([segment.first for segment in chunk.segments])
         living[keys.entry_key(chunk.index, number, chunk_id)] = store.seal(chunk.index)
-        timers |= {keys.chunk_timer_key(due_ms, number, chunk_id) for due_ms in stands.dues}
+        timers |= {(due_ms, keys.TIMER_CHUNK, key[1:]) for due_ms in stands.dues}
         if number not in queues:
             continue
         if extras.grouped:
@@ -645,9 +660,9 @@ def check_records(store: Store) -> None:
     assert ready == {key for key, _ in of_queues(store, b"r", queues)}
     assert in_groups == {key for key, _ in of_queues(store, b"g", queues)}
     assert by_key == {key for key, _ in of_queues(store, b"i", queues)}
-    set_timers = {key for key, _ in store.scan(b"d") if keys.read_timer(key)[1] == keys.TIMER_CHUNK}
+    set_timers = {timer for timer in all_timers if timer[1] == keys.TIMER_CHUNK}
     assert set_timers <= timers
-    missing = {keys.read_chunk_subject(keys.read_timer(key)[2])[0] for key in timers - set_timers}
+    missing = {keys.read_chunk_subject(subject)[0] for _, _, subject in timers - set_timers}
     assert not missing & totals.keys(), "only in the grave of a purged queue may a timer go before its chunk"
     assert living == dict(store.scan(b"e"))
     for number, queue in queues.items():
@@ -702,8 +717,8 @@ def check_records(store: Store) -> None:
     assert {key[1:9] for key, _ in store.scan(b"o")} <= sessions
     for key, value in store.scan(keys.LATE_NAMES):
         until_ms = keys.read_u64(value)
-        assert store.get(keys.timer_key(until_ms, keys.TIMER_NAME, key[1:])) is not None
-    kinds = Counter(keys.read_timer(key)[1] for key, _ in store.scan(b"d"))
+        assert (until_ms, keys.TIMER_NAME, key[1:]) in all_timers
+    kinds = Counter(kind for _, kind, _ in all_timers)
     assert kinds[keys.TIMER_SESSION] == len(sessions)
     assert kinds[keys.TIMER_KEYS] == sum(1 for _ in store.scan(b"K"))
     assert kinds[keys.TIMER_ROUTES] == sum(bool(topic.routes_due_ms) for topic in topics.values())

@@ -83,11 +83,13 @@ def test_clean_up_takes_no_more_steps_than_it_may(shard: Shard, steps: int) -> N
     shard.entry(*sends)
     assert len(list(shard.store.scan(b"k"))) == 20
     shard.now_ms += KEY_WINDOW_MS
-    left = 20
+    left, idle_entries = 20, 0
     while left:
         assert shard.entry(encode_item(0, 0, RunTimers(steps))) != [TimersRun(0)]
         now_left = len(list(shard.store.scan(b"k")))
-        assert left - steps <= now_left < left
+        assert left - steps <= now_left <= left
+        idle_entries += now_left == left
+        assert idle_entries <= 2, "only the timers of the two sessions may take a turn in between"
         left = now_left
     shard.after(0)
     assert not [key for prefix in (b"K", b"O") for key, _ in shard.store.scan(prefix)]
