@@ -15,6 +15,8 @@ import pytest
 
 from tests.golden import symbols
 from tests.golden.logs import Script, limit_bindings
+from tests.simulation.plan import make
+from tests.simulation.run import Run
 
 RULE_TESTS = (
     *("access", "fifo", "filter_indexes", "indexing_budget", "keyed", "late_receipts", "limits", "machine", "notes"),
@@ -72,15 +74,26 @@ def from_tests(names: tuple[str, ...] = RULE_TESTS) -> list[Script]:
 
 def from_simulation() -> list[Script]:
     """The beginning of the committed log of some simulated clusters."""
-    from tests.simulation.plan import make
-    from tests.simulation.run import Run
+    return [_simulated(seed) for seed in SIMULATION_SEEDS]
 
-    scripts = []
-    for seed in SIMULATION_SEEDS:
-        log: dict[int, bytes] = {}
-        with _observed(lambda _store, index, payload, log=log: log.setdefault(index, payload)):
-            Run(make(seed, ())).live()
-        scripts.append(
-            Script(f"simulation: seed {seed}", {}, [log[index] for index in sorted(log)[:SIMULATION_ENTRIES]])
-        )
-    return scripts
+
+def _simulated(seed: int) -> Script:
+    log: dict[int, bytes] = {}
+    limits: dict[str, int] = {}
+    usual, bindings = symbols.limits(), limit_bindings()
+
+    def applied(_store: object, index: int, payload: bytes) -> None:
+        if not log:  # the simulation lowers some limits while it runs
+            found = ((name, getattr(module, name)) for module, name in bindings)
+            limits.update((name, value) for name, value in found if value != usual[name])
+        log.setdefault(index, payload)
+
+    with _observed(applied):
+        Run(make(seed, ())).live()
+    return Script(f"simulation: seed {seed}", limits, _without_gaps(log)[:SIMULATION_ENTRIES])
+
+
+def _without_gaps(log: dict[int, bytes]) -> list[bytes]:
+    """Put empty entries in the places of Raft's own: some operations name the index of an earlier entry."""
+    empty = symbols.entry.encode_entry(0, [])
+    return [log.get(index, empty) for index in range(1, max(log) + 1)]

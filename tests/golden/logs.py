@@ -75,10 +75,13 @@ def advice(level: int) -> str:
 
 
 def limit_bindings(names: set[str] | None = None) -> list[tuple[ModuleType, str]]:
-    """Each module of the storage package with each limit that it defines or imports."""
-    names = set(symbols.limits()) if names is None else names
+    """Each module of the storage package with each limit that it defines or imports. Call it while none is lowered.
+
+    The values are compared too, because a module may have an unrelated constant with the name of a limit.
+    """
+    usual = {name: value for name, value in symbols.limits().items() if names is None or name in names}
     modules = [module for name, module in list(sys.modules.items()) if name.startswith("trimaran.storage")]
-    return [(module, name) for module in modules for name in names & vars(module).keys()]
+    return [(module, name) for module in modules for name in usual if vars(module).get(name) == usual[name]]
 
 
 @contextmanager

@@ -10,7 +10,7 @@ from unittest.mock import patch
 
 import msgspec
 
-from trimaran.storage import machine
+from trimaran.storage import limits, machine
 from trimaran.storage.database.memory_store import MemoryStore
 from trimaran.storage.queries.shard import digest_of
 
@@ -22,9 +22,9 @@ def results_of(script):
         store.put(key, value)
     modules = [module for name, module in sys.modules.items() if name.startswith("trimaran.storage")]
     with ExitStack() as stack:
-        for module in modules:
-            for name in script["limits"].keys() & vars(module).keys():
-                stack.enter_context(patch.object(module, name, script["limits"][name]))
+        for name, value in script["limits"].items():
+            for module in [each for each in modules if vars(each).get(name) == getattr(limits, name)]:
+                stack.enter_context(patch.object(module, name, value))
         for index, payload in enumerate(script["payloads"], 1):
             store.append(index, 1, payload)
             try:
