@@ -1,5 +1,6 @@
 """Print the public Python names: the modules of `trimaran`, their functions and classes, and how each is called."""
 
+import functools
 import importlib
 import inspect
 import json
@@ -62,11 +63,18 @@ def describe_function(name, function):
     yield name, {"positions": positions, "keywords": keywords, "requires": required, "is async": is_async, **defaults}
 
 
+@functools.cache
+def assigned_attributes(cls):
+    """The attributes that the methods of a class assign to `self`."""
+    return re.findall(r"self\.(\w+)(?=(?:, self\.\w+)*(?::[^=\n]+)? = )", inspect.getsource(cls))
+
+
 def describe_class(name, cls, known):
     yield name, {"provides": [base.__name__ for base in cls.__mro__] if issubclass(cls, BaseException) else []}
     for base in filter(is_ours, reversed(cls.__mro__)):
-        assigned = re.findall(r"self\.(\w+)(?=(?:, self\.\w+)*(?::[^=\n]+)? = )", inspect.getsource(base))
-        for member in filter(PUBLIC_NAME.fullmatch, {*vars(base), *inspect.get_annotations(base), *assigned}):
+        for member in filter(
+            PUBLIC_NAME.fullmatch, {*vars(base), *inspect.get_annotations(base), *assigned_attributes(base)}
+        ):
             thing = inspect.getattr_static(cls, member, None)
             yield from describe(f"{name}.{member}", getattr(thing, "__func__", thing), known)
 
