@@ -40,6 +40,7 @@ UNINDEXED = b"F"
 
 TIMER_CHUNK = b"C"
 TIMER_DEDUP = b"D"
+TIMER_LIFETIME = b"E"
 TIMER_RATE = b"F"
 TIMER_QUEUE = b"G"
 TIMER_HISTORY = b"H"
@@ -65,6 +66,7 @@ NUMBERED_TIMERS = frozenset(
         TIMER_FILTER,
         TIMER_GROUPS,
         TIMER_HISTORIES,
+        TIMER_LIFETIME,
         TIMER_QUEUE,
         TIMER_RANKS,
         TIMER_RATE,
@@ -126,6 +128,11 @@ def chunk_prefix(number: int) -> bytes:
 def chunk_key(number: int, chunk_id: int) -> bytes:
     """Key of a chunk."""
     return CHUNKS + _NUMBER_CHUNK.pack(number, chunk_id)
+
+
+def lifetime_key(number: int, chunk_id: int) -> bytes:
+    """Key of a chunk's lifetime record."""
+    return b"B" + _NUMBER_CHUNK.pack(number, chunk_id)
 
 
 def ready_prefix(number: int) -> bytes:

@@ -8,6 +8,7 @@ the same state and the same outcomes, byte for byte. `CONTRIBUTING.md` explains 
     8   the level record; agreement on one state after a migration from store format 2; deduplication and idempotency
         records of that format are recognised; the queue setting `sqs` may have more than 50 members;
         timers take turns by queue
+        retention restarts at a due time, and a time to live is never forgotten (`storage.work.lifetimes`)
 """
 
 from __future__ import annotations

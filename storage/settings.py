@@ -102,7 +102,7 @@ class QueueSettings(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unkn
     dead_letter_queue: the queue that takes what is given up, of the same kind (fifo or not).
     backoff: how long a message waits after a nack that names no delay; none: not at all.
     body_bytes_max: the largest body a message may have.
-    retention_ms: how long a message is kept when nobody takes it, unless it has a `ttl_ms` of its own.
+    retention_ms: how long a message is kept from when it is due, unless it has a `ttl_ms` of its own.
     on_expiry: what becomes of a message whose time is over: dropped, or moved to the dead-letter queue.
     delay_ms: how long a sent message is held back when it does not say.
     messages_max, bytes_max, overflow: how much the queue may hold, and what gives way to a message too many: the new

@@ -8,6 +8,7 @@ order and types are not: a store of an older release is read with them.
     Q NAME               u64        the name of a deleted queue → until when it is kept from some who create queues
     n NUMBER             Queue      a queue: settings, counts, the next message id
     c NUMBER CHUNK       Chunk      messages of one queue that came in one log entry, and their states
+    B NUMBER CHUNK       Lifetime   the time to live of a chunk's messages, and from when their retention counts
     r NUMBER RANK (PLACE) CHUNK  -  what may be received; the first such key is received next (below)
     g NUMBER GROUP CHUNK -          chunks of a group, in order (below)
     h NUMBER GROUP       Group      a group that has messages: how many are in flight, where its mark is
@@ -69,6 +70,7 @@ Timers by kind:
     B NUMBER         remove what is left of a deleted topic
     C NUMBER CHUNK   leases or delays end in this chunk
     D NUMBER         forget dedup ids that are out of their window
+    E NUMBER CHUNK   messages expire whose retention counts from later than their send
     F NUMBER GROUP   the group's rate lets it be served again
     G NUMBER         remove what is left of a purged or deleted queue
     H NUMBER CHUNK   forget the history of messages that have gone (of older releases; now it is Y)
@@ -100,6 +102,7 @@ Invariants, checked by the model test after every step:
     `A` = the number of access keys, and of those that are an admin's
     a queue's histories = its `Y`, each of which has its `y`;  a timer for them exists if there are any
     every `N` has the `y` of its chunk;  a queue's notes_bytes = the bytes of its `N`
+    every `B` has its chunk;  a timer `E` exists for exactly their `check_ms`
     `e` exists for exactly the chunks, under their `index`;  a chunk without segments does not exist
 """
 
@@ -134,10 +137,13 @@ from trimaran.storage.records.messages import (
     Event,
     Extras,
     History,
+    Lifetime,
     Note,
     Segment,
+    Start,
     decode_chunk,
     decode_history,
+    decode_lifetime,
     decode_note,
 )
 from trimaran.storage.records.migration import Migration, decode_migration
@@ -193,6 +199,7 @@ __all__ = [
     "Group",
     "History",
     "KeyMemory",
+    "Lifetime",
     "Migration",
     "Moved",
     "Note",
@@ -209,6 +216,7 @@ __all__ = [
     "Segment",
     "Session",
     "Shard",
+    "Start",
     "Subscription",
     "Topic",
     "Usage",
@@ -220,6 +228,7 @@ __all__ = [
     "decode_group",
     "decode_history",
     "decode_key_memory",
+    "decode_lifetime",
     "decode_migration",
     "decode_note",
     "decode_outcomes",

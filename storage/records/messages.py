@@ -69,7 +69,7 @@ class Extras(msgspec.Struct, array_like=True, frozen=True):
     key: str = ""
     dedup_id: str = ""
     expires_ms: int = 0
-    """When their own time is over; 0: they are kept as long as the queue says."""
+    """When their own time to live ends; 0: the queue's retention applies. See `storage.work.lifetimes`."""
     properties: bytes | None = None
     """Of a single message that was changed: they take the place of those in the log."""
     topic: str = ""
@@ -123,6 +123,25 @@ class Chunk(msgspec.Struct, array_like=True):
         return len(self.sizes) // 4
 
 
+class Start(msgspec.Struct, array_like=True, frozen=True):
+    """The retention of the messages at positions `first` to `end - 1` of a chunk counts from `at_ms`."""
+
+    first: int
+    end: int
+    at_ms: int
+
+
+class Lifetime(msgspec.Struct, array_like=True):
+    """The facts about the expiry of a chunk's messages that the chunk does not hold. From level 8 on."""
+
+    ttl_ms: int = 0
+    """The length of their own time to live; 0: they have none. It is suspended while `Extras.expires_ms` is 0."""
+    starts: list[Start] = []
+    """By position. The retention of all other messages counts from `Chunk.sent_ms`."""
+    check_ms: int = 0
+    """When the chunk's lifetime timer is due; 0: none is set."""
+
+
 class Event(msgspec.Struct, array_like=True, frozen=True):
     """Something that happened to `count` messages of a chunk from position `first` on. See `storage.work.history`."""
 
@@ -163,5 +182,6 @@ class Note(msgspec.Struct, array_like=True, frozen=True):
 
 
 decode_chunk = msgspec.msgpack.Decoder(Chunk).decode
+decode_lifetime = msgspec.msgpack.Decoder(Lifetime).decode
 decode_history = msgspec.msgpack.Decoder(History).decode
 decode_note = msgspec.msgpack.Decoder(Note).decode

@@ -1,15 +1,15 @@
 """Messages that come back, are given up, or whose time is over. Everything here is called while their chunk is open.
 
 Nothing given up is ever lost: what the dead-letter queue cannot take, because it is missing, full or of the other kind,
-stays where it is, dead, until it is revived or its retention ends.
+stays where it is, dead, until it is revived or its retention ends (`storage.work.lifetimes`).
 """
 
 from __future__ import annotations
 
 from trimaran.storage.limits import EXPIRED_MOVES_MAX
-from trimaran.storage.records import DEAD, NO_EXTRAS, Chunk, Dead, Extras, Queue, Segment
+from trimaran.storage.records import DEAD, NO_EXTRAS, Chunk, Dead, Extras, Lifetime, Queue, Segment
 from trimaran.storage.settings import QueueSettings
-from trimaran.storage.work import history
+from trimaran.storage.work import history, lifetimes
 from trimaran.storage.work.chunks import OpenChunk
 from trimaran.storage.work.ranks import rank_of
 from trimaran.storage.work.segments import message_sizes, slice_blocks
@@ -33,14 +33,6 @@ def backoff_ms(settings: QueueSettings, attempts: int, token: int, message_id: i
     return wait_ms - spread_ms + (chance * (spread_ms + 1) >> 32)
 
 
-def is_over(chunk: OpenChunk) -> bool:
-    """Whether the chunk's messages have been kept for long enough."""
-    record, now_ms = chunk.record, chunk.work.now_ms
-    if record.extras is not None and record.extras.expires_ms:
-        return record.extras.expires_ms <= now_ms
-    return record.sent_ms + chunk.queue.settings.retention_ms <= now_ms
-
-
 def give_back(chunk: OpenChunk, segment: Segment, delay_ms: int, why: str, *, is_last: bool = False) -> None:
     """Take messages back from a lease: they are ready, delayed, given up, or gone if their time is over.
 
@@ -54,19 +46,24 @@ def give_back(chunk: OpenChunk, segment: Segment, delay_ms: int, why: str, *, is
     elif delay_ms:
         segment.due_ms = now_ms + delay_ms
         chunk.returned.append(segment)
-    elif is_over(chunk):
-        expire(chunk, segment)
     else:
-        chunk.returned.append(segment)
+        over, others = lifetimes.split_by_expiry(chunk, [segment])
+        for each in over:
+            expire(chunk, each)
+        chunk.returned += others
 
 
 def _give_up(chunk: OpenChunk, segment: Segment, why: str) -> None:
-    """Move messages to the dead-letter queue; else keep them here, dead, while their time is not over."""
+    """Move messages to the dead-letter queue; else keep them here, dead. Level 7 drops those that are too old."""
     if move_to_dead_letters(chunk, segment, why):
         return
-    if is_over(chunk):
+    if chunk.work.level < 8 and lifetimes.may_be_over(chunk):
         expire(chunk, segment)
-        return
+    else:
+        _keep_dead(chunk, segment, why)
+
+
+def _keep_dead(chunk: OpenChunk, segment: Segment, why: str) -> None:
     _count(chunk, segment)
     history.note(chunk, segment.first, segment.count, history.DEAD, segment.consumer, why)
     segment.dead = _dead(chunk, segment, chunk.id, why)
@@ -76,15 +73,18 @@ def _give_up(chunk: OpenChunk, segment: Segment, why: str) -> None:
 
 
 def expire(chunk: OpenChunk, segment: Segment) -> None:
-    """Remove messages that nobody holds and whose time is over, or move them to the dead-letter queue."""
+    """Remove messages that nobody holds and whose time is over, or move them to the dead-letter queue.
+
+    From level 8 on, messages that the dead-letter queue should take but cannot stay here, dead, for one more retention.
+    """
     queue = chunk.queue
     queue.counts.expired += segment.count
-    if (
-        queue.settings.on_expiry == "dead_letter"
-        and _expired_before(segment) < EXPIRED_MOVES_MAX
-        and move_to_dead_letters(chunk, segment, EXPIRED)
-    ):
-        return
+    if queue.settings.on_expiry == "dead_letter" and _expired_before(segment) < EXPIRED_MOVES_MAX:
+        if move_to_dead_letters(chunk, segment, EXPIRED):
+            return
+        if chunk.work.level >= 8 and segment.due_ms != DEAD:
+            _keep_dead(chunk, segment, EXPIRED)
+            return
     history.note(chunk, segment.first, segment.count, history.EXPIRED)
     chunk.drop(segment)
 
@@ -129,17 +129,20 @@ def move(
     """Move messages to another queue, where they are new but for their `dead`. Their bodies stay where they are in the
     log. Returns their first id there.
 
-    `what` and `why` say in their history how they came there.
+    `what` and `why` say in their history how they came there. Their own time to live starts again if they are
+    `redriven`, and is suspended otherwise; level 7 forgets it.
     """
     work, queue, record = chunk.work, chunk.queue, chunk.record
     first, count = segment.first, segment.count
     message_id, settings, old = target.next_id, target.settings, record.extras or NO_EXTRAS
+    ttl_ms = lifetimes.own_ttl_ms(chunk, segment) if work.level >= 8 else 0
     extras = Extras(
         group=old.group,
         grouped=settings.groups and bool(old.group),
         priority=0 if settings.groups else old.priority,
         key=old.key,
         dedup_id=old.dedup_id,
+        expires_ms=work.now_ms + ttl_ms if ttl_ms and redriven else 0,
         properties=old.properties,
         topic=old.topic,
         publish_id=old.publish_id + first if old.topic else 0,
@@ -158,6 +161,8 @@ def move(
     )
     target.next_id += count
     target.bytes += sum(message_sizes(record, first, count))
+    if ttl_ms:
+        lifetimes.write(work, target.number, message_id, Lifetime(ttl_ms))
     there = work.add_chunk(target, message_id, moved)
     if not target.retention_due_ms:
         work.schedule_retention(target)

@@ -18,8 +18,8 @@ from trimaran.storage.operations.refusals import (
     Done,
     Refused,
 )
-from trimaran.storage.records import NO_EXTRAS, Chunk, Queue, Segment
-from trimaran.storage.work import history
+from trimaran.storage.records import NO_EXTRAS, Chunk, Lifetime, Queue, Segment, Start
+from trimaran.storage.work import history, lifetimes
 from trimaran.storage.work.chunks import OpenChunk
 from trimaran.storage.work.ranks import rank_of
 from trimaran.storage.work.segments import isolate
@@ -77,8 +77,12 @@ def change_message(work: UnitOfWork, operation: ChangeMessage) -> Outcome:
     if segment.token > 0:
         return Refused(MESSAGE_LEASED)
 
+    ttl_ms = lifetimes.own_ttl_ms(chunk, segment)
+
     def change(_: int, piece: Chunk) -> bool:
         _change(work, queue, operation, piece)
+        if work.level >= 8:
+            _change_lifetime(work, queue, operation, piece, ttl_ms)
         return operation.properties is not None
 
     set_apart(chunk, [(message_id - chunk.id, 1)], change)
@@ -94,7 +98,7 @@ def _change(work: UnitOfWork, queue: Queue, operation: ChangeMessage, chunk: Chu
     if is_moved_in_time:
         due_ms = operation.at_ms if operation.at_ms >= 0 else work.now_ms + operation.delay_ms
         segment.due_ms, segment.ready_ms = (due_ms, 0) if due_ms > work.now_ms else (0, work.now_ms)
-    if operation.ttl_ms >= 0 or (is_moved_in_time and segment.due_ms):
+    if work.level < 8 and (operation.ttl_ms >= 0 or (is_moved_in_time and segment.due_ms)):
         start_ms = segment.due_ms if segment.due_ms > 0 else work.now_ms
         kept_ms = operation.ttl_ms if operation.ttl_ms > 0 else queue.settings.retention_ms
         extras = msgspec.structs.replace(extras, expires_ms=start_ms + kept_ms)
@@ -109,6 +113,22 @@ def _change(work: UnitOfWork, queue: Queue, operation: ChangeMessage, chunk: Chu
         queue.bytes += new_size - old_size
         chunk.matches = None
     chunk.extras = None if extras == NO_EXTRAS else extras
+
+
+def _change_lifetime(work: UnitOfWork, queue: Queue, operation: ChangeMessage, chunk: Chunk, ttl_ms: int) -> None:
+    """Start the lifetime again if the due time or the time to live was changed. `ttl_ms` is the one before."""
+    if max(operation.at_ms, operation.delay_ms, operation.ttl_ms) < 0:
+        return
+    extras, start_ms = chunk.extras or NO_EXTRAS, max(chunk.segments[0].due_ms, work.now_ms)
+    expires_ms = extras.expires_ms
+    if operation.ttl_ms >= 0:
+        ttl_ms = operation.ttl_ms
+        expires_ms = start_ms + ttl_ms if ttl_ms else 0
+    elif expires_ms and ttl_ms:
+        expires_ms = start_ms + ttl_ms
+    extras = msgspec.structs.replace(extras, expires_ms=expires_ms)
+    chunk.extras = None if extras == NO_EXTRAS else extras
+    lifetimes.write(work, queue.number, operation.message_id, Lifetime(ttl_ms, [Start(0, 1, work.now_ms)]))
 
 
 def _body_bytes(work: UnitOfWork, chunk: Chunk) -> int:

@@ -12,6 +12,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from itertools import accumulate
 
+import msgspec
+
 from trimaran.storage import keys, records
 from trimaran.storage.keys import PRESENT
 from trimaran.storage.limits import REDRIVE_STEP_MS, REDRIVE_TARGETS_MAX, REDRIVES_MAX
@@ -37,13 +39,14 @@ from trimaran.storage.operations.refusals import (
     Done,
     Refused,
 )
-from trimaran.storage.records import DEAD, Moved, Queue, Redrive, Segment
+from trimaran.storage.records import DEAD, NO_EXTRAS, Chunk, Moved, Queue, Redrive, Segment
 from trimaran.storage.roles import matches
 from trimaran.storage.rules.dead_letters import move
 from trimaran.storage.settings import Rate
-from trimaran.storage.work import history, rates
+from trimaran.storage.work import history, lifetimes, rates
 from trimaran.storage.work.chunks import OpenChunk
 from trimaran.storage.work.segments import isolate, message_sizes
+from trimaran.storage.work.splits import Run, set_apart
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
 RUNNING, FINISHED, CANCELLED, STOPPED = "running", "done", "cancelled", "stopped"
@@ -206,6 +209,8 @@ class _Step:
 
     def __init__(self, work: UnitOfWork, queue: Queue, redrive: Redrive) -> None:
         self._work, self._queue, self._redrive = work, queue, redrive
+        self._revived: dict[Run, int] = {}
+        """Messages of the open chunk that were redriven in place and have their own time to live, with its length."""
 
     def take(self, operation: StepRedrive) -> None:
         """Move all that the operation names."""
@@ -231,8 +236,25 @@ class _Step:
                         self._move_back(chunk, segment)
                     else:
                         self._move_on(chunk, segment)
+            if self._revived:
+                self._restart_ttl(chunk)
             if self._redrive.cause:
                 return
+
+    def _restart_ttl(self, chunk: OpenChunk) -> None:
+        """Let the time to live of the revived messages count from now. An expiry belongs to a chunk, so each run of
+        them gets its own."""
+        work, number, revived = self._work, chunk.queue.number, self._revived
+        self._revived = {}
+
+        def change(chunk_id: int, piece: Chunk) -> bool:
+            lifetime = lifetimes.read(work, number, chunk_id)
+            lifetime.ttl_ms = revived[chunk_id - chunk.id, piece.count]
+            lifetimes.write(work, number, chunk_id, lifetime)
+            piece.extras = msgspec.structs.replace(piece.extras or NO_EXTRAS, expires_ms=work.now_ms + lifetime.ttl_ms)
+            return False
+
+        set_apart(chunk, list(revived), change)
 
     def _move_on(self, chunk: OpenChunk, segment: Segment) -> None:
         work, queue, redrive = self._work, self._queue, self._redrive
@@ -250,6 +272,9 @@ class _Step:
             moved = Moved(name, target.number, 0, 0, 0)
         if target is queue:
             first_id, count = chunk.id + segment.first, segment.count
+            lifetimes.restart(chunk, [segment], work.now_ms)
+            if work.level >= 8 and (ttl_ms := lifetimes.own_ttl_ms(chunk, segment)):
+                self._revived[segment.first, count] = ttl_ms
             segment.token = segment.due_ms = segment.attempts = segment.first_ms = segment.last_ms = 0
             segment.consumer, segment.redriven, segment.ready_ms = "", redrive.task, work.now_ms
             history.note(chunk, segment.first, count, history.REDRIVEN, queue.name)
@@ -277,6 +302,7 @@ class _Step:
         count = segment.count
         if chunk.queue is queue:
             segment.due_ms, segment.redriven = DEAD, 0
+            lifetimes.restart(chunk, [segment], self._work.now_ms)
             history.note(chunk, segment.first, count, history.UNDONE, queue.name)
         else:
             taken = self._fitting(queue, chunk, segment)

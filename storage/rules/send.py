@@ -19,11 +19,12 @@ from trimaran.storage.operations.refusals import (
 )
 from trimaran.storage.operations.send import Send, Sent, SentRun
 from trimaran.storage.options import Options
-from trimaran.storage.records import NO_EXTRAS, Blocks, Chunk, Extras, Queue, Segment
+from trimaran.storage.records import NO_EXTRAS, Blocks, Chunk, Extras, Lifetime, Queue, Segment
 from trimaran.storage.rules import dedup
 from trimaran.storage.rules.blocks import PLAIN, Block, Bodies, Lot, Part, Source, lots_of, read_block
 from trimaran.storage.rules.capacity import make_room
 from trimaran.storage.rules.parties import note_seen
+from trimaran.storage.work import lifetimes
 from trimaran.storage.work.ranks import rank_of
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
@@ -141,8 +142,9 @@ def _add_chunk(work: UnitOfWork, queue: Queue, lot: Lot, block: Block, source: S
     begin, end = block.places[first], block.places[first + count]
     blocks = Blocks(block.bodies.offset, len(block.sizes), first, count, begin, end - begin)
     due_ms = _due_ms(queue, lot.options, work.now_ms)
-    extras = _extras(queue, lot, work.now_ms, due_ms, source)
-    tail_id = work.tails.get(queue.number) if extras is None else None
+    extras = _extras(work, queue, lot, due_ms, source)
+    is_plain = extras is None and not due_ms
+    tail_id = work.tails.get(queue.number) if is_plain else None
     tail = None if tail_id is None else work.chunk(queue, tail_id)
     if tail is not None and tail.record.count + count <= CHUNK_MESSAGES_MAX:
         with tail:
@@ -152,8 +154,10 @@ def _add_chunk(work: UnitOfWork, queue: Queue, lot: Lot, block: Block, source: S
         return
     rank = rank_of(queue.settings, lot.options.priority, work.now_ms)
     segment = Segment(0, count, due_ms=due_ms)
+    if lot.options.ttl_ms and work.level >= 8:
+        lifetimes.write(work, queue.number, message_id, Lifetime(lot.options.ttl_ms))
     work.add_chunk(queue, message_id, Chunk(work.index, work.now_ms, [blocks], sizes, [segment], rank, extras))
-    if extras is None:
+    if is_plain:
         work.tails[queue.number] = message_id
     if not queue.retention_due_ms:
         work.schedule_retention(queue)
@@ -176,14 +180,14 @@ def _due_ms(queue: Queue, options: Options, now_ms: int) -> int:
     return now_ms + delay_ms if delay_ms else 0
 
 
-def _extras(queue: Queue, lot: Lot, now_ms: int, due_ms: int, source: Source | None) -> Extras | None:
-    """The extras of a lot. Delayed messages are kept for as long as others, but from their time on."""
+def _extras(work: UnitOfWork, queue: Queue, lot: Lot, due_ms: int, source: Source | None) -> Extras | None:
+    """The extras of a lot. Level 7 fixes the expiry of a delayed message by the retention at the time of the send."""
     options = lot.options
     if options is PLAIN and not due_ms and source is None:
         return None
     expires_ms = 0
-    if options.ttl_ms or due_ms:
-        expires_ms = (due_ms or now_ms) + (options.ttl_ms or queue.settings.retention_ms)
+    if options.ttl_ms or (due_ms and work.level < 8):
+        expires_ms = (due_ms or work.now_ms) + (options.ttl_ms or queue.settings.retention_ms)
     extras = Extras(
         group=options.group,
         grouped=queue.settings.groups and bool(options.group),

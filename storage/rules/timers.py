@@ -9,13 +9,13 @@ from trimaran.storage import keys
 from trimaran.storage.limits import TIMER_TURN_STEPS
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.timers import TimersRun
-from trimaran.storage.rules.dead_letters import LEASE_ENDED, expire, give_back, is_over
+from trimaran.storage.rules.dead_letters import LEASE_ENDED, expire, give_back
 from trimaran.storage.rules.dedup import dedups_due
 from trimaran.storage.rules.filter_indexes import filter_index_due
 from trimaran.storage.rules.publish import routes_due
 from trimaran.storage.rules.queues import free_name
 from trimaran.storage.rules.retries import keys_due
-from trimaran.storage.work import groups, history, lanes
+from trimaran.storage.work import groups, history, lanes, lifetimes
 from trimaran.storage.work.chunks import OpenChunk
 from trimaran.storage.work.ranks import ranks_due
 from trimaran.storage.work.sessions import outcomes_due, session_due
@@ -56,6 +56,8 @@ def _step(work: UnitOfWork, timer: bytes, due_ms: int, kind: bytes, subject: byt
     """Do what a timer says. Returns how many more steps than one that was."""
     if kind == keys.TIMER_CHUNK:
         return _end_holds(work, due_ms, *keys.read_chunk_subject(subject), steps_max)
+    if kind == keys.TIMER_LIFETIME:
+        return _check_lifetime(work, timer, *keys.read_chunk_subject(subject), steps_max)
     if kind == keys.TIMER_RETENTION:
         return _sweep_retention(work, subject.decode(), due_ms, steps_max)
     if kind in (keys.TIMER_QUEUE, keys.TIMER_TOPIC):
@@ -104,6 +106,7 @@ def _end_holds(work: UnitOfWork, due_ms: int, number: int, chunk_id: int, steps_
         return 0
     with work.chunk(queue, chunk_id) as chunk:
         ended = [segment for segment in chunk.segments if segment.due_ms == due_ms][:steps_max]
+        lifetimes.restart(chunk, [segment for segment in ended if segment.token <= 0], due_ms)
         for segment in ended:
             if segment.token > 0:
                 queue.counts.lease_ended += segment.count
@@ -111,8 +114,8 @@ def _end_holds(work: UnitOfWork, due_ms: int, number: int, chunk_id: int, steps_
                 give_back(chunk, segment, 0, LEASE_ENDED)
             else:
                 segment.due_ms, segment.ready_ms = 0, due_ms
-                if is_over(chunk):
-                    expire(chunk, segment)
+                for over in lifetimes.split_by_expiry(chunk, [segment])[0]:
+                    expire(chunk, over)
     return len(ended) - 1
 
 
@@ -120,7 +123,7 @@ def _expire(work: UnitOfWork, due_ms: int, number: int, chunk_id: int, steps_max
     """Expire what nobody holds of a chunk whose own time is over. The rest expires when it comes back."""
     queue = work.queue_by_number(number)
     chunk = None if queue is None else work.find_chunk(queue, chunk_id)
-    if chunk is None or not is_over(chunk):
+    if chunk is None or not lifetimes.may_be_over(chunk):
         return 0
     steps, is_done = _expire_free(chunk, steps_max)
     if not is_done:
@@ -128,10 +131,23 @@ def _expire(work: UnitOfWork, due_ms: int, number: int, chunk_id: int, steps_max
     return steps - 1
 
 
+def _check_lifetime(work: UnitOfWork, timer: bytes, number: int, chunk_id: int, steps_max: int) -> int:
+    """Expire messages of a chunk whose retention started after their send. The timer moves on to the next expiry."""
+    queue = work.queue_by_number(number)
+    if queue is None:
+        work.state.delete(timer)
+        return 0
+    steps, _ = _expire_free(work.chunk(queue, chunk_id), steps_max)
+    if (chunk := work.find_chunk(queue, chunk_id)) is not None:
+        lifetimes.schedule_check(chunk)
+    return steps - 1
+
+
 def _expire_free(chunk: OpenChunk, steps_max: int) -> tuple[int, bool]:
-    """Expire what nobody holds of a chunk. Returns the steps done, one at least, and whether that was all."""
+    """Expire the ready and dead messages of a chunk whose lifetime is over. Returns the steps done, one at least, and
+    whether that was all."""
     with chunk:
-        free = [segment for segment in chunk.segments if segment.due_ms <= 0]
+        free, _ = lifetimes.split_by_expiry(chunk, [segment for segment in chunk.segments if segment.due_ms <= 0])
         for segment in free[:steps_max]:
             expire(chunk, segment)
     return max(1, min(len(free), steps_max)), len(free) <= steps_max
@@ -150,7 +166,7 @@ def _sweep_retention(work: UnitOfWork, name: str, due_ms: int, steps_max: int) -
         chunk = work.chunk(queue, keys.read_u64(found[0][5:]))
         if chunk.record.sent_ms + queue.settings.retention_ms > work.now_ms:
             break
-        if is_over(chunk):  # else its time is its own, and has a timer
+        if lifetimes.may_be_over(chunk):  # else its time is its own, and has a timer
             done, is_done = _expire_free(chunk, steps_max - steps)
             steps += done
             if not is_done:
@@ -183,6 +199,6 @@ def _clean(work: UnitOfWork, timer: bytes, kind: bytes, number: int, steps_max: 
     if steps >= steps_max:  # the rest waits behind all that is due by now
         work.set_timer(work.now_ms, kind, keys.u32(number))
     elif is_queue and work.level >= 8:  # the turns of cancelled delays and lifetimes may lie years ahead
-        for cancelled in (keys.TIMER_CHUNK, keys.TIMER_EXPIRY):
+        for cancelled in (keys.TIMER_CHUNK, keys.TIMER_EXPIRY, keys.TIMER_LIFETIME):
             lanes.renew_turn(work, keys.lane_of(cancelled, keys.u32(number)), steps)
     return steps

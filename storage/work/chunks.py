@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from trimaran.storage import keys
 from trimaran.storage.keys import PRESENT
 from trimaran.storage.records import Chunk, Queue, Segment
-from trimaran.storage.work import bitmaps, history, splits
+from trimaran.storage.work import bitmaps, history, lifetimes, splits
 from trimaran.storage.work.segments import Tally, message_sizes, tally
 
 if TYPE_CHECKING:
@@ -83,6 +83,8 @@ class OpenChunk:
             self._mark_matches()
         if self.segments:
             self.is_changed = True
+            if lifetimes.may_be_over(self) and work.level >= 8:
+                lifetimes.schedule_check(self)
         else:
             if queue.unindexed:
                 self.set_indexed()

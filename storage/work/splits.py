@@ -16,7 +16,7 @@ from trimaran.storage import keys
 from trimaran.storage.limits import GO_FIRST_DOUBLINGS_MAX
 from trimaran.storage.records import DEAD, Chunk, Segment
 from trimaran.storage.settings import SECOND_MS
-from trimaran.storage.work import bitmaps, groups, history
+from trimaran.storage.work import bitmaps, groups, history, lifetimes
 from trimaran.storage.work.segments import isolate, slice_blocks
 
 if TYPE_CHECKING:
@@ -38,8 +38,11 @@ def set_apart(chunk: OpenChunk, runs: list[Run], change: Callable[[int, Chunk], 
     pieces = {first: piece for first, piece in pieces.items() if piece.segments}
     unindexed = chunk.unindexed_since
     apart = [first for first, _ in runs if first in pieces]
+    lifetime = lifetimes.read(work, queue.number, chunk.id)
     with groups.keeping_place(chunk):
         chunk.take_out()
+        for first, piece in pieces.items() if lifetime.ttl_ms or lifetime.starts else ():
+            lifetimes.write(work, queue.number, chunk.id + first, lifetimes.piece(lifetime, first, piece.count))
         for first in sorted(pieces.keys() - set(apart)):
             work.add_chunk(queue, chunk.id + first, pieces[first], unindexed)
         for first in apart:

@@ -27,7 +27,7 @@ from trimaran.storage.limits import (
     SESSION_WINDOW_MS,
 )
 from trimaran.storage.records import Chunk, Group, History, Queue, Session, Shard, Topic
-from trimaran.storage.work import lanes, usage
+from trimaran.storage.work import lanes, lifetimes, usage
 from trimaran.storage.work.chunks import OpenChunk
 from trimaran.storage.work.groups import OpenGroup
 from trimaran.storage.work.segments import NO_MESSAGES, tally
@@ -387,6 +387,8 @@ class UnitOfWork:
                 self.state.delete(keys.key_prefix(number, extras.key) + keys.u64(chunk_id))
             if extras.expires_ms:
                 self.cancel_timer(extras.expires_ms, keys.TIMER_EXPIRY, keys.chunk_subject(number, chunk_id))
+        if self.level >= 8:
+            lifetimes.forget(self, number, chunk_id)
         self.state.delete(keys.entry_key(record.index, number, chunk_id))
 
     def _seal_of(self, index: int) -> bytes:

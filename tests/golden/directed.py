@@ -78,6 +78,7 @@ class Writer:
 def scripts() -> list[Script]:
     cases = (_queue_pauses, _limits, _older_timers, _timers_in_steps, _purged_timers, _redrives, _scheduled_publishes)
     cases += (_raises, _migrated_state)
+    cases += (_lifetimes,)
     return [case().script for case in cases]
 
 
@@ -232,6 +233,27 @@ def _migrated_state() -> Writer:
     log.send("q", 2)
     log.now_ms += MINUTE_MS
     log.send("q")
+    return log
+
+
+def _lifetimes() -> Writer:
+    log = Writer("lifetimes that restart, of messages from before and after the raise")
+    log.queue("dead")
+    log.queue("q", retention_ms=MINUTE_MS, dead_letter_queue="dead", on_expiry="dead_letter")
+    for _ in range(2):
+        log.send("q", 2, delay_ms=1000)
+        log.send("q", 2, ttl_ms=30_000)
+        log.do(RaiseLevel(8))
+    log.after(1000)
+    log.do(Receive("q", 8, 1000, 1), Nack("q", [Claim(1, 1, 1), Claim(1, 5, 1)], DAY_MS))
+    log.do(Nack("q", [Claim(1, 3, 1), Claim(1, 7, 1)], give_up=True))
+    log.do(redrive.StartRedrive("dead"))
+    log.do(redrive.StepRedrive(log.number("dead"), 1, 0, [(1, 2)], 2), session=0)
+    log.after(1000)
+    log.do(messages.ChangeMessage("q", 4, 5000), messages.ChangeMessage("q", 8, 5000))
+    log.queue("q", retention_ms=2 * MINUTE_MS, dead_letter_queue="missing", on_expiry="dead_letter")
+    for pause_ms in (MINUTE_MS, 2 * MINUTE_MS, DAY_MS, 2 * MINUTE_MS):
+        log.after(pause_ms)
     return log
 
 

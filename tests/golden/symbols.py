@@ -70,6 +70,7 @@ STORED = {
     "record: group": records.Group,
     "record: history": records.History,
     "record: idempotency key": records.KeyMemory,
+    "record: lifetime": records.Lifetime,
     "record: membership": membership.Membership,
     "record: migration": records.Migration,
     "record: note": records.Note,

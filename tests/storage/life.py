@@ -690,6 +690,7 @@ def check_records(store: Store) -> None:
         assert gone <= {keys.read_chunk_subject(key[1:])[1] for key, _ in of_queues(store, b"y", queues)}
         assert bool(queue.histories) <= bool(queue.history_due_ms)
     check_filter_indexes(store, queues)
+    check_lifetimes(store, queues)
     dues = set()
     for key, value in store.scan(b"z"):
         number, task = keys.read_chunk_subject(key[1:])
@@ -722,6 +723,23 @@ def check_records(store: Store) -> None:
     assert kinds[keys.TIMER_SESSION] == len(sessions)
     assert kinds[keys.TIMER_KEYS] == sum(1 for _ in store.scan(b"K"))
     assert kinds[keys.TIMER_ROUTES] == sum(bool(topic.routes_due_ms) for topic in topics.values())
+
+
+def timers_of_kind(store: Store, wanted: bytes) -> set[tuple[int, bytes]]:
+    """The due times and subjects of all timers of one kind."""
+    return {(due_ms, subject) for due_ms, kind, subject in timers_of(store) if kind == wanted}
+
+
+def check_lifetimes(store: Store, queues: Mapping[int, records.Queue]) -> None:
+    """The same of lifetime records."""
+    checks = set()
+    for key, value in store.scan(b"B"):
+        assert store.get(b"c" + key[1:]) is not None, "a lifetime record goes with its chunk"
+        if check_ms := records.decode_lifetime(value).check_ms:
+            checks.add((check_ms, key[1:]))
+    timers = timers_of_kind(store, keys.TIMER_LIFETIME)
+    assert timers <= checks
+    assert not any(keys.read_u32(subject[:4]) in queues for _, subject in checks - timers)
 
 
 def check_filter_indexes(store: Store, queues: Mapping[int, records.Queue]) -> None:

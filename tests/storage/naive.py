@@ -18,6 +18,7 @@ import msgspec
 from tests.storage.naive_filter_indexes import FilterIndex, Indexing
 from tests.storage.naive_keyed import Memories
 from tests.storage.naive_keys import AccessKeys
+from tests.storage.naive_lifetimes import Lifetimes
 from tests.storage.naive_parties import Parties
 from tests.storage.naive_quotas import Quotas
 from tests.storage.naive_redrive import Redrives
@@ -65,6 +66,10 @@ class Message:
     grouped: bool = False
     rank: int = 9
     expires_ms: int = 0
+    ttl_ms: int = 0
+    """Its own time to live, from level 8 on. It is suspended while `expires_ms` is 0."""
+    start_ms: int = 0
+    """From when its retention counts, if not from its send."""
     attempts: int = 0
     token: int = 0
     """Of its lease, while it is leased."""
@@ -172,9 +177,6 @@ class Queue:
     def oldest_ms(self) -> int:
         return min((each.ready_ms or each.sent_ms for each in self.messages if each.state == "ready"), default=0)
 
-    def is_over(self, message: Message, now_ms: int) -> bool:
-        return (message.expires_ms or message.sent_ms + self.settings.retention_ms) <= now_ms
-
     def has_room(self, count: int, size: int) -> bool:
         settings = self.settings
         too_many = settings.messages_max and len(self.messages) + count > settings.messages_max
@@ -262,6 +264,7 @@ class Naive:
         self.given_up = 0
         self.queues: dict[str, Queue] = {}
         self.late_names: dict[str, int] = {}
+        self.lifetimes = Lifetimes(self)
         self.topics = Topics(self)
         self.sessions: dict[int, Session] = {}
         self.keys = Memories(self)
@@ -564,8 +567,8 @@ class Naive:
         delay_ms = settings.delay_ms if wish.delay_ms < 0 else wish.delay_ms
         due_ms = wish.at_ms or (now_ms + delay_ms if delay_ms else 0)
         due_ms = due_ms if due_ms > now_ms else 0
-        expires_ms = (due_ms or now_ms) + (wish.ttl_ms or settings.retention_ms) if wish.ttl_ms or due_ms else 0
-        message = Message(queue.next_id, content, now_ms, wish, due_ms=due_ms, expires_ms=expires_ms)
+        message = Message(queue.next_id, content, now_ms, wish, due_ms=due_ms)
+        self.lifetimes.sent(queue, message)
         message.rank = rank(settings, wish.priority, now_ms)
         self.arrive(queue, message)
         queue.counts.sent += 1
@@ -738,23 +741,31 @@ class Naive:
         if is_last or (attempts_max and message.attempts >= attempts_max):
             if self.move(queue, message, why):
                 pass
-            elif queue.is_over(message, self.now_ms):
+            elif self.level < 8 and self.lifetimes.is_over(queue, message):
                 self.expire(queue, message)
             else:
-                message.due_ms, message.dead, message.redriven = DEAD, self.dead(queue, message, why), 0
-                queue.counts.given_up += 1
-                self.given_up += 1
+                self.keep_dead(queue, message, why)
         elif delay_ms:
             message.due_ms = self.now_ms + delay_ms
-        elif queue.is_over(message, self.now_ms):
+        elif self.lifetimes.is_over(queue, message):
             self.expire(queue, message)
         self.touched(queue, message)
 
     def expire(self, queue: Queue, message: Message) -> None:
         queue.counts.expired += 1
-        is_going_round = self.expired_before(message) >= 3
-        if queue.settings.on_expiry != "dead_letter" or is_going_round or not self.move(queue, message, EXPIRED):
+        is_dead_letter = queue.settings.on_expiry == "dead_letter" and self.expired_before(message) < 3
+        if is_dead_letter and self.move(queue, message, EXPIRED):
+            return
+        if is_dead_letter and self.level >= 8 and message.state != "dead":
+            self.keep_dead(queue, message, EXPIRED)
+        else:
             self.remove(queue, message, "expired")
+
+    def keep_dead(self, queue: Queue, message: Message, why: str) -> None:
+        message.due_ms, message.dead, message.redriven = DEAD, self.dead(queue, message, why), 0
+        queue.counts.given_up += 1
+        self.given_up += 1
+        self.touched(queue, message)
 
     def dead(self, queue: Queue, message: Message, why: str) -> Dead:
         name = next(name for name, each in self.queues.items() if each is queue)
@@ -796,6 +807,7 @@ class Naive:
             producer=old.producer,
         )
         moved = Message(taker.next_id, message.content, self.now_ms, kept, due_ms=due_ms, dead=dead)
+        self.lifetimes.moved(queue, message, moved)
         moved.topic, moved.publish_id = message.topic, message.publish_id
         moved.rank = rank(taker.settings, kept.priority, self.now_ms)
         self.arrive(taker, moved)
@@ -834,12 +846,12 @@ class Naive:
         if message.token:
             return Refused(refusals.MESSAGE_LEASED)
         is_moved = operation.at_ms >= 0 or operation.delay_ms >= 0
+        ttl_ms = self.lifetimes.own_ttl_ms(queue, message)
         if is_moved:
             due_ms = operation.at_ms if operation.at_ms >= 0 else self.now_ms + operation.delay_ms
             message.due_ms, message.ready_ms = (due_ms, 0) if due_ms > self.now_ms else (0, self.now_ms)
-        if operation.ttl_ms >= 0 or (is_moved and message.due_ms):
-            start_ms = message.due_ms if message.due_ms > 0 else self.now_ms
-            message.expires_ms = start_ms + (operation.ttl_ms if operation.ttl_ms > 0 else queue.settings.retention_ms)
+        if is_moved or operation.ttl_ms >= 0:
+            self.lifetimes.changed(queue, message, ttl_ms, operation.ttl_ms)
         if operation.priority >= 0:
             old = message.options
             message.options = msgspec.structs.replace(old, priority=operation.priority)
@@ -861,10 +873,11 @@ class Naive:
                     queue.counts.lease_ended += 1
                     self.give_back(queue, message, 0, LEASE_ENDED)
                 else:
+                    self.lifetimes.restart(message, message.due_ms)
                     message.due_ms, message.ready_ms = 0, message.due_ms
                     self.touched(queue, message)
         for queue, message in self.everything():
-            if message.due_ms <= 0 and queue.is_over(message, now_ms):
+            if message.due_ms <= 0 and self.lifetimes.is_over(queue, message):
                 self.expire(queue, message)
         for queue in self.queues.values():
             for group in {message.group for message in queue.messages if message.grouped}:

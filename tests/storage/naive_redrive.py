@@ -227,6 +227,7 @@ class Redrives:
             task.end("stopped", naive.now_ms, code, name)
             return
         if target is queue:
+            naive.lifetimes.redriven(queue, message)
             message.receipt = message.due_ms = message.attempts = message.first_ms = message.last_ms = 0
             message.consumer, message.ready_ms = "", naive.now_ms
             moved = message
@@ -234,6 +235,7 @@ class Redrives:
         elif target.has_room(1, message.bytes):
             why = message.dead.reason if message.dead is not None else ""
             moved = naive.transfer(queue, message, target, message.dead, why=why)
+            naive.lifetimes.redriven(target, moved)
         else:
             task.end("stopped", naive.now_ms, refusals.REDRIVE_TO_FULL, name)
             return
@@ -251,6 +253,7 @@ class Redrives:
         here = next(known for known, each in naive.queues.items() if each is queue)
         if source is queue:
             message.due_ms, message.redriven = DEAD, 0
+            naive.lifetimes.restart(message, naive.now_ms)
             naive.touched(queue, message)
         elif queue.has_room(1, message.bytes):
             dead = message.dead

@@ -193,7 +193,9 @@ class Rules(Life):
             for message in list(queue.messages):
                 found = listed.pop(message.message_id, None)
                 if found is None:
-                    assert queue.is_over(message, now_ms)
+                    if message.state == "delayed":
+                        self.model.lifetimes.restart(message, message.due_ms)
+                    assert self.model.lifetimes.is_over(queue, message)
                     assert message.due_ms <= now_ms
                     queue.counts.lease_ended += bool(message.token)
                     queue.counts.expired += 1
@@ -203,6 +205,8 @@ class Rules(Life):
                     assert message.due_ms <= now_ms
                     queue.counts.lease_ended += bool(message.token)
                     message.again |= bool(message.token) and message.attempts > 1
+                    if not message.token:
+                        self.model.lifetimes.restart(message, message.due_ms)
                     message.ready_ms = message.due_ms
                     message.token = message.due_ms = 0
             assert not listed

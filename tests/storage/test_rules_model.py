@@ -360,6 +360,8 @@ def test_a_message_given_up_when_its_time_is_over_is_not_kept_for_ever() -> None
     life.add(1, Receive("a", 1, 0, token=1))
     life.run_all_timers(MINUTE_MS, 4)
     life.run_all_timers(MINUTE_MS, 4)
+    assert [message.state for message in life.model.queues["a"].messages] == ["dead"]
+    life.run_all_timers(MINUTE_MS, 4)
     assert life.model.queues["a"].messages == []
     life.teardown()
 

@@ -1,0 +1,174 @@
+"""Lifetimes: when messages expire. `docs/message-lifetime.md` has the rules as users see them.
+
+From level 8 on, a message has one of two lifetimes:
+
+- Its own time to live ends at `Extras.expires_ms`. The length is in the chunk's `Lifetime` record, so that it can count
+  again from a new due time or from a redrive. In a dead letter it is suspended: only the length is stored.
+- Otherwise the queue's current retention counts from the message's *start*: when it was sent, or when it last became
+  due, was dead-lettered or was redriven. Later starts are in the `Lifetime` record.
+
+The queue's retention timer visits each chunk when the retention has passed since it was sent. From then on the chunk
+has a timer of its own, `Lifetime.check_ms`, for messages that started later. Leased and delayed messages do not expire:
+they are checked when their lease or delay ends.
+
+Level 7 has no `Lifetime` records. It stores the retention of a delayed message in `Extras.expires_ms` too, where it
+looks like a time to live. See `own_ttl_ms` for how level 8 tells the two apart.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import TYPE_CHECKING
+
+from trimaran.storage import keys, records
+from trimaran.storage.records import DEAD, NO_EXTRAS, Lifetime, Segment, Start
+from trimaran.storage.settings import LIMITS
+from trimaran.storage.work.segments import isolate
+
+if TYPE_CHECKING:
+    from trimaran.storage.work.chunks import OpenChunk
+    from trimaran.storage.work.unit_of_work import UnitOfWork
+
+_RETENTION_MS_MIN, _ = LIMITS["retention_ms"]
+
+
+# --- the record -------------------------------------------------------------------------------------------------------
+
+
+def read(work: UnitOfWork, number: int, chunk_id: int) -> Lifetime:
+    """Read the lifetime record of a chunk; an empty one if it has none."""
+    found = work.state.get(keys.lifetime_key(number, chunk_id))
+    return Lifetime() if found is None else records.decode_lifetime(found)
+
+
+def write(work: UnitOfWork, number: int, chunk_id: int, lifetime: Lifetime) -> None:
+    """Write the lifetime record of a chunk. An empty one is not stored."""
+    if lifetime.ttl_ms or lifetime.starts or lifetime.check_ms:
+        work.state.put(keys.lifetime_key(number, chunk_id), records.encode(lifetime))
+    else:
+        work.state.delete(keys.lifetime_key(number, chunk_id))
+
+
+def forget(work: UnitOfWork, number: int, chunk_id: int) -> None:
+    """Delete the lifetime record of a chunk that is removed, with its timer."""
+    key = keys.lifetime_key(number, chunk_id)
+    found = work.state.get(key)
+    if found is not None:
+        work.state.delete(key)
+        if check_ms := records.decode_lifetime(found).check_ms:
+            work.cancel_timer(check_ms, keys.TIMER_LIFETIME, keys.chunk_subject(number, chunk_id))
+
+
+def piece(lifetime: Lifetime, first: int, count: int) -> Lifetime:
+    """The lifetime record for a part of a chunk that becomes a chunk of its own."""
+    starts = _clipped(lifetime.starts, first, first + count)
+    return Lifetime(lifetime.ttl_ms, [Start(each.first - first, each.end - first, each.at_ms) for each in starts])
+
+
+def _clipped(starts: Iterable[Start], first: int, end: int) -> list[Start]:
+    return [
+        Start(max(each.first, first), min(each.end, end), each.at_ms)
+        for each in starts
+        if max(each.first, first) < min(each.end, end)
+    ]
+
+
+def restart(chunk: OpenChunk, segments: list[Segment], at_ms: int) -> None:
+    """Let the retention of these messages count from `at_ms`. Does nothing at level 7."""
+    work, number = chunk.work, chunk.queue.number
+    if work.level < 8 or not segments:
+        return
+    lifetime = read(work, number, chunk.id)
+    starts: list[Start] = []
+    position = 0
+    for segment in segments:
+        starts += _clipped(lifetime.starts, position, segment.first)
+        position = segment.first + segment.count
+        starts.append(Start(segment.first, position, at_ms))
+    lifetime.starts = starts + _clipped(lifetime.starts, position, chunk.record.count)
+    write(work, number, chunk.id, lifetime)
+
+
+# --- when messages expire ---------------------------------------------------------------------------------------------
+
+
+def own_ttl_ms(chunk: OpenChunk, segment: Segment) -> int:
+    """The length of the messages' own time to live, whether it runs or is suspended; 0: they have none."""
+    return _own_ttl_ms(chunk, segment, read(chunk.work, chunk.queue.number, chunk.id))
+
+
+def _own_ttl_ms(chunk: OpenChunk, segment: Segment, lifetime: Lifetime) -> int:
+    """An expiry from level 7 is a time to live only if it cannot be a retention: the message was never delayed, or the
+    time is shorter than any retention that the queue may have had."""
+    record, queue = chunk.record, chunk.queue
+    expires_ms = (record.extras or NO_EXTRAS).expires_ms
+    if lifetime.ttl_ms or not expires_ms:
+        return lifetime.ttl_ms
+    is_first_delay = not segment.attempts and 0 < segment.due_ms < expires_ms
+    length_ms = expires_ms - (segment.due_ms if is_first_delay else record.sent_ms)
+    was_never_delayed = not (segment.attempts or segment.due_ms or segment.ready_ms)
+    shortest_ms = queue.settings.retention_ms if queue.changed_ms < record.sent_ms else _RETENTION_MS_MIN
+    return length_ms if was_never_delayed or length_ms < shortest_ms else 0
+
+
+def may_be_over(chunk: OpenChunk) -> bool:
+    """Whether a message of the chunk may have reached the end of its lifetime. At level 7 then all of them have."""
+    record, work = chunk.record, chunk.work
+    if record.extras is not None and record.extras.expires_ms:
+        if record.extras.expires_ms <= work.now_ms:
+            return True
+        if work.level < 8:
+            return False
+    return record.sent_ms + chunk.queue.settings.retention_ms <= work.now_ms
+
+
+def split_by_expiry(chunk: OpenChunk, segments: list[Segment]) -> tuple[list[Segment], list[Segment]]:
+    """Sort ready or dead messages into (those whose lifetime is over, the others), splitting segments as needed."""
+    if not may_be_over(chunk):
+        return [], segments
+    work = chunk.work
+    if work.level < 8:
+        return segments, []
+    lifetime = read(work, chunk.queue.number, chunk.id)
+    over: list[Segment] = []
+    others: list[Segment] = []
+    for first, end, expiry_ms in [run for segment in segments for run in _expiries(chunk, segment, lifetime)]:
+        (over if expiry_ms <= work.now_ms else others).extend(isolate(chunk.segments, first, end))
+    return over, others
+
+
+def _expiries(chunk: OpenChunk, segment: Segment, lifetime: Lifetime) -> Iterator[tuple[int, int, int]]:
+    """Cover a ready or dead segment by (first position, end, when these messages expire)."""
+    position, end = segment.first, segment.first + segment.count
+    expires_ms, started_ms = (chunk.record.extras or NO_EXTRAS).expires_ms, chunk.record.sent_ms
+    if segment.due_ms == DEAD:
+        started_ms = max(started_ms, 0 if segment.dead is None else segment.dead.at_ms)
+    elif expires_ms and _own_ttl_ms(chunk, segment, lifetime):
+        yield position, end, expires_ms
+        return
+    retention_ms = chunk.queue.settings.retention_ms
+    earliest_ms = max(expires_ms, started_ms + retention_ms)
+    for start in _clipped(lifetime.starts, position, end):
+        if position < start.first:
+            yield position, start.first, earliest_ms
+        yield start.first, start.end, max(earliest_ms, start.at_ms + retention_ms)
+        position = start.end
+    if position < end:
+        yield position, end, earliest_ms
+
+
+def schedule_check(chunk: OpenChunk) -> None:
+    """Set the chunk's timer for the next expiry of a ready or dead message, unless another timer comes first."""
+    work, number = chunk.work, chunk.queue.number
+    lifetime = read(work, number, chunk.id)
+    waiting = [segment for segment in chunk.segments if segment.due_ms <= 0] if may_be_over(chunk) else []
+    check_ms = min((run[2] for segment in waiting for run in _expiries(chunk, segment, lifetime)), default=0)
+    if check_ms == lifetime.check_ms:
+        return
+    subject = keys.chunk_subject(number, chunk.id)
+    if lifetime.check_ms:
+        work.cancel_timer(lifetime.check_ms, keys.TIMER_LIFETIME, subject)
+    if check_ms:
+        work.set_timer(check_ms, keys.TIMER_LIFETIME, subject)
+    lifetime.check_ms = check_ms
+    write(work, number, chunk.id, lifetime)
