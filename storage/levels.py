@@ -7,6 +7,7 @@ the same state and the same outcomes, byte for byte. `CONTRIBUTING.md` explains 
     7   the rules of release 0.1.0; the state has no level record
     8   the level record; agreement on one state after a migration from store format 2; deduplication and idempotency
         records of that format are recognised; the queue setting `sqs` may have more than 50 members;
+        the access-key roles `monitor` and `viewer`;
         timers take turns by queue
         retention restarts at a due time, and a time to live is never forgotten (`storage.work.lifetimes`)
 """

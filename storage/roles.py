@@ -10,7 +10,9 @@ from functools import lru_cache
 from trimaran.storage.limits import ACCESS_KEY_ID_MAX, ACCESS_KEYS_MAX, ACCESS_PATTERN_STARS_MAX
 
 ADMIN = "admin"
-ROLES = ("producer", "consumer", "manager", ADMIN)
+READ_ONLY_ROLES = ("monitor", "viewer")
+"""These exist from level 8 on."""
+ROLES = (*READ_ONLY_ROLES, "producer", "consumer", "manager", ADMIN)
 """Roles from the least to the most: a manager may all that producers and consumers may, an admin all."""
 ALL_QUEUES = "*"
 PATTERN = re.compile(r"[A-Za-z0-9_.*-]{1,100}", re.ASCII)

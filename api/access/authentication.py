@@ -309,11 +309,12 @@ def forbidden(grant: Grant, need: Need) -> Problem:
     assert grant.key is not None
     roles, queues = " and ".join(grant.key.roles), ", ".join(grant.key.queues)
     where = "" if need.name is None else f" on {need.name[:100]}"
+    right = need.right.name.lower().replace("_", " ")
     return Problem(
         403,
         "forbidden",
         "The access key does not allow this",
-        f"{grant.key.id}, {roles} of {queues}, has not the right to {need.right.name.lower()}{where}.",
+        f"{grant.key.id}, {roles} of {queues}, has not the right to {right}{where}.",
         remedy="Use a key that may; an admin makes one with `trimaran keys create`.",
     )
 

@@ -82,9 +82,13 @@ class Right(Enum):
     """Ask the node how it and the cluster are."""
     LOOK = auto()
     """See that a queue is there, with its settings and counts."""
+    READ = auto()
+    """See messages and dead letters, and which consumers hold them, without leasing any."""
+    READ_SCHEDULES = auto()
+    """See schedules, with the messages that they send."""
     SEND = auto()
     RECEIVE = auto()
-    """Receive and settle messages, and see what is in them."""
+    """Receive and settle messages."""
     MANAGE = auto()
     """Make, change, purge and delete queues; change and cancel single messages."""
     INSPECT = auto()
@@ -94,12 +98,16 @@ class Right(Enum):
 
 
 _ALL = frozenset(Right)
-_PRODUCER = frozenset({Right.OBSERVE, Right.LOOK, Right.SEND})
-_CONSUMER = frozenset({Right.OBSERVE, Right.LOOK, Right.RECEIVE})
+_MONITOR = frozenset({Right.OBSERVE, Right.LOOK})
+_VIEWER = _MONITOR | {Right.READ, Right.READ_SCHEDULES}
+_PRODUCER = _MONITOR | {Right.SEND}
+_CONSUMER = _MONITOR | {Right.READ, Right.RECEIVE}
 ROLES: dict[str, frozenset[Right]] = {
+    "monitor": _MONITOR,
+    "viewer": _VIEWER,
     "producer": _PRODUCER,
     "consumer": _CONSUMER,
-    "manager": _PRODUCER | _CONSUMER | {Right.MANAGE},
+    "manager": _VIEWER | _PRODUCER | _CONSUMER | {Right.MANAGE},
     ADMIN: _ALL,
 }
 TOLD_BY_THE_NODE = frozenset({Right.OBSERVE, Right.INSPECT})
@@ -137,11 +145,11 @@ def needs(operation: Operation) -> Iterator[Need]:
         case Receive() | Ack() | Nack() | Extend():
             yield Need(Right.RECEIVE, operation.queue)
         case Browse() | GetMessage() | FindMessages() | PreviewRedrive() | GroupDeadLetters():  # what is in messages
-            yield Need(Right.RECEIVE, operation.queue)
+            yield Need(Right.READ, operation.queue)
         case SearchContent() | ListHolders():
-            yield Need(Right.RECEIVE, operation.queue)
+            yield Need(Right.READ, operation.queue)
         case SearchMessages():  # `Grant.bound` sees to it that only those are found that may be seen
-            yield Need(Right.RECEIVE)
+            yield Need(Right.READ)
         case GetQueue() | GetHistory() | AskWhy() | AwaitFate() | GetRedrive() | ListRedrives():
             yield Need(Right.LOOK, operation.queue)
         case PutQueue():
@@ -158,10 +166,12 @@ def needs(operation: Operation) -> Iterator[Need]:
         case PutSchedule():
             yield Need(Right.MANAGE, operation.schedule)
             yield Need(Right.SEND, operation.plan.queue or operation.plan.topic)
-        case DeleteSchedule() | PauseSchedule() | GetSchedule():
+        case DeleteSchedule() | PauseSchedule():
             yield Need(Right.MANAGE, operation.schedule)
+        case GetSchedule():
+            yield Need(Right.READ_SCHEDULES, operation.schedule)
         case ListSchedules():  # as of queues
-            yield Need(Right.MANAGE)
+            yield Need(Right.READ_SCHEDULES)
         case Publish():
             yield Need(Right.SEND, operation.topic)
         case PutTopic() | DeleteTopic() | DeleteSubscription():

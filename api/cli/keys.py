@@ -22,7 +22,7 @@ from trimaran.api.terminal.output import (
 from trimaran.api.terminal.own_key import VARIABLE, save
 
 Key = Annotated[str, Parameter(help="The key's id.")]
-Role = Literal["producer", "consumer", "manager", "admin"]
+Role = Literal["monitor", "viewer", "producer", "consumer", "manager", "admin"]
 
 keys = App(
     name="keys",
@@ -62,7 +62,7 @@ def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
 @keys.command
 def create(
     *,
-    role: Annotated[tuple[Role, ...], Parameter(help="What it may do: producer, consumer, manager, admin.")],
+    role: Annotated[tuple[Role, ...], Parameter(help="What it may do. monitor and viewer are read-only.")],
     queues: Annotated[
         tuple[str, ...], Parameter(help="With which queues: a name, or a pattern with * for any characters.")
     ] = (),

@@ -15,9 +15,11 @@ from trimaran.storage.roles import ALL_QUEUES, matches
 SHOWN_MAX = 50
 """Keys on the page, the newest first; the others are searched for."""
 ROLES = {
+    "monitor": "reads metrics, problems and counts, but no messages",
+    "viewer": "also reads messages, dead letters and schedules; changes nothing",
     "producer": "sends and publishes",
     "consumer": "receives, acks, and reads messages",
-    "manager": "does both; makes, changes and deletes queues, topics and schedules",
+    "manager": "sends and receives; makes, changes and deletes queues, topics and schedules",
     "admin": "does everything, in all queues; manages keys, quotas and nodes",
 }
 

@@ -31,7 +31,7 @@ async def show(visit: Visit) -> web.Response:
         found = await visit.look_here("/v1/search", queue=name, text=contains, after=wanted.get("after", 0))
         return await visit.show("queue_search.html", **summary, contains=contains, found=found)
     messages = None
-    if visit.may(Right.RECEIVE):
+    if visit.may(Right.READ):
         messages = (await visit.look(path_of(name, "messages"), limit=PAGE, **wanted))["messages"]
     return await visit.show("queue.html", **summary, messages=messages, message_key=wanted.get("key", ""), page=PAGE)
 

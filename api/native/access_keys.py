@@ -35,7 +35,7 @@ ID_PREFIX, ID_CHARACTERS = "TRI", 20
 SECRET_CHARACTERS = 40
 """Letters and digits: 238 bits, and nothing that a shell or a URL would take for its own."""
 
-Role = Literal["producer", "consumer", "manager", "admin"]
+Role = Literal["monitor", "viewer", "producer", "consumer", "manager", "admin"]
 
 
 Patterns = Annotated[

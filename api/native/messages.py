@@ -261,9 +261,9 @@ _AWAITED = [
     in_query("wait_ms", {"type": "integer", "minimum": 0, "maximum": WAIT_MS_MAX}, "How long to wait for its end."),
 ]
 ROUTES = (
-    Route("GET", "/v1/queues/{queue}/messages", list_messages, Right.RECEIVE, None, {200: PageOut}, _LIST),
+    Route("GET", "/v1/queues/{queue}/messages", list_messages, Right.READ, None, {200: PageOut}, _LIST),
     Route("GET", "/v1/queues/{queue}/await", await_message, Right.LOOK, None, {200: EndOut}, _AWAITED),
-    Route("GET", _MESSAGE, get_message, Right.RECEIVE, None, {200: ListedOut}, [CONSISTENCY]),
+    Route("GET", _MESSAGE, get_message, Right.READ, None, {200: ListedOut}, [CONSISTENCY]),
     Route("PATCH", _MESSAGE, change_message, Right.MANAGE, ChangeIn, {204: None}, [KEY]),
     Route("DELETE", _MESSAGE, cancel_message, Right.MANAGE, None, {204: None}, [KEY]),
     Route("GET", f"{_MESSAGE}/history", get_message_history, Right.LOOK, None, {200: HistoryOut}, [CONSISTENCY]),

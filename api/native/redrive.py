@@ -330,7 +330,7 @@ _LETTERS = "/v1/queues/{queue}/dead-letters"
 _GROUPING = [in_query("group_by", {"enum": ["reason"], "default": "reason"}), AFTER_ID, CONSISTENCY]
 _STARTED = {201: RedriveOut, 200: PreviewOut}
 ROUTES = (
-    Route("GET", _LETTERS, group_dead_letters, Right.RECEIVE, None, {200: DeadLettersOut}, _GROUPING),
+    Route("GET", _LETTERS, group_dead_letters, Right.READ, None, {200: DeadLettersOut}, _GROUPING),
     Route("POST", _TASKS, start_redrive, Right.MANAGE, RedriveIn, _STARTED, [KEY]),
     Route("GET", _TASKS, list_redrives, Right.LOOK, None, {200: RedrivesOut}, [CONSISTENCY]),
     Route("GET", _TASK, get_redrive, Right.LOOK, None, {200: RedriveOut}, [CONSISTENCY]),

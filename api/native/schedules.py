@@ -333,9 +333,9 @@ async def delete_schedule(request: web.Request) -> web.Response:
 
 _SCHEDULE = "/v1/schedules/{schedule}"
 ROUTES = (
-    Route("GET", "/v1/schedules", list_schedules, Right.MANAGE, None, {200: SchedulesOut}, PAGE),
+    Route("GET", "/v1/schedules", list_schedules, Right.READ_SCHEDULES, None, {200: SchedulesOut}, PAGE),
     Route("PUT", _SCHEDULE, put_schedule, Right.MANAGE, ScheduleIn, put_answers(SchedulePutOut), [KEY]),
-    Route("GET", _SCHEDULE, get_schedule, Right.MANAGE, None, {200: ScheduleOut}, [CONSISTENCY]),
+    Route("GET", _SCHEDULE, get_schedule, Right.READ_SCHEDULES, None, {200: ScheduleOut}, [CONSISTENCY]),
     Route("PATCH", _SCHEDULE, pause_schedule, Right.MANAGE, PauseIn, {204: None}, [KEY]),
     Route("DELETE", _SCHEDULE, delete_schedule, Right.MANAGE, None, {204: None}, [KEY]),
 )

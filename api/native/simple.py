@@ -145,6 +145,6 @@ def _seen(message: dict[str, Any]) -> dict[str, Any]:
 ROUTES = (
     Route("POST", "/send_message", send_to_default, Right.SEND, SeedMessage, {201: SeedSent}, [KEY]),
     Route("GET", "/receive_message", receive_from_default, Right.RECEIVE, None, {200: SeedReceived}, [KEY]),
-    Route("GET", "/messages", list_default, Right.RECEIVE, None, {200: SeedPage}, [AFTER_ID, LIMIT]),
+    Route("GET", "/messages", list_default, Right.READ, None, {200: SeedPage}, [AFTER_ID, LIMIT]),
     Route("POST", "/ack_message", ack_to_default, Right.RECEIVE, SeedAck, {200: SeedAcked}, [KEY]),
 )

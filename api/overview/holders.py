@@ -44,6 +44,4 @@ async def list_holders(request: web.Request) -> web.Response:
     return answer(request, HoldersOut(holders, found.more), headers=headers)
 
 
-ROUTES = (
-    Route("GET", "/v1/queues/{queue}/holders", list_holders, Right.RECEIVE, None, {200: HoldersOut}, [CONSISTENCY]),
-)
+ROUTES = (Route("GET", "/v1/queues/{queue}/holders", list_holders, Right.READ, None, {200: HoldersOut}, [CONSISTENCY]),)

@@ -8,11 +8,13 @@ from __future__ import annotations
 
 from trimaran.storage.levels import LEVEL_MIN
 from trimaran.storage.limits import TAGS_MAX
+from trimaran.storage.operations.access_keys import CreateAccessKey
 from trimaran.storage.operations.entry import Keyed, Operation
 from trimaran.storage.operations.levels import RaiseLevel
 from trimaran.storage.operations.migration import AdoptMigration, FindIdempotencyKey
 from trimaran.storage.operations.queues import PutQueue
 from trimaran.storage.operations.transactions import Transaction
+from trimaran.storage.roles import READ_ONLY_ROLES
 
 
 def level_of(operation: Operation) -> int:
@@ -25,6 +27,8 @@ def level_of(operation: Operation) -> int:
             return level_of(operation.operation)
         case Transaction():
             return max(map(level_of, operation.steps), default=LEVEL_MIN)
+        case CreateAccessKey() if any(role in READ_ONLY_ROLES for role in operation.roles):
+            return 8
         case RaiseLevel():
             return max(8, operation.level)
         case AdoptMigration() | FindIdempotencyKey():

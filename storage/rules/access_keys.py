@@ -20,9 +20,11 @@ from trimaran.storage.operations.refusals import (
     ACCESS_KEY_NOT_FOUND,
     FIRST_ADMIN,
     LAST_ADMIN,
+    MALFORMED,
     Done,
     Refused,
 )
+from trimaran.storage.operations.required_level import level_of
 from trimaran.storage.records import Access, AccessKey
 from trimaran.storage.roles import ADMIN
 from trimaran.storage.work.unit_of_work import UnitOfWork
@@ -39,6 +41,8 @@ def apply(work: UnitOfWork, operation: AccessKeyOperation) -> Outcome:
 
 def create_access_key(work: UnitOfWork, operation: CreateAccessKey) -> Outcome:
     """Make a key. The first is an admin's: somebody must be able to make the others."""
+    if level_of(operation) > work.level:
+        return Refused(MALFORMED)  # as releases of that level answer
     access = _access(work)
     if work.state.get(keys.access_key(operation.id)) is not None:
         return Refused(ACCESS_KEY_EXISTS)

@@ -97,7 +97,7 @@ async def test_schedules_are_listed_page_by_page(node: Gateway) -> None:
     assert [(each["schedule"], len(each["next"])) for each in page["schedules"]] == [("a", 1), ("b", 1)]
     rest = await ask(node, "GET", "/v1/schedules?limit=2&after=b&consistency=local")
     assert [each["schedule"] for each in rest["schedules"]] == ["c"]
-    assert list(needs(ListSchedules())) == [Need(Right.MANAGE)]
+    assert list(needs(ListSchedules())) == [Need(Right.READ_SCHEDULES)]
 
 
 async def test_a_deleted_schedule_is_gone(node: Gateway) -> None:

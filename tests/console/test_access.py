@@ -122,3 +122,12 @@ async def test_without_keys_browsers_on_this_machine_are_let_in_by_its_own_name(
 async def test_the_console_needs_no_seal_key_to_say_what_is_wrong() -> None:
     async with gateway() as node:
         assert (await Visitor(node).look("")).status == 200
+
+
+@pytest.mark.parametrize("has_leader", [True, False])
+async def test_sign_in_page_shows_nothing_of_the_cluster(visitor: Visitor, has_leader: bool) -> None:
+    visitor.node.client.has_leader = has_leader
+    refused = await visitor.send("/sign-in", {"id": ADMIN, "secret": "guess", "to": "/console"}, follow=False)
+    for page in (await visitor.look("/sign-in"), refused, await visitor.look("", Authorization=basic(ADMIN, "guess"))):
+        assert [word for word in ("n1", "nodes", "leads") if word in page.text] == []
+    assert "1 of 1 nodes" in (await visitor.look("", Authorization=basic(ADMIN, SECRET))).text

@@ -29,6 +29,8 @@ class AccessKeys:
         return self.revoke(operation.id)
 
     def create(self, operation: CreateAccessKey) -> Outcome:
+        if self.model.level < 8 and {"monitor", "viewer"} & set(operation.roles):
+            return Refused(refusals.MALFORMED)
         if operation.id in self.known:
             return Refused(refusals.ACCESS_KEY_EXISTS)
         if len(self.known) >= self.most:

@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 
 from tests.storage.test_machine import START_MS, Shard
 from trimaran.storage import limits
+from trimaran.storage.database.memory_store import MemoryStore
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.access_keys import (
     AccessKeyList,
@@ -20,6 +21,7 @@ from trimaran.storage.operations.access_keys import (
 )
 from trimaran.storage.operations.entry import Keyed
 from trimaran.storage.operations.refusals import Done, Refused
+from trimaran.storage.operations.required_level import level_of
 from trimaran.storage.queries.access_keys import access_changed_index
 from trimaran.storage.queries.answer import answer
 from trimaran.storage.records import AccessKey
@@ -114,3 +116,14 @@ def test_patterns_look_like_names() -> None:
 @given(st.lists(st.text("ab.*", min_size=1, max_size=6), max_size=3), st.text("abB.", max_size=6))
 def test_many_names_are_matched_as_one_is(patterns: list[str], name: str) -> None:
     assert bool(matcher(patterns)(name)) == (not patterns or any(matches(each, name) for each in patterns))
+
+
+@pytest.mark.parametrize("role", ["monitor", "viewer"])
+def test_read_only_roles_need_level_8(role: str) -> None:
+    assert (level_of(making(OTHER, role)), level_of(making(OTHER, "consumer"))) == (8, 7)
+    old, new = Shard(), Shard()
+    old.store = MemoryStore()  # without a level record: level 7
+    for shard in (old, new):
+        shard.do(making())
+    assert old.do(making(OTHER, role)) == Refused(refusals.MALFORMED)
+    assert isinstance(new.do(making(OTHER, role)), AccessKeyMade)

@@ -323,7 +323,12 @@ class AllRules(Life):
     def purge(self, queue: str) -> None:
         self.add(1, PurgeQueue(queue))
 
-    @rule(name=st.sampled_from("abcd"), role=st.sampled_from(["producer", "admin"]), revoke=st.booleans(), more=MORE)
+    @rule(
+        name=st.sampled_from("abcd"),
+        role=st.sampled_from(["producer", "admin", "monitor"]),
+        revoke=st.booleans(),
+        more=MORE,
+    )
     def change_access(self, name: str, role: str, revoke: bool, more: bool) -> None:
         key_id = name.upper() * 16
         made = CreateAccessKey(key_id, b"sealed", [role], ["*"], note=name)
