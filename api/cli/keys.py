@@ -19,10 +19,12 @@ from trimaran.api.terminal.output import (
     say_json,
     say_table,
 )
-from trimaran.api.terminal.own_key import VARIABLE, save
+from trimaran.api.terminal.own_key import VARIABLE, check_can_save, save
 
 Key = Annotated[str, Parameter(help="The key's id.")]
 Role = Literal["monitor", "viewer", "producer", "consumer", "manager", "admin"]
+Save = Annotated[bool, Parameter(name="--save", help="Keep the key for this user's commands.")]
+Force = Annotated[bool, Parameter(help="With --save: replace the key that is saved already.")]
 
 keys = App(
     name="keys",
@@ -67,7 +69,8 @@ def create(
         tuple[str, ...], Parameter(help="With which queues: a name, or a pattern with * for any characters.")
     ] = (),
     note: Annotated[str, Parameter(help="What it is for.")] = "",
-    save_: Annotated[bool, Parameter(name="--save", help="Keep it for this user's commands.")] = False,
+    save_: Save = False,
+    force: Force = False,
     url: Url = DEFAULT_URL,
     json: Json = False,
 ) -> int:
@@ -78,6 +81,8 @@ def create(
     trimaran keys create --role manager --queues 'celery*' --note "Celery"
     ```
     """
+    if save_:
+        check_can_save(force=force)
     asked: dict[str, Any] = {"roles": list(role), "note": note} | ({"queues": list(queues)} if queues else {})
     made = Client(url).request("POST", "/v1/keys", asked)
     if json:
@@ -85,10 +90,7 @@ def create(
     else:
         _say_made(made)
     if save_:
-        try:
-            path = save(made["id"], made["secret"])
-        except OSError as error:
-            raise CommandError(f"the key was made, but could not be saved: {error}") from error
+        path = save(made["id"], made["secret"], force=force)
         if not json:
             say(f"It was saved in {path}, where every command of this user finds it.")
     return Exit.DONE

@@ -7,14 +7,18 @@ DIRECTORY/NODE/node.crt      its certificate, whose common name is NODE,
 DIRECTORY/NODE/node.key      and its key
 DIRECTORY/seal.key           what access keys are sealed with (`api.access.sealing`), the same for all nodes:
 DIRECTORY/NODE/seal.key      a copy of that
+DIRECTORY/hosts.json         the host names in each node's certificate, which a renewal keeps
+DIRECTORY/both.crt           of an authority that replaces another: the certificates of both
 """
 
 from __future__ import annotations
 
 import hashlib
 import ipaddress
+import os
 import secrets
 from collections.abc import Sequence
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
@@ -27,8 +31,9 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from trimaran.api.access.sealing import SEAL_KEY
+from trimaran.api.access.sealing import SEAL_KEY, SealError
 from trimaran.api.access.sealing import make as make_seal_key
+from trimaran.api.access.sealing import read as read_seal_key
 from trimaran.api.terminal.output import CommandError
 from trimaran.storage.base.files import own_folder, write_whole
 
@@ -41,6 +46,7 @@ CLOCK_SKEW = timedelta(days=1)
 ALWAYS = datetime(2000, 1, 1, tzinfo=UTC), datetime(9999, 12, 31, tzinfo=UTC)
 """For certificates that are made anew at every start, and must hold whatever the clock says."""
 CA_KEY, CA_CERT, NODE_CERT, NODE_KEY = "ca.key", "ca.crt", "node.crt", "node.key"
+BOTH_CERTS, HOSTS = "both.crt", "hosts.json"
 
 _USAGE = (
     *("digital_signature", "content_commitment", "key_encipherment", "data_encipherment", "key_agreement"),
@@ -64,10 +70,21 @@ class Described(msgspec.Struct, frozen=True):
     file: str
 
 
-def make_authority(directory: Path, *, days: int = CA_DAYS, now: datetime | None = None) -> Path:
-    """Make a new authority in `directory`. Returns its certificate's path. Raises `CertificateError`."""
-    for name in (CA_KEY, CA_CERT):
-        if (directory / name).exists():
+def make_authority(
+    directory: Path,
+    *,
+    days: int = CA_DAYS,
+    now: datetime | None = None,
+    previous: Path | None = None,
+    seal_key: Path | None = None,
+) -> Path:
+    """Make a new authority in `directory`. Returns its certificate's path. Raises `CertificateError`.
+
+    previous: the directory of the authority that it replaces, whose seal key and host names it takes over.
+    seal_key: the file with the seal key to hand out to nodes.
+    """
+    for name in (CA_KEY, CA_CERT, *(() if previous is None else (BOTH_CERTS, HOSTS))):
+        if os.path.lexists(directory / name):
             raise CertificateError(
                 f"{directory / name} exists: another authority would make its certificates worthless; "
                 "choose another directory"
@@ -75,7 +92,18 @@ def make_authority(directory: Path, *, days: int = CA_DAYS, now: datetime | None
     key, begins = ec.generate_private_key(ec.SECP256R1()), now or datetime.now(UTC)
     # Two authorities must not share a name, for a while both are believed: it is how the right one is found.
     certificate = _sign_itself(f"Trimaran CA {secrets.token_hex(4)}", key, begins, begins + timedelta(days=days))
-    _write(directory, {CA_KEY: _pem(key), CA_CERT: _pem(certificate)})
+    contents = {CA_KEY: _pem(key), CA_CERT: _pem(certificate)}
+    if previous is not None:
+        contents[BOTH_CERTS] = b"".join(map(_pem, (*_read(previous / CA_CERT), certificate)))
+        contents[HOSTS] = _encode_hosts(known_hosts(previous))
+        seal_key = seal_key or find_seal_key(previous)
+        if seal_key is None:
+            raise CertificateError(f"{previous} holds no {SEAL_KEY}: name the file that the nodes use with --seal-key")
+    if seal_key is not None:
+        contents[SEAL_KEY] = _seal_key_bytes(seal_key)
+        if (directory / SEAL_KEY).exists() and not same_seal_key(directory / SEAL_KEY, seal_key):
+            raise CertificateError(f"{directory / SEAL_KEY} exists and differs from {seal_key}: choose another --dir")
+    _write(directory, contents)
     return directory / CA_CERT
 
 
@@ -90,7 +118,7 @@ def issue_by_secret(directory: Path, node: str, secret: bytes) -> None:
     which = hashlib.sha256(_public(ca_key)).hexdigest()[:8]
     ca = _sign_itself(f"Trimaran seal key {which}", ca_key, *ALWAYS)
     key, certificate = _sign(node, [], ca, ca_key, *ALWAYS)
-    _write(directory, {CA_CERT: _pem(ca), NODE_KEY: _pem(key), NODE_CERT: _pem(certificate)})
+    _write(directory, {CA_CERT: _pem(ca), NODE_KEY: _pem(key), NODE_CERT: _pem(certificate)}, public=False)
 
 
 def issue(
@@ -100,30 +128,89 @@ def issue(
     *,
     days: int = NODE_DAYS,
     replace: bool = False,
+    remove_hosts: Sequence[str] = (),
     now: datetime | None = None,
 ) -> list[Path]:
     """Sign certificates for these nodes with the authority in `directory`. Returns the directory of each one's files.
 
-    `hosts` are further names or addresses in them, for other uses. Raises `CertificateError`.
+    Each certificate keeps the host names of the node's previous one, except `remove_hosts`, and gains `hosts`.
+    An existing seal key is never replaced. Raises `CertificateError`.
     """
     ca, ca_key = _authority(directory)
-    alternatives, begins = [_alternative(host) for host in hosts], now or datetime.now(UTC)
+    begins = now or datetime.now(UTC)
     if ca.not_valid_after_utc <= begins:
         raise CertificateError(f"the authority in {directory} has expired: make another one in another directory")
     places = [directory / node for node in nodes]
-    there = [place / NODE_CERT for place in places if (place / NODE_CERT).exists()]
+    there = [place / name for place in places for name in (NODE_CERT, NODE_KEY, CA_CERT) if (place / name).exists()]
     if there and not replace:
         raise CertificateError(f"{there[0]} exists: to put a new one in its place, add --replace")
     ends = min(begins + timedelta(days=days), ca.not_valid_after_utc)
+    known = known_hosts(directory)
+    added, removed = ([str(_alternative(host).value) for host in each] for each in (hosts, remove_hosts))
+    for host in removed:
+        if not any(host in known.get(node, ()) for node in nodes):
+            raise CertificateError(f"--remove-host {host}: no certificate of {', '.join(nodes)} has this host name")
+    for node in nodes:
+        known[node] = [host for host in dict.fromkeys((*known.get(node, ()), *added)) if host not in (*removed, node)]
     try:
-        make_seal_key(directory / SEAL_KEY)
-        shared = {name: (directory / name).read_bytes() for name in (CA_CERT, SEAL_KEY)}
+        if find_seal_key(directory) is None:
+            make_seal_key(directory / SEAL_KEY)
+        authorities = (directory / CA_CERT).read_bytes()
     except OSError as error:
         raise CertificateError(f"{error.filename or directory}: {error.strerror}") from error
+    seal_key = _seal_key_bytes(find_seal_key(directory) or directory / SEAL_KEY)
+    _write(directory, {HOSTS: _encode_hosts(known)})
     for place in places:
-        key, certificate = _sign(place.name, alternatives, ca, ca_key, begins, ends)
-        _write(place, {NODE_KEY: _pem(key), NODE_CERT: _pem(certificate), **shared})
+        key, certificate = _sign(place.name, list(map(_alternative, known[place.name])), ca, ca_key, begins, ends)
+        missing = {} if (place / SEAL_KEY).exists() else {SEAL_KEY: seal_key}
+        _write(place, {NODE_KEY: _pem(key), NODE_CERT: _pem(certificate), CA_CERT: authorities, **missing})
     return places
+
+
+def known_hosts(directory: Path) -> dict[str, list[str]]:
+    """Return the host names in each node's latest certificate. Raises `CertificateError`.
+
+    `HOSTS` remembers them for nodes whose directories were moved away; earlier releases did not write that file.
+    """
+    try:
+        known = msgspec.json.decode((directory / HOSTS).read_bytes(), type=dict[str, list[str]])
+    except FileNotFoundError:
+        known = {}
+    except (OSError, msgspec.MsgspecError) as error:
+        raise CertificateError(f"{directory / HOSTS} cannot be read: {error}; repair or delete it") from error
+    for path in sorted(directory.glob(f"*/{NODE_CERT}")):
+        with suppress(CertificateError):  # a damaged certificate is a reason to issue a new one
+            known[path.parent.name] = [host for host in _hosts(_read(path)[0]) if host != path.parent.name]
+    return known
+
+
+def find_seal_key(directory: Path) -> Path | None:
+    """Find the seal key that the authority in `directory` hands out: its own copy, or else a node's."""
+    copies = (directory / SEAL_KEY, *sorted(directory.glob(f"*/{SEAL_KEY}")))
+    return next((path for path in copies if path.exists()), None)
+
+
+def same_seal_key(one: Path, other: Path) -> bool:
+    """Whether both files hold the same valid seal key."""
+    try:
+        return read_seal_key(one) == read_seal_key(other)
+    except SealError:
+        return False
+
+
+def _seal_key_bytes(path: Path) -> bytes:
+    try:
+        content = path.read_bytes()
+        read_seal_key(path)
+    except OSError as error:
+        raise CertificateError(f"{path} cannot be read: {error.strerror}") from error
+    except SealError as error:
+        raise CertificateError(str(error)) from error
+    return content
+
+
+def _encode_hosts(hosts: dict[str, list[str]]) -> bytes:
+    return msgspec.json.format(msgspec.json.encode(hosts, order="sorted")) + b"\n"
 
 
 def describe(paths: Sequence[Path], *, now: datetime | None = None) -> list[Described]:
@@ -242,12 +329,12 @@ def _pem(thing: x509.Certificate | ec.EllipticCurvePrivateKey) -> bytes:
     return thing.private_bytes(serialization.Encoding.PEM, form, serialization.NoEncryption())
 
 
-def _write(directory: Path, contents: dict[str, bytes]) -> None:
-    """Each file is whole or not there; what is replaced is replaced at once, keys first."""
+def _write(directory: Path, contents: dict[str, bytes], *, public: bool = True) -> None:
+    """Write each file atomically, in the given order. public: everybody may read the certificates among them."""
     try:
         own_folder(directory)
         for name, content in contents.items():
-            write_whole(directory / name, content)
+            write_whole(directory / name, content, public=public and name.endswith(".crt"))
     except OSError as error:
         raise CertificateError(f"{error.filename or directory} cannot be written: {error.strerror}") from error
 

@@ -16,6 +16,8 @@ from trimaran.cluster.network.tls import TlsError, Watched, show
 HANDSHAKES_MAX = 256
 """Clients that shake hands at the same time: each may cost the 256 KiB that TLS is read into, all together 64 MiB. An
 honest one has done in a few round trips; one more ends the one that has taken longest."""
+LOST_HOSTS_S = 3600.0
+"""How long a warning lasts that a new certificate lacks host names of the one before: that may be intended."""
 
 
 class Certificate(Watched):
@@ -24,6 +26,9 @@ class Certificate(Watched):
     expired = "clients refuse it"
 
     def __init__(self, cert: str, key: str, wall_s: Callable[[], float] = time.time) -> None:
+        self._hosts: set[str] = set()
+        self._lost_hosts: dict[str, float] = {}
+        """Host names that a replacement of the certificate has dropped, and when."""
         super().__init__((cert, key), "replace the files: no restart is needed", wall_s)
 
     def _load(self) -> float:
@@ -39,7 +44,19 @@ class Certificate(Watched):
         except (OSError, ValueError) as error:  # it is being replaced at this moment, perhaps
             raise TlsError(f"{cert} cannot be read: {error}") from error
         self._context = context
+        listed = [each.value for each in first.extensions if isinstance(each.value, x509.SubjectAlternativeName)]
+        hosts = {str(name.value) for names in listed for name in names}
+        lost = self._lost_hosts | dict.fromkeys(self._hosts, self._wall_s())
+        self._hosts, self._lost_hosts = hosts, {host: at_s for host, at_s in lost.items() if host not in hosts}
         return first.not_valid_after_utc.timestamp()
+
+    def warnings(self) -> list[str]:
+        """Also warn if a new certificate has dropped host names."""
+        lost = sorted(host for host, at_s in self._lost_hosts.items() if self._wall_s() - at_s < LOST_HOSTS_S)
+        dropped = (
+            f"the new certificate {self._paths[0]} lacks {', '.join(lost)}: clients that use these names refuse it"
+        )
+        return [*([dropped] if lost else []), *super().warnings()]
 
     def accepting(self) -> ssl.SSLContext:
         """For a new connection. Those that exist go on with what they began with."""

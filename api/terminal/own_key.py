@@ -6,7 +6,7 @@ import base64
 import os
 from pathlib import Path
 
-from trimaran.api.terminal.output import UsageError
+from trimaran.api.terminal.output import CommandError, UsageError
 from trimaran.storage.base.files import write_whole
 
 VARIABLE = "TRIMARAN_KEY"
@@ -41,8 +41,26 @@ def own_key() -> str | None:
     return text
 
 
-def save(key_id: str, secret: str) -> Path:
-    """Save the key for this user's commands, in a file that nobody else may read. Raises `OSError`."""
+def check_can_save(*, force: bool) -> None:
+    """Raise `CommandError` if `save` would fail. Call it before the key is created."""
     path = key_file()
-    write_whole(path, f"{key_id}:{secret}\n".encode())
-    return path
+    if os.path.lexists(path) and not force:
+        raise CommandError(
+            f"{path} already holds an access key, perhaps its only copy. No key was created.\n"
+            "Leave out --save, or keep a copy of that file and add --force to replace it."
+        )
+    folder = next(each for each in path.absolute().parents if os.path.lexists(each))
+    if path.is_dir() or not folder.is_dir() or not os.access(folder, os.W_OK | os.X_OK):
+        raise CommandError(f"{path} cannot be written. No key was created.\nLeave out --save, or set XDG_CONFIG_HOME.")
+
+
+def save(key_id: str, secret: str, *, force: bool = False) -> Path:
+    """Save the key for this user's commands, in a file that nobody else may read. Raises `CommandError`."""
+    path = key_file()
+    try:
+        if write_whole(path, f"{key_id}:{secret}\n".encode(), replace=force):
+            return path
+        cause = "the file exists"
+    except OSError as error:
+        cause = error.strerror or str(error)
+    raise CommandError(f"the key was not saved in {path}: {cause}. Copy it from the output.")

@@ -43,11 +43,11 @@ def read_own(path: Path) -> bytes:
         return file.read()
 
 
-def write_whole(path: Path, content: bytes, *, replace: bool = True) -> bool:
+def write_whole(path: Path, content: bytes, *, replace: bool = True, public: bool = False) -> bool:
     """Write a file that this user alone may read: whole, or not at all, and durable. Raises `OSError`.
 
     Folders that are missing are made. What is there is replaced, were it a link; without `replace` it is left alone.
-    Returns whether anything was written.
+    Everybody may read a `public` file. Returns whether anything was written.
     """
     if not replace and os.path.lexists(path):
         return False
@@ -56,6 +56,8 @@ def write_whole(path: Path, content: bytes, *, replace: bool = True) -> bool:
     descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)  # O_EXCL follows no link
     try:
         with os.fdopen(descriptor, "wb") as file:
+            if public:
+                temporary.chmod(0o644)
             file.write(content)
             file.flush()
             os.fsync(descriptor)

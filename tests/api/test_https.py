@@ -6,6 +6,7 @@ import asyncio
 import os
 import socket
 import ssl
+import time
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -233,3 +234,14 @@ def test_an_expired_certificate_is_told_of(place: Place) -> None:
     assert "has expired" in late.warnings()[0]
     assert "clients refuse it" in late.warnings()[0]
     assert os.stat(place.key).st_mode & 0o777 == 0o600
+
+
+def test_certificate_that_drops_host_names_is_reported_for_an_hour(place: Place) -> None:
+    now_s = [time.time()]
+    certificate = Certificate(str(place.cert), str(place.key), wall_s=lambda: now_s[0])
+    issue(place.directory, ["n1"], replace=True, remove_hosts=["127.0.0.1"])
+    certificate.refresh()
+    (warning,) = certificate.warnings()
+    assert "lacks 127.0.0.1:" in warning
+    now_s[0] += 3601
+    assert certificate.warnings() == []

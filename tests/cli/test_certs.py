@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shutil
 import stat
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
@@ -11,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from trimaran.api.cli.main import run
-from trimaran.api.node.certificates import CertificateError, issue, make_authority
+from trimaran.api.node.certificates import CertificateError, describe, issue, make_authority
 from trimaran.cluster.network.tls import Tls, TlsFiles
 
 Trimaran = Callable[..., tuple[int, str, str]]
@@ -35,7 +36,7 @@ def contents(directory: Path) -> dict[Path, bytes]:
     return {path: path.read_bytes() for path in directory.rglob("*") if path.is_file()}
 
 
-def test_what_is_made_is_what_a_node_needs_and_only_its_owner_reads_it(trimaran: Trimaran, tmp_path: Path) -> None:
+def test_what_is_made_is_what_a_node_needs_and_only_its_owner_reads_keys(trimaran: Trimaran, tmp_path: Path) -> None:
     code, said, _ = trimaran("certs", "init")
     assert (code, "keep it off the nodes" in said) == (0, True)
     code, said, _ = trimaran("certs", "issue", "n1", "n_2", "--host", "box.example", "--host", "10.0.0.1")
@@ -47,7 +48,9 @@ def test_what_is_made_is_what_a_node_needs_and_only_its_owner_reads_it(trimaran:
         assert {path.name for path in place.iterdir()} == {"ca.crt", "node.crt", "node.key", "seal.key"}
         assert Tls(TlsFiles(*(str(place / name) for name in ("ca.crt", "node.crt", "node.key"))), node)
     for path in (tmp_path / "trimaran-certs").rglob("*"):
-        assert stat.S_IMODE(path.stat().st_mode) == (0o700 if path.is_dir() else 0o600), path
+        assert stat.S_IMODE(path.stat().st_mode) == (
+            0o700 if path.is_dir() else 0o644 if path.suffix == ".crt" else 0o600
+        ), path
 
 
 def test_nothing_is_overwritten_unasked(trimaran: Trimaran, tmp_path: Path) -> None:
@@ -118,3 +121,52 @@ def test_an_end_is_shown_and_no_certificate_outlives_its_authority(trimaran: Tri
     assert (code, "n1/node.crt has expired" in said) == (1, True)
     with pytest.raises(CertificateError, match="the authority in .* has expired"):
         issue(directory, ["n2"])
+
+
+def hosts(path: str) -> list[str]:
+    return describe([Path(path)])[0].hosts
+
+
+@pytest.mark.parametrize("gone", [None, "n1", "hosts.json"], ids=["all kept", "node moved away", "made by 0.1.0"])
+def test_renewal_keeps_each_nodes_host_names(trimaran: Trimaran, gone: str | None) -> None:
+    trimaran("certs", "init")
+    trimaran("certs", "issue", "n1", "--host", "a.example", "--host", "::1")
+    trimaran("certs", "issue", "n2", "--host", "10.0.0.2")
+    if gone:
+        Path("trimaran-certs", gone).rename("elsewhere")
+    code, said, _ = trimaran("certs", "issue", "n1", "n2", "--replace")
+    assert (code, "a.example, ::1" in said) == (0, True)
+    assert hosts("trimaran-certs/n1/node.crt") == ["n1", "a.example", "::1"]
+    assert hosts("trimaran-certs/n2/node.crt") == ["n2", "10.0.0.2"]
+    trimaran("certs", "issue", "n1", "--replace", "--host", "b.example", "--remove-host", "0::1")
+    assert hosts("trimaran-certs/n1/node.crt") == ["n1", "a.example", "b.example"]
+    code, _, said = trimaran("certs", "issue", "n1", "--replace", "--remove-host", "typo.example")
+    assert (code, "has this host name" in said) == (1, True)
+
+
+def test_authority_rotation_keeps_the_seal_key_and_host_names(trimaran: Trimaran) -> None:
+    trimaran("certs", "init", "--dir", "old")
+    assert "NEW seal key" in trimaran("certs", "issue", "n1", "--dir", "old", "--host", "a.example")[1]
+    assert trimaran("certs", "init", "--dir", "new", "--from", "old")[0] == 0
+    assert "NEW seal key" not in trimaran("certs", "issue", "n1", "n4", "--dir", "new")[1]
+    assert hosts("new/n1/node.crt") == ["n1", "a.example"]
+    assert Path("new/n4/seal.key").read_bytes() == Path("old/n1/seal.key").read_bytes()
+    for directory in ("old", "new"):
+        assert Tls(TlsFiles("new/both.crt", f"{directory}/n1/node.crt", f"{directory}/n1/node.key"), "n1")
+
+
+def test_seal_key_is_taken_over_and_never_replaced(trimaran: Trimaran) -> None:
+    trimaran("keys", "seal-key", "used.key")
+    trimaran("keys", "seal-key", "other.key")
+    used = Path("used.key").read_bytes()
+    assert trimaran("certs", "init", "--dir", "ca", "--seal-key", "missing.key")[0] == 1
+    assert trimaran("certs", "init", "--dir", "ca", "--seal-key", "used.key")[0] == 0
+    trimaran("certs", "issue", "n1", "--dir", "ca")
+    Path("ca/seal.key").unlink()
+    trimaran("certs", "issue", "n2", "--dir", "ca")
+    assert Path("ca/n2/seal.key").read_bytes() == used
+    shutil.copy("other.key", "ca/seal.key")
+    assert "differs" in trimaran("certs", "issue", "n1", "--dir", "ca", "--replace")[2]
+    assert Path("ca/n1/seal.key").read_bytes() == used
+    Path("ca/n2/node.crt").unlink()
+    assert "node.key exists" in trimaran("certs", "issue", "n2", "--dir", "ca")[2]

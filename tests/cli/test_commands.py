@@ -238,6 +238,9 @@ def test_keys_are_made_used_and_revoked(trimaran: Trimaran, monkeypatch: pytest.
     assert (tmp_path / "trimaran" / "key").stat().st_mode & 0o777 == 0o600
     admin, _, secret = saved.partition(":")
     try:
+        code, _, err = trimaran("keys", "create", "--role", "consumer", "--save")
+        assert (code, "--force" in err, (tmp_path / "trimaran" / "key").read_text().strip()) == (1, True, saved)
+        assert [key["id"] for key in json.loads(trimaran("keys", "--json")[1])["keys"]] == [admin]
         code, out, _ = trimaran("keys", "create", "--role", "producer", "--queues", "a-*", "--queues", "b", "--json")
         made = json.loads(out)
         assert (code, made["queues"]) == (0, ["a-*", "b"])
