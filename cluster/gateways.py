@@ -40,9 +40,11 @@ from trimaran.cluster.network.wire import (
     Connection,
     DigestAnswer,
     MetricsAnswer,
+    PublishChecks,
     Report,
     ResyncAnswer,
     ScrubAnswer,
+    SelfChecks,
     ask_decoder,
 )
 from trimaran.cluster.raft.tuning import TICK_S
@@ -107,6 +109,7 @@ class Gateways:
         """Name of each gateway, and the numbers that it last handed in."""
         self._local_reads: deque[tuple[Connection, AskLocalRead]] = deque()
         self._digests = _Digests(lifecycle, tick_soon)
+        self._checks: SelfChecks | None = None
         self._last: Report | None = None
         self._last_s = 0.0
         self._sent, self._sent_s = b"", 0.0
@@ -180,6 +183,8 @@ class Gateways:
                 named = [msgspec.structs.replace(record, node=self._node) for record in question.records]
                 self._audit.append(named)
                 _answer(gateway, AuditAnswer(question.number, self._audit.latest(question.limit)))
+            case PublishChecks():
+                self._checks = question.checks
             case AskScrub():
                 _answer(gateway, self._begin_scrub(question.number))
             case AskResync():
@@ -241,9 +246,13 @@ class Gateways:
         has_quorum = report.has_quorum and 2 * reachable > len(voters)
         is_lost = report.leader is None and not report.is_removed
         trouble = (self._cause() if is_lost else None) or report.trouble
+        if self._checks is not None and not report.is_removed:
+            trouble = self._checks.trouble or trouble  # a wrong seal key may be why no leader is known
         # A leader that has just lost its majority still believes that it leads: nobody should wait for it.
         serving = report.serving and has_quorum
-        return msgspec.structs.replace(report, has_quorum=has_quorum, serving=serving, trouble=trouble)
+        return msgspec.structs.replace(
+            report, has_quorum=has_quorum, serving=serving, trouble=trouble, checks=self._checks
+        )
 
     def _with_members(self, report: Report) -> Report:
         """The report with the members, each at the address where it was found."""

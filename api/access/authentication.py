@@ -83,7 +83,7 @@ class KeyRing:
     """
 
     def __init__(self, client: Client, seal: SealFile, timeout_ms: int) -> None:
-        self._client, self._seal, self._timeout_ms = client, seal, timeout_ms
+        self._client, self.seal_file, self._timeout_ms = client, seal, timeout_ms
         self._known = NONE
         self._fetching: asyncio.Task[None] | None = None
         self._asked_again_s = -ASK_AGAIN_S
@@ -144,11 +144,11 @@ class KeyRing:
 
     def seal(self, key_id: str, secret: str) -> bytes:
         """The secret of a new key, as it is kept. Raises `SealError`."""
-        return self._seal.sealer().seal(key_id, secret)
+        return self.seal_file.sealer().seal(key_id, secret)
 
     def unseal(self, key: records.AccessKey) -> str:
         """The secret of a key that is kept. Raises `SealError`."""
-        return self._seal.sealer().open(key.id, key.sealed)
+        return self.seal_file.sealer().open(key.id, key.sealed)
 
     def _open(self, key: records.AccessKey) -> AccessKey:
         opened = self._opened.get(key.sealed)

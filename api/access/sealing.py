@@ -39,12 +39,16 @@ class Sealer:
         from cryptography.hazmat.primitives.ciphers.aead import AESGCM  # slow to import, and seldom needed
 
         self._cipher = AESGCM(key)
-        self._which = hashlib.sha256(b"trimaran seal key" + key).digest()[:_WHICH_BYTES]
+        self.fingerprint = fingerprint(key)
 
     def seal(self, key_id: str, secret: str) -> bytes:
         """The secret of this access key, sealed."""
         nonce = os.urandom(_NONCE_BYTES)
-        return _FORM + self._which + nonce + self._cipher.encrypt(nonce, secret.encode(), key_id.encode())
+        return _FORM + self.fingerprint + nonce + self._cipher.encrypt(nonce, secret.encode(), key_id.encode())
+
+    def has_sealed(self, sealed: bytes) -> bool:
+        """Whether a sealed secret carries the fingerprint of this seal key."""
+        return sealed.startswith(_FORM + self.fingerprint)
 
     def open(self, key_id: str, sealed: bytes) -> str:
         """The secret of this access key. Raises `SealError`."""
@@ -52,8 +56,11 @@ class Sealer:
 
         head = len(_FORM) + _WHICH_BYTES
         nonce, content = sealed[head : head + _NONCE_BYTES], sealed[head + _NONCE_BYTES :]
-        if sealed[:head] != _FORM + self._which:
-            raise SealError("the secret was sealed with another seal key: give this node that of the others")
+        if not self.has_sealed(sealed):
+            raise SealError(
+                "the secret was sealed with another seal key: give this node that of the others or, if it is lost, "
+                "see trimaran keys reset --help"
+            )
         try:
             return self._cipher.decrypt(nonce, content, key_id.encode()).decode()
         except (InvalidTag, ValueError):
@@ -61,20 +68,43 @@ class Sealer:
 
 
 class SealFile:
-    """The seal key in a file, read when it is first needed: it may be put there while the node runs."""
+    """The seal key in a file. It is read again whenever the file changes, so it can be corrected without a restart."""
 
     def __init__(self, path: Path | None) -> None:
-        self._path = path
+        self.path = path
+        self.error: str | None = None
+        """Why the file can no longer be read, while the key that it held stays in use."""
         self._sealer: Sealer | None = None
+        self._seen: tuple[int, ...] | None = None
 
     def sealer(self) -> Sealer:
         """The sealer with the file's key. Raises `SealError`."""
-        if self._sealer is None:
-            if self._path is None:
-                raise SealError(f"this node has no seal key: {REMEDY}")
-            self._sealer = Sealer(read(self._path))
-            _log.info("seal key read", file=str(self._path))
+        if self.path is None:
+            raise SealError(f"this node has no seal key: {REMEDY}")
+        seen = _version(self.path)
+        if self._sealer is None or seen != self._seen:
+            try:
+                self._sealer, self.error = Sealer(read(self.path)), None
+                _log.info("seal key read", file=str(self.path))
+            except SealError as error:
+                if self._sealer is None:
+                    raise
+                self.error = str(error) if seen else f"{self.path} is gone"
+            self._seen = seen
         return self._sealer
+
+
+def _version(path: Path) -> tuple[int, ...] | None:
+    try:
+        state = path.stat()
+    except OSError:
+        return None
+    return state.st_ino, state.st_ctime_ns, state.st_size
+
+
+def fingerprint(key: bytes) -> bytes:
+    """Identify a seal key. These 32 bits of a hash do not help to guess its 256 random bits."""
+    return hashlib.sha256(b"trimaran seal key" + key).digest()[:_WHICH_BYTES]
 
 
 def read(path: Path) -> bytes:

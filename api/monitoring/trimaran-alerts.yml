@@ -78,12 +78,19 @@ groups:
       summary: "{{ $labels.instance }} has not read its disk again for three days"
       action: "Its log"
   - alert: TrimaranCertificateEnds
-    expr: max by (job, instance) (trimaran_problems{code="certificate"}) > 0
+    expr: max by (job) (trimaran_problems{code="certificate"}) > 0
     for: 10m
     labels: {severity: warning}
     annotations:
-      summary: "A certificate of {{ $labels.instance }} expires soon, has expired, or cannot be used"
-      action: "trimaran doctor, asked of that node, says which. Replace its files"
+      summary: "A node's certificate expires soon, has expired, or cannot be used"
+      action: "trimaran doctor names the node and the file. Renew it: trimaran certs issue NODE --replace"
+  - alert: TrimaranSealKey
+    expr: max by (job) (trimaran_problems{code=~"wrong-seal-key|seal-keys-differ|seal-key-unreadable"}) > 0
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: "A node's seal key is wrong or cannot be read"
+      action: "trimaran doctor names the node. Copy the cluster's seal key to it; no restart is needed"
 
   # --- it gets slow, or full ---
   - alert: TrimaranLittleRoom

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import secrets
-import string
 from typing import Annotated, Literal
 
 import msgspec
 from aiohttp import web
 
 from trimaran.api.access.authentication import KEYS
+from trimaran.api.access.new_keys import new_id, new_secret
 from trimaran.api.access.rights import Right
 from trimaran.api.access.sealing import SealError
 from trimaran.api.http.fields import Time, said, text
@@ -30,10 +29,6 @@ from trimaran.storage.operations.access_keys import (
 )
 from trimaran.storage.records import AccessKey
 from trimaran.storage.roles import ADMIN, ALL_QUEUES, KEY_ID, ROLES, is_pattern
-
-ID_PREFIX, ID_CHARACTERS = "TRI", 20
-SECRET_CHARACTERS = 40
-"""Letters and digits: 238 bits, and nothing that a shell or a URL would take for its own."""
 
 Role = Literal["monitor", "viewer", "producer", "consumer", "manager", "admin"]
 
@@ -85,7 +80,7 @@ async def create_key(request: web.Request) -> web.Response:
     if ADMIN in roles and wish.queues != [ALL_QUEUES]:
         raise invalid("$.queues", "an admin's key is for all queues", "Leave them out, or make it a manager's.")
     check_text(wish.note, ACCESS_NOTE_BYTES_MAX, "$.note", empty=True)
-    key_id, secret = _new_id(), _random(string.ascii_letters + string.digits, SECRET_CHARACTERS)
+    key_id, secret = new_id(), new_secret()
     ring = request.config_dict[KEYS]
     try:
         sealed = ring.seal(key_id, secret)
@@ -97,14 +92,6 @@ async def create_key(request: web.Request) -> web.Response:
         remedy = "See docs/security.md, The seal key."
         raise Problem(409, "no-seal-key", "Keys cannot be made here", f"{error}.", remedy=remedy) from error
     return answer(request, KeyMadeOut(**msgspec.structs.asdict(_key(outcome.key)), secret=secret), 201)
-
-
-def _new_id() -> str:
-    return ID_PREFIX + _random(string.ascii_uppercase + "234567", ID_CHARACTERS - len(ID_PREFIX))
-
-
-def _random(characters: str, count: int) -> str:
-    return "".join(secrets.choice(characters) for _ in range(count))
 
 
 async def list_keys(request: web.Request) -> web.Response:

@@ -80,6 +80,7 @@ class HttpServer:
         """With a `certificate`, HTTPS is served, and nothing else."""
         app = application(client, settings, around)
         self._drain, self.meter, self.tables = app[DRAIN], app[METER], app[TABLES]
+        self.keys = app[KEYS]
         # What stands around the middlewares wants to see every request.
         shortcuts = Shortcuts((lambda _: None) if around else shortcut_for, settings.request_bytes_max)
         self._runner = GuardedRunner(app, settings, self._drain, self.meter, shortcuts)

@@ -18,6 +18,7 @@ from trimaran.api.http.request import HttpSettings, prepare
 from trimaran.api.node import without_seal_key
 from trimaran.api.node.app import HttpServer
 from trimaran.api.node.metrics import hand_in
+from trimaran.api.node.self_checks import SelfChecker
 from trimaran.api.node.serve import GatewayConfig, https, seal_key, tls_files
 from trimaran.api.overview.flow_history import FlowHistory
 from trimaran.api.overview.flow_recorder import FlowRecorder
@@ -92,6 +93,7 @@ async def _serve(config: Config, gateway: GatewayConfig, client_type: type[Clien
     duties.append(forever(look_in_time()))
     if gateway.number == 0:
         duties.append(forever(FlowRecorder(client, FlowHistory(config.data / FLOW_FILE), server.tables).run()))
+        duties.append(forever(SelfChecker(client, server.keys, config, gateway.derived_from).run()))
     if gateway.number == 0 and gateway.unsealed:
         duties.append(forever(_stop_at_access_key(client, config)))
     if config.gateways > 1:

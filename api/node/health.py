@@ -9,8 +9,9 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
-from trimaran.api.access.authentication import identify, is_local
+from trimaran.api.access.authentication import KEYS, identify, is_local
 from trimaran.api.access.rights import Right
+from trimaran.api.access.seal_check import check_against_keys
 from trimaran.api.http.drain import DRAIN
 from trimaran.api.http.legacy import LEGACY
 from trimaran.api.http.problem import SERVER, Problem
@@ -46,13 +47,14 @@ async def get_health(request: web.Request) -> web.Response:
 async def get_readiness(request: web.Request) -> web.Response:
     """Whether this node is fit for work.
 
-    It is if a leader is known, its replica has caught up, and it is not stopping.
+    It is if a leader is known, its replica has caught up, it has the cluster's seal key, and it is not stopping.
     ?for=send: besides, its disk has room. Without room it must still be drained. ?verbose=1 tells the cluster's
     problems as well, but of no queue, and to other machines only their codes: anybody may ask.
     """
     status = request.config_dict[CLIENT].status()
     troubles = [f"shard {shard.shard}: {shard.trouble}" for shard in status.shards if shard.trouble is not None]
     shortages = [f"shard {shard.shard}: {shard.shortage}" for shard in status.shards if shard.shortage is not None]
+    troubles = troubles or await _seal_key_troubles(request)
     if choice(request, "for", "all", "send") == "send":
         troubles += shortages
     if request.config_dict[DRAIN].begun.is_set():
@@ -70,6 +72,17 @@ async def get_readiness(request: web.Request) -> web.Response:
     response = answer(request, health, 503)
     response.headers["Retry-After"] = "1"
     return response
+
+
+async def _seal_key_troubles(request: web.Request) -> list[str]:
+    """Check the seal key now. The replica's report follows only a second later, and a new node must not seem ready."""
+    ring = request.config_dict[KEYS]
+    try:
+        async with asyncio.timeout(IDENTIFY_TIMEOUT_S):
+            trouble = check_against_keys(ring.seal_file, (await ring.known(here=True)).keys.values())
+    except TimeoutError:
+        return []
+    return [] if trouble is None else [f"shard 0: {trouble}"]
 
 
 async def _may_see_cluster(request: web.Request) -> bool:

@@ -11,7 +11,7 @@ from pathlib import Path
 import msgspec
 import structlog
 
-from trimaran.api.access.sealing import REMEDY, SEAL_KEY, SealError, make, read
+from trimaran.api.access.sealing import REMEDY, SEAL_KEY, SealError, fingerprint, make, read
 from trimaran.api.config import TLS_FILES, Address, Config
 from trimaran.api.node import without_seal_key
 from trimaran.api.node.https import Certificate
@@ -39,6 +39,8 @@ class GatewayConfig(msgspec.Struct, frozen=True):
     number: int
     unsealed: bool = False
     """The node runs without a seal key. Decided once, at its start: a file that appears later changes nothing."""
+    derived_from: bytes = b""
+    """The fingerprint of the seal key from which the node derived its certificate, if it did."""
 
 
 def socket_path(config: Config) -> str:
@@ -98,33 +100,36 @@ def serve(config: Config) -> int:
         if not config.peers and config.seal_key is None:
             make(seal_key(config))  # a cluster's nodes must have the same one, so none makes it
         unsealed = is_unsealed(config)
-        _check_certificates(config, unsealed)
+        derived_from = _check_certificates(config, unsealed)
     except (IdentityError, SealError, TlsError, OSError) as error:
         sys.stderr.write(f"trimaran: {error}\n")
         return 1
     _log.info("node starting", http=config.http, data=str(config.data))
     if unsealed:
         _log.warning("no seal key: any program that reaches --raft can pose as a node", remedy=REMEDY)
-    children = _children(config, identity, unsealed)
+    children = _children(config, identity, unsealed, derived_from)
     return asyncio.run(supervise(children, stop_s=config.request_timeout_ms / 1000 + STOP_SPARE_S))
 
 
-def _check_certificates(config: Config, unsealed: bool = False) -> None:
+def _check_certificates(config: Config, unsealed: bool = False) -> bytes:
     """See whether the node's certificates can be used. The one for other nodes is made, unless it was given one.
 
-    Raises `TlsError`, `SealError` and `OSError`.
+    Returns `GatewayConfig.derived_from`. Raises `TlsError`, `SealError` and `OSError`.
     """
     https(config)
     files = tls_files(config, unsealed)
     if files is None:
-        return
+        return b""
+    derived_from = b""
     if config.tls_ca is None:
         from trimaran.api.node.certificates import issue_by_secret  # slow to import
 
         warn_of_readers(str(seal_key(config)))
         secret = without_seal_key.PUBLIC_SECRET if unsealed else read(seal_key(config))
         issue_by_secret(Path(files.key).parent, config.node, secret)
+        derived_from = b"" if unsealed else fingerprint(secret)
     Tls(files, config.node)
+    return derived_from
 
 
 def _check_ports(config: Config) -> None:
@@ -144,7 +149,7 @@ def _check_free(flag: str, address: Address) -> None:
             raise OSError(f"{flag} {address}: cannot listen there: {error.strerror}") from error
 
 
-def _children(config: Config, identity: Identity, unsealed: bool = False) -> list[Child]:
+def _children(config: Config, identity: Identity, unsealed: bool = False, derived_from: bytes = b"") -> list[Child]:
     gateway_socket = socket_path(config)
     shard = ShardConfig(
         parent=os.getpid(),
@@ -169,7 +174,7 @@ def _children(config: Config, identity: Identity, unsealed: bool = False) -> lis
         auto_finish_upgrade=config.auto_finish_upgrade,
     )
     gateways = [
-        GatewayConfig(os.getpid(), gateway_socket, config.to_json().decode(), n, unsealed)
+        GatewayConfig(os.getpid(), gateway_socket, config.to_json().decode(), n, unsealed, derived_from)
         for n in range(config.gateways)
     ]
     return [

@@ -13,6 +13,7 @@ if TYPE_CHECKING:
 
 BEHIND_ENTRIES = 10_000
 """Number of missing entries from which on a node is reported as behind: seconds of a busy cluster."""
+WRONG_SEAL_KEY = "wrong-seal-key"
 
 Severity = Literal["critical", "warning", "note"]
 """critical: somebody is not served. warning: one more failure, or some hours, it is critical. note: worth knowing."""

@@ -15,7 +15,7 @@ import msgspec
 from trimaran.cluster.audit import ChangeRecord
 from trimaran.cluster.client.errors import ALONE, NO_SHARD, ClusterError
 from trimaran.cluster.client.links import Leader, Links
-from trimaran.cluster.client.problems import Dates, Finding, Severity, find_problems, find_upgrade_notes
+from trimaran.cluster.client.problems import WRONG_SEAL_KEY, Dates, Finding, Severity, find_problems, find_upgrade_notes
 from trimaran.cluster.client.status import Status, read_status
 from trimaran.cluster.metrics import GatewayMetrics
 from trimaran.cluster.network.tls import Tls, Watched
@@ -36,9 +36,13 @@ from trimaran.cluster.network.wire import (
     DigestAnswer,
     LocalReadAnswer,
     MetricsAnswer,
+    Notice,
+    PublishChecks,
     ScrubAnswer,
+    SelfChecks,
 )
 from trimaran.cluster.raft.membership import ChangeRefusedError
+from trimaran.storage.levels import LEVEL_MIN
 from trimaran.storage.operations.entry import Query
 
 
@@ -116,21 +120,55 @@ class Questions:
         return msgspec.structs.replace(status, warnings=[found.what for found in self._find_problems(status)])
 
     def problems(self) -> list[Finding]:
-        """Return what is wrong with the cluster, and with this node's certificates. No I/O."""
+        """Return what is wrong with the cluster, and with the nodes' certificates and seal keys. No I/O."""
         status = read_status(self._node, self._links)
         # These notes are not among the status's warnings: scripts wait for those to clear between two restarts.
         return self._dates.date([*self._find_problems(status), *find_upgrade_notes(status)])
 
     def _find_problems(self, status: Status) -> list[Finding]:
-        found = [*find_problems(status.nodes, status.shards[0])]
+        notices = self._certificate_notices()
+        for name, checks in self.self_checks().items():
+            for notice in checks.notices if checks is not None else ():
+                if notice.code != "certificate":
+                    notices.append(notice)
+                elif name != self._node:  # this node's own are listed already
+                    notices.append(msgspec.structs.replace(notice, what=f"{name}: {notice.what}"))
+        explained = {notice.node for notice in notices if notice.code == WRONG_SEAL_KEY}
+        found = find_problems(status.nodes, status.shards[0])
+        return [
+            *(each for each in found if each.code != "node-unfit" or each.node not in explained),
+            *(
+                Finding(each.code, each.severity, each.what, each.remedy, node=each.node)
+                for each in dict.fromkeys(notices)
+            ),
+        ]
+
+    def _certificate_notices(self) -> list[Notice]:
+        notices = []
         for watched in self._certificates:
             severity: Severity = "critical" if watched.is_expired else "warning"
             remedy = f"Renew it: {watched.remedy}."
-            found += [
-                Finding("certificate", severity, what[:1].upper() + what[1:], remedy, node=self._node)
+            notices += [
+                Notice("certificate", severity, what[:1].upper() + what[1:], remedy, self._node)
                 for what in watched.warnings()
             ]
-        return found
+        return notices
+
+    def self_checks(self) -> dict[str, SelfChecks | None]:
+        """Return what each connected member has published, or None if it is about to. No I/O.
+
+        Release 0.1.0 publishes nothing, and gets an empty result.
+        """
+        links = {member.name: self._links.of(member.name) for member in self._links.members}
+        reports = {name: link.report for name, link in links.items() if link is not None and link.report is not None}
+        return {name: each.checks if each.level_max > LEVEL_MIN else SelfChecks() for name, each in reports.items()}
+
+    def publish_self_checks(self, checks: SelfChecks) -> None:
+        """Have this node's replica report `checks`, and the problems of the node's certificates, to all gateways."""
+        checks = msgspec.structs.replace(checks, notices=[*checks.notices, *self._certificate_notices()])
+        own = self._links.own
+        if own.connection is not None and (own.report is None or own.report.checks != checks):
+            own.connection.send(ASK, msgspec.msgpack.encode(PublishChecks(0, checks)))
 
     # --- the leader ---------------------------------------------------------------------------------------------------
 

@@ -26,6 +26,8 @@ REMIND_S = 86400.0
 """Between two reminders of it."""
 REFRESH_S = 5.0
 """Pause between two looks at the files when nobody connects."""
+UNKNOWN_AUTHORITY = "have both nodes the same authority, or else seal key?"
+"""Ends the reason why a connection failed, if the peer's certificate is from an authority that is not trusted."""
 _FLIGHTS = 4
 """A handshake is over after so many turns of both sides, or never."""
 
@@ -171,7 +173,7 @@ def certified_name(certificate: Mapping[str, Any]) -> str:
 def why(error: BaseException) -> str:
     """Return the reason why a connection failed, in words for an operator."""
     if isinstance(error, ssl.SSLCertVerificationError):
-        hint = "; have both nodes the same authority, or else seal key?" if error.verify_code in (19, 20) else ""
+        hint = f"; {UNKNOWN_AUTHORITY}" if error.verify_code in (19, 20) else ""
         return f"its certificate is not accepted: {error.verify_message}{hint}"
     if isinstance(error, ssl.SSLError):
         return f"TLS failed: {(error.reason or str(error)).replace('_', ' ').lower()}"

@@ -96,6 +96,27 @@ class ScrubReport(msgspec.Struct, frozen=True):
     ailing: dict[str, str] = {}
 
 
+class Notice(msgspec.Struct, array_like=True, frozen=True):
+    """A problem that one node has found, and all nodes show. See `cluster.client.problems.Finding`."""
+
+    code: str
+    severity: Literal["critical", "warning", "note"]
+    what: str
+    remedy: str
+    node: str
+
+
+class SelfChecks(msgspec.Struct, array_like=True, frozen=True):
+    """The results of a node's checks of its own files. Its first gateway publishes them through the replica's reports.
+
+    seal_fingerprint: identifies its seal key; empty if it has none. trouble: why the node is not ready, or None.
+    """
+
+    seal_fingerprint: bytes = b""
+    trouble: str | None = None
+    notices: list[Notice] = []
+
+
 class Report(msgspec.Struct, array_like=True, frozen=True):
     """The state of a shard's replica, as gateways are told when it changes, and every now and then.
 
@@ -106,6 +127,7 @@ class Report(msgspec.Struct, array_like=True, frozen=True):
     shortage: why this replica, though fit to serve, should not be sent messages, or None.
     level: the level that it has applied; level_max: the highest that its `release` supports.
     has_old_idempotency_keys: idempotency records from before a store migration may still exist.
+    checks: None until the node has published any; release 0.1.0 never does.
     """
 
     node: str
@@ -127,6 +149,7 @@ class Report(msgspec.Struct, array_like=True, frozen=True):
     level: int = LEVEL_MIN
     level_max: int = LEVEL_MIN
     has_old_idempotency_keys: bool = False
+    checks: SelfChecks | None = None
 
 
 class AskDigest(msgspec.Struct, array_like=True, frozen=True, tag=1):
@@ -245,9 +268,16 @@ class ResyncAnswer(msgspec.Struct, array_like=True, frozen=True, tag=7):
     number: int
 
 
+class PublishChecks(msgspec.Struct, array_like=True, frozen=True, tag=130):
+    """A gateway hands its node's checks to its own replica, which runs the same release. There is no answer."""
+
+    number: int
+    checks: SelfChecks
+
+
 RESYNC_LEVEL = 8
 
-Ask = AskDigest | AskLocalRead | AskChange | AskScrub | AskMetrics | AskAudit | AskResync
+Ask = AskDigest | AskLocalRead | AskChange | AskScrub | AskMetrics | AskAudit | AskResync | PublishChecks
 Answer = DigestAnswer | LocalReadAnswer | ChangeAnswer | ScrubAnswer | MetricsAnswer | AuditAnswer | ResyncAnswer
 ask_decoder: msgspec.msgpack.Decoder[Ask] = msgspec.msgpack.Decoder(Ask)
 answer_decoder: msgspec.msgpack.Decoder[Answer] = msgspec.msgpack.Decoder(Answer)

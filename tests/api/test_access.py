@@ -496,6 +496,12 @@ async def test_a_node_with_another_seal_key_says_so_and_lets_nobody_in(tmp_path:
         refused = await asked(node, ADMIN, "GET", "/v1/queues")
         assert (refused.status, refused["outcome"]) == (503, "not_done")
         assert "another seal key" in refused["detail"]
+        health = await ask(node, "GET", "/readyz?verbose=1")
+        assert (health.status, "seal key" in health["troubles"][0]) == (503, True)
+        SEAL.with_name("copy").write_bytes(SEAL.read_bytes())
+        SEAL.with_name("copy").replace(tmp_path / "seal.key")
+        assert (await ask(node, "GET", "/readyz")).status == 200
+        assert (await asked(node, ADMIN, "GET", "/v1/queues")).status == 200
 
 
 def test_a_seal_key_is_made_once_and_for_its_owner_alone(tmp_path: Path) -> None:

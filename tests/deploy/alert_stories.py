@@ -37,11 +37,14 @@ STORIES = (
         {
             _PROBLEMS.format("queue-full", "critical"): "1x2 stale _x30 1x30",
             _PROBLEMS.format("certificate", "warning"): "1x30 stale",
+            _PROBLEMS.format("wrong-seal-key", "critical"): "1x30 stale",
         },
         {
             ("2m", "TrimaranQueueFull"): [],
             ("20m", "TrimaranQueueFull"): [],
-            ("20m", "TrimaranCertificateEnds"): [A],
+            ("20m", "TrimaranCertificateEnds"): [{}],
+            ("2m", "TrimaranSealKey"): [],
+            ("20m", "TrimaranSealKey"): [{}],
             ("50m", "TrimaranQueueFull"): [{}],
             ("50m", "TrimaranCertificateEnds"): [],
         },

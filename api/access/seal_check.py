@@ -1,0 +1,78 @@
+"""Checks whether a node has the cluster's seal key.
+
+If access keys exist, they decide: each encrypted secret begins with the fingerprint of its seal key. Otherwise the
+majority of the nodes decides. Nodes that derive their certificates from different seal keys cannot connect, so there a
+rejected certificate stands for a different fingerprint.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Mapping
+
+from trimaran.api.access.sealing import Sealer, SealError, SealFile
+from trimaran.cluster.client.problems import WRONG_SEAL_KEY
+from trimaran.cluster.client.status import Status
+from trimaran.cluster.network.tls import UNKNOWN_AUTHORITY
+from trimaran.cluster.network.wire import Notice, SelfChecks
+from trimaran.storage.records import AccessKey
+
+# Anybody may ask /readyz, so these reasons name no node and no file.
+UNREADABLE = "its seal key is missing or unreadable, so it cannot verify access keys"
+MISMATCH = "its seal key is not the one that encrypted the access keys"
+OUTVOTED = "its seal key differs from that of the other nodes"
+
+
+def decrypts_none(sealer: Sealer, keys: Collection[AccessKey]) -> bool:
+    """Whether access keys exist, and all were encrypted with other seal keys."""
+    return bool(keys) and not any(sealer.has_sealed(key.sealed) for key in keys)
+
+
+def check_against_keys(seal: SealFile, keys: Collection[AccessKey]) -> str | None:
+    """Return why the node cannot verify the access keys; None if it can, or if there are none."""
+    try:
+        return MISMATCH if keys and decrypts_none(seal.sealer(), keys) else None
+    except SealError:
+        return UNREADABLE
+
+
+def check_seal_key(
+    seal: SealFile,
+    keys: Collection[AccessKey],
+    status: Status,
+    reports: Mapping[str, SelfChecks | None],
+    *,
+    derives_certificates: bool,
+) -> SelfChecks:
+    """Compare this node's seal key with the access keys, and with the seal keys that the other nodes have reported."""
+    try:
+        own = seal.sealer().fingerprint
+    except SealError:
+        own = b""
+    others = {name: each.seal_fingerprint for name, each in reports.items() if each and name != status.node}
+    differing = Counter(each for each in others.values() if own and each not in (own, b""))
+    rejected = [
+        node.name for node in status.nodes if derives_certificates and UNKNOWN_AUTHORITY in (node.trouble or "")
+    ]
+    is_outvoted = 2 * max([len(rejected), *differing.values()]) > len(status.nodes)
+    trouble = check_against_keys(seal, keys) or (OUTVOTED if is_outvoted and not keys else None)
+    if trouble is not None:
+        return SelfChecks(own, trouble, [_wrong(status.node, trouble, str(seal.path or "its seal key file"))])
+    notices = [_wrong(name, OUTVOTED, "its seal key file") for name in rejected]
+    same = 1 + sum(each == own for each in others.values())
+    if differing and not keys and 2 * same <= len(status.nodes):
+        remedy = "Give all nodes the same file before you create the first access key."
+        notices.append(Notice("seal-keys-differ", "warning", "The nodes have different seal keys", remedy, ""))
+    if seal.error is not None:
+        what = f"{status.node} has its seal key only in memory: {seal.error}"
+        remedy = "Copy the file from another node or a backup before this node restarts."
+        notices.append(Notice("seal-key-unreadable", "warning", what, remedy, status.node))
+    return SelfChecks(own, None, notices)
+
+
+def _wrong(node: str, trouble: str, file: str) -> Notice:
+    remedy = (
+        f"On {node}, replace {file} with the cluster's seal key; no restart is needed. "
+        "If every copy is lost, see trimaran keys reset --help."
+    )
+    return Notice(WRONG_SEAL_KEY, "critical", f"{node} is not ready: {trouble}", remedy, node)
