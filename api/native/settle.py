@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Annotated, Literal
 
@@ -16,16 +16,18 @@ from trimaran.api.http.problem import invalid
 from trimaran.api.http.request import Wish, answer, idempotency_key, queue_name, read
 from trimaran.api.native.message_options import Hold, check_text
 from trimaran.api.native.receipts import Lease, Receipts, Settling, in_pieces, not_held, read_receipt, read_receipts
-from trimaran.api.native.submit import Submit, submit
+from trimaran.api.native.submit import CLIENT, Submit, submit
 from trimaran.api.openapi.route import KEY, Route
+from trimaran.cluster.client.client import Client
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.limits import ENTRY_COST_MAX, NOTE_BYTES_MAX, REASON_BYTES_MAX
+from trimaran.storage.operations.checks import SPANS_MAX, spans_of
 from trimaran.storage.operations.settle import Ack, Claim, Extend, Nack, Settled
 
 NACKS_AT_ONCE = 100
 """Messages that one operation nacks: one that moves to a dead-letter queue costs several times as much as an ack."""
 CLAIMS_AT_ONCE = ENTRY_COST_MAX
-"""Runs of neighbouring receipts that one operation acks or extends: each may have a large chunk written anew."""
+"""Runs of neighbouring receipts that one operation acks or extends, if they lie close together."""
 
 Reason = Annotated[str, text(REASON_BYTES_MAX, least=0)]
 Notes = Annotated[
@@ -87,13 +89,13 @@ async def ack_messages(request: web.Request) -> web.Response:
     """Ack messages: they are done, and go."""
     name, wish = queue_name(request), await read(request, AckIn)
     idempotency_key(request)  # is refused also where nothing is asked for
-    return answer(request, await ack(partial(submit, request), name, wish))
+    return answer(request, await ack(partial(submit, request), name, wish, request.config_dict[CLIENT]))
 
 
-async def ack(ask: Submit, queue: str, wish: AckIn) -> ResultsOut:
+async def ack(ask: Submit, queue: str, wish: AckIn, client: Client) -> ResultsOut:
     """Ack the messages of a request."""
     settling = read_receipts(wish.receipts)
-    stale = await settle(ask, settling.claims, partial(ack_of, queue, wish))
+    stale = await settle(ask, settling.claims, partial(ack_of, queue, wish), client)
     return _results(wish.receipts, settling, stale, "acked")
 
 
@@ -153,7 +155,7 @@ async def _settle(
 ) -> web.Response:
     settling = read_receipts(receipts)
     idempotency_key(request)  # is refused also where nothing is asked for
-    stale = await settle(partial(submit, request), settling.claims, operation)
+    stale = await settle(partial(submit, request), settling.claims, operation, request.config_dict[CLIENT])
     return answer(request, _results(receipts, settling, stale, done))
 
 
@@ -166,14 +168,14 @@ def _results(receipts: list[str], settling: Settling, stale: set[tuple[int, int]
 
 
 async def settle(
-    ask: Submit, claims: list[Claim], operation: Callable[[list[Claim]], Ack | Nack | Extend]
+    ask: Submit, claims: list[Claim], operation: Callable[[list[Claim]], Ack | Nack | Extend], client: Client
 ) -> set[tuple[int, int]]:
     """Settle claims, so many at a time that others are served in between.
 
     Returns message id and token of what was not held.
     """
     stale: set[tuple[int, int]] = set()
-    for piece, asked in enumerate(_pieces(operation(claims)) if claims else ()):
+    for piece, asked in enumerate(_pieces(operation(claims), client) if claims else ()):
         try:
             outcome = (await ask(asked, piece=piece)).outcome
         except ClusterError as error:
@@ -183,18 +185,31 @@ async def settle(
     return stale
 
 
-def _pieces(whole: Ack | Nack | Extend) -> list[Ack | Nack | Extend]:
+def _pieces(whole: Ack | Nack | Extend, client: Client) -> list[Ack | Nack | Extend]:
     replace = msgspec.structs.replace
     if isinstance(whole, Nack):
         return [replace(whole, claims=claims) for claims in in_pieces(whole.claims, NACKS_AT_ONCE)]
-    if len(whole.claims) <= CLAIMS_AT_ONCE:
+    if len(whole.claims) <= SPANS_MAX:
         return [whole]
+    # Pieces are remembered by number under an Idempotency-Key, so all gateways must cut a request in the same places.
+    spans_max = SPANS_MAX if client.status().level >= 8 else CLAIMS_AT_ONCE
     pieces: list[Ack | Nack | Extend] = []
-    for first in range(0, len(whole.claims), CLAIMS_AT_ONCE):
-        claims = whole.claims[first : first + CLAIMS_AT_ONCE]
+    for claims in _cut(whole.claims, spans_max):
         ids = [claim.message_id + at for claim in claims for at in range(claim.count)]
         pieces.append(replace(whole, claims=claims, notes={id_: whole.notes[id_] for id_ in ids if id_ in whole.notes}))
     return pieces
+
+
+def _cut(claims: list[Claim], spans_max: int) -> Iterator[list[Claim]]:
+    """Divide claims, in their order, so that no piece has too many of them or touches too many chunks."""
+    piece, spans = list[Claim](), set[int]()
+    for claim in claims:
+        spans |= spans_of([claim])
+        if len(piece) == CLAIMS_AT_ONCE or len(spans) > spans_max:
+            yield piece
+            piece, spans = [], spans_of([claim])
+        piece.append(claim)
+    yield piece
 
 
 ROUTES = (

@@ -61,7 +61,8 @@ class _Receive(_Shortcut):
 
 class _Ack(_Shortcut):
     def serve(self, key: str, body: bytes, hold: Hold) -> Awaitable[object]:
-        return settle.ack(self._submit(key, body, hold), self._queue, parse(body, settle.AckIn, self._form))
+        wish = parse(body, settle.AckIn, self._form)
+        return settle.ack(self._submit(key, body, hold), self._queue, wish, self._client)
 
 
 _KINDS: dict[object, type[_Send | _Receive | _Ack]] = {

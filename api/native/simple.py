@@ -18,7 +18,7 @@ from trimaran.api.native.message_format import decode_part
 from trimaran.api.native.receipts import new_token, read_receipts
 from trimaran.api.native.receive import delivered
 from trimaran.api.native.settle import settle
-from trimaran.api.native.submit import submit
+from trimaran.api.native.submit import CLIENT, submit
 from trimaran.api.openapi.route import AFTER_ID, KEY, LIMIT, Route
 from trimaran.cluster.client.reply import Reply
 from trimaran.storage.block import encode_block, messages_in
@@ -133,7 +133,7 @@ async def ack_to_default(request: web.Request) -> web.Response:
     text = (await read(request, SeedAck)).receipt
     claims = read_receipts([text]).claims
     idempotency_key(request)  # is refused also where nothing is asked for
-    stale = await settle(partial(submit, request), claims, lambda asked: Ack(QUEUE, asked))
+    stale = await settle(partial(submit, request), claims, lambda asked: Ack(QUEUE, asked), request.config_dict[CLIENT])
     return answer(request, SeedAcked(text, "stale" if stale else "acked" if claims else "invalid"))
 
 

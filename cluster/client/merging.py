@@ -26,6 +26,7 @@ from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.reply import Reply
 from trimaran.storage.block import join_blocks, split_block
 from trimaran.storage.limits import QUEUES_MAX
+from trimaran.storage.operations.checks import SPANS_MAX, spans_of
 from trimaran.storage.operations.entry import Operation, Outcome
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.refusals import Refused
@@ -145,11 +146,13 @@ class Line:
     def take(self) -> Iterator[Merged]:
         """Take out what can be sent now."""
         while self.waiting and self.under_way < UNDER_WAY_MAX:
-            parts, messages, size = list[Part](), 0, 0
+            parts, messages, size, spans = list[Part](), 0, 0, set[int]()
             while self.waiting:
                 part = self.waiting[0]
                 messages, size = messages + part.messages, size + len(part.block)
-                if parts and (messages > MERGED_MESSAGES_MAX or size > MERGED_BYTES_MAX):
+                if type(part.operation) is Ack:
+                    spans |= spans_of(part.operation.claims)
+                if parts and (messages > MERGED_MESSAGES_MAX or size > MERGED_BYTES_MAX or len(spans) > SPANS_MAX):
                     break
                 self.waiting.popleft()
                 if not part.answer.done():  # else nobody waits for it any more, and it was never sent

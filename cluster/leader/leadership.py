@@ -15,6 +15,7 @@ from math import inf
 
 import msgspec
 
+from trimaran.cluster.leader.costly_requests import CostlyRequests
 from trimaran.cluster.leader.disk_space import RELIEF_S, STORE_FULL, DiskSpace, adds, without_notes
 from trimaran.cluster.leader.dispatcher import Request
 from trimaran.cluster.leader.duties import Duties
@@ -96,6 +97,7 @@ class Leadership:
         self._monotonic, self._metrics, self._tuning = monotonic, metrics, tuning
         self._pending: OrderedDict[tuple[int, int], Request] = OrderedDict()
         """Requests that wait for an entry, by session and seq. One that is asked again replaces itself."""
+        self._costly = CostlyRequests()
         self._forgets: dict[int, bytes | memoryview] = {}
         self._proposals: dict[int, _Proposal] = {}
         self._flowing: set[int] = set()
@@ -139,6 +141,7 @@ class Leadership:
             self._reads.cancel(session, seq)
             self._matching.cancel((session, seq))
             self._pending.pop((session, seq), None)
+            self._costly.cancel(session, seq)
 
     def make_way(self, now_s: float) -> None:
         """Hand over to a replica with free disk space if this one has none: messages then wait and are not refused."""
@@ -190,17 +193,22 @@ class Leadership:
     @property
     def _is_asked(self) -> bool:
         """Whether requests wait for an entry, or for the matching before it."""
-        return bool(self._pending or self._matching.is_due or self._router.routed)
+        return bool(self._pending or self._costly.is_due or self._matching.is_due or self._router.routed)
 
     def _due_requests(self, now_s: float, at_ms: int, is_full: bool) -> list[Request]:
-        """Return the requests to propose now, in order of arrival. Receives for which nothing is ready wait instead."""
+        """Return the requests to propose now, in order of arrival.
+
+        Receives for which nothing is ready wait instead, and costly requests wait for their turn.
+        """
         chosen = self.receives.woken(ENTRY_COST_MAX)
-        bytes_left = ENTRY_BYTES_MAX - sum([len(request.raw) for request in chosen])
+        reserved_bytes = self._costly.next_bytes
+        bytes_left = ENTRY_BYTES_MAX - reserved_bytes - sum([len(request.raw) for request in chosen])
         cost_left = ENTRY_COST_MAX - len(chosen)
         while self._pending:
             request = next(iter(self._pending.values()))
             cost = cost_of(request.operation, self._takes_singly, self._spread)
-            if chosen and (bytes_left < len(request.raw) or cost_left < cost):
+            line = self._costly.line_of(request, cost)
+            if line is None and chosen and (bytes_left < len(request.raw) or cost_left < cost):
                 break
             del self._pending[request.session, request.seq]
             if (decided := self._check_level(request.operation)) is not None:
@@ -219,6 +227,9 @@ class Leadership:
                 continue
             if self._router.take(request):
                 continue
+            if line is not None:
+                self._costly.add(line, request, cost)
+                continue
             chosen.append(request)
             bytes_left -= len(request.raw)
             cost_left -= cost
@@ -236,6 +247,7 @@ class Leadership:
             chosen.append(request)
             bytes_left -= len(request.raw)
             cost_left -= cost
+        self._costly.fill(chosen, self._engine.last_index + 1, cost_left, bytes_left + reserved_bytes)
         if self.receives.lines:
             sends = [asked for request in chosen if type(asked := request.asked) is Send]
             chosen += self.receives.served_by(sends, cost_left)
@@ -263,6 +275,7 @@ class Leadership:
             self._duties.changed()
         self._duties.timer_set(result.timer_ms)
         self._flowing.discard(index)
+        self._costly.applied(index)
         proposal = self._proposals.pop(index, None)
         if not self._proposals:
             self.lingers_until_s = -inf

@@ -2,15 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from itertools import accumulate, pairwise
 
 from trimaran.storage import block
+from trimaran.storage.limits import CHUNK_MESSAGES_MAX, ENTRY_COST_MAX
 from trimaran.storage.operations.entry import Keyed, Operation
 from trimaran.storage.operations.publish import Publish
 from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.settle import Ack, Claim, Extend, Nack
 from trimaran.storage.operations.transactions import Transaction
+
+SPAN_COST = 4
+"""The cost of each span that scattered claims touch: its chunk may have 256 segments, and is rewritten whole."""
+
+SPANS_MAX = ENTRY_COST_MAX // SPAN_COST
+"""Spans that a gateway puts into one ack or extend."""
 
 
 def is_intact(operation: Operation, messages: memoryview) -> bool:
@@ -35,6 +42,11 @@ def is_intact(operation: Operation, messages: memoryview) -> bool:
             return True
 
 
+def spans_of(claims: Iterable[Claim]) -> set[int]:
+    """Number the *spans* in which claims begin: ranges of as many ids as a full chunk has."""
+    return {claim.message_id // CHUNK_MESSAGES_MAX for claim in claims}
+
+
 def cost_of(operation: Operation, takes_singly: Callable[[str], bool], spread: Callable[[str, Claim], int]) -> int:
     """Estimate how many messages, or runs of them, an operation changes one by one: each takes some 50 µs.
 
@@ -52,7 +64,8 @@ def cost_of(operation: Operation, takes_singly: Callable[[str], bool], spread: C
             return max(1, len(operation.runs)) * sum(len(target.wanted) for target in operation.targets or ())
         case Ack() | Extend():
             records = [1 if claim.count == 1 else spread(operation.queue, claim) for claim in operation.claims]
-            return sum(records) + len(operation.notes)
+            spans = len(spans_of(operation.claims)) if len(records) > 1 else 0
+            return max(sum(records), SPAN_COST * spans) + len(operation.notes)
         case Nack():  # each may change a dead-letter queue as well
             return 2 * sum(claim.count for claim in operation.claims)
         case Transaction():

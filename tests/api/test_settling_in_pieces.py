@@ -8,8 +8,12 @@ import pytest
 
 from tests.api.asking import ask, send
 from tests.api.fake_client import Gateway
+from tests.storage.harness import tick
 from trimaran.api.native.settle import CLAIMS_AT_ONCE, NACKS_AT_ONCE
 from trimaran.cluster.client.errors import ClusterError
+from trimaran.storage import keys
+from trimaran.storage.limits import CHUNK_MESSAGES_MAX
+from trimaran.storage.operations.checks import SPANS_MAX
 from trimaran.storage.operations.settle import Ack, Extend, Nack
 
 COUNT = 2 * NACKS_AT_ONCE + 1
@@ -69,3 +73,19 @@ async def test_scattered_receipts_go_in_pieces_each_with_its_notes(
     assert {result["status"] for result in answer["results"]} == {f"{verb}ed"}
     pieces = [(len(each.claims), each.notes) for each in node.client.asked if isinstance(each, Ack | Extend)]
     assert pieces == [(CLAIMS_AT_ONCE, {1: "first"}), (1, {2 * CLAIMS_AT_ONCE + 1: "last"})]
+
+
+@pytest.mark.parametrize(("level", "pieces"), [(8, [SPANS_MAX, 1]), (7, [SPANS_MAX + 1])])
+async def test_ack_of_receipts_in_many_chunks_is_cut_into_smaller_pieces_from_level_8(
+    node: Gateway, level: int, pieces: list[int]
+) -> None:
+    with tick(node.client.store) as store:
+        store.put(keys.LEVEL_KEY, keys.u32(level))
+    receipts = []
+    for _ in range(SPANS_MAX + 1):
+        await send(node, "jobs", *"x" * CHUNK_MESSAGES_MAX)
+        found = await ask(node, "POST", "/v1/queues/jobs/receive", {"max": CHUNK_MESSAGES_MAX})
+        receipts.append(found["messages"][0]["receipt"])
+    answer = await ask(node, "POST", "/v1/queues/jobs/ack", {"receipts": receipts})
+    assert [result["status"] for result in answer["results"]] == ["acked"] * len(receipts)
+    assert [len(each.claims) for each in node.client.asked if isinstance(each, Ack)] == pieces

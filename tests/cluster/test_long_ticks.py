@@ -22,6 +22,7 @@ from trimaran.storage.limits import (
     NOTE_BYTES_MAX,
     TIMER_STEPS_MAX,
 )
+from trimaran.storage.operations.checks import SPANS_MAX
 from trimaran.storage.operations.entry import encode_item
 from trimaran.storage.operations.messages import AwaitFate
 from trimaran.storage.operations.publish import Publish
@@ -96,6 +97,54 @@ def test_a_claim_costs_as_much_as_the_records_that_it_changes(
     trio.run(1.0)
     assert [trio.answer(seq) for seq in asked] == [Settled([])] * 5
     assert max(len(entry.applied) for entry in entries) == together
+
+
+def scattered_claims(count: int) -> list[Claim]:
+    """Claims on single messages that all lie in different chunks."""
+    return [Claim(1, 1 + number * CHUNK_MESSAGES_MAX, 1) for number in range(count)]
+
+
+def test_scattered_acks_cost_more_than_neighbouring_ones(trio: Trio, entries: list[machine.Result]) -> None:
+    for claims, together in (([Claim(1, 1 + 2 * n, 1) for n in range(32)], 6), (scattered_claims(32), 2)):
+        entries.clear()
+        asked = [trio.ask(Ack("q", claims)) for _ in range(6)]
+        trio.run(0.2)
+        assert None not in [trio.answer(seq) for seq in asked]
+        assert max(len(entry.applied) for entry in entries) == together
+
+
+@pytest.mark.parametrize("claims", [1, 40], ids=["cheap neighbour", "costly neighbour"])
+def test_costly_requests_to_one_queue_delay_another_queue_by_three_entries_at_most(claims: int) -> None:
+    trio = Trio()
+    trio.start()
+    trio.run(2.0)
+    for name in ("q", "other"):
+        trio.do(PutQueue(name, QueueSettings()))
+    leader = trio.replicas[trio.leader]
+    burst = [trio.ask(Ack("q", scattered_claims(SPANS_MAX))) for _ in range(20)]
+    for _ in range(10):  # the leader ticks much faster than the followers apply and answer
+        trio.now_s += 0.025
+        leader.tick()
+    neighbour = trio.ask(Ack("other", scattered_claims(claims)))
+    trio.run(1.0)
+    order = [seq for seq in trio._answers if seq in (*burst, neighbour)]
+    assert order.index(neighbour) <= 3
+    assert [seq for seq in order if seq != neighbour] == burst
+
+
+def test_cheap_send_does_not_overtake_a_costly_send_to_the_same_queue(trio: Trio) -> None:
+    keyed = [Run(1, Options(key=str(number))) for number in range(200)]
+    asked = [*(trio.ask(Send("q", 200, keyed), batch(200)) for _ in range(3)), trio.ask(Send("q", 1), batch(1))]
+    trio.run(0.2)
+    assert [trio.answer(seq).message_id for seq in asked] == [1, 201, 401, 601]
+
+
+def test_cancelled_costly_request_is_never_proposed(trio: Trio) -> None:
+    asked = [trio.ask(Ack("q", scattered_claims(SPANS_MAX))) for _ in range(3)]
+    trio.replicas["a"].tick()
+    trio.replicas["a"].cancel(7, asked[-1])
+    trio.run(0.2)
+    assert [trio.answer(seq) is not None for seq in asked] == [True, True, False]
 
 
 def test_large_notes_are_told_over_several_ticks(trio: Trio, monkeypatch: pytest.MonkeyPatch) -> None:

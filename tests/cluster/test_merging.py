@@ -22,7 +22,8 @@ from trimaran.cluster.client.merging import (
 from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.network.wire import Connection
 from trimaran.storage.block import encode_block, messages_in
-from trimaran.storage.limits import BACKLOG_MESSAGES
+from trimaran.storage.limits import BACKLOG_MESSAGES, CHUNK_MESSAGES_MAX
+from trimaran.storage.operations.checks import SPANS_MAX
 from trimaran.storage.operations.entry import Item, Keyed, Operation, Outcome
 from trimaran.storage.operations.queues import PutQueue
 from trimaran.storage.operations.receive import Receive, Received
@@ -446,3 +447,10 @@ async def test_a_request_that_has_ended_is_forgotten_without_the_garbage_collect
         assert kept() == before
     finally:
         gc.enable()
+
+
+async def test_merged_acks_touch_a_bounded_number_of_chunks(shard: RulesShard, client: Client) -> None:
+    acks = [Ack("q", [Claim(1, 1 + number * CHUNK_MESSAGES_MAX, 1)]) for number in range(3 * SPANS_MAX)]
+    told = await outcomes([ask(client, ack) for ack in acks])
+    assert told == [Settled([ack.claims[0].message_id]) for ack in acks]
+    assert max(len(each.claims) for each in shard.asked if isinstance(each, Ack)) == SPANS_MAX

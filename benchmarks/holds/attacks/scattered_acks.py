@@ -1,0 +1,22 @@
+"""Eight acks at once of 1,000 receipts, in 250 chunks whose messages each have a lease of their own."""
+
+from __future__ import annotations
+
+import asyncio
+
+from benchmarks.holds.batches import BATCH, HOUR_MS, receive
+from benchmarks.holds.watch import Watched
+
+CHUNK, CHUNKS = 256, 250
+
+
+async def attack(node: Watched) -> None:
+    for _ in range(CHUNKS):
+        await node.ok("n1", "POST", "/v1/queues/q/messages", {"messages": [{"body": "x"}] * CHUNK})
+    receipts = await receive(node, "q", CHUNKS * CHUNK)
+    for first in range(0, len(receipts), 2 * BATCH):
+        every_second = receipts[first : first + 2 * BATCH : 2]
+        await node.ok("n1", "POST", "/v1/queues/q/extend", {"receipts": every_second, "lease_ms": 2 * HOUR_MS})
+    node.begin()
+    acks = [[each for at in range(4 * n, 4 * n + 4) for each in receipts[at::CHUNK]] for n in range(8)]
+    await asyncio.gather(*(node.ok("n1", "POST", "/v1/queues/q/ack", {"receipts": each}) for each in acks))
