@@ -190,6 +190,11 @@ class Engine(LeaderRole):
         return self._taking.trouble
 
     @property
+    def needs_old_space(self) -> bool:
+        """Whether the snapshot that this replica needs does not fit beside its old store."""
+        return self._taking.needs_old_space
+
+    @property
     def needs_snapshot(self) -> bool:
         """Whether this replica is behind the start of the leader's log, and is fetching a snapshot."""
         return self._taking.is_active

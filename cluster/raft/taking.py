@@ -12,7 +12,8 @@ come stays, whoever leads or dies. Only a state is of one moment, and of one giv
 
 One question is under way at a time, for as much as was had lately in a fifth of a second. A giver that does not answer,
 or cannot give, makes way for the next. When all have failed, or this disk has no room, it is tried again after pauses
-that grow; the reason is logged once, and told as `trouble`.
+that grow; the reason is logged once, and told as `trouble`. A replica that keeps running out of free space asks the
+others whether it may delete its old store (`cluster.replica.repair`).
 
 A giver may have known of more commits than the next leader does. Its bodies then fit no state that anybody has, and if
 the leader needs this replica to commit more, nobody ever will. So bodies that stay ahead of the leader are given up.
@@ -36,9 +37,12 @@ RETRY_S = (5.0, 600.0)
 """Pause after something could not be had, from the first time to the last: each is twice the one before."""
 
 NO_ROOM_REMEDY = (
-    "Give this node more disk and start it again. Or, if the others are sound, start it with an empty data directory: "
-    "it keeps its old messages until it has all the new ones"
+    "This node deletes its outdated messages by itself once a majority of the other nodes is healthy. If that is not "
+    "enough, give it more disk space or raise --store-bytes-max"
 )
+
+FULL_FAILURES_MIN = 2
+"""Consecutive attempts that must run out of free space before the old store is given up: one may be a passing peak."""
 
 BODIES_PERCENT = 90
 """Share of the bodies in what is told of the progress: mostly they are more than the state."""
@@ -53,9 +57,12 @@ class _Patience:
         self._pause_s = RETRY_S[0]
         self.until_s = -inf
         self.trouble: str | None = None
+        self.full_failures = 0
+        """The number of the latest failures, in a row, that were for lack of free space."""
 
-    def failed(self, trouble: str, now_s: float) -> None:
+    def failed(self, trouble: str, now_s: float, *, is_full: bool) -> None:
         """Begin a pause after a failure. The same reason is not logged twice in a row."""
+        self.full_failures = self.full_failures + 1 if is_full else 0
         if trouble != self.trouble:
             _log.error("what this replica lacks cannot be had", cause=trouble)
         self.trouble = trouble
@@ -108,6 +115,11 @@ class Taking:
     def trouble(self) -> str | None:
         """The reason why what is lacking cannot be had, or None."""
         return self._patience.trouble
+
+    @property
+    def needs_old_space(self) -> bool:
+        """Whether the snapshot does not fit beside the old store, and that has more than every store's first entry."""
+        return self._patience.full_failures >= FULL_FAILURES_MIN and self._store.saved_index > 1
 
     @property
     def is_active(self) -> bool:
@@ -189,7 +201,7 @@ class Taking:
             else:
                 self._ask(self._install, term, commit_index, now_s)
         except CopyError as error:
-            self._fail(f"{error}. {NO_ROOM_REMEDY}", now_s)
+            self._fail(f"{error}. {NO_ROOM_REMEDY}", now_s, is_full=True)
 
     def _choose(self) -> bool:
         """Choose whom to ask. A state must come from one giver; bodies need not. Returns False if nobody is there."""
@@ -243,7 +255,7 @@ class Taking:
             else:
                 self._take_state(piece.head, piece)
         except CopyError as error:
-            self._fail(f"{error}. {NO_ROOM_REMEDY}", now_s)
+            self._fail(f"{error}. {NO_ROOM_REMEDY}", now_s, is_full=True)
         except ValueError as error:
             self._give_up(str(error), now_s)
         if self._is_whole:
@@ -321,7 +333,7 @@ class Taking:
                 self.next_s = now_s + self._tuning.poll_s
                 return False
         except CopyError as error:
-            self._fail(f"{error}. {NO_ROOM_REMEDY}", now_s)
+            self._fail(f"{error}. {NO_ROOM_REMEDY}", now_s, is_full=True)
             return False
         except ValueError as error:
             self._doubt(str(error), term, now_s)
@@ -348,9 +360,9 @@ class Taking:
         if self._failed >= self._connected & set(self._givers):
             self._fail(cause, now_s)
 
-    def _fail(self, cause: str, now_s: float) -> None:
+    def _fail(self, cause: str, now_s: float, *, is_full: bool = False) -> None:
         """Begin a pause."""
-        self._patience.failed(cause, now_s)
+        self._patience.failed(cause, now_s, is_full=is_full)
         self._failed.clear()
         self._asked, self._giver, self.next_s = None, "", self._patience.until_s
         self._drop_state()

@@ -2,6 +2,7 @@
 
 A damaged replica serves nothing while there are others. It hands over if it leads, campaigns later than all others, and
 asks until they can spare it (`cluster.replica.repair`). Nobody hands over to it. A sound replica answers its question.
+A replica that has no free space for a snapshot beside its old store asks the same question.
 """
 
 from __future__ import annotations
@@ -15,6 +16,8 @@ from trimaran.cluster.replica.repair import RELUCTANCE_S, Repair
 
 TURN_ROUNDS = 20
 """Rounds of asking for which a damaged replica lets each one go first whose name is before its own."""
+
+NO_SPACE = "it has no free space for a snapshot beside its outdated messages, and waits to delete those"
 
 
 class Health:
@@ -34,6 +37,8 @@ class Health:
         self.known: dict[str, str] = {}
         """The damage of each damaged replica, by name."""
         self._repair: Repair | None = None
+        self.space_request: Repair | None = None
+        """Asks whether this replica may delete its store to make space. From then on it spares no other replica."""
         if cause is not None:
             self._begin_repair(cause)
 
@@ -72,7 +77,8 @@ class Health:
     @property
     def next_s(self) -> float:
         """Monotonic time in seconds at which the others are asked again."""
-        return self._repair.next_s if self._repair is not None else inf
+        request = self._repair or self.space_request
+        return request.next_s if request is not None else inf
 
     def damaged(self, cause: str) -> None:
         """Stop serving and begin a repair, unless one is in progress."""
@@ -83,9 +89,10 @@ class Health:
         """Ask to be spared, and hand over, if the store is damaged. `damage`: what the scrub has found, or None."""
         if damage is not None:
             self.damaged(damage)
-        if self._repair is None:
-            return
-        self._repair.step(now_s)
+        if self.space_request is None and self._engine.needs_old_space:
+            self.space_request = self._request(NO_SPACE)
+        if (request := self._repair or self.space_request) is not None:
+            request.step(now_s)
         if self.is_unfit:
             self._engine.transfer(cause="damage")
 
@@ -93,24 +100,27 @@ class Health:
         """Answer a damaged replica that asks whether it can be spared."""
         self._hear_of(node, message.cause)
         engine = self._engine
-        is_sound = self._repair is None and engine.is_trusted and engine.leader is not None
+        is_sound = (self._repair or self.space_request) is None and engine.is_trusted and engine.leader is not None
         # Before an entry of the present term is here, the end of this journal may be one that nobody committed.
         if is_sound and engine.has_applied_own_term and engine.durable_index >= message.index:
             self._post(node, Spared(engine.current_term, message.round, engine.memberships.known[0]))
 
     def spared(self, node: str, message: Spared) -> None:
         """Count an answer: another replica can spare this one."""
-        if self._repair is not None:
-            self._repair.heard(node, message)
+        if (request := self._repair or self.space_request) is not None:
+            request.heard(node, message)
 
     def silent(self, node: str) -> None:
         """Forget the damage of `node`, which has gone: it comes back repaired, or says again that it is damaged."""
         self._hear_of(node, None)
 
     def _begin_repair(self, cause: str) -> None:
-        engine = self._engine
         self._hear_of(self._name, cause)
-        self._repair = Repair(
+        self._repair = self._request(cause)
+
+    def _request(self, cause: str) -> Repair:
+        engine = self._engine
+        return Repair(
             self._name,
             cause,
             voters=lambda: engine.membership.voters,

@@ -7,6 +7,8 @@ Each kind of damage has its cure, and what that does not cure goes by the rules 
     a state that does not open   is set aside once the replica is spared, which is lost then; the log stays
     whatever is left             the whole store is set aside once the replica is spared
 
+A sound store that leaves no free space for a snapshot is deleted once the replica is spared.
+
 The note that a store is damaged is written before anything is done about it. It is removed when the cure is durable, or
 when the store that was opened in the place of the old one knows that it is lost.
 On a full disk cures are tried without the note, but nothing is set aside.
@@ -41,7 +43,7 @@ from trimaran.cluster.replica.repair import (
 )
 from trimaran.cluster.replica.replica import Replica
 from trimaran.cluster.replica.scrub import Tally
-from trimaran.storage.base.disk import ASIDE, set_aside
+from trimaran.storage.base.disk import ASIDE, drop_aside, set_aside
 from trimaran.storage.base.protocols import DamageError, StorageFailure
 from trimaran.storage.block import BadChecksumError
 from trimaran.storage.database.disk_store import DiskStore
@@ -233,11 +235,13 @@ class Lifecycle:
                 self._look_after(self.replica)
             if self._inbox:
                 self._read_inbox()
-            if self._note is None or not self._treat(self._note):
+            if not (self._make_space() if self._note is None else self._treat(self._note)):
                 return Change.NONE
         except ReinstalledError:
+            # The others count a replica that has asked to be spared as damaged until it reconnects.
+            has_asked = isinstance(self.replica, Replica) and self.replica.space_request is not None
             self.replica = self._open()
-            return Change.INSTALLED
+            return Change.FORGOTTEN if has_asked else Change.INSTALLED
         except BadChecksumError as error:
             self._doubt(error)
         except DamageError as error:
@@ -286,6 +290,25 @@ class Lifecycle:
                 cause=error.strerror,
                 remedy="make room; should the store be damaged now, this node asks those it knew before",
             )
+
+    def _make_space(self) -> bool:
+        """Delete the store if a snapshot needs its space and the others can spare it.
+
+        Returns whether the replica was replaced. It also is when the space is no longer needed, to end its request.
+        """
+        replica = self.replica
+        if not isinstance(replica, Replica) or replica.space_request is None:
+            return False
+        if replica.engine.needs_old_space:
+            if not replica.space_request.is_spared:
+                return False
+            _log.warning("deleting the outdated store to make space for a snapshot: the other nodes have all its data")
+            self._close()
+            set_aside(self._directory)
+            drop_aside(self._directory)
+            self._note = Note(replica.space_request.cause)  # so that the empty store is marked as lost
+        self.replica = self._open()
+        return True
 
     # --- damage -------------------------------------------------------------------------------------------------------
 

@@ -28,6 +28,11 @@ Why the whole store goes, if one entry cannot be had. A journal with a hole in i
 replica has acknowledged what is in the hole, and others may have committed it by its word. A replica that has lost any
 of its memory must count as one that has lost all of it, which `cluster.raft.trust` proves to be safe.
 
+A follower that needs a snapshot, and has no free space for it beside its old store, asks in the same way. The argument
+above needs only that a replica spares no other once it has begun to ask, and that holds for this one too. Its store is
+deleted as soon as it is set aside. It writes no note, for which there may be no space: after a crash it has either its
+old store or an empty one, and `cluster.raft.trust` covers both.
+
 If a store cannot even be opened, or fails an ailing replica again, no replica can be built on it. A `Patient` stands in
 for it, which says nothing but its question. An error of the disk itself is not repaired here: the process ends.
 

@@ -34,7 +34,7 @@ from trimaran.cluster.replica.health import Health
 from trimaran.cluster.replica.levels import Levels
 from trimaran.cluster.replica.migration import MigrationAgreement
 from trimaran.cluster.replica.readiness import not_ready_reason
-from trimaran.cluster.replica.repair import REPLICA_DAMAGED
+from trimaran.cluster.replica.repair import REPLICA_DAMAGED, Repair
 from trimaran.cluster.replica.scrub import Scrub, ScrubSettings, Tally
 from trimaran.cluster.replica.staleness import Staleness
 from trimaran.storage import machine
@@ -467,6 +467,11 @@ class Replica:
     def is_spared(self) -> bool:
         """Whether the others can spare this ailing replica, so that its store may be set aside now."""
         return self._health.is_spared
+
+    @property
+    def space_request(self) -> Repair | None:
+        """The request to delete the store to make space for a snapshot, once this replica has made one."""
+        return self._health.space_request
 
     @property
     def may_pause(self) -> bool:
