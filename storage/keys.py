@@ -49,6 +49,7 @@ TIMER_NAME = b"N"
 TIMER_KEYS = b"L"
 TIMER_GROUPS = b"M"
 TIMER_RANKS = b"O"
+TIMER_TOPIC_DEDUP = b"P"
 TIMER_RETENTION = b"R"
 TIMER_SESSION = b"S"
 TIMER_TOPIC = b"B"
@@ -71,6 +72,7 @@ NUMBERED_TIMERS = frozenset(
         TIMER_RANKS,
         TIMER_RATE,
         TIMER_TOPIC,
+        TIMER_TOPIC_DEDUP,
     )
 )
 """Kinds of timers whose subject begins with the number of a queue or topic, and which have a lane for each number."""
@@ -353,6 +355,26 @@ def routes_prefix(number: int) -> bytes:
 def routes_key(number: int, first_id: int) -> bytes:
     """Key of where the messages of a publish, from `first_id` on, were routed to."""
     return b"l" + _NUMBER_CHUNK.pack(number, first_id)
+
+
+def topic_dedup_key(number: int, digest: bytes) -> bytes:
+    """Key of a dedup id that a topic remembers (a digest of 16 bytes)."""
+    return b"P" + _U32.pack(number) + digest
+
+
+def topic_dedup_age_prefix(number: int) -> bytes:
+    """Prefix of the keys of a topic's dedup ids in order of age."""
+    return b"R" + _U32.pack(number)
+
+
+def topic_dedup_age_key(number: int, at_ms: int, digest: bytes) -> bytes:
+    """Key of a topic's dedup id in order of age."""
+    return b"R" + _NUMBER_CHUNK.pack(number, at_ms) + digest
+
+
+def read_topic_dedup_age(key: bytes) -> tuple[int, bytes]:
+    """Read the time of the publish and the digest from such a key."""
+    return int(_U64.unpack_from(key, 5)[0]), key[13:]
 
 
 def entry_key(index: int, number: int, chunk_id: int) -> bytes:

@@ -10,6 +10,7 @@ the same state and the same outcomes, byte for byte. `CONTRIBUTING.md` explains 
         the access-key roles `monitor` and `viewer`;
         timers take turns by queue
         retention restarts at a due time, and a time to live is never forgotten (`storage.work.lifetimes`)
+        fifo topics deduplicate for themselves (`storage.rules.topic_dedup`)
 """
 
 from __future__ import annotations

@@ -23,7 +23,7 @@ from trimaran.api.openapi.route import CONSISTENCY, KEY, TRACEPARENT, Route, in_
 from trimaran.storage.block import encode_block
 from trimaran.storage.filters.patterns import PatternError, words_of_key
 from trimaran.storage.limits import OPERATION_BYTES_MAX
-from trimaran.storage.operations.publish import Publish, Published
+from trimaran.storage.operations.publish import Publish, Published, originals_of
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.topics import GetRoutes, MessageRoutes, PreviewPublish, Sample, Verdicts
 from trimaran.storage.records import Routed
@@ -83,6 +83,7 @@ class RoutedOut(msgspec.Struct):
     message_id: Annotated[Id, said("Its id in the topic.")]
     timestamp: Time
     queues: list[PlacedOut]
+    duplicate: Duplicate | UnsetType = UNSET
 
 
 class PublishedOut(msgspec.Struct):
@@ -138,6 +139,8 @@ async def publish_messages(request: web.Request) -> web.Response:
         RoutedOut(outcome.message_id + position, at, _placed(outcome.routed, position))
         for position in range(outcome.count)
     ]
+    for position, original in originals_of(outcome).items():
+        messages[position] = RoutedOut(original.message_id, timestamp(original.at_ms), messages[position].queues, True)
     return answer(request, PublishedOut(messages), 201)
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from typing import Annotated, Any
+from typing import Annotated, Any, Literal
 
 import msgspec
 from aiohttp import web
@@ -22,6 +22,8 @@ from trimaran.storage.filters.patterns import PatternError, words_of_pattern
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.topics import (
+    GROUP_SCOPE,
+    SCOPE_LABEL,
     DeleteSubscription,
     DeleteTopic,
     GetTopic,
@@ -37,12 +39,14 @@ from trimaran.storage.operations.topics import (
 )
 
 _Spare = Annotated[QueueName | None, said("Gets what the queue does not take.")]
+_DedupScope = Annotated[Literal["topic", "group"], said("Where a fifo topic compares dedup ids; at first, the topic.")]
 
 
 class TopicIn(Wish):
     """A topic to create."""
 
     fifo: bool = False
+    dedup_scope: _DedupScope | UnsetType = UNSET
 
 
 class SubscriptionIn(Wish):
@@ -139,7 +143,12 @@ def _subscription(subscription: SubscriptionInfo) -> SubscriptionOut:
 async def put_topic(request: web.Request) -> web.Response:
     """Create a topic."""
     topic, wish = queue_name(request, "topic"), await read(request, TopicIn)
-    outcome = (await submit(request, PutTopic(topic, wish.fifo))).outcome
+    labels = {}
+    if wish.dedup_scope is not UNSET:
+        if not wish.fifo:
+            raise invalid("$.dedup_scope", "only a fifo topic deduplicates", "Set fifo as well, or leave it out.")
+        labels[SCOPE_LABEL] = GROUP_SCOPE if wish.dedup_scope == "group" else ""
+    outcome = (await submit(request, PutTopic(topic, wish.fifo, labels))).outcome
     assert isinstance(outcome, TopicPut)
     return answer(request, TopicPutOut(topic, wish.fifo, outcome.changed), 201 if outcome.created else 200)
 

@@ -61,7 +61,7 @@ def cost_of(operation: Operation, takes_singly: Callable[[str], bool], spread: C
             alone = [run.count if run.options.key or run.options.dedup_id else 1 for run in operation.runs]
             return max(1, sum(alone))
         case Publish():
-            return max(1, len(operation.runs)) * sum(len(target.wanted) for target in operation.targets or ())
+            return max(1, len(operation.runs)) * max(1, sum(len(target.wanted) for target in operation.targets or ()))
         case Ack() | Extend():
             records = [1 if claim.count == 1 else spread(operation.queue, claim) for claim in operation.claims]
             spans = len(spans_of(operation.claims)) if len(records) > 1 else 0

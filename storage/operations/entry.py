@@ -35,7 +35,7 @@ from trimaran.storage.operations.levels import CurrentLevel, RaiseLevel
 from trimaran.storage.operations.messages import MessageOperation, MessageOutcome, MessageQuery
 from trimaran.storage.operations.migration import AdoptMigration, FindIdempotencyKey, IdempotencyKeyFound
 from trimaran.storage.operations.parties import PartyOperation, PartyOutcome, PartyQuery
-from trimaran.storage.operations.publish import Publish, Published
+from trimaran.storage.operations.publish import Publish, Published, PublishedWithRepeats
 from trimaran.storage.operations.queues import QueueOperation, QueueOutcome, QueueQuery
 from trimaran.storage.operations.quotas import QuotaOperation, QuotaOutcome, QuotaQuery
 from trimaran.storage.operations.receive import Receive, Received
@@ -137,6 +137,7 @@ Outcome = (
     | Received
     | Settled
     | Published
+    | PublishedWithRepeats
     | MessageOutcome
     | Committed
     | QueueOutcome

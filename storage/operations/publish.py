@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import msgspec
 
+from trimaran.storage.limits import DEDUP_BYTES_MAX, fits
 from trimaran.storage.operations.command import Command
 from trimaran.storage.options import Run
-from trimaran.storage.records import Routed
+from trimaran.storage.records import Original, Routed
 
 
 class Target(msgspec.Struct, array_like=True, frozen=True):
@@ -38,11 +39,14 @@ class Publish(Command, frozen=True, tag=19):
     agree on how to read JSON."""
     version: int = -1
     """The topic's, when the leader looked."""
+    external_ids: list[str] = []
+    """The id that the gateway gave each message, such as the `MessageId` of SNS; none: they have none. A fifo topic
+    returns it for repeats. Needs level 8."""
 
     @property
     def is_valid(self) -> bool:
         """See `Command`."""
-        return not self.runs or all(run.is_valid for run in self.runs)
+        return all(run.is_valid for run in self.runs) and all(fits(each, DEDUP_BYTES_MAX) for each in self.external_ids)
 
 
 class Published(msgspec.Struct, array_like=True, frozen=True, tag=11):
@@ -55,3 +59,23 @@ class Published(msgspec.Struct, array_like=True, frozen=True, tag=11):
     """When they were published, by cluster time."""
     routed: list[Routed]
     """Where they went, in order of subscription. One that is nowhere among it went nowhere."""
+
+
+class Repeat(msgspec.Struct, array_like=True, frozen=True):
+    """The message at `position` of a publish has the dedup id of an earlier one."""
+
+    position: int
+    original: Original
+
+
+class PublishedWithRepeats(Published, frozen=True, tag=100):
+    """The same, where a fifo topic has recognised repeats. Their own ids stay unused, and `routed` lists the copies of
+    their originals as duplicates. From level 8 on."""
+
+    repeats: list[Repeat]
+
+
+def originals_of(outcome: Published) -> dict[int, Original]:
+    """The originals of the repeats in a publish, by position."""
+    repeats = outcome.repeats if isinstance(outcome, PublishedWithRepeats) else []
+    return {repeat.position: repeat.original for repeat in repeats}

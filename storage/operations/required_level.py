@@ -12,6 +12,7 @@ from trimaran.storage.operations.access_keys import CreateAccessKey
 from trimaran.storage.operations.entry import Keyed, Operation
 from trimaran.storage.operations.levels import RaiseLevel
 from trimaran.storage.operations.migration import AdoptMigration, FindIdempotencyKey
+from trimaran.storage.operations.publish import Publish
 from trimaran.storage.operations.queues import PutQueue
 from trimaran.storage.operations.transactions import Transaction
 from trimaran.storage.roles import READ_ONLY_ROLES
@@ -34,6 +35,8 @@ def level_of(operation: Operation) -> int:
         case AdoptMigration() | FindIdempotencyKey():
             return 8
         case PutQueue() if len(operation.settings.sqs) > TAGS_MAX:
+            return 8
+        case Publish() if operation.external_ids:
             return 8
         case _:
             return LEVEL_MIN

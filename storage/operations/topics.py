@@ -11,6 +11,9 @@ from trimaran.storage.operations.command import Command
 from trimaran.storage.records import Routed
 from trimaran.storage.settings import QUEUE_NAME, TOPIC_NAME
 
+SCOPE_LABEL, GROUP_SCOPE = "FifoThroughputScope", "MessageGroup"
+"""The label, and its text, with which a fifo topic compares dedup ids within each group. They are the names of SNS."""
+
 # --- operations -------------------------------------------------------------------------------------------------------
 
 

@@ -26,6 +26,8 @@ order and types are not: a store of an older release is read with them.
     t NAME               Topic      a topic: its number, counts, the next id of a message published to it
     b NUMBER NAME        Subscription   which of a topic's messages go to which queue
     l NUMBER ID          Routes     where the messages of one publish, from ID on, were routed to
+    P NUMBER DEDUP       Original   a dedup id of a fifo topic → the message that had it
+    R NUMBER TIME DEDUP  -          the same in order of age
     p KIND ID            Party      a registered producer (KIND p) or consumer (KIND c)
     w NUMBER DIGEST      u32        the digest of a filter that consumers of a queue have asked with → its filter index
     x NUMBER FILTER      ConsumerFilter  that filter
@@ -79,6 +81,7 @@ Timers by kind:
     M NUMBER GROUP   look at every group from GROUP on: the queue's settings have changed
     O NUMBER         move chunks to other ranks: the settings that these follow have changed
     N NAME           the name of a deleted queue is free
+    P NUMBER         forget a topic's dedup ids that are out of their window
     R NAME           drop what was kept longer than the queue's retention
     S SESSION        forget a gateway that has been silent
     T NAME           forget where a topic's messages were routed to long ago
@@ -170,11 +173,13 @@ from trimaran.storage.records.tasks import (
     decode_schedule,
 )
 from trimaran.storage.records.topics import (
+    Original,
     Placed,
     Routed,
     Routes,
     Subscription,
     Topic,
+    decode_original,
     decode_routes,
     decode_subscription,
     decode_topic,
@@ -203,6 +208,7 @@ __all__ = [
     "Migration",
     "Moved",
     "Note",
+    "Original",
     "PartlyIndexed",
     "Party",
     "Placed",
@@ -231,6 +237,7 @@ __all__ = [
     "decode_lifetime",
     "decode_migration",
     "decode_note",
+    "decode_original",
     "decode_outcomes",
     "decode_party",
     "decode_queue",

@@ -26,7 +26,7 @@ class Topic(msgspec.Struct, array_like=True):
     routes_due_ms: int = 0
     """When the oldest of them is forgotten, for which a timer is set; 0: there are none."""
     labels: dict[str, str] = {}
-    """For clients: the rules do not look at them."""
+    """For clients. The rules look only at `storage.operations.topics.SCOPE_LABEL`."""
     owner: str = ""
     """The access key that created it."""
 
@@ -76,6 +76,16 @@ class Routes(msgspec.Struct, array_like=True, frozen=True):
     routed: list[Routed]
 
 
+class Original(msgspec.Struct, array_like=True, frozen=True):
+    """The message that was published to a fifo topic with a dedup id. From level 8 on."""
+
+    message_id: int
+    at_ms: int
+    external_id: str = ""
+    """See `storage.operations.publish.Publish.external_ids`."""
+
+
+decode_original = msgspec.msgpack.Decoder(Original).decode
 decode_topic = msgspec.msgpack.Decoder(Topic).decode
 decode_subscription = msgspec.msgpack.Decoder(Subscription).decode
 decode_routes = msgspec.msgpack.Decoder(Routes).decode

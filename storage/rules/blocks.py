@@ -49,7 +49,7 @@ class Source(NamedTuple):
     message_id: int
     """The id there of the first message of the block."""
     dedup_window_ms: int = 0
-    """How long dedup ids are known in a queue that has no window of its own."""
+    """How long dedup ids are known in a queue that has no window of its own. Only at level 7."""
 
 
 class Part(msgspec.Struct, frozen=True):

@@ -5,7 +5,7 @@ subscriptions want it. Either all queues get theirs, or, when one refuses, none 
 missing, or is fifo when the topic is not, takes nothing. What a subscription's queue refuses or misses goes to its
 dead-letter queue, if it has one. Which messages a subscription wants was found out by the leader
 (`storage.filters.subscriptions`). Should one of them have been changed since, the publish is refused, and the leader
-looks again.
+looks again. A fifo topic holds back repeats (`storage.rules.topic_dedup`).
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from trimaran.storage.limits import (
     TOPIC_DEDUP_MS,
 )
 from trimaran.storage.operations.entry import Outcome
-from trimaran.storage.operations.publish import Publish, Published, Target
+from trimaran.storage.operations.publish import Publish, Published, PublishedWithRepeats, Target
 from trimaran.storage.operations.refusals import (
     COPIES_LIMIT,
     GROUP_REQUIRED,
@@ -39,6 +39,7 @@ from trimaran.storage.operations.refusals import (
 )
 from trimaran.storage.options import Options
 from trimaran.storage.records import Placed, Queue, Routed, Routes, Subscription, Topic
+from trimaran.storage.rules import topic_dedup
 from trimaran.storage.rules.blocks import PLAIN, Block, Bodies, Lot, Source, lots_of, read_block
 from trimaran.storage.rules.send import place
 from trimaran.storage.rules.topics import find_subscription, suits
@@ -73,10 +74,12 @@ def publish(work: UnitOfWork, operation: Publish, bodies: Bodies) -> Outcome:
     if targets is None:
         return Refused(TARGETS_CHANGED)
     forms = _Forms(block, count if operation.enveloped else 0, {})
+    repeats, new = topic_dedup.find_repeats(work, topic, operation, lots)
+    repeated = sum(1 << repeat.position for repeat in repeats)
 
     def deliver() -> list[Routed] | Refused:
         routed: list[Routed] = []
-        deliveries = _deliveries(work, topic, targets, forms)
+        deliveries = _deliveries(work, topic, targets, forms, repeated)
         if sum(delivery.wanted.bit_count() for delivery in deliveries) > PUBLISH_COPIES_MAX:
             return Refused(COPIES_LIMIT, PUBLISH_COPIES_MAX)
         if sum(len(list(_runs(lots, delivery.wanted))) for delivery in deliveries) > PUBLISH_RUNS_MAX:
@@ -95,6 +98,10 @@ def publish(work: UnitOfWork, operation: Publish, bodies: Bodies) -> Outcome:
     if isinstance(routed, Refused):
         return routed
     outcome = Published(topic.next_id, count, work.now_ms, routed)
+    if repeats:
+        earlier = topic_dedup.routes_of_originals(work, topic, repeats, Routes(count, work.now_ms, routed))
+        outcome = PublishedWithRepeats(topic.next_id, count, work.now_ms, routed + earlier, repeats)
+    topic_dedup.remember(work, topic, new)
     _remember(work, topic, outcome)
     topic.next_id += count
     work.put_topic(topic)
@@ -128,6 +135,7 @@ def _goes_together(operation: Publish) -> bool:
     return (
         sum(run.count for run in operation.runs) in (0, count)
         and len(operation.routing_keys) in (0, count)
+        and len(operation.external_ids) in (0, count)
         and all(_is_within(target, count) for target in operation.targets or [])
     )
 
@@ -164,12 +172,13 @@ class _Forms(NamedTuple):
         return self.known[limit, shift]
 
 
-def _deliveries(work: UnitOfWork, topic: Topic, targets: list[Target], forms: _Forms) -> list[_Delivery]:
-    """List what goes where. A queue that several subscriptions lead to gets each message once, by the first."""
+def _deliveries(work: UnitOfWork, topic: Topic, targets: list[Target], forms: _Forms, repeated: int) -> list[_Delivery]:
+    """List what goes where, without the `repeated` messages (a bit for each). A queue that several subscriptions lead
+    to gets each message once, by the first."""
     deliveries: list[_Delivery] = []
     taken: dict[str, int] = {}
     for target in targets:
-        wanted = sum(((1 << count) - 1) << first for first, count in target.wanted)
+        wanted = sum(((1 << count) - 1) << first for first, count in target.wanted) & ~repeated
         queue, instead = (_taker(work, topic, name) for name in (target.queue, target.dead_letter_queue))
         refused = wanted
         if queue is not None:
@@ -222,7 +231,7 @@ def _place(
     assert queue is not None, "it was there a moment ago"
     runs = _runs(lots, delivery.wanted)
     mine = [Lot(run.first + shift, run.count, _options(topic, queue, run.options)) for run in runs]
-    window_ms = TOPIC_DEDUP_MS if topic.fifo and not queue.settings.fifo else 0
+    window_ms = TOPIC_DEDUP_MS if work.level < 8 and topic.fifo and not queue.settings.fifo else 0
     placing = place(work, queue, mine, forms.block, Source(topic.name, topic.next_id - shift, window_ms))
     if isinstance(placing, Refused):
         position = placing.position - shift if placing.position else 0

@@ -14,7 +14,7 @@ from trimaran.storage import keys, records
 from trimaran.storage.keys import PRESENT
 from trimaran.storage.limits import SCHEDULES_MAX
 from trimaran.storage.operations.entry import Outcome
-from trimaran.storage.operations.publish import Publish, Published
+from trimaran.storage.operations.publish import Publish, Published, originals_of
 from trimaran.storage.operations.refusals import SCHEDULE_LIMIT, SCHEDULE_NOT_FOUND, Done, Refused
 from trimaran.storage.operations.schedules import (
     DeleteSchedule,
@@ -152,7 +152,8 @@ def _sent(work: UnitOfWork, schedule: Schedule, operation: Occur, bodies: Bodies
         if isinstance(published, Refused):
             return published
         assert isinstance(published, Published)
-        return published.message_id, 0
+        original = originals_of(published).get(0)
+        return published.message_id if original is None else original.message_id, 0
     sent = send(work, Send(plan.queue, 1, [Run(1, options_at(schedule, operation.occurrence_ms))]), bodies)
     if isinstance(sent, Refused):
         return sent

@@ -15,6 +15,7 @@ from trimaran.storage.rules.filter_indexes import filter_index_due
 from trimaran.storage.rules.publish import routes_due
 from trimaran.storage.rules.queues import free_name
 from trimaran.storage.rules.retries import keys_due
+from trimaran.storage.rules.topic_dedup import topic_dedups_due
 from trimaran.storage.work import groups, history, lanes, lifetimes
 from trimaran.storage.work.chunks import OpenChunk
 from trimaran.storage.work.ranks import ranks_due
@@ -77,6 +78,8 @@ def _step(work: UnitOfWork, timer: bytes, due_ms: int, kind: bytes, subject: byt
             free_name(work, subject.decode())
         case keys.TIMER_DEDUP:
             return dedups_due(work, keys.read_u32(subject), steps_max)
+        case keys.TIMER_TOPIC_DEDUP:
+            return topic_dedups_due(work, keys.read_u32(subject), steps_max)
         case keys.TIMER_OUTCOMES:
             return outcomes_due(work, keys.read_u64(subject), steps_max)
         case keys.TIMER_ROUTES:

@@ -204,3 +204,19 @@ async def test_what_is_wrong_is_named_and_nothing_happens(
     assert told["remedy"]
     assert list(node.client.store.scan(b"b")) == before
     assert await bodies(node, "all") == []
+
+
+@pytest.mark.parametrize(("scope", "ids"), [("topic", [1, 1, 1]), ("group", [1, 1, 3])])
+async def test_fifo_topic_answers_a_repeat_with_its_original(node: Gateway, scope: str, ids: list[int]) -> None:
+    await ask(node, "PUT", "/v1/queues/audit", {})
+    await ask(node, "PUT", "/v1/topics/t", {"fifo": True, "dedup_scope": scope})
+    await ask(node, "PUT", "/v1/topics/t/subscriptions/s", {"queue": "audit"})
+    answers = [
+        await ask(node, "POST", "/v1/topics/t/messages", {"body": group, "group": group, "dedup_id": "x"})
+        for group in "ggh"
+    ]
+    first, repeat, _ = published = [answer["messages"][0] for answer in answers]
+    assert [each["message_id"] for each in published] == ids
+    assert repeat == first | {"duplicate": True, "queues": [first["queues"][0] | {"duplicate": True}]}
+    assert await bodies(node, "audit") == (["g"] if scope == "topic" else ["g", "h"])
+    assert (await ask(node, "PUT", "/v1/topics/other", {"dedup_scope": scope})).status == 400

@@ -465,7 +465,7 @@ async def test_a_fifo_topic_keeps_order_and_knows_repetitions(aws: Aws) -> None:
     assert await refused(aws.sns, "Publish", **asked) == (400, "InvalidParameter", missing)
     first = await aws.sns("Publish", **asked, MessageDeduplicationId="x")
     second = await aws.sns("Publish", **asked, MessageDeduplicationId="x")
-    assert int(second["SequenceNumber"]) > int(first["SequenceNumber"])
+    assert (second["MessageId"], second["SequenceNumber"]) == (first["MessageId"], first["SequenceNumber"])
     assert len(first["SequenceNumber"]) == 20
     entries = [
         {"Id": "a", "Message": "2", "MessageGroupId": "g", "MessageDeduplicationId": "y"},
@@ -488,6 +488,20 @@ async def test_a_fifo_topic_keeps_order_and_knows_repetitions(aws: Aws) -> None:
         ("3", "g"),
     ]
     assert got[0]["Attributes"]["MessageDeduplicationId"] == "x"
+
+
+async def test_fifo_topics_deduplicate_independently_of_each_other_and_by_group(aws: Aws) -> None:
+    await aws.sqs("CreateQueue", QueueName="audit")
+    for topic, scope in (("a.fifo", "Topic"), ("b.fifo", "MessageGroup")):
+        await aws.sns("CreateTopic", Name=topic, Attributes={"FifoTopic": "true", "FifoThroughputScope": scope})
+        await aws.subscribe("audit", topic)
+    ids = [
+        (await aws.sns("Publish", **asked, Message="m", MessageDeduplicationId="order-7"))["MessageId"]
+        for topic in ("a.fifo", "b.fifo")
+        for asked in ({"TopicArn": ARN + topic, "MessageGroupId": group} for group in ("eu", "us", "eu"))
+    ]
+    assert ids == [ids[0]] * 3 + [ids[3], ids[4], ids[3]]
+    assert [json.loads(each["Body"])["MessageId"] for each in await aws.receive("audit")] == [ids[0], ids[3], ids[4]]
 
 
 async def test_the_document_of_a_fifo_topic_has_its_sequence_number(aws: Aws) -> None:

@@ -78,7 +78,7 @@ class Writer:
 def scripts() -> list[Script]:
     cases = (_queue_pauses, _limits, _older_timers, _timers_in_steps, _purged_timers, _redrives, _scheduled_publishes)
     cases += (_raises, _migrated_state)
-    cases += (_lifetimes,)
+    cases += (_lifetimes, _topic_repeats)
     return [case().script for case in cases]
 
 
@@ -254,6 +254,23 @@ def _lifetimes() -> Writer:
     log.queue("q", retention_ms=2 * MINUTE_MS, dead_letter_queue="missing", on_expiry="dead_letter")
     for pause_ms in (MINUTE_MS, 2 * MINUTE_MS, DAY_MS, 2 * MINUTE_MS):
         log.after(pause_ms)
+    return log
+
+
+def _topic_repeats() -> Writer:
+    log = Writer("repeats in a fifo topic")
+    log.queue("q")
+    log.do(topics.PutTopic("t", True), topics.PutSubscription("t", "s", "q"), RaiseLevel(8))
+    version = records.decode_topic(log.stored(keys.topic_key("t"))).version
+    runs = [Run(2, Options(group="g", dedup_id="x")), Run(1, Options(group="h", dedup_id="x"))]
+    publish = Publish("t", 3, [], runs, False, [Target("s", version, [(0, 3)], "q")], version, list("abc"))
+    log.do(publish, publish)
+    log.now_ms += MINUTE_MS
+    log.do(topics.PutTopic("t", True, {topics.SCOPE_LABEL: topics.GROUP_SCOPE}), publish)
+    log.after(4 * MINUTE_MS)
+    log.now_ms += MINUTE_MS
+    log.do(publish)
+    log.after(5 * MINUTE_MS, steps_max=1, times=4)
     return log
 
 

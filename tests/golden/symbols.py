@@ -74,6 +74,7 @@ STORED = {
     "record: membership": membership.Membership,
     "record: migration": records.Migration,
     "record: note": records.Note,
+    "record: original": records.Original,
     "record: party": records.Party,
     "record: queue": records.Queue,
     "record: quota": records.Quota,

@@ -691,6 +691,7 @@ def check_records(store: Store) -> None:
         assert bool(queue.histories) <= bool(queue.history_due_ms)
     check_filter_indexes(store, queues)
     check_lifetimes(store, queues)
+    check_topic_dedups(store)
     dues = set()
     for key, value in store.scan(b"z"):
         number, task = keys.read_chunk_subject(key[1:])
@@ -740,6 +741,17 @@ def check_lifetimes(store: Store, queues: Mapping[int, records.Queue]) -> None:
     timers = timers_of_kind(store, keys.TIMER_LIFETIME)
     assert timers <= checks
     assert not any(keys.read_u32(subject[:4]) in queues for _, subject in checks - timers)
+
+
+def check_topic_dedups(store: Store) -> None:
+    """Each dedup id of a topic is listed by its age, and a topic has one timer while it has any."""
+    ages = {
+        keys.topic_dedup_age_key(keys.read_u32(key[1:5]), records.decode_original(value).at_ms, key[5:])
+        for key, value in store.scan(b"P")
+    }
+    assert ages == {key for key, _ in store.scan(b"R")}
+    timers = sorted(subject for _, subject in timers_of_kind(store, keys.TIMER_TOPIC_DEDUP))
+    assert timers == sorted({key[1:5] for key in ages})
 
 
 def check_filter_indexes(store: Store, queues: Mapping[int, records.Queue]) -> None:

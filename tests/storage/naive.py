@@ -160,7 +160,7 @@ class Queue:
     """Which queue it is, whatever its name."""
     purged_ms: int = 0
     lent_window_ms: int = 0
-    """How long the fifo topic that sends just now wants dedup ids to be known."""
+    """How long the fifo topic that sends just now wants dedup ids to be known; only at level 7."""
 
     @property
     def dedup_window_ms(self) -> int:

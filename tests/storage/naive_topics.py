@@ -11,12 +11,12 @@ import msgspec
 from trimaran.storage.limits import TOPIC_DEDUP_MS
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.entry import Outcome
-from trimaran.storage.operations.publish import Publish, Published
+from trimaran.storage.operations.publish import Publish, Published, PublishedWithRepeats, Repeat
 from trimaran.storage.operations.refusals import Done, Refused
 from trimaran.storage.operations.send import Send, Sent, SentRun
 from trimaran.storage.operations.topics import DeleteSubscription, DeleteTopic, PutSubscription, PutTopic, TopicPut
 from trimaran.storage.options import Options, Run
-from trimaran.storage.records import Placed, Routed
+from trimaran.storage.records import Original, Placed, Routed
 
 if TYPE_CHECKING:
     from tests.storage.naive import Body, Naive, Queue
@@ -33,6 +33,8 @@ class Topic:
     """As the rules tell them."""
     routes: list[tuple[int, int, list[Routed]]] = field(default_factory=list)
     """(id, when, where to) of each message."""
+    originals: dict[tuple[str, str], Original] = field(default_factory=dict)
+    """(group or nothing, dedup id) → the last message that was published with it."""
 
 
 @dataclass
@@ -103,6 +105,7 @@ class Topics:
         for position, wish in enumerate(wishes):
             if topic.fifo and not wish.group:
                 return Refused(refusals.GROUP_REQUIRED, 0, position)
+        originals, repeats = self.repeats(topic, operation, wishes)
         before, seen, routed = copy.deepcopy(self.model.queues), dict(self.model.parties.known), []
         served: set[tuple[str, int]] = set()
         for name, subscription in sorted(topic.subscriptions.items()):
@@ -111,7 +114,8 @@ class Topics:
             wanted = [
                 position
                 for position in range(count)
-                if fits(subscription.pattern.split("."), keys[position].split(".") if keys[position] else [])
+                if position not in repeats
+                and fits(subscription.pattern.split("."), keys[position].split(".") if keys[position] else [])
                 and (not subscription.filter or b"\xa1x" in bodies[position][1])
                 and (queue is None or (subscription.queue, position) not in served)
             ]
@@ -132,6 +136,15 @@ class Topics:
                     self.model.queues, self.model.parties.known = before, seen
                     return msgspec.structs.replace(told, queue=to)
                 routed.append(Routed(name, to, told))
+        earlier = {message_id: routes for message_id, _, routes in topic.routes}
+        for position, original in repeats.items():
+            here = original.message_id - topic.next_id
+            routed += [
+                Routed(each.subscription, each.queue, [Placed(position, 1, placed.message_id, True)])
+                for each in (earlier.get(original.message_id, []) if here < 0 else routed)
+                for placed in each.placed
+                if here < 0 or placed.first == here
+            ]
         for position in range(count):
             alone = [
                 Routed(each.subscription, each.queue, here)
@@ -140,8 +153,26 @@ class Topics:
             ]
             topic.routes.append((topic.next_id + position, self.model.now_ms, alone))
         outcome = Published(topic.next_id, count, self.model.now_ms, routed)
-        topic.next_id += count
+        if repeats:
+            listed = [Repeat(*each) for each in repeats.items()]
+            outcome = PublishedWithRepeats(topic.next_id, count, self.model.now_ms, routed, listed)
+        topic.next_id, topic.originals = topic.next_id + count, originals
         return outcome
+
+    def repeats(
+        self, topic: Topic, operation: Publish, wishes: list[Options]
+    ) -> tuple[dict[tuple[str, str], Original], dict[int, Original]]:
+        """The topic's originals if the publish succeeds, and the original of each repeat by its position."""
+        now_ms, repeats = self.model.now_ms, {}
+        originals = {key: each for key, each in topic.originals.items() if each.at_ms + TOPIC_DEDUP_MS > now_ms}
+        for position, wish in enumerate(wishes):
+            key = wish.group if topic.labels.get("FifoThroughputScope") == "MessageGroup" else "", wish.dedup_id
+            if key in originals:
+                repeats[position] = originals[key]
+            elif self.model.level >= 8 and topic.fifo and wish.dedup_id:
+                external_id = operation.external_ids[position] if operation.external_ids else ""
+                originals[key] = Original(topic.next_id + position, now_ms, external_id)
+        return originals, repeats
 
     def taker(self, topic: Topic, name: str) -> Queue | None:
         queue = self.model.queues.get(name)
@@ -156,7 +187,7 @@ class Topics:
             wanted = [msgspec.structs.replace(wish, priority=0) for wish in wanted]
         if topic.fifo and not queue.settings.fifo:
             wanted = [msgspec.structs.replace(wish, group="") for wish in wanted]
-            queue.lent_window_ms = TOPIC_DEDUP_MS
+            queue.lent_window_ms = TOPIC_DEDUP_MS if self.model.level < 8 else 0
         first_id = queue.next_id
         send = Send("", len(mine), [Run(1, wish) for wish in wanted])
         outcome = self.model.send(queue, send, [form[position] for position in mine])

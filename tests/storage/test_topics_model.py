@@ -292,9 +292,10 @@ def test_what_a_queue_does_not_take_goes_to_the_dead_letter_queue_of_its_subscri
     life.teardown()
 
 
-def test_a_plain_queue_knows_the_dedup_ids_of_a_fifo_topic_for_a_while_and_no_groups() -> None:
+@pytest.mark.parametrize("level", [7, 8])
+def test_fifo_topic_drops_repeats_for_five_minutes_and_gives_a_plain_queue_no_groups(level: int) -> None:
     life = Topics()
-    life.prepare(queues_max=5)
+    life.prepare(queues_max=5, level=level)
     life.add(1, PutQueue("a", QueueSettings()))
     life.add(1, PutTopic("t.fifo", fifo=True))
     life.add(1, PutSubscription("t.fifo", "s", "a"))
@@ -304,4 +305,34 @@ def test_a_plain_queue_knows_the_dedup_ids_of_a_fifo_topic_for_a_while_and_no_gr
         life.publish(Publish("t.fifo", 1, runs=[Run(1, options)]), [(b"", b"")])
     assert [message.message_id for message in life.model.queues["a"].messages] == [1, 2]
     assert {message.options.group for message in life.model.queues["a"].messages} == {""}
+    life.teardown()
+
+
+@pytest.mark.parametrize(("scope", "arrived"), [("Topic", [1, 4]), ("MessageGroup", [1, 3, 4])])
+def test_fifo_topic_compares_dedup_ids_within_its_scope(scope: str, arrived: list[int]) -> None:
+    life = Topics()
+    life.prepare(queues_max=5)
+    life.add(1, PutQueue("a", QueueSettings()))
+    life.add(1, PutTopic("t.fifo", True, {"FifoThroughputScope": scope}))
+    life.add(1, PutSubscription("t.fifo", "s", "a"))
+    runs = [Run(2, Options(group="g", dedup_id="x")), Run(1, Options(group="h", dedup_id="x"))]
+    runs.append(Run(1, Options(group="h", dedup_id="y")))
+    for _ in range(2):
+        life.publish(Publish("t.fifo", 4, runs=runs, external_ids=list("abcd")), [(b"", b"")] * 4)
+    assert [message.publish_id for message in life.model.queues["a"].messages] == arrived
+    life.add(1, DeleteTopic("t.fifo"))
+    life.run_all_timers(TOPIC_DEDUP_MS, 1)
+    assert not list(life.stores[0].scan(b"P"))
+    life.teardown()
+
+
+def test_fifo_topic_does_not_remember_the_dedup_id_of_a_refused_publish() -> None:
+    life = Topics()
+    life.prepare(queues_max=5)
+    life.add(1, PutQueue("a", QueueSettings(body_bytes_max=1)))
+    life.add(1, PutTopic("t.fifo", fifo=True))
+    life.add(1, PutSubscription("t.fifo", "s", "a"))
+    for body in (b"too large", b"a"):
+        life.publish(Publish("t.fifo", 1, runs=[Run(1, Options(group="g", dedup_id="x"))]), [(body, b"")])
+    assert [message.content[0] for message in life.model.queues["a"].messages] == [b"a"]
     life.teardown()

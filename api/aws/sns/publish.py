@@ -26,8 +26,9 @@ from trimaran.api.aws.sns.topics import CONTENT_DEDUP
 from trimaran.api.aws.sqs.message_format import TRACE, UNNUMBERED
 from trimaran.storage.block import encode_block
 from trimaran.storage.operations import refusals
+from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.publish import Publish as PublishAll
-from trimaran.storage.operations.publish import Published
+from trimaran.storage.operations.publish import Published, originals_of
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.options import Options, Run
 from trimaran.storage.properties import Properties, encode_properties
@@ -73,16 +74,36 @@ async def _publish_all(
     waiting, arn = list(notices), place.topic_arn(topic)
     while waiting:
         operation, block = _operation(topic, arn, {ids[each]: notices[each] for each in waiting}, call.trace)
-        outcome = (await call.submit(operation, block, call.once(f"{topic} {len(waiting)}"))).outcome
+        message_ids = [ids[each] for each in waiting]
+        outcome = await _submit(call, operation, block, message_ids)
         if isinstance(outcome, Published):
-            numbers = range(outcome.message_id, outcome.message_id + outcome.count)
-            told = zip(waiting, numbers, strict=True)
-            return {each: (ids[each], f"{n:020d}" if is_fifo(topic) else None) for each, n in told}, failures
+            return dict(zip(waiting, _identities(topic, outcome, message_ids), strict=True)), failures
         assert isinstance(outcome, Refused)
         if outcome.code != refusals.BODY_TOO_LARGE:
             raise refused(outcome)
         failures[waiting.pop(outcome.position)] = refused(outcome)
     return {}, failures
+
+
+async def _submit(call: Call, operation: PublishAll, block: bytes, message_ids: list[str]) -> Outcome:
+    """Submit a publish. A FIFO topic gets the messages' ids to return for repeats, unless the cluster is at level 7."""
+    once = call.once(f"{operation.topic} {operation.count}")
+    if is_fifo(operation.topic):
+        outcome = (await call.submit(msgspec.structs.replace(operation, external_ids=message_ids), block, once)).outcome
+        if not (isinstance(outcome, Refused) and outcome.code == refusals.UPGRADE_NOT_FINISHED):
+            return outcome
+    return (await call.submit(operation, block, once)).outcome
+
+
+def _identities(topic: str, outcome: Published, message_ids: list[str]) -> Iterable[tuple[str, str | None]]:
+    """Yield the id and the sequence number of each message. A repeat has those of its original."""
+    originals = originals_of(outcome)
+    for position, message_id in enumerate(message_ids):
+        original = originals.get(position)
+        if original is None:
+            yield message_id, f"{outcome.message_id + position:020d}" if is_fifo(topic) else None
+        else:  # an original from the native API has no such id
+            yield original.external_id or message_id, f"{original.message_id:020d}"
 
 
 async def _with_dedup_ids(call: Call, topic: str, notices: dict[str, Notice]) -> dict[str, Notice]:

@@ -1,0 +1,103 @@
+"""Deduplication by fifo topics, from level 8 on.
+
+A fifo topic remembers each dedup id for `TOPIC_DEDUP_MS`: within the topic, or within the message's group if the
+topic's label `SCOPE_LABEL` says so. A message with a remembered id is a *repeat*. It reaches no queue, and the
+publisher gets the original's id.
+"""
+
+from __future__ import annotations
+
+from hashlib import blake2b
+from typing import NamedTuple
+
+from trimaran.storage import keys, records
+from trimaran.storage.limits import PUBLISH_COPIES_MAX, TOPIC_DEDUP_MS
+from trimaran.storage.operations.publish import Publish, Repeat
+from trimaran.storage.operations.topics import GROUP_SCOPE, SCOPE_LABEL
+from trimaran.storage.records import Original, Placed, Routed, Routes, Topic
+from trimaran.storage.rules.blocks import Lot
+from trimaran.storage.work.unit_of_work import UnitOfWork
+
+
+class Sorted(NamedTuple):
+    """The messages of a publish that have a dedup id: the repeats, and the new ones by the digest of their id."""
+
+    repeats: list[Repeat]
+    new: dict[bytes, Original]
+
+
+def find_repeats(work: UnitOfWork, topic: Topic, operation: Publish, lots: list[Lot]) -> Sorted:
+    """Find the messages that repeat an earlier one, of this publish or of another."""
+    found = Sorted([], {})
+    if work.level < 8 or not topic.fifo:
+        return found
+    by_group = topic.labels.get(SCOPE_LABEL) == GROUP_SCOPE
+    for lot in lots:
+        if not lot.options.dedup_id:
+            continue
+        scope = lot.options.group.encode() if by_group else b""
+        digest = blake2b(bytes((len(scope),)) + scope + lot.options.dedup_id.encode(), digest_size=16).digest()
+        original = found.new.get(digest) or _remembered(work, topic.number, digest)
+        for position in range(lot.first, lot.first + lot.count):
+            if original is None or original.at_ms + TOPIC_DEDUP_MS <= work.now_ms:
+                external_id = operation.external_ids[position] if operation.external_ids else ""
+                original = found.new[digest] = Original(topic.next_id + position, work.now_ms, external_id)
+            else:
+                found.repeats.append(Repeat(position, original))
+    return found
+
+
+def _remembered(work: UnitOfWork, number: int, digest: bytes) -> Original | None:
+    found = work.state.get(keys.topic_dedup_key(number, digest))
+    return None if found is None else records.decode_original(found)
+
+
+def remember(work: UnitOfWork, topic: Topic, new: dict[bytes, Original]) -> None:
+    """Remember the dedup ids of messages that were published. A topic has one timer while it remembers any."""
+    number = topic.number
+    if new and work.state.first(keys.topic_dedup_age_prefix(number)) is None:
+        work.set_timer(work.now_ms + TOPIC_DEDUP_MS, keys.TIMER_TOPIC_DEDUP, keys.u32(number))
+    for digest, original in new.items():
+        if (outdated := _remembered(work, number, digest)) is not None:
+            work.state.delete(keys.topic_dedup_age_key(number, outdated.at_ms, digest))
+        work.state.put(keys.topic_dedup_key(number, digest), records.encode(original))
+        work.state.put(keys.topic_dedup_age_key(number, original.at_ms, digest), keys.PRESENT)
+
+
+def topic_dedups_due(work: UnitOfWork, number: int, steps_max: int) -> int:
+    """Forget the dedup ids whose window has ended, also those of a deleted topic. Returns the steps done."""
+    steps = 0
+    while (oldest := work.state.first(keys.topic_dedup_age_prefix(number))) is not None:
+        at_ms, digest = keys.read_topic_dedup_age(oldest[0])
+        if at_ms + TOPIC_DEDUP_MS > work.now_ms or steps == steps_max:
+            work.set_timer(at_ms + TOPIC_DEDUP_MS, keys.TIMER_TOPIC_DEDUP, keys.u32(number))
+            break
+        work.state.delete(oldest[0])
+        work.state.delete(keys.topic_dedup_key(number, digest))
+        steps += 1
+    return steps
+
+
+def routes_of_originals(work: UnitOfWork, topic: Topic, repeats: list[Repeat], current: Routes) -> list[Routed]:
+    """List for each repeat the queues that took its original. `current` has the routes of this publish's new messages.
+
+    This is for the publisher's information, so its cost is bounded: repeats beyond `PUBLISH_COPIES_MAX` steps get none.
+    """
+    routed: list[Routed] = []
+    steps = 0
+    for repeat in repeats:
+        message_id, first_id, routes = repeat.original.message_id, topic.next_id, current
+        if message_id < first_id:
+            found = work.state.floor(keys.routes_prefix(topic.number), keys.u64(message_id))
+            if found is None:
+                continue
+            first_id, routes = keys.read_u64(found[0][5:]), records.decode_routes(found[1])
+        for route in routes.routed:
+            steps += len(route.placed)
+            for placed in route.placed:
+                if 0 <= (offset := message_id - first_id - placed.first) < placed.count:
+                    copy = Placed(repeat.position, 1, placed.message_id + offset, duplicate=True)
+                    routed.append(Routed(route.subscription, route.queue, [copy]))
+        if steps >= PUBLISH_COPIES_MAX:
+            break
+    return routed
