@@ -44,6 +44,7 @@ TIMER_LIFETIME = b"E"
 TIMER_RATE = b"F"
 TIMER_QUEUE = b"G"
 TIMER_HISTORY = b"H"
+TIMER_FORWARD = b"J"
 TIMER_KEY = b"K"
 TIMER_NAME = b"N"
 TIMER_KEYS = b"L"
@@ -65,6 +66,7 @@ NUMBERED_TIMERS = frozenset(
         TIMER_DEDUP,
         TIMER_EXPIRY,
         TIMER_FILTER,
+        TIMER_FORWARD,
         TIMER_GROUPS,
         TIMER_HISTORIES,
         TIMER_LIFETIME,
@@ -203,6 +205,16 @@ def note_prefix(number: int) -> bytes:
 def note_key(number: int, message_id: int) -> bytes:
     """Key of what a consumer has left with a message."""
     return b"N" + _NUMBER_CHUNK.pack(number, message_id)
+
+
+def forward_subject(number: int, token: int, message_id: int) -> bytes:
+    """Name of a forward in its key and its timer: the queue, the lease's token, and the first message that moved."""
+    return _NUMBER_RANK_CHUNK.pack(number, token, message_id)
+
+
+def forward_key(subject: bytes) -> bytes:
+    """Key of a forward."""
+    return b"G" + subject
 
 
 def dedup_key(number: int, dedup: bytes) -> bytes:

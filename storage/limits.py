@@ -287,6 +287,9 @@ TRANSACTION_STEPS_MAX = 100
 QUEUE_PAUSE_MS = 60 * 1000
 """How long SQS lets nobody purge a queue again, or create one of the name of one that was deleted."""
 
+LATE_ACK_MS = 24 * 60 * 60 * 1000
+"""How long after a message has moved to a dead-letter queue its last receipt can still ack it there."""
+
 TOPIC_DEDUP_MS = 5 * 60 * 1000
 """How long a plain queue without a window of its own knows the dedup ids of what comes by a fifo topic: as with SNS."""
 

@@ -92,6 +92,8 @@ class Result(NamedTuple):
     """Time at which the first of the timers is due that the entry has set; inf: it has set none."""
     is_upgrade: bool
     """Whether the entry has changed the level or the migration record."""
+    deleted: list[str]
+    """Queues that the entry has deleted. It may have created them again."""
 
 
 def apply(state: State, index: int, entry: bytes | memoryview) -> Result:
@@ -105,7 +107,7 @@ def apply(state: State, index: int, entry: bytes | memoryview) -> Result:
     if work.keys:
         retries.finish(work)
     work.finish()
-    return Result(applied, work.more_ready, work.ended, work.timer_ms, work.is_upgrade)
+    return Result(applied, work.more_ready, work.ended, work.timer_ms, work.is_upgrade, work.deleted)
 
 
 def _fresh(work: UnitOfWork, item: Item) -> tuple[Outcome, bytes]:

@@ -170,6 +170,13 @@ class Dispatcher:
             self._leave(queue, request)
         return again
 
+    def take_all(self, queue: str) -> list[Request]:
+        """Take out every receive that waits for a queue."""
+        waiting = [request for line in self._lines.get(queue, {}).values() for request in line]
+        for request in waiting:
+            self._leave(queue, request)
+        return waiting
+
     def given_up(self, now_s: float) -> list[Request]:
         """Take out those who have waited long enough and have nothing to hope for."""
         while self._deadlines and self._deadlines[0][0] <= now_s:

@@ -267,7 +267,13 @@ class Leadership:
         return spread(self._store, name, claim.message_id, claim.count)
 
     def applied(self, index: int, term: int, result: Result) -> None:
-        """Answer the requests in an entry that was applied."""
+        """Answer the requests in an applied entry, and the receives that waited for a queue that it deleted."""
+        self._conclude(index, term, result)
+        for queue in result.deleted:
+            for request in self.receives.lines.take_all(queue):
+                self._outbox.reply(request, Refused(refusals.QUEUE_NOT_FOUND))
+
+    def _conclude(self, index: int, term: int, result: Result) -> None:
         self.receives.applied(result.more_ready)
         if result.ended and self.endings:
             self._reads.ask_all(self.endings.ended(result.ended))

@@ -15,6 +15,7 @@ order and types are not: a store of an older release is read with them.
     i NUMBER KEY ID      -          the producer's own key → a message
     u NUMBER DEDUP       Dedup      a dedup id → the message that had it
     v NUMBER DUE ID DEDUP -         the same in order of age
+    G NUMBER TOKEN ID    Forward    where messages were dead-lettered to while their receipts were valid
     y NUMBER CHUNK       History    what happened to messages of a chunk
     Y NUMBER GONE CHUNK  -          such a history whose messages have all gone, by when the last of them went
     I NUMBER KEY ID      -          the producer's own key → a message that has gone, and has a history
@@ -76,6 +77,7 @@ Timers by kind:
     F NUMBER GROUP   the group's rate lets it be served again
     G NUMBER         remove what is left of a purged or deleted queue
     H NUMBER CHUNK   forget the history of messages that have gone (of older releases; now it is Y)
+    J NUMBER TOKEN ID  forget a forward
     K KEY            forget an idempotency key (set by releases that had a timer for each)
     L INDEX OWNER    forget idempotency keys
     M NUMBER GROUP   look at every group from GROUP on: the queue's settings have changed
@@ -139,12 +141,14 @@ from trimaran.storage.records.messages import (
     Dead,
     Event,
     Extras,
+    Forward,
     History,
     Lifetime,
     Note,
     Segment,
     Start,
     decode_chunk,
+    decode_forward,
     decode_history,
     decode_lifetime,
     decode_note,
@@ -201,6 +205,7 @@ __all__ = [
     "Event",
     "Extras",
     "FilterIndex",
+    "Forward",
     "Group",
     "History",
     "KeyMemory",
@@ -231,6 +236,7 @@ __all__ = [
     "decode_chunk",
     "decode_consumer_filter",
     "decode_dedup",
+    "decode_forward",
     "decode_group",
     "decode_history",
     "decode_key_memory",

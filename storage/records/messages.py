@@ -142,6 +142,15 @@ class Lifetime(msgspec.Struct, array_like=True):
     """When the chunk's lifetime timer is due; 0: none is set."""
 
 
+class Forward(msgspec.Struct, array_like=True, frozen=True):
+    """`count` messages moved to the queue `number`, with ids from `message_id` on. See `storage.work.forwards`."""
+
+    count: int
+    number: int
+    message_id: int
+    until_ms: int
+
+
 class Event(msgspec.Struct, array_like=True, frozen=True):
     """Something that happened to `count` messages of a chunk from position `first` on. See `storage.work.history`."""
 
@@ -183,5 +192,6 @@ class Note(msgspec.Struct, array_like=True, frozen=True):
 
 decode_chunk = msgspec.msgpack.Decoder(Chunk).decode
 decode_lifetime = msgspec.msgpack.Decoder(Lifetime).decode
+decode_forward = msgspec.msgpack.Decoder(Forward).decode
 decode_history = msgspec.msgpack.Decoder(History).decode
 decode_note = msgspec.msgpack.Decoder(Note).decode

@@ -9,7 +9,7 @@ from __future__ import annotations
 from trimaran.storage.limits import EXPIRED_MOVES_MAX
 from trimaran.storage.records import DEAD, NO_EXTRAS, Chunk, Dead, Extras, Lifetime, Queue, Segment
 from trimaran.storage.settings import QueueSettings
-from trimaran.storage.work import history, lifetimes
+from trimaran.storage.work import forwards, history, lifetimes
 from trimaran.storage.work.chunks import OpenChunk
 from trimaran.storage.work.ranks import rank_of
 from trimaran.storage.work.segments import message_sizes, slice_blocks
@@ -42,7 +42,7 @@ def give_back(chunk: OpenChunk, segment: Segment, delay_ms: int, why: str, *, is
     segment.ready_ms = min(segment.due_ms, now_ms)
     segment.token, segment.due_ms = -abs(segment.token), 0
     if is_last or (attempts_max and segment.attempts >= attempts_max):
-        _give_up(chunk, segment, why)
+        _give_up(chunk, segment, why, is_final=is_last)
     elif delay_ms:
         segment.due_ms = now_ms + delay_ms
         chunk.returned.append(segment)
@@ -53,9 +53,9 @@ def give_back(chunk: OpenChunk, segment: Segment, delay_ms: int, why: str, *, is
         chunk.returned += others
 
 
-def _give_up(chunk: OpenChunk, segment: Segment, why: str) -> None:
+def _give_up(chunk: OpenChunk, segment: Segment, why: str, *, is_final: bool) -> None:
     """Move messages to the dead-letter queue; else keep them here, dead. Level 7 drops those that are too old."""
-    if move_to_dead_letters(chunk, segment, why):
+    if move_to_dead_letters(chunk, segment, why, is_final=is_final):
         return
     if chunk.work.level < 8 and lifetimes.may_be_over(chunk):
         expire(chunk, segment)
@@ -89,15 +89,20 @@ def expire(chunk: OpenChunk, segment: Segment) -> None:
     chunk.drop(segment)
 
 
-def move_to_dead_letters(chunk: OpenChunk, segment: Segment, why: str) -> bool:
-    """Move messages to the queue's dead-letter queue. False: there is none that can take them."""
+def move_to_dead_letters(chunk: OpenChunk, segment: Segment, why: str, *, is_final: bool = False) -> bool:
+    """Move messages to the queue's dead-letter queue. False: there is none that can take them.
+
+    is_final: their consumer has asked for it, so its receipts cannot ack them there.
+    """
     size = sum(message_sizes(chunk.record, segment.first, segment.count))
     target, extras = taker(chunk.work, chunk.queue, segment.count, size), chunk.record.extras
     if target is None or (target.settings.fifo and (extras is None or not extras.group)):
         return False
     dead = _dead(chunk, segment, chunk.id + segment.first, why)
     _count(chunk, segment)
-    move(chunk, segment, target, dead, why=why)
+    message_id = move(chunk, segment, target, dead, why=why)
+    if not is_final:
+        forwards.remember(chunk, segment, target, message_id)
     return True
 
 

@@ -121,6 +121,7 @@ def delete_queue(work: UnitOfWork, operation: DeleteQueue) -> Outcome:
     work.remove_queue(queue)
     queue_emptied(work, queue.number, None)
     work.state.delete(keys.name_key(name))
+    work.deleted.append(name)
     work.shard.queues -= 1
     usage.give_back(work, "queues", name, queue.owner)
     if operation.pause:

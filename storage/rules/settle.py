@@ -1,7 +1,8 @@
 """Ack, nack and extend: alike in what they may touch, messages that nobody else has received since the claim's lease.
 
 A lease that has ended leaves its token behind, below 0, until the message is delivered again (`storage.records`). So a
-job that took longer than its lease is done when it says so, unless somebody else has it by then.
+job that took longer than its lease is done when it says so, unless somebody else has it by then. That holds for
+the last attempt too (`storage.work.forwards`).
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from trimaran.storage.operations.refusals import QUEUE_NOT_FOUND, Refused
 from trimaran.storage.operations.settle import Ack, Claim, Extend, Nack, Settled
 from trimaran.storage.records import DEAD, Queue, Segment
 from trimaran.storage.rules.dead_letters import backoff_ms, give_back
-from trimaran.storage.work import history
+from trimaran.storage.work import forwards, history
 from trimaran.storage.work.chunks import OpenChunk
 from trimaran.storage.work.segments import isolate
 from trimaran.storage.work.unit_of_work import UnitOfWork
@@ -42,6 +43,10 @@ def settle(work: UnitOfWork, operation: Ack | Nack | Extend) -> Outcome:
                 last, acked[chunk] = chunk, None
             else:
                 chunk.keep_books()
+        start = ends[-1] if ends else 0
+        if len(stale) > start and type(operation) is Ack and operation.late and claim.token > 0 and work.level >= 8:
+            followed = forwards.ack(work, queue, claim, operation.notes)
+            stale[start:] = [message_id for message_id in stale[start:] if message_id not in followed]
         ends.append(len(stale))
     for chunk in acked:
         chunk.keep_books()

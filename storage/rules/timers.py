@@ -74,6 +74,8 @@ def _step(work: UnitOfWork, timer: bytes, due_ms: int, kind: bytes, subject: byt
         case keys.TIMER_KEY:
             work.state.delete(keys.memory_key(subject))
             work.shard.keys -= 1
+        case keys.TIMER_FORWARD:
+            work.state.delete(keys.forward_key(subject))
         case keys.TIMER_NAME:
             free_name(work, subject.decode())
         case keys.TIMER_DEDUP:

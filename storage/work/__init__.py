@@ -4,6 +4,7 @@ unit_of_work    the records that the entry touches, decoded once and written onc
 chunks          messages: whoever changes them leaves the counts, marks and timers right
 splits          messages that get a chunk of their own
 lifetimes       when messages expire
+forwards        late acks of dead letters
 groups, ranks   what is delivered next
 rates           how fast
 sessions        outcomes that are remembered

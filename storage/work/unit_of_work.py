@@ -70,6 +70,8 @@ class UnitOfWork:
         """Queues in which messages became ready, or a place for them among the leased ones."""
         self.ended: dict[str, list[range]] = {}
         """Ids of messages that have gone, or were given up, by queue. What is taken back is there again."""
+        self.deleted: list[str] = []
+        """Queues that were deleted."""
         self.timer_ms = inf
         """Time at which the first of the timers is due that the entry has set."""
         self.turns: dict[bytes, bytes] = {}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import json
 from typing import Any
 
 import pytest
@@ -166,3 +167,49 @@ async def test_what_is_given_back_comes_again_behind_the_other_groups_and_before
     handle = got["Messages"][0]["ReceiptHandle"]
     await fifo("ChangeMessageVisibility", QueueUrl="q.fifo", ReceiptHandle=handle, VisibilityTimeout=0)
     assert [message["Body"] for message in await take(fifo)] == ["b1", "a1"]
+
+
+@pytest.mark.parametrize("end", ["deleted", "timed out"])
+async def test_spent_receive_attempt_id_starts_a_new_receive(fifo: Caller, end: str) -> None:
+    for body in ("a", "b"):
+        await put(fifo, body, "g", body)
+    asked = {"QueueUrl": "q.fifo", "ReceiveRequestAttemptId": "try", "VisibilityTimeout": 5}
+    (first,) = (await fifo("ReceiveMessage", **asked))["Messages"]
+    if end == "deleted":
+        await fifo("DeleteMessage", QueueUrl="q.fifo", ReceiptHandle=first["ReceiptHandle"])
+    fifo.gateway.client.pass_time(5_000)
+    (second,) = (await fifo("ReceiveMessage", **asked))["Messages"]
+    assert second["Body"] == ("b" if end == "deleted" else "a")
+
+
+@pytest.mark.parametrize("visibility_s", [0, 30])
+@pytest.mark.parametrize("queue", ["q.fifo", "standard"])
+async def test_visibility_can_be_changed_after_a_receive_with_a_timeout_of_zero(
+    fifo: Caller, queue: str, visibility_s: int
+) -> None:
+    await fifo("CreateQueue", QueueName="standard")
+    await put(fifo, "a", "g", "a")
+    await fifo("SendMessage", QueueUrl="standard", MessageBody="a")
+    (got,) = (await fifo("ReceiveMessage", QueueUrl=queue, VisibilityTimeout=0))["Messages"]
+    fifo.gateway.client.pass_time(100)
+    asked = {"QueueUrl": queue, "ReceiptHandle": got["ReceiptHandle"], "VisibilityTimeout": visibility_s}
+    await fifo("ChangeMessageVisibility", **asked)
+    assert len((await fifo("ReceiveMessage", QueueUrl=queue)).get("Messages", [])) == (0 if visibility_s else 1)
+
+
+@pytest.mark.parametrize("suffix", ["", ".fifo"])
+async def test_late_delete_of_the_last_attempt_removes_the_dead_letter_or_is_refused(sqs: Caller, suffix: str) -> None:
+    kind = {"FifoQueue": "true", "ContentBasedDeduplication": "true"} if suffix else {}
+    await sqs("CreateQueue", QueueName="dead" + suffix, Attributes=kind)
+    arn = (await sqs("GetQueueAttributes", QueueUrl="dead" + suffix, AttributeNames=["All"]))["Attributes"]["QueueArn"]
+    policy = json.dumps({"deadLetterTargetArn": arn, "maxReceiveCount": 1})
+    await sqs("CreateQueue", QueueName="slow" + suffix, Attributes=kind | {"RedrivePolicy": policy})
+    await sqs("SendMessage", QueueUrl="slow" + suffix, MessageBody="slow", MessageGroupId="g")
+    (got,) = (await sqs("ReceiveMessage", QueueUrl="slow" + suffix, VisibilityTimeout=1))["Messages"]
+    sqs.gateway.client.pass_time(2500)
+    asked = {"QueueUrl": "slow" + suffix, "ReceiptHandle": got["ReceiptHandle"]}
+    if suffix:  # as on earlier attempts
+        assert (await refused(sqs, "DeleteMessage", **asked))[2].endswith("The receipt handle has expired.")
+    else:
+        await sqs("DeleteMessage", **asked)
+    assert len((await sqs("ReceiveMessage", QueueUrl="dead" + suffix)).get("Messages", [])) == (1 if suffix else 0)

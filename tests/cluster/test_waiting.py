@@ -8,9 +8,9 @@ from tests.cluster.trio import STEP_S, Trio
 from trimaran.storage.block import encode_block
 from trimaran.storage.operations.entry import Keyed
 from trimaran.storage.operations.parties import GetParty, ListParties, PartyList, PutParty
-from trimaran.storage.operations.queues import PutQueue
+from trimaran.storage.operations.queues import DeleteQueue, PutQueue
 from trimaran.storage.operations.receive import Receive, Received
-from trimaran.storage.operations.refusals import Refused
+from trimaran.storage.operations.refusals import QUEUE_NOT_FOUND, Refused
 from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.settle import Ack, Claim, Settled
 from trimaran.storage.settings import QueueSettings, Rate
@@ -254,3 +254,14 @@ def test_the_deadline_of_a_receive_that_was_served_keeps_no_leader_awake() -> No
     trio.do(Send("q", 1), encode_block([(b"x", b"")]))
     trio.run(2.0)
     assert trio.replicas[trio.leader].next_wakeup() >= trio.now_s
+
+
+@pytest.mark.parametrize("wanted", ["", '{"a":[1]}'], ids=["plain", "filtered"])
+def test_long_poll_ends_when_its_queue_is_deleted(wanted: str) -> None:
+    trio = ready(QueueSettings(), 0)
+    poll = trio.ask(Receive("q", 1, 0, 1, WAIT_MS, filter=wanted))
+    trio.run(0.5)
+    trio.ask(DeleteQueue("q"))
+    trio.ask(PutQueue("q", QueueSettings()))
+    trio.run(0.5)
+    assert trio.answer(poll) == Refused(QUEUE_NOT_FOUND)

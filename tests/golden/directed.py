@@ -78,7 +78,7 @@ class Writer:
 def scripts() -> list[Script]:
     cases = (_queue_pauses, _limits, _older_timers, _timers_in_steps, _purged_timers, _redrives, _scheduled_publishes)
     cases += (_raises, _migrated_state)
-    cases += (_lifetimes, _topic_repeats)
+    cases += (_lifetimes, _topic_repeats, _late_acks)
     return [case().script for case in cases]
 
 
@@ -271,6 +271,20 @@ def _topic_repeats() -> Writer:
     log.now_ms += MINUTE_MS
     log.do(publish)
     log.after(5 * MINUTE_MS, steps_max=1, times=4)
+    return log
+
+
+def _late_acks() -> Writer:
+    log = Writer("late acks of dead letters")
+    log.do(RaiseLevel(8))
+    log.queue("dead")
+    log.queue("q", attempts_max=1, dead_letter_queue="dead")
+    log.send("q", 4)
+    log.do(Receive("q", 4, 1000, 1))
+    log.after(1000)
+    log.do(Receive("dead", 1, 1000, 2), Ack("q", [Claim(1, 1, 3)], notes={2: "done"}))
+    log.after(DAY_MS)
+    log.do(Ack("q", [Claim(1, 4, 1)]))
     return log
 
 

@@ -67,6 +67,7 @@ STORED = {
     "record: chunk": records.Chunk,
     "record: consumer filter": records.ConsumerFilter,
     "record: dedup": records.Dedup,
+    "record: forward": records.Forward,
     "record: group": records.Group,
     "record: history": records.History,
     "record: idempotency key": records.KeyMemory,

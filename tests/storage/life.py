@@ -692,6 +692,8 @@ def check_records(store: Store) -> None:
     check_filter_indexes(store, queues)
     check_lifetimes(store, queues)
     check_topic_dedups(store)
+    forwards = {(records.decode_forward(value).until_ms, key[1:]) for key, value in store.scan(b"G")}
+    assert forwards == timers_of_kind(store, keys.TIMER_FORWARD)
     dues = set()
     for key, value in store.scan(b"z"):
         number, task = keys.read_chunk_subject(key[1:])

@@ -159,6 +159,8 @@ class Queue:
     number: int = field(default_factory=itertools.count(1).__next__)
     """Which queue it is, whatever its name."""
     purged_ms: int = 0
+    forwards: dict[int, tuple[int, Message, int]] = field(default_factory=dict)
+    """Messages that were dead-lettered while a receipt was valid, by id: its token, the dead letter, until when."""
     lent_window_ms: int = 0
     """How long the fifo topic that sends just now wants dedup ids to be known; only at level 7."""
 
@@ -693,6 +695,8 @@ class Naive:
         stale = []
         for message_id in range(claim.message_id, claim.message_id + claim.count):
             message = self.found(queue, message_id)
+            if message is None and self.ack_dead_letter(queue, operation, claim.token, message_id):
+                continue
             if message is None or claim.token <= 0 or message.receipt != claim.token:
                 stale.append(message_id)
                 continue
@@ -726,6 +730,20 @@ class Naive:
                     self.give_back(queue, message, delay_ms, operation.reason or NACKED, operation.give_up)
         return stale
 
+    def ack_dead_letter(self, queue: Queue, operation: Ack | Nack | Extend, token: int, message_id: int) -> bool:
+        """A late ack follows its message into the dead-letter queue, unless it was received there."""
+        if not (isinstance(operation, Ack) and operation.late and message_id in queue.forwards):
+            return False
+        receipt, moved, until_ms = queue.forwards[message_id]
+        taker = next((each for each in self.queues.values() if any(m is moved for m in each.messages)), None)
+        if taker is None or receipt != token or until_ms <= self.now_ms or moved.attempts:
+            return False
+        if message_id in operation.notes:
+            taker.notes[moved.message_id] = operation.notes[message_id]
+        taker.counts.acked += 1
+        self.remove(taker, moved, "acked")
+        return True
+
     def may_be_late(self, queue: Queue, operation: Ack | Nack | Extend, message: Message) -> bool:
         """Whether a message may be settled though its lease has ended: nobody else has received it since."""
         settings = queue.settings
@@ -739,7 +757,7 @@ class Naive:
         message.again |= message.attempts > 1 and not message.grouped
         attempts_max = queue.settings.attempts_max
         if is_last or (attempts_max and message.attempts >= attempts_max):
-            if self.move(queue, message, why):
+            if self.move(queue, message, why, is_final=is_last):
                 pass
             elif self.level < 8 and self.lifetimes.is_over(queue, message):
                 self.expire(queue, message)
@@ -783,14 +801,16 @@ class Naive:
             return None
         return taker if taker.has_room(count, size) else None
 
-    def move(self, queue: Queue, message: Message, why: str) -> bool:
+    def move(self, queue: Queue, message: Message, why: str, is_final: bool = False) -> bool:
         """To the dead-letter queue, if that can take it."""
         taker = self.taker(queue, 1, message.bytes)
         if taker is None or (taker.settings.fifo and not message.options.group):
             return False
         queue.counts.given_up += 1
         self.given_up += 1
-        self.transfer(queue, message, taker, self.dead(queue, message, why), why=why)
+        moved = self.transfer(queue, message, taker, self.dead(queue, message, why), why=why)
+        if self.level >= 8 and message.receipt and not is_final:
+            queue.forwards[message.message_id] = message.receipt, moved, self.now_ms + limits.LATE_ACK_MS
         return True
 
     def transfer(

@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from tests.storage.test_machine import Shard, claim
-from trimaran.storage.operations.queues import PutQueue
+from trimaran.storage.limits import LATE_ACK_MS
+from trimaran.storage.operations.queues import PurgeQueue, PutQueue
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.settle import Ack, Extend, Nack, Settled
 from trimaran.storage.queries.deliveries import Deliverer
@@ -71,6 +72,48 @@ def test_what_was_given_up_where_it_is_can_still_be_done(shard: Shard) -> None:
     assert shard.do(Extend("q", [claim(1)], 5000, late=True)) == Settled([1])
     assert shard.do(Ack("q", [claim(1)])) == Settled([])
     assert shard.browse() == []
+
+
+def last_attempt(shard: Shard, count: int) -> None:
+    shard.do(PutQueue("dead", QueueSettings()))
+    shard.send("earlier", queue="dead")
+    shard.do(PutQueue("q", QueueSettings(lease_ms=1000, attempts_max=1, dead_letter_queue="dead")))
+    shard.send(*"a" * count)
+    shard.receive()
+
+
+def test_late_ack_removes_a_dead_letter_unless_it_was_received_there(shard: Shard) -> None:
+    last_attempt(shard, 4)
+    shard.do(Extend("q", [claim(4)], 2000))
+    shard.after(2000)
+    shard.do(Receive("dead", 2, 0, 9))
+    assert shard.do(Ack("q", [claim(2, token=2)])) == Settled([2])
+    assert shard.do(Ack("q", [claim(2)], late=False)) == Settled([2])
+    assert shard.do(Ack("q", [claim(3), claim(1, 4)])) == Settled([1, 3], [0, 2])
+    assert shard.counts("dead")[:2] == (0, 2)
+
+
+def test_late_ack_leaves_a_dead_letter_that_its_consumer_asked_for(shard: Shard) -> None:
+    last_attempt(shard, 1)
+    shard.do(Nack("q", [claim(1)], give_up=True))
+    assert shard.do(Ack("q", [claim(1)])) == Settled([1])
+
+
+def test_late_ack_follows_a_dead_letter_for_a_day(shard: Shard) -> None:
+    last_attempt(shard, 2)
+    shard.after(1000)
+    shard.after(LATE_ACK_MS - 1)
+    assert shard.do(Ack("q", [claim(1)])) == Settled([])
+    shard.after(1)
+    assert shard.do(Ack("q", [claim(2)])) == Settled([2])
+    assert not list(shard.store.scan(b"G"))
+
+
+def test_late_ack_is_stale_after_the_dead_letter_queue_was_purged(shard: Shard) -> None:
+    last_attempt(shard, 1)
+    shard.after(1000)
+    shard.do(PurgeQueue("dead"))
+    assert shard.do(Ack("q", [claim(1)])) == Settled([1])
 
 
 @pytest.mark.parametrize("limit", [{"concurrency_max": 1}, {"single_active": True}, {"group_concurrency_max": 1}])

@@ -12,7 +12,7 @@ from trimaran.api.aws.sqs.batches import check_batch, failed
 from trimaran.api.aws.sqs.queue_attributes import check_visibility
 from trimaran.api.native.receipts import not_held, read_receipt, read_receipts
 from trimaran.storage.operations.entry import Operation
-from trimaran.storage.operations.messages import GetMessage
+from trimaran.storage.operations.messages import Fate, GetMessage
 from trimaran.storage.operations.queues import GetQueue
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.settle import Ack, Claim, Extend, Nack, Settled
@@ -55,10 +55,13 @@ async def _delete(call: Call, queue: str, handles: list[str]) -> set[str]:
 
 
 async def _is_there(call: Call, queue: str, handle: str) -> bool:
+    """Whether a message still exists, in its queue or in a dead-letter queue."""
     known = read_receipt(handle)
     assert known is not None, "what was settled was read before"
     outcome = (await call.submit(GetMessage(queue, known[0]))).outcome
-    return not isinstance(outcome, Refused)
+    if not isinstance(outcome, Refused):
+        return True
+    return isinstance(outcome.fate, Fate) and outcome.fate.state in ("ready", "leased", "delayed", "dead")
 
 
 async def change_message_visibility(call: Call, wish: shapes.ChangeMessageVisibility) -> None:
@@ -101,10 +104,10 @@ async def change_message_visibility_batch(call: Call, wish: shapes.ChangeMessage
 
 
 def _change(queue: str, visibility_s: int) -> Callable[[list[Claim]], Operation]:
-    late = not is_fifo(queue)
+    """A handle is valid until the message is received again: a visibility timeout of 0 has ended at once."""
     if not visibility_s:
-        return lambda claims: Nack(queue, claims, 0, late=late)
-    return lambda claims: Extend(queue, claims, visibility_s * _MS, late)
+        return lambda claims: Nack(queue, claims, 0, late=True)
+    return lambda claims: Extend(queue, claims, visibility_s * _MS, late=True)
 
 
 async def _held_in(call: Call, queue: str, handle: str) -> str:
