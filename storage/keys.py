@@ -51,6 +51,7 @@ TIMER_KEYS = b"L"
 TIMER_GROUPS = b"M"
 TIMER_RANKS = b"O"
 TIMER_TOPIC_DEDUP = b"P"
+TIMER_UNUSED = b"Q"
 TIMER_RETENTION = b"R"
 TIMER_SESSION = b"S"
 TIMER_TOPIC = b"B"
@@ -117,6 +118,11 @@ def name_key(name: str) -> bytes:
 def late_name_key(name: str) -> bytes:
     """Key of the name of a deleted queue, as long as it is kept from others."""
     return LATE_NAMES + name.encode()
+
+
+def activity_key(name: str) -> bytes:
+    """Key of the activity of a queue that is deleted when it is unused."""
+    return b"X" + name.encode()
 
 
 def queue_key(number: int) -> bytes:

@@ -12,6 +12,7 @@ the same state and the same outcomes, byte for byte. `CONTRIBUTING.md` explains 
         retention restarts at a due time, and a time to live is never forgotten (`storage.work.lifetimes`)
         fifo topics deduplicate for themselves (`storage.rules.topic_dedup`)
         a late ack follows its message into the dead-letter queue (`storage.work.forwards`)
+        the queue setting `delete_unused_after_ms` (`storage.work.activity`)
 """
 
 from __future__ import annotations

@@ -287,6 +287,9 @@ TRANSACTION_STEPS_MAX = 100
 QUEUE_PAUSE_MS = 60 * 1000
 """How long SQS lets nobody purge a queue again, or create one of the name of one that was deleted."""
 
+UNUSED_GRACE_MS_MIN, UNUSED_GRACE_MS_MAX = 1000, 60_000
+"""Bounds of the time between the end of a queue's `delete_unused_after_ms` and its deletion."""
+
 LATE_ACK_MS = 24 * 60 * 60 * 1000
 """How long after a message has moved to a dead-letter queue its last receipt can still ack it there."""
 

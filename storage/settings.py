@@ -48,14 +48,16 @@ LIMITS: dict[str, tuple[int, int]] = {
     "wait_ms": (0, WAIT_MS_MAX),
     # 0 keeps what explains trouble, and only while the message is there.
     "history_ms": (0, 366 * DAY_MS),
+    # A shorter time would end between two polls. It may be 0 as well: see `SPECIAL`.
+    "delete_unused_after_ms": (SECOND_MS, 366 * DAY_MS),
 }
 
 LABELS_MAX = {"tags": TAGS_MAX, "sqs": SQS_MEMBERS_MAX}
 """Members of the settings that map names to texts."""
 
-SPECIAL = {"lease_ms": 0}
+SPECIAL = {"lease_ms": 0, "delete_unused_after_ms": 0}
 """Values outside the limits that mean something of their own. lease_ms 0: what is received is held for nobody, and is
-ready again at once, unless the receive says otherwise; SQS has such queues."""
+ready again at once, unless the receive says otherwise; SQS has such queues. delete_unused_after_ms 0: never."""
 
 
 class _Default(IntEnum):
@@ -120,6 +122,8 @@ class QueueSettings(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unkn
     tags: whatever people want to say about the queue. sqs: attributes of SQS that mean nothing to the rules.
     history_ms: how long the whole history of a message is kept after it has gone; 0 keeps only what explains trouble,
         while the message is there.
+    delete_unused_after_ms: the queue is deleted, with its messages, after so long without a send, a receive or a
+        leased or delayed message; 0: never.
     """
 
     fifo: bool = False
@@ -150,6 +154,7 @@ class QueueSettings(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unkn
     dead_letters_from: list[str] | None = None
     tags: dict[str, str] = {}
     sqs: dict[str, str] = {}
+    delete_unused_after_ms: int = 0
 
     @property
     def groups(self) -> bool:

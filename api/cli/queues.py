@@ -68,6 +68,9 @@ def create(
     *,
     lease: Annotated[Duration | None, Parameter(help="How long a received message is held: 30s, 5m, 12h.")] = None,
     retention: Annotated[Duration | None, Parameter(help="How long a message is kept when nobody takes it.")] = None,
+    delete_unused_after: Annotated[
+        Duration | None, Parameter(help="Delete the queue, with its messages, when it has been unused for so long.")
+    ] = None,
     set_: Annotated[
         tuple[str, ...], Parameter(name="--set", help="SETTING=VALUE, for any setting; VALUE is JSON, or a text.")
     ] = (),
@@ -79,11 +82,12 @@ def create(
     ```
     trimaran queues create orders
     trimaran queues create thumbnails --lease 10m
+    trimaran queues create replies --delete-unused-after 1h
     trimaran queues create mails --set attempts_max=5 --set dead_letter_queue=dead --set fair=true
     trimaran queues create calls --set 'rate={"messages": 10, "per_ms": 60000}'
     ```
     """
-    given = {"lease_ms": lease, "retention_ms": retention}
+    given = {"lease_ms": lease, "retention_ms": retention, "delete_unused_after_ms": delete_unused_after}
     settings: dict[str, Any] = {name: value for name, value in given.items() if value is not None}
     settings |= dict(_setting(text) for text in set_)
     client = Client(url)
@@ -92,7 +96,7 @@ def create(
     except Refused as refused:
         if refused.slug != "queue-exists":
             raise
-        answer = _update_existing(client, queue, settings, may_change=lease is None and retention is None)
+        answer = _update_existing(client, queue, settings, may_change=all(value is None for value in given.values()))
     say_json(answer) if json else say(f"queue {printable(queue)} is ready")
     _warn(answer)
     return Exit.DONE

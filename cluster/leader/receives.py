@@ -19,6 +19,7 @@ from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.send import Send
 from trimaran.storage.queries.queues import Takeable, takeable
 from trimaran.storage.queries.shard import is_key_remembered, is_remembered
+from trimaran.storage.work import activity
 
 LONG_WAIT_MS, GRAIN_S = 10_000, 0.1
 """Waits from this length on end at whole multiples of the grain, a hundredth later at most. Those that end together
@@ -95,11 +96,19 @@ class Receives:
 
     def must_wait(self, request: Request, receive: Receive, now_s: float) -> bool:
         """Let a receive wait if there is nothing for it now; else claim what there is."""
-        if self.may_take(receive) or self.is_remembered(request):
+        if self.may_take(receive) or self.is_remembered(request) or self._must_log_use(request, receive, now_s):
             self.lines.claim(receive.queue, receive.messages_max, receive.filter_id)
             return False
         self.lines.park(receive.queue, request, max(self._deadline_s(request, receive), now_s))
         return True
+
+    def _must_log_use(self, request: Request, receive: Receive, now_s: float) -> bool:
+        """Whether a queue that is deleted when unused does not count as used until this receive's wait ends."""
+        queue = find_queue(self._state, receive.queue)
+        if queue is None or not queue.settings.delete_unused_after_ms:
+            return False
+        until_ms = self._clock.now_ms() + 1000 * max(0, self._deadline_s(request, receive) - now_s)
+        return activity.read(self._state, queue.name).used_ms < until_ms
 
     def park(self, request: Request, receive: Receive) -> None:
         """Let a receive that came out empty wait on."""

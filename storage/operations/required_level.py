@@ -38,5 +38,9 @@ def level_of(operation: Operation) -> int:
             return 8
         case Publish() if operation.external_ids:
             return 8
+        case PutQueue() if any(
+            each and each.delete_unused_after_ms for each in (operation.settings, operation.instead_of)
+        ):
+            return 8
         case _:
             return LEVEL_MIN

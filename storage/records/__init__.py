@@ -7,6 +7,7 @@ order and types are not: a store of an older release is read with them.
     q NAME               number     the name of a queue → its number (u32)
     Q NAME               u64        the name of a deleted queue → until when it is kept from some who create queues
     n NUMBER             Queue      a queue: settings, counts, the next message id
+    X NAME               Activity   until when a queue with `delete_unused_after_ms` was in use
     c NUMBER CHUNK       Chunk      messages of one queue that came in one log entry, and their states
     B NUMBER CHUNK       Lifetime   the time to live of a chunk's messages, and from when their retention counts
     r NUMBER RANK (PLACE) CHUNK  -  what may be received; the first such key is received next (below)
@@ -84,6 +85,7 @@ Timers by kind:
     O NUMBER         move chunks to other ranks: the settings that these follow have changed
     N NAME           the name of a deleted queue is free
     P NUMBER         forget a topic's dedup ids that are out of their window
+    Q NAME           delete the queue if it is unused
     R NAME           drop what was kept longer than the queue's retention
     S SESSION        forget a gateway that has been silent
     T NAME           forget where a topic's messages were routed to long ago
@@ -155,6 +157,7 @@ from trimaran.storage.records.messages import (
 )
 from trimaran.storage.records.migration import Migration, decode_migration
 from trimaran.storage.records.queues import (
+    Activity,
     ConsumerFilter,
     Counts,
     Dedup,
@@ -162,6 +165,7 @@ from trimaran.storage.records.queues import (
     Group,
     PartlyIndexed,
     Queue,
+    decode_activity,
     decode_consumer_filter,
     decode_dedup,
     decode_group,
@@ -196,6 +200,7 @@ __all__ = [
     "RANK_DEFAULT",
     "Access",
     "AccessKey",
+    "Activity",
     "Blocks",
     "Chunk",
     "ConsumerFilter",
@@ -233,6 +238,7 @@ __all__ = [
     "Usage",
     "decode_access",
     "decode_access_key",
+    "decode_activity",
     "decode_chunk",
     "decode_consumer_filter",
     "decode_dedup",

@@ -145,6 +145,17 @@ class Queue(msgspec.Struct, array_like=True):
         return not (settings.bytes_max and self.bytes + size > settings.bytes_max)
 
 
+class Activity(msgspec.Struct, array_like=True):
+    """The use of a queue that has `delete_unused_after_ms`. See `storage.work.activity`."""
+
+    used_ms: int
+    """Until when it counts as used. For a receive that waits, this lies ahead."""
+    check_ms: int
+    """When its timer is due."""
+    is_in_grace: bool = False
+    """Whether the timer will delete it."""
+
+
 class Group(msgspec.Struct, array_like=True):
     """A group of messages."""
 
@@ -169,5 +180,6 @@ class Dedup(msgspec.Struct, array_like=True, frozen=True):
 
 decode_queue = msgspec.msgpack.Decoder(Queue).decode
 decode_consumer_filter = msgspec.msgpack.Decoder(ConsumerFilter).decode
+decode_activity = msgspec.msgpack.Decoder(Activity).decode
 decode_group = msgspec.msgpack.Decoder(Group).decode
 decode_dedup = msgspec.msgpack.Decoder(Dedup).decode

@@ -9,7 +9,7 @@ from __future__ import annotations
 from trimaran.storage.limits import EXPIRED_MOVES_MAX
 from trimaran.storage.records import DEAD, NO_EXTRAS, Chunk, Dead, Extras, Lifetime, Queue, Segment
 from trimaran.storage.settings import QueueSettings
-from trimaran.storage.work import forwards, history, lifetimes
+from trimaran.storage.work import activity, forwards, history, lifetimes
 from trimaran.storage.work.chunks import OpenChunk
 from trimaran.storage.work.ranks import rank_of
 from trimaran.storage.work.segments import message_sizes, slice_blocks
@@ -164,6 +164,7 @@ def move(
         rank_of(settings, extras.priority, work.now_ms),
         None if extras == NO_EXTRAS else extras,
     )
+    activity.touch(work, target)
     target.next_id += count
     target.bytes += sum(message_sizes(record, first, count))
     if ttl_ms:

@@ -19,7 +19,7 @@ from trimaran.storage.operations.refusals import (
     Refused,
 )
 from trimaran.storage.records import NO_EXTRAS, Chunk, Lifetime, Queue, Segment, Start
-from trimaran.storage.work import history, lifetimes
+from trimaran.storage.work import activity, history, lifetimes
 from trimaran.storage.work.chunks import OpenChunk
 from trimaran.storage.work.ranks import rank_of
 from trimaran.storage.work.segments import isolate
@@ -54,6 +54,7 @@ def cancel_message(work: UnitOfWork, operation: CancelMessage) -> Outcome:
     found = find_message(work, queue, operation.message_id)
     if found is None:
         return Refused(MESSAGE_NOT_FOUND)
+    activity.touch(work, queue)
     queue.counts.cancelled += 1
     with found[0] as chunk:
         position = operation.message_id - chunk.id
@@ -77,6 +78,7 @@ def change_message(work: UnitOfWork, operation: ChangeMessage) -> Outcome:
     if segment.token > 0:
         return Refused(MESSAGE_LEASED)
 
+    activity.touch(work, queue)
     ttl_ms = lifetimes.own_ttl_ms(chunk, segment)
 
     def change(_: int, piece: Chunk) -> bool:

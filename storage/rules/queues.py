@@ -25,7 +25,7 @@ from trimaran.storage.operations.required_level import level_of
 from trimaran.storage.records import Queue
 from trimaran.storage.rules.filter_indexes import drop_filter_indexes
 from trimaran.storage.rules.redrive import queue_emptied
-from trimaran.storage.work import usage
+from trimaran.storage.work import activity, usage
 from trimaran.storage.work.numbers import queue_number
 from trimaran.storage.work.ranks import rank_anew
 from trimaran.storage.work.unit_of_work import UnitOfWork
@@ -58,6 +58,7 @@ def put_queue(work: UnitOfWork, operation: PutQueue) -> Outcome:
     dead_letters = None if settings.dead_letter_queue is None else work.queue(settings.dead_letter_queue)
     stay = settings.dead_letter_queue is not None and dead_letters is None
     if queue is not None and queue.settings == settings:
+        activity.touch(work, queue)
         return QueuePut(created=False, changed=False, dead_letters_stay=stay)
     if queue is not None and queue.settings.fifo != settings.fifo:
         return Refused(SETTING_FIXED, detail="fifo")
@@ -77,11 +78,15 @@ def put_queue(work: UnitOfWork, operation: PutQueue) -> Outcome:
         if refused is not None:
             return refused
         work.shard.queues += 1
-        work.add_queue(Queue(name, queue_number(work), settings, work.now_ms, history_from_id=1, owner=operation.owner))
+        queue = Queue(name, queue_number(work), settings, work.now_ms, history_from_id=1, owner=operation.owner)
+        work.add_queue(queue)
+        activity.start(work, queue, is_new=True)
         return QueuePut(created=True, changed=True, dead_letters_stay=stay)
     if queue.settings.ageing_ms != settings.ageing_ms:
         rank_anew(work, queue)
+    activity.stop(work, queue)
     queue.settings = settings
+    activity.start(work, queue, is_new=False)
     queue.changed_ms = work.now_ms
     queue.swept_id = 0
     work.schedule_retention(queue)
@@ -117,6 +122,7 @@ def delete_queue(work: UnitOfWork, operation: DeleteQueue) -> Outcome:
         return Refused(QUEUE_NOT_FOUND)
     if operation.last_id not in (None, queue.next_id - 1):
         return Refused(QUEUE_CHANGED)
+    activity.stop(work, queue)
     work.cancel_retention(queue)
     work.remove_queue(queue)
     queue_emptied(work, queue.number, None)
@@ -131,6 +137,14 @@ def delete_queue(work: UnitOfWork, operation: DeleteQueue) -> Outcome:
     return Done()
 
 
+def delete_if_unused(work: UnitOfWork, name: str) -> None:
+    """Run the timer of a queue that has `delete_unused_after_ms`."""
+    queue = work.queue(name)
+    assert queue is not None, "the timer goes with its queue"
+    if activity.check(work, queue):
+        delete_queue(work, DeleteQueue(name))
+
+
 def purge_queue(work: UnitOfWork, operation: PurgeQueue) -> Outcome:
     """Forget a queue's messages, and what was remembered of them."""
     name = operation.queue
@@ -142,6 +156,7 @@ def purge_queue(work: UnitOfWork, operation: PurgeQueue) -> Outcome:
     if operation.pause and queue.purged_ms and work.now_ms < queue.purged_ms + QUEUE_PAUSE_MS:
         return Refused(QUEUE_PURGED_LATELY)
     count = queue.messages
+    activity.touch(work, queue)
     work.cancel_retention(queue)
     work.remove_queue(queue)
     emptied = Queue(name, queue_number(work), queue.settings, queue.created_ms, queue.next_id)

@@ -12,7 +12,7 @@ from trimaran.storage.operations.refusals import CONSUMER_REQUIRED, QUEUE_NOT_FO
 from trimaran.storage.records import FilterIndex, Queue
 from trimaran.storage.rules import filter_indexes
 from trimaran.storage.rules.parties import note_seen
-from trimaran.storage.work import bitmaps, groups, history, rates
+from trimaran.storage.work import activity, bitmaps, groups, history, rates
 from trimaran.storage.work.chunks import OpenChunk
 from trimaran.storage.work.deliveries import delivery, fitting
 from trimaran.storage.work.ranks import next_round
@@ -36,6 +36,16 @@ def receive(work: UnitOfWork, operation: Receive) -> Outcome:
     queue = work.queue(operation.queue)
     if queue is None:
         return Refused(QUEUE_NOT_FOUND)
+    outcome = _lease(work, queue, operation)
+    if queue.settings.delete_unused_after_ms and type(outcome) is Received:
+        if outcome.deliveries:
+            activity.touch(work, queue)
+        else:
+            activity.touch_by_poll(work, queue, operation.wait_ms)
+    return outcome
+
+
+def _lease(work: UnitOfWork, queue: Queue, operation: Receive) -> Received | Refused:
     settings = queue.settings
     until_ms = work.now_ms + (operation.lease_ms or settings.lease_ms)
     filter_index = None

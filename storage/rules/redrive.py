@@ -43,7 +43,7 @@ from trimaran.storage.records import DEAD, NO_EXTRAS, Chunk, Moved, Queue, Redri
 from trimaran.storage.roles import matches
 from trimaran.storage.rules.dead_letters import move
 from trimaran.storage.settings import Rate
-from trimaran.storage.work import history, lifetimes, rates
+from trimaran.storage.work import activity, history, lifetimes, rates
 from trimaran.storage.work.chunks import OpenChunk
 from trimaran.storage.work.segments import isolate, message_sizes
 from trimaran.storage.work.splits import Run, set_apart
@@ -173,6 +173,7 @@ def step_redrive(work: UnitOfWork, operation: StepRedrive) -> Outcome:
         return Done()  # it was taken, cancelled or forgotten meanwhile
     queue = work.queue_by_number(number)
     assert queue is not None, "tasks go with their queue"
+    activity.touch(work, queue)
     step = _Step(work, queue, redrive)
     before = redrive.moved
     if operation.cause:

@@ -24,7 +24,7 @@ from trimaran.storage.rules import dedup
 from trimaran.storage.rules.blocks import PLAIN, Block, Bodies, Lot, Part, Source, lots_of, read_block
 from trimaran.storage.rules.capacity import make_room
 from trimaran.storage.rules.parties import note_seen
-from trimaran.storage.work import lifetimes
+from trimaran.storage.work import activity, lifetimes
 from trimaran.storage.work.ranks import rank_of
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
@@ -64,6 +64,7 @@ def send(work: UnitOfWork, operation: Send, bodies: Bodies) -> Outcome:
     placed = place(work, queue, lots, block)
     if isinstance(placed, Refused):
         return placed
+    activity.touch(work, queue)
     sent = queue.next_id - placed.message_id
     if sent == count:
         return Sent(placed.message_id, count, work.now_ms)

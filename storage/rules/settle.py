@@ -15,7 +15,7 @@ from trimaran.storage.operations.refusals import QUEUE_NOT_FOUND, Refused
 from trimaran.storage.operations.settle import Ack, Claim, Extend, Nack, Settled
 from trimaran.storage.records import DEAD, Queue, Segment
 from trimaran.storage.rules.dead_letters import backoff_ms, give_back
-from trimaran.storage.work import forwards, history
+from trimaran.storage.work import activity, forwards, history
 from trimaran.storage.work.chunks import OpenChunk
 from trimaran.storage.work.segments import isolate
 from trimaran.storage.work.unit_of_work import UnitOfWork
@@ -28,6 +28,7 @@ def settle(work: UnitOfWork, operation: Ack | Nack | Extend) -> Outcome:
     queue = work.queue(operation.queue)
     if queue is None:
         return Refused(QUEUE_NOT_FOUND)
+    activity.touch(work, queue)
     stale: list[int] = []
     ends: list[int] = []
     # Acks that came together are mostly of one chunk: it is looked up once, and its books are kept once.

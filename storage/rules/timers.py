@@ -13,10 +13,10 @@ from trimaran.storage.rules.dead_letters import LEASE_ENDED, expire, give_back
 from trimaran.storage.rules.dedup import dedups_due
 from trimaran.storage.rules.filter_indexes import filter_index_due
 from trimaran.storage.rules.publish import routes_due
-from trimaran.storage.rules.queues import free_name
+from trimaran.storage.rules.queues import delete_if_unused, free_name
 from trimaran.storage.rules.retries import keys_due
 from trimaran.storage.rules.topic_dedup import topic_dedups_due
-from trimaran.storage.work import groups, history, lanes, lifetimes
+from trimaran.storage.work import activity, groups, history, lanes, lifetimes
 from trimaran.storage.work.chunks import OpenChunk
 from trimaran.storage.work.ranks import ranks_due
 from trimaran.storage.work.sessions import outcomes_due, session_due
@@ -76,6 +76,8 @@ def _step(work: UnitOfWork, timer: bytes, due_ms: int, kind: bytes, subject: byt
             work.shard.keys -= 1
         case keys.TIMER_FORWARD:
             work.state.delete(keys.forward_key(subject))
+        case keys.TIMER_UNUSED:
+            delete_if_unused(work, subject.decode())
         case keys.TIMER_NAME:
             free_name(work, subject.decode())
         case keys.TIMER_DEDUP:
@@ -109,6 +111,7 @@ def _end_holds(work: UnitOfWork, due_ms: int, number: int, chunk_id: int, steps_
     if queue is None:  # purged meanwhile: another timer cleans what it has left
         work.cancel_timer(due_ms, keys.TIMER_CHUNK, keys.chunk_subject(number, chunk_id))
         return 0
+    activity.touch(work, queue)
     with work.chunk(queue, chunk_id) as chunk:
         ended = [segment for segment in chunk.segments if segment.due_ms == due_ms][:steps_max]
         lifetimes.restart(chunk, [segment for segment in ended if segment.token <= 0], due_ms)

@@ -5,6 +5,7 @@ chunks          messages: whoever changes them leaves the counts, marks and time
 splits          messages that get a chunk of their own
 lifetimes       when messages expire
 forwards        late acks of dead letters
+activity        until when a queue was in use
 groups, ranks   what is delivered next
 rates           how fast
 sessions        outcomes that are remembered

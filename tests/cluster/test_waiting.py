@@ -8,7 +8,7 @@ from tests.cluster.trio import STEP_S, Trio
 from trimaran.storage.block import encode_block
 from trimaran.storage.operations.entry import Keyed
 from trimaran.storage.operations.parties import GetParty, ListParties, PartyList, PutParty
-from trimaran.storage.operations.queues import DeleteQueue, PutQueue
+from trimaran.storage.operations.queues import DeleteQueue, GetQueue, PutQueue
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.refusals import QUEUE_NOT_FOUND, Refused
 from trimaran.storage.operations.send import Send
@@ -265,3 +265,22 @@ def test_long_poll_ends_when_its_queue_is_deleted(wanted: str) -> None:
     trio.ask(PutQueue("q", QueueSettings()))
     trio.run(0.5)
     assert trio.answer(poll) == Refused(QUEUE_NOT_FOUND)
+
+
+def test_waiting_long_poll_keeps_an_otherwise_unused_queue() -> None:
+    trio = ready(QueueSettings(delete_unused_after_ms=1000), 0)
+    poll = trio.ask(Receive("q", 1, 0, 1, 6000))
+    trio.run(6.5)
+    assert trio.answer(poll) == Received(1, 0, [])
+    trio.run(2.5)
+    assert trio.do(GetQueue("q")) == Refused(QUEUE_NOT_FOUND)
+
+
+def test_short_polls_keep_a_queue_and_few_of_them_are_logged() -> None:
+    trio = ready(QueueSettings(delete_unused_after_ms=5000), 0)
+    entries = 0
+    for token in range(1, 81):
+        poll = trio.ask(Receive("q", 1, 0, token))
+        entries += written(trio, 0.1)
+    assert trio.answer(poll) == Received(80, 0, [])
+    assert entries < 20

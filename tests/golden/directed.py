@@ -78,7 +78,7 @@ class Writer:
 def scripts() -> list[Script]:
     cases = (_queue_pauses, _limits, _older_timers, _timers_in_steps, _purged_timers, _redrives, _scheduled_publishes)
     cases += (_raises, _migrated_state)
-    cases += (_lifetimes, _topic_repeats, _late_acks)
+    cases += (_lifetimes, _topic_repeats, _late_acks, _unused_queues)
     return [case().script for case in cases]
 
 
@@ -285,6 +285,19 @@ def _late_acks() -> Writer:
     log.do(Receive("dead", 1, 1000, 2), Ack("q", [Claim(1, 1, 3)], notes={2: "done"}))
     log.after(DAY_MS)
     log.do(Ack("q", [Claim(1, 4, 1)]))
+    return log
+
+
+def _unused_queues() -> Writer:
+    log = Writer("queues that are deleted when unused")
+    log.do(RaiseLevel(8))
+    for name in "abc":
+        log.queue(name, delete_unused_after_ms=10_000)
+    log.send("a")
+    log.do(Receive("a", 1, 15_000, 1), Receive("b", 1, 0, 2, 20_000))
+    log.queue("c", delete_unused_after_ms=5000)
+    for pause_ms in (10_000, 10_000, 10_000, 1000, DAY_MS, MINUTE_MS):
+        log.after(pause_ms)
     return log
 
 

@@ -64,6 +64,7 @@ STORED = {
     "message properties": properties.Properties,
     "record: access": records.Access,
     "record: access key": records.AccessKey,
+    "record: activity": records.Activity,
     "record: chunk": records.Chunk,
     "record: consumer filter": records.ConsumerFilter,
     "record: dedup": records.Dedup,

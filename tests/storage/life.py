@@ -692,6 +692,10 @@ def check_records(store: Store) -> None:
     check_filter_indexes(store, queues)
     check_lifetimes(store, queues)
     check_topic_dedups(store)
+    activities = {(records.decode_activity(value).check_ms, key[1:]) for key, value in store.scan(b"X")}
+    assert activities == timers_of_kind(store, keys.TIMER_UNUSED)
+    temporary = {queue.name.encode() for queue in queues.values() if queue.settings.delete_unused_after_ms}
+    assert {name for _, name in activities} == temporary
     forwards = {(records.decode_forward(value).until_ms, key[1:]) for key, value in store.scan(b"G")}
     assert forwards == timers_of_kind(store, keys.TIMER_FORWARD)
     dues = set()

@@ -15,6 +15,7 @@ from itertools import pairwise
 
 import msgspec
 
+from tests.storage.naive_activity import Activity
 from tests.storage.naive_filter_indexes import FilterIndex, Indexing
 from tests.storage.naive_keyed import Memories
 from tests.storage.naive_keys import AccessKeys
@@ -159,6 +160,7 @@ class Queue:
     number: int = field(default_factory=itertools.count(1).__next__)
     """Which queue it is, whatever its name."""
     purged_ms: int = 0
+    activity: Activity = field(default_factory=Activity)
     forwards: dict[int, tuple[int, Message, int]] = field(default_factory=dict)
     """Messages that were dead-lettered while a receipt was valid, by id: its token, the dead letter, until when."""
     lent_window_ms: int = 0
@@ -341,6 +343,14 @@ class Naive:
         queue = self.queues.get(operation.queue)
         if queue is None:
             return Refused(refusals.QUEUE_NOT_FOUND)
+        outcome = self.do_in(queue, operation, bodies, actual)
+        if isinstance(operation, Receive) and isinstance(outcome, Received) and not outcome.deliveries:
+            queue.activity.poll(queue, self.now_ms, operation.wait_ms)
+        elif not isinstance(outcome, Refused) and not isinstance(operation, StartRedrive | CancelRedrive):
+            queue.activity.use(self.now_ms)
+        return outcome
+
+    def do_in(self, queue: Queue, operation: Operation, bodies: list[Body], actual: Outcome) -> Outcome:
         match operation:
             case Send():
                 return self.send(queue, operation, bodies)
@@ -358,7 +368,7 @@ class Naive:
                     return Refused(refusals.QUEUE_PURGED_LATELY)
                 count = len(queue.messages)
                 fresh = Queue(queue.settings, queue.created_ms, queue.next_id, changed_ms=queue.changed_ms)
-                fresh.counts = queue.counts
+                fresh.counts, fresh.activity = queue.counts, queue.activity
                 fresh.counts.purged += count
                 fresh.ended = dict.fromkeys(range(1, queue.next_id), ("purged", self.now_ms, ""))
                 fresh.purged_ms, fresh.owner = self.now_ms, queue.owner
@@ -416,6 +426,7 @@ class Naive:
         if operation.instead_of is not None and queue is not None and queue.settings != operation.instead_of:
             return Refused(refusals.SETTINGS_CHANGED)
         if queue is not None and queue.settings == settings:
+            queue.activity.use(self.now_ms)
             return QueuePut(created=False, changed=False, dead_letters_stay=stay)
         if queue is not None and queue.settings.fifo != settings.fifo:
             return Refused(refusals.SETTING_FIXED, detail="fifo")
@@ -429,6 +440,7 @@ class Naive:
         if queue is not None:
             is_filed_otherwise = queue.settings.ageing_ms != settings.ageing_ms
             queue.settings, queue.changed_ms = settings, self.now_ms
+            queue.activity.start(queue, self.now_ms, is_new=False)
             if settings.rate is None:
                 queue.bucket = Bucket()
             if settings.group_rate is None:
@@ -455,7 +467,8 @@ class Naive:
         refused = self.quotas.refuses(operation.queue, operation.owner)
         if refused is not None:
             return refused
-        self.queues[operation.queue] = Queue(settings, self.now_ms, owner=operation.owner)
+        queue = self.queues[operation.queue] = Queue(settings, self.now_ms, owner=operation.owner)
+        queue.activity.start(queue, self.now_ms, is_new=True)
         return QueuePut(created=True, changed=True, dead_letters_stay=stay)
 
     # --- sending ---
@@ -831,6 +844,7 @@ class Naive:
         moved.topic, moved.publish_id = message.topic, message.publish_id
         moved.rank = rank(taker.settings, kept.priority, self.now_ms)
         self.arrive(taker, moved)
+        taker.activity.use(self.now_ms)
         self.remove(queue, message, "moved", why)
         return moved
 
@@ -889,6 +903,7 @@ class Naive:
         now_ms = self.now_ms
         for queue, message in self.everything():
             if message.due_ms > 0 and message.due_ms <= now_ms:
+                queue.activity.use(now_ms)
                 if message.token:
                     queue.counts.lease_ended += 1
                     self.give_back(queue, message, 0, LEASE_ENDED)
@@ -903,6 +918,7 @@ class Naive:
             for group in {message.group for message in queue.messages if message.grouped}:
                 queue.touch(group, now_ms)
             queue.dedups = {dedup: known for dedup, known in queue.dedups.items() if known[1] > now_ms}
+        self.queues = {name: queue for name, queue in self.queues.items() if not queue.activity.deletes(queue, now_ms)}
         self.indexing.due()
         self.keys.due()
         silent = [

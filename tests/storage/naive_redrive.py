@@ -198,6 +198,7 @@ class Redrives:
         if (task.state, task.steps) != ("running", step.step):
             return Done()
         task.steps += 1
+        queue.activity.use(self._naive.now_ms)
         ids = [message_id + more for message_id, count in step.runs for more in range(count)]
         if task.operation.undo:
             places = list(dict.fromkeys((name, number) for name, number, _ in task.moved))

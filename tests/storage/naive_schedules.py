@@ -119,6 +119,7 @@ class Schedules:
             return Occurred("refused")
         assert isinstance(outcome, Sent)
         assert queue is not None
+        queue.activity.use(self.model.now_ms)
         schedule.trouble, schedule.trouble_ms = "", 0
         schedule.sent += 1
         schedule.last_ms, schedule.last_sent_ms = operation.occurrence_ms, self.model.now_ms

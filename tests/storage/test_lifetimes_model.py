@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import msgspec
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import initialize, rule
@@ -45,8 +46,11 @@ class Lifetimes(Life):
     def raise_level(self):
         self.add(1, RaiseLevel(8))
 
-    @rule(chosen=SETTINGS)
-    def change_settings(self, chosen):
+    @rule(chosen=SETTINGS, unused_ms=st.sampled_from([0, 5000, 40_000]))
+    def change_settings(self, chosen, unused_ms):
+        """Whether a queue's deletion or the expiry of its messages comes first is not specified."""
+        if self.model.level >= 8 and chosen.on_expiry == "drop":
+            chosen = msgspec.structs.replace(chosen, delete_unused_after_ms=unused_ms)
         self.add(1, PutQueue("a", chosen))
 
     @rule(count=st.integers(1, 4), delay_ms=DELAYS, ttl_ms=TTLS, taken=st.integers(0, 4))
@@ -76,12 +80,14 @@ class Lifetimes(Life):
 
     @rule(queue=QUEUES, delay_ms=DELAYS, ttl_ms=st.sampled_from([-1, -1, 0, 25_000]), data=st.data())
     def change_message(self, queue, delay_ms, ttl_ms, data):
-        if messages := self.model.queues[queue].messages:
+        if queue in self.model.queues and (messages := self.model.queues[queue].messages):
             message_id = data.draw(st.sampled_from([message.message_id for message in messages]))
             self.add(1, ChangeMessage(queue, message_id, delay_ms, ttl_ms=ttl_ms))
 
     @rule(queue=st.sampled_from(["a", "dead"]), undo=st.sampled_from([False, False, True]))
     def redrive(self, queue, undo):
+        if queue not in self.model.queues:
+            return
         tasks = self.model.redrives.of(self.model.queues[queue])
         self.add(1, StartRedrive(queue, undo=max(tasks, default=0) if undo else 0))
         for _ in range(2):

@@ -69,9 +69,12 @@ class Settings(TypedDict, total=False):
     wait: Duration
     dead_letters_from: list[str] | None
     tags: dict[str, str]
+    delete_unused_after: Duration
 
 
-DURATIONS = frozenset({"lease", "retention", "delay", "dedup_window", "ageing", "history", "wait"})
+DURATIONS = frozenset(
+    {"lease", "retention", "delay", "dedup_window", "ageing", "history", "wait", "delete_unused_after"}
+)
 """Settings that are durations; the API has them in milliseconds, with `_ms` behind their names."""
 
 

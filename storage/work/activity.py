@@ -1,0 +1,77 @@
+"""Activity: until when a queue with `delete_unused_after_ms` was in use. Other queues have no such record.
+
+Operations that use a queue call `touch`. A receive that finds nothing is normally not in the log, so the leader
+proposes it if it would wait beyond `Activity.used_ms` (`cluster.leader.receives`). That receive counts as use until its
+wait ends and for a tenth of the setting longer, so that polls cost about ten log entries in each period.
+
+When the period is over, the timer first waits for a grace time. After an outage, in which no client could use the
+queue, the timer is late and the grace time is longer, so that clients can reconnect.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from trimaran.storage import keys, records
+from trimaran.storage.base.protocols import State
+from trimaran.storage.limits import UNUSED_GRACE_MS_MAX, UNUSED_GRACE_MS_MIN, WAIT_MS_MAX
+from trimaran.storage.records import Activity, Queue
+
+if TYPE_CHECKING:
+    from trimaran.storage.work.unit_of_work import UnitOfWork
+
+
+def read(state: State, name: str) -> Activity:
+    """Read the activity of a queue that has the setting."""
+    found = state.get(keys.activity_key(name))
+    assert found is not None, "a queue with the setting has the record"
+    return records.decode_activity(found)
+
+
+def touch(work: UnitOfWork, queue: Queue, for_ms: int = 0) -> None:
+    """Note that a queue is in use now, and for `for_ms` more."""
+    if queue.settings.delete_unused_after_ms:
+        activity = read(work.state, queue.name)
+        activity.used_ms, activity.is_in_grace = max(activity.used_ms, work.now_ms + for_ms), False
+        work.state.put(keys.activity_key(queue.name), records.encode(activity))
+
+
+def touch_by_poll(work: UnitOfWork, queue: Queue, wait_ms: int) -> None:
+    """Note a receive that found nothing and waits for `wait_ms`; -1: as long as the queue says."""
+    wait_ms = queue.settings.wait_ms if wait_ms < 0 else min(wait_ms, WAIT_MS_MAX)
+    touch(work, queue, wait_ms + queue.settings.delete_unused_after_ms // 10)
+
+
+def start(work: UnitOfWork, queue: Queue, *, is_new: bool) -> None:
+    """Begin the period of a queue that was created or changed. An existing one may have receives that wait unlogged."""
+    if queue.settings.delete_unused_after_ms:
+        used_ms = work.now_ms + (0 if is_new else WAIT_MS_MAX)
+        _check_at(work, queue, Activity(used_ms, used_ms + queue.settings.delete_unused_after_ms))
+
+
+def stop(work: UnitOfWork, queue: Queue) -> None:
+    """Forget the activity of a queue that is about to be changed or deleted."""
+    if queue.settings.delete_unused_after_ms:
+        work.cancel_timer(read(work.state, queue.name).check_ms, keys.TIMER_UNUSED, queue.name.encode())
+        work.state.delete(keys.activity_key(queue.name))
+
+
+def check(work: UnitOfWork, queue: Queue) -> bool:
+    """Run a queue's timer. Returns whether the queue is to be deleted; otherwise the timer is set again."""
+    if queue.leased or queue.delayed:
+        touch(work, queue)
+    activity, period_ms = read(work.state, queue.name), queue.settings.delete_unused_after_ms
+    if activity.is_in_grace:
+        return True
+    check_ms = activity.used_ms + period_ms
+    is_over = check_ms <= work.now_ms
+    if is_over:
+        grace_ms = max(UNUSED_GRACE_MS_MIN, period_ms // 10, work.now_ms - activity.check_ms)
+        check_ms = work.now_ms + min(grace_ms, UNUSED_GRACE_MS_MAX)
+    _check_at(work, queue, Activity(activity.used_ms, check_ms, is_over))
+    return False
+
+
+def _check_at(work: UnitOfWork, queue: Queue, activity: Activity) -> None:
+    work.state.put(keys.activity_key(queue.name), records.encode(activity))
+    work.set_timer(activity.check_ms, keys.TIMER_UNUSED, queue.name.encode())
