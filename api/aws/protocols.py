@@ -143,8 +143,13 @@ def targeted(target: str) -> str:
 
 
 def dialect(parameters: dict[str, str]) -> Dialect:
-    """Find out for which service a query request is. Both have actions of the same name, so the version decides."""
-    return SNS_QUERY if parameters.get("Version") == SNS.version else SQS_QUERY
+    """Find out for which service a query request is. Both have actions of the same name, so the version decides.
+
+    Without a version, as in an `UnsubscribeURL`, an action that only SNS has is for SNS.
+    """
+    version, action = parameters.get("Version"), parameters.get("Action")
+    is_only_in_sns = action in SNS.shapes and action not in SQS.shapes
+    return SNS_QUERY if version == SNS.version or (version is None and is_only_in_sns) else SQS_QUERY
 
 
 def _headers(kind: str, request_id: str) -> dict[str, str]:

@@ -123,14 +123,16 @@ _WITHIN = {list: "member", dict: "entry"}
 def _value_reader(name: str, kind: Any, form: Flat | Entries | None) -> _Read:
     origin = get_origin(kind)
     if origin is list:
-        item = _value_reader(name, get_args(kind)[0], None)
-        return lambda node: [item(each) for each in _numbered(node)]
+        (inner,) = get_args(kind)
+        item = _value_reader(name, inner, None)
+        members = frozenset(field.encode_name for field in _fields(inner)) if issubclass(inner, Shape) else None
+        return lambda node: [item(each) for each in _elements(node, members)]
     if origin is dict:
         key_name, value_name = (form.key, form.value) if form is not None else ("key", "value")
-        value = _value_reader(name, get_args(kind)[1], None)
+        value, halves = _value_reader(name, get_args(kind)[1], None), frozenset((key_name, value_name))
         return lambda node: {
             each.get(key_name, {}).get(_ITSELF, ""): value(each.get(value_name, {})) or _nothing(kind)
-            for each in _numbered(node)
+            for each in _elements(node, halves)
         }
     if isinstance(kind, type) and issubclass(kind, Shape):
         return _reader(kind)
@@ -148,9 +150,15 @@ def _nothing(kind: Any) -> Any:
     return "" if get_args(kind)[1] is str else {}
 
 
-def _numbered(node: _Tree) -> list[_Tree]:
-    """Return a list's nodes in order of their numbers."""
-    return [node[number] for number in sorted((part for part in node if part and _NUMBER.fullmatch(part)), key=int)]
+def _elements(node: _Tree, members: frozenset[str] | None) -> list[_Tree]:
+    """Return the nodes of a list or map in order of their numbers, after the one element that has no number.
+
+    `AttributeName=All` and `Tag.Key=a` are such elements. An empty value is not: SDKs write an empty list as `Tags=`.
+    `members` names the parts of an element; None: an element is a single value.
+    """
+    numbers = sorted((part for part in node if part and _NUMBER.fullmatch(part)), key=int)
+    has_unnumbered = node.get(_ITSELF) if members is None else not members.isdisjoint(node)
+    return ([node] if has_unnumbered else []) + [node[number] for number in numbers]
 
 
 def _integer(name: str, text: str) -> int:

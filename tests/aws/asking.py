@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, NamedTuple
 from urllib.parse import urlencode
 
 import pytest
@@ -85,3 +85,42 @@ async def counts(sqs: Caller) -> tuple[int, int]:
     names = ("ApproximateNumberOfMessages", "ApproximateNumberOfMessagesNotVisible")
     ready, leased = (int(shown["Attributes"][name]) for name in names)
     return ready, leased
+
+
+# --- SNS --------------------------------------------------------------------------------------------------------------
+
+ARN, QUEUE = "arn:aws:sns:us-east-1:000000000000:", "arn:aws:sqs:us-east-1:000000000000:"
+NEWS, JOBS = ARN + "news", QUEUE + "jobs"
+
+
+class Aws(NamedTuple):
+    """Both services of one gateway, with a queue called jobs and a topic called news."""
+
+    sns: Caller
+    sqs: Caller
+
+    async def subscribe(self, queue: str = "jobs", topic: str = "news", **attributes: str) -> str:
+        told = await self.sns(
+            "Subscribe", TopicArn=ARN + topic, Protocol="sqs", Endpoint=QUEUE + queue, Attributes=attributes
+        )
+        return str(told["SubscriptionArn"])
+
+    async def set_attribute(self, name: str, value: str, topic: str = "news") -> None:
+        await self.sns("SetTopicAttributes", TopicArn=ARN + topic, AttributeName=name, AttributeValue=value)
+
+    async def publish(self, message: str = "hi", topic: str = "news", **more: Any) -> dict[str, Any]:
+        return await self.sns("Publish", TopicArn=ARN + topic, Message=message, **more)
+
+    async def receive(self, queue: str = "jobs") -> list[dict[str, Any]]:
+        got = await self.sqs(
+            "ReceiveMessage",
+            QueueUrl=queue,
+            MaxNumberOfMessages=10,
+            MessageAttributeNames=["All"],
+            AttributeNames=["All"],
+        )
+        found: list[dict[str, Any]] = got.get("Messages", [])
+        return found
+
+    async def bodies(self, queue: str = "jobs") -> list[str]:
+        return [message["Body"] for message in await self.receive(queue)]

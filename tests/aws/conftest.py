@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator
 import pytest
 
 from tests.api.fake_client import gateway
-from tests.aws.asking import Caller
+from tests.aws.asking import Aws, Caller
 
 
 @pytest.fixture(params=["json", "query"])
@@ -24,3 +24,12 @@ async def sqs_json() -> AsyncIterator[Caller]:
         caller = Caller(opened, in_json=True)
         await caller("CreateQueue", QueueName="jobs")
         yield caller
+
+
+@pytest.fixture
+async def aws() -> AsyncIterator[Aws]:
+    async with gateway() as opened:
+        both = Aws(Caller(opened, in_json=False, service="sns"), Caller(opened, in_json=True))
+        await both.sqs("CreateQueue", QueueName="jobs")
+        await both.sns("CreateTopic", Name="news")
+        yield both

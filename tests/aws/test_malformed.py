@@ -97,6 +97,10 @@ def wishes(handle: str, subscription: str, task: str) -> dict[str, dict[str, dic
             "SetTopicAttributes": topic | {"AttributeName": "DisplayName", "AttributeValue": "d"},
             "Subscribe": topic
             | {"Protocol": "sqs", "Endpoint": f"{QUEUE}dead", "Attributes": FILTER, "ReturnSubscriptionArn": True},
+            "AddPermission": topic | {"Label": "a", "AWSAccountId": ["123456789012"], "ActionName": ["Publish"]},
+            "RemovePermission": topic | {"Label": "a"},
+            "PutDataProtectionPolicy": {"ResourceArn": TOPIC, "DataProtectionPolicy": "{}"},
+            "GetDataProtectionPolicy": {"ResourceArn": TOPIC},
             "TagResource": {"ResourceArn": TOPIC, "Tags": tags},
             "UntagResource": {"ResourceArn": TOPIC, "TagKeys": ["k"]},
             "Unsubscribe": {"SubscriptionArn": TOPIC + ":00000000-0000-4000-8000-000000000000"},

@@ -22,7 +22,6 @@ from trimaran.api.aws.sqs import shapes as sqs_shapes
 
 NOT_TAKEN = {
     "sns": {
-        *("AddPermission", "RemovePermission", "GetDataProtectionPolicy", "PutDataProtectionPolicy"),
         *("CheckIfPhoneNumberIsOptedOut", "OptInPhoneNumber", "ListPhoneNumbersOptedOut", "ListOriginationNumbers"),
         *("GetSMSAttributes", "SetSMSAttributes", "GetSMSSandboxAccountStatus", "CreateSMSSandboxPhoneNumber"),
         *("DeleteSMSSandboxPhoneNumber", "VerifySMSSandboxPhoneNumber", "ListSMSSandboxPhoneNumbers"),
@@ -32,7 +31,7 @@ NOT_TAKEN = {
     },
     "sqs": set(),
 }
-"""Telephones, mobile push and policies of others' accounts."""
+"""Text messages and mobile push."""
 
 LEFT_OUT_WHEN_EMPTY = {"Successful", "Failed"}
 """Required members of answers that AWS leaves out all the same, and clients ask for with `in`."""

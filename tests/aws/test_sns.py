@@ -5,16 +5,16 @@ from __future__ import annotations
 import asyncio
 import base64
 import json
-from collections.abc import AsyncIterator
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
+from unittest.mock import ANY
 
 import pytest
 
 from tests.api import asking
-from tests.api.fake_client import gateway, unknown
+from tests.api.fake_client import unknown
 from tests.aws import models
-from tests.aws.asking import Caller, refused
+from tests.aws.asking import ARN, JOBS, NEWS, QUEUE, Aws, refused
 from trimaran.api.aws.digests import md5_of_body
 from trimaran.api.aws.protocols import SNS
 from trimaran.api.aws.sns import subscriptions as subscription_actions
@@ -27,48 +27,6 @@ from trimaran.storage.operations.entry import Keyed, Operation
 from trimaran.storage.operations.publish import Publish
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.topics import ListSubscriptions, PutSubscription, PutTopic
-
-ARN, QUEUE = "arn:aws:sns:us-east-1:000000000000:", "arn:aws:sqs:us-east-1:000000000000:"
-NEWS, JOBS = ARN + "news", QUEUE + "jobs"
-
-
-class Aws(NamedTuple):
-    """Both services of one gateway, with a queue called jobs and a topic called news."""
-
-    sns: Caller
-    sqs: Caller
-
-    async def subscribe(self, queue: str = "jobs", topic: str = "news", **attributes: str) -> str:
-        told = await self.sns(
-            "Subscribe", TopicArn=ARN + topic, Protocol="sqs", Endpoint=QUEUE + queue, Attributes=attributes
-        )
-        return str(told["SubscriptionArn"])
-
-    async def publish(self, message: str = "hi", topic: str = "news", **more: Any) -> dict[str, Any]:
-        return await self.sns("Publish", TopicArn=ARN + topic, Message=message, **more)
-
-    async def receive(self, queue: str = "jobs") -> list[dict[str, Any]]:
-        got = await self.sqs(
-            "ReceiveMessage",
-            QueueUrl=queue,
-            MaxNumberOfMessages=10,
-            MessageAttributeNames=["All"],
-            AttributeNames=["All"],
-        )
-        found: list[dict[str, Any]] = got.get("Messages", [])
-        return found
-
-    async def bodies(self, queue: str = "jobs") -> list[str]:
-        return [message["Body"] for message in await self.receive(queue)]
-
-
-@pytest.fixture
-async def aws() -> AsyncIterator[Aws]:
-    async with gateway() as opened:
-        both = Aws(Caller(opened, in_json=False, service="sns"), Caller(opened, in_json=True))
-        await both.sqs("CreateQueue", QueueName="jobs")
-        await both.sns("CreateTopic", Name="news")
-        yield both
 
 
 def text(value: str, kind: str = "String") -> dict[str, str]:
@@ -94,6 +52,8 @@ async def test_a_topic_is_created_found_shown_and_deleted(aws: Aws) -> None:
         told = await refused(aws.sns, "CreateTopic", Name="a", **other)
         assert told == (400, "InvalidParameter", f"Invalid parameter: {said}")
     assert (await aws.sns("GetTopicAttributes", TopicArn=ARN + "a"))["Attributes"] == {
+        "Policy": ANY,  # see test_sns_attributes.py
+        "EffectiveDeliveryPolicy": ANY,
         "TopicArn": ARN + "a",
         "Owner": "000000000000",
         "DisplayName": "A",
@@ -582,6 +542,10 @@ async def test_a_cluster_that_cannot_answer_is_told_as_sdks_expect_it(aws: Aws) 
         "AttributeName": "DisplayName",
         "Tags": [],
         "TagKeys": [],
+        "Label": "a",
+        "AWSAccountId": ["123456789012"],
+        "ActionName": ["Publish"],
+        "DataProtectionPolicy": "{}",
     }
     for action in SNS.shapes.keys() - {"ConfirmSubscription"}:
         wanted = models.service("sns").operation_model(action).input_shape.members

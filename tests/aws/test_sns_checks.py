@@ -18,6 +18,7 @@ from trimaran.api.aws.digests import Attribute
 from trimaran.api.aws.errors import AwsError
 from trimaran.api.aws.names import HOME
 from trimaran.api.aws.sns import checks, shapes
+from trimaran.api.aws.sns.topic_attributes import check_topic
 
 TOPIC, FIFO = "arn:aws:sns:eu-west-1:123456789012:news", "arn:aws:sns:eu-west-1:123456789012:news.fifo"
 QUEUE = "arn:aws:sqs:eu-west-1:123456789012:jobs"
@@ -77,8 +78,8 @@ def topic(name: str, tags: list[tuple[str, str]] | None = None, **attributes: st
 
 
 def test_topics_that_may_be_created() -> None:
-    assert checks.check_topic(topic("a" * 256)) == {}
-    assert checks.check_topic(topic("a.fifo", [("k", "v")], FifoTopic="True", ContentBasedDeduplication="false")) == {
+    assert check_topic(topic("a" * 256)) == {}
+    assert check_topic(topic("a.fifo", [("k", "v")], FifoTopic="True", ContentBasedDeduplication="false")) == {
         "FifoTopic": "true",
         "ContentBasedDeduplication": "false",
     }
@@ -89,7 +90,7 @@ def test_topics_that_may_be_created() -> None:
         "SignatureVersion": "2",
         "TracingConfig": "Active",
     }
-    assert checks.check_topic(topic("a", **kept, ArchivePolicy="{}")) == kept | {"ArchivePolicy": ""}
+    assert check_topic(topic("a", **kept, ArchivePolicy="{}")) == kept | {"ArchivePolicy": ""}
 
 
 @pytest.mark.parametrize(
@@ -116,7 +117,7 @@ def test_topics_that_may_be_created() -> None:
     ],
 )
 def test_topics_that_may_not(wish: shapes.CreateTopic, code: str, said: str) -> None:
-    found = refusal(lambda: checks.check_topic(wish))
+    found = refusal(lambda: check_topic(wish))
     assert found[0] == code
     assert said in found[1]
 
@@ -399,7 +400,7 @@ def test_a_batch_that_is_none(entries: list[shapes.PublishEntry], code: str, sai
 
 
 CHECKS: dict[str, tuple[type[shapes.Shape], Callable[[Any], object]]] = {
-    "CreateTopic": (shapes.CreateTopic, checks.check_topic),
+    "CreateTopic": (shapes.CreateTopic, check_topic),
     "Subscribe": (shapes.Subscribe, checks.check_subscription),
     "Publish": (shapes.Publish, checks.check_publish),
     "PublishBatch": (shapes.PublishBatch, checks.check_publish_batch),

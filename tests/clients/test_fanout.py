@@ -9,8 +9,7 @@ import kombu
 import pytest
 
 from tests.api.fake_client import gateway
-from tests.aws.asking import Caller
-from tests.aws.test_sns import Aws
+from tests.aws.asking import Aws, Caller
 
 OPTIONS = {
     "is_secure": False,

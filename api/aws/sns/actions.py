@@ -12,9 +12,11 @@ from trimaran.api.aws.sns import topics as topic_actions
 from trimaran.api.aws.sqs.actions import Handler
 
 HANDLERS: dict[str, Handler] = {
+    "AddPermission": topic_actions.add_permission,
     "ConfirmSubscription": subscription_actions.confirm_subscription,
     "CreateTopic": topic_actions.create_topic,
     "DeleteTopic": topic_actions.delete_topic,
+    "GetDataProtectionPolicy": topic_actions.get_data_protection_policy,
     "GetSubscriptionAttributes": subscription_actions.get_subscription_attributes,
     "GetTopicAttributes": topic_actions.get_topic_attributes,
     "ListSubscriptions": subscription_actions.list_subscriptions,
@@ -23,6 +25,8 @@ HANDLERS: dict[str, Handler] = {
     "ListTopics": topic_actions.list_topics,
     "Publish": publish_actions.publish,
     "PublishBatch": publish_actions.publish_batch,
+    "PutDataProtectionPolicy": topic_actions.put_data_protection_policy,
+    "RemovePermission": topic_actions.remove_permission,
     "SetSubscriptionAttributes": subscription_actions.set_subscription_attributes,
     "SetTopicAttributes": topic_actions.set_topic_attributes,
     "Subscribe": subscription_actions.subscribe,

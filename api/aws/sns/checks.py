@@ -27,7 +27,8 @@ ENTRIES_MAX = 10
 TAGS_MAX = 50
 _ARN_PARTS = 6
 
-_SUBJECT = re.compile(r"[!-~][ -~]*", re.ASCII)
+_SUBJECT = re.compile("[^\x00-\x1f\x7f-\x9f\u2028\u2029]+")
+"""Any text without control characters and line breaks."""
 _ID = re.compile(r"[A-Za-z0-9_-]+", re.ASCII)
 _ID_MAX = 80
 _TOKEN = re.compile(r"[0-9a-f]{64,}", re.ASCII)
@@ -35,18 +36,7 @@ _FIFO_ID = re.compile(r"[A-Za-z0-9!-/:-@\[-`{-~]{1,128}", re.ASCII)
 _ATTRIBUTE_NAME = re.compile(r"[A-Za-z0-9_.-]", re.ASCII)
 _TYPE = re.compile(r"(String|Number|Binary)(\..{1,248})?", re.ASCII)
 _PROTOCOLS = {*("application", "email", "email-json", "firehose", "http", "https", "lambda", "sms", "sqs")}
-_TOPIC_ATTRIBUTES = {
-    *(
-        "ArchivePolicy",
-        "ContentBasedDeduplication",
-        "DeliveryPolicy",
-        "DisplayName",
-        "FifoThroughputScope",
-        "FifoTopic",
-    ),
-    *("KmsMasterKeyId", "Policy", "SignatureVersion", "TracingConfig"),
-}
-_SUBSCRIPTION_ATTRIBUTES = {
+SUBSCRIPTION_ATTRIBUTES = {
     *("DeliveryPolicy", "FilterPolicy", "FilterPolicyScope", "RawMessageDelivery", "RedrivePolicy", "ReplayPolicy"),
     "SubscriptionRoleArn",
 }
@@ -85,7 +75,7 @@ def _parts(arn: str, parameter: str) -> list[str]:
     parts = arn.split(":")
     if len(parts) < _ARN_PARTS:
         raise invalid(f"{parameter} Reason: An ARN must have at least {_ARN_PARTS} elements, not {len(parts)}")
-    if parts[0] != "arn" or parts[2] != "sns" or not _is_topic_name(parts[5]):
+    if parts[0] != "arn" or parts[2] != "sns" or not is_topic_name(parts[5]):
         raise invalid(parameter)
     return parts
 
@@ -95,42 +85,12 @@ def is_token(token: str) -> bool:
     return _TOKEN.fullmatch(token) is not None
 
 
-def _is_topic_name(name: str) -> bool:
+def is_topic_name(name: str) -> bool:
+    """Whether a topic may have this name."""
     return TOPIC_NAME.fullmatch(name) is not None
 
 
-# --- topics -----------------------------------------------------------------------------------------------------------
-
-
-def check_topic(wish: shapes.CreateTopic) -> dict[str, str]:
-    """Check a topic to create; returns its attributes. Raises `AwsError`."""
-    given = wish.attributes or {}
-    fifo = given.get("FifoTopic", "").lower() == "true"
-    attributes = {name: check_topic_attribute(name, text, fifo=fifo) for name, text in given.items()}
-    if not _is_topic_name(wish.name) or is_fifo(wish.name) != fifo:
-        raise invalid("Topic Name")
-    check_tags(wish.tags or [])
-    return attributes
-
-
-def check_topic_attribute(name: str, text: str | None, *, fifo: bool) -> str:
-    """Check one attribute of a topic. Raises `AwsError`."""
-    if name not in _TOPIC_ATTRIBUTES:
-        raise invalid("AttributeName")
-    text = text or ""
-    if name == "ContentBasedDeduplication" and not fifo:
-        raise invalid("Attributes Reason: Content-based deduplication can only be set for FIFO topics")
-    if name == "FifoThroughputScope" and (not fifo or text not in ("Topic", "MessageGroup")):
-        raise invalid("FifoThroughputScope Reason: it is Topic or MessageGroup, of a FIFO topic")
-    if name in ("FifoTopic", "ContentBasedDeduplication"):
-        if text.lower() not in ("true", "false"):
-            raise invalid(f"Attributes Reason: {name}: Invalid value [{text[:100]}]. Must be true or false.")
-        return text.lower()
-    if name in ("Policy", "DeliveryPolicy", "ArchivePolicy") and text and _object(text) is None:
-        raise invalid(f"{name}: failed to parse JSON.")
-    if name == "ArchivePolicy" and text not in ("", "{}"):
-        raise sns_gap(name)
-    return text if name != "ArchivePolicy" else ""
+# --- tags -------------------------------------------------------------------------------------------------------------
 
 
 def check_tags(tags: Sequence[shapes.Tag]) -> None:
@@ -175,7 +135,7 @@ def check_subscription_attribute(name: str, text: str | None, *, topic: str, que
 
 
 def _checked(name: str, text: str, scope: str, topic: str, queue: str, before: str) -> str:
-    if name not in _SUBSCRIPTION_ATTRIBUTES:
+    if name not in SUBSCRIPTION_ATTRIBUTES:
         raise invalid("AttributeName")
     match name:
         case "RawMessageDelivery":
@@ -187,17 +147,17 @@ def _checked(name: str, text: str, scope: str, topic: str, queue: str, before: s
                 raise invalid(
                     f"{before}{name}: Invalid value [{text[:100]}]. Please use either MessageBody or MessageAttributes"
                 )
-        case "FilterPolicy" if _object(text) == {}:
+        case "FilterPolicy" if json_object(text) == {}:
             return ""  # with SNS, that takes the filter off
         case "FilterPolicy" if text:
             wrong = check_policy(text, SCOPES.get(scope, "attributes"))
             if wrong:
                 raise invalid(wrong if wrong == NESTED else f"{before}{name}: {wrong}")
-            if _keys(_object(text)) > FILTER_KEYS_MAX:
+            if _keys(json_object(text)) > FILTER_KEYS_MAX:
                 raise invalid(f"{before}{name}: Filter policy can not have more than {FILTER_KEYS_MAX} keys")
         case "RedrivePolicy" if text:
             return _redrive_policy(text, topic, queue, before)
-        case "DeliveryPolicy" | "ReplayPolicy" if text and _object(text) is None:
+        case "DeliveryPolicy" | "ReplayPolicy" if text and json_object(text) is None:
             raise invalid(f"{before}{name}: failed to parse JSON.")
     if name in SNS_GAPS and text not in ("", "{}"):
         raise sns_gap(name)
@@ -212,7 +172,7 @@ def _keys(policy: Any) -> int:
 
 
 def _redrive_policy(text: str, topic: str, queue: str, before: str) -> str:
-    policy = _object(text)
+    policy = json_object(text)
     if policy is None:
         raise invalid(f"{before}RedrivePolicy: failed to parse JSON.")
     if not policy:
@@ -237,7 +197,8 @@ def dead_letter_target(policy: str) -> str:
     return (queue_of_arn(msgspec.json.decode(policy)["deadLetterTargetArn"]) or "") if policy else ""
 
 
-def _object(text: str) -> dict[str, Any] | None:
+def json_object(text: str) -> dict[str, Any] | None:
+    """Decode a JSON object; None if the text is anything else."""
     try:
         return msgspec.json.decode(text, type=dict[str, Any])
     except (msgspec.MsgspecError, RecursionError):
@@ -310,7 +271,7 @@ def _text(wish: shapes.Publishable) -> str:
         return wish.message
     if wish.message_structure != "json":
         raise invalid("MessageStructure")
-    told = _object(wish.message)
+    told = json_object(wish.message)
     if told is None:
         raise invalid("Message Structure - JSON message body failed to parse")
     if not isinstance(told.get("default"), str):

@@ -22,7 +22,7 @@ from trimaran.api.aws.names import Place, is_fifo
 from trimaran.api.aws.sns import shapes
 from trimaran.api.aws.sns.calls import find_topic, no_dedup_id, refused
 from trimaran.api.aws.sns.checks import Notice, check_publish, check_publish_batch
-from trimaran.api.aws.sns.topics import CONTENT_DEDUP
+from trimaran.api.aws.sns.topic_attributes import CONTENT_DEDUP
 from trimaran.api.aws.sqs.message_format import TRACE, UNNUMBERED
 from trimaran.storage.block import encode_block
 from trimaran.storage.operations import refusals

@@ -91,6 +91,20 @@ class SetTopicAttributes(OnTopic):
     attribute_value: str | None = None
 
 
+class AddPermission(OnTopic):
+    """Add a statement to a topic's policy."""
+
+    label: str
+    account_ids: list[str] = field(name="AWSAccountId")
+    actions: list[str] = field(name="ActionName")
+
+
+class RemovePermission(OnTopic):
+    """Remove a statement from a topic's policy."""
+
+    label: str
+
+
 class ResourceTags(Shape):
     """A topic's tags."""
 
@@ -102,7 +116,7 @@ class Tagged(Shape):
 
 
 class OnResource(Shape):
-    """A request about a topic's tags."""
+    """A request about a topic's tags or its data protection policy."""
 
     resource_arn: str
 
@@ -121,6 +135,22 @@ class UntagResource(OnResource):
 
 class ListTagsForResource(OnResource):
     """The tags of a topic."""
+
+
+class PutDataProtectionPolicy(OnResource):
+    """Replace a topic's data protection policy."""
+
+    data_protection_policy: str
+
+
+class GetDataProtectionPolicy(OnResource):
+    """Read a topic's data protection policy."""
+
+
+class DataProtection(Shape):
+    """A topic's data protection policy, if it has one."""
+
+    data_protection_policy: str | None = None
 
 
 # --- subscriptions ----------------------------------------------------------------------------------------------------
@@ -263,9 +293,11 @@ class PublishedBatch(Shape):
 
 
 SHAPES: dict[str, tuple[type[Shape], type[Shape] | None]] = {
+    "AddPermission": (AddPermission, None),
     "ConfirmSubscription": (ConfirmSubscription, SubscriptionArn),
     "CreateTopic": (CreateTopic, TopicArn),
     "DeleteTopic": (DeleteTopic, None),
+    "GetDataProtectionPolicy": (GetDataProtectionPolicy, DataProtection),
     "GetSubscriptionAttributes": (GetSubscriptionAttributes, Attributes),
     "GetTopicAttributes": (GetTopicAttributes, Attributes),
     "ListSubscriptions": (ListSubscriptions, Subscriptions),
@@ -274,6 +306,8 @@ SHAPES: dict[str, tuple[type[Shape], type[Shape] | None]] = {
     "ListTopics": (ListTopics, Topics),
     "Publish": (Publish, Published),
     "PublishBatch": (PublishBatch, PublishedBatch),
+    "PutDataProtectionPolicy": (PutDataProtectionPolicy, None),
+    "RemovePermission": (RemovePermission, None),
     "SetSubscriptionAttributes": (SetSubscriptionAttributes, None),
     "SetTopicAttributes": (SetTopicAttributes, None),
     "Subscribe": (Subscribe, SubscriptionArn),

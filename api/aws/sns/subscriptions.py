@@ -27,6 +27,7 @@ from trimaran.api.aws.sns.checks import (
     subscription_of_arn,
     topic_of_arn,
 )
+from trimaran.api.aws.sns.topic_attributes import check_subscription_count
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.topics import (
@@ -55,6 +56,7 @@ async def subscribe(call: Call, wish: shapes.Subscribe) -> shapes.SubscriptionAr
         await find_topic(call, topic_of_arn(wish.topic_arn))  # one that is not there is told before all else
         raise
     name = _name(topic, queue)
+    await _check_count(call, topic, name)
     new = _changed(PutSubscription(topic, name, queue, enveloped=True, instead_of=0, early=True), attributes)
     outcome = (await call.submit(new)).outcome
     if isinstance(outcome, Refused):
@@ -64,6 +66,18 @@ async def subscribe(call: Call, wish: shapes.Subscribe) -> shapes.SubscriptionAr
         if any(shown.get(each, "") != text for each, text in attributes.items()):
             raise invalid("Attributes Reason: Subscription already exists with different attributes")
     return shapes.SubscriptionArn(subscription_arn=call.place.at(wish.topic_arn).subscription_arn(topic, name))
+
+
+async def _check_count(call: Call, topic: str, name: str) -> None:
+    """Check that the topic's message size allows one more subscription, unless this one exists. Raises `AwsError`."""
+    found = await find_topic(call, topic)
+    try:
+        check_subscription_count(found.labels, found.subscriptions + 1)
+    except AwsError:
+        existing = await do(call, ListSubscriptions(topic, only=name))
+        assert isinstance(existing, SubscriptionList)
+        if not existing.subscriptions:
+            raise
 
 
 _UNSET = {"FilterPolicyScope": _ATTRIBUTES}

@@ -9,14 +9,23 @@ from collections.abc import Sequence
 
 from trimaran.api.aws.calls import Call
 from trimaran.api.aws.errors import AwsError, sns
-from trimaran.api.aws.names import HOME, Place, is_fifo
+from trimaran.api.aws.names import is_fifo
 from trimaran.api.aws.sns import shapes
 from trimaran.api.aws.sns.calls import PAGE, do, find_topic, read_token, token
-from trimaran.api.aws.sns.checks import TAGS_MAX, check_tags, check_topic, check_topic_attribute, invalid, topic_of_arn
+from trimaran.api.aws.sns.checks import TAGS_MAX, check_tags, invalid, topic_of_arn
+from trimaran.api.aws.sns.permissions import with_permission, without_permission
+from trimaran.api.aws.sns.topic_attributes import (
+    DATA_PROTECTION,
+    MESSAGE_SIZE,
+    TAG_PREFIX,
+    check_data_protection,
+    check_subscription_count,
+    check_topic,
+    check_topic_attribute,
+    has_labels,
+    shown,
+)
 from trimaran.storage.operations.topics import DeleteTopic, ListTopics, PutTopic, TopicInfo, TopicList, TopicPut
-
-CONTENT_DEDUP = "ContentBasedDeduplication"
-_TAG = "tag:"
 
 
 async def create_topic(call: Call, wish: shapes.CreateTopic) -> shapes.TopicArn:
@@ -27,7 +36,7 @@ async def create_topic(call: Call, wish: shapes.CreateTopic) -> shapes.TopicArn:
     assert isinstance(outcome, TopicPut)
     if not outcome.created:
         found = await find_topic(call, wish.name)
-        if any(text != _shown(found).get(name, "") for name, text in labels.items()):
+        if not has_labels(found, labels, call.place):
             raise invalid("Attributes Reason: Topic already exists with different attributes")
         if not {tag.key: tag.value for tag in wish.tags or []}.items() <= _tags(found).items():
             raise invalid("Tags Reason: Topic already exists with different tags")
@@ -57,21 +66,7 @@ async def list_topics(call: Call, wish: shapes.ListTopics) -> shapes.Topics:
 async def get_topic_attributes(call: Call, wish: shapes.GetTopicAttributes) -> shapes.Attributes:
     """A topic's settings and counts."""
     found = await find_topic(call, topic_of_arn(wish.topic_arn))
-    return shapes.Attributes(attributes=_shown(found, call.place.at(wish.topic_arn)))
-
-
-def _shown(found: TopicInfo, place: Place = HOME) -> dict[str, str]:
-    attributes = {
-        "TopicArn": place.topic_arn(found.topic),
-        "Owner": place.account,
-        "DisplayName": "",
-        "SubscriptionsConfirmed": str(found.subscriptions),
-        "SubscriptionsPending": "0",
-        "SubscriptionsDeleted": "0",
-    }
-    if found.fifo:
-        attributes |= {"FifoTopic": "true", CONTENT_DEDUP: "false", "FifoThroughputScope": "Topic"}
-    return attributes | {name: text for name, text in found.labels.items() if not name.startswith(_TAG)}
+    return shapes.Attributes(attributes=shown(found, call.place.at(wish.topic_arn)))
 
 
 async def set_topic_attributes(call: Call, wish: shapes.SetTopicAttributes) -> None:
@@ -80,7 +75,42 @@ async def set_topic_attributes(call: Call, wish: shapes.SetTopicAttributes) -> N
     if name == "FifoTopic":
         raise invalid("AttributeName")
     label = {name: check_topic_attribute(name, wish.attribute_value, fifo=is_fifo(topic))}
-    await do(call, PutTopic(topic, is_fifo(topic), label, when="there"))
+    if name == MESSAGE_SIZE:
+        check_subscription_count(label, (await find_topic(call, topic)).subscriptions)
+    await _put_labels(call, topic, label)
+
+
+async def _put_labels(call: Call, topic: str, labels: dict[str, str]) -> None:
+    await do(call, PutTopic(topic, is_fifo(topic), labels, when="there"))
+
+
+# --- policies ---------------------------------------------------------------------------------------------------------
+
+
+async def add_permission(call: Call, request: shapes.AddPermission) -> None:
+    """Add a statement to the topic's policy."""
+    topic = topic_of_arn(request.topic_arn)
+    attributes = shown(await find_topic(call, topic), call.place.at(request.topic_arn))
+    await _put_labels(call, topic, {"Policy": with_permission(attributes["Policy"], attributes["TopicArn"], request)})
+
+
+async def remove_permission(call: Call, request: shapes.RemovePermission) -> None:
+    """Remove a statement from the topic's policy."""
+    topic = topic_of_arn(request.topic_arn)
+    attributes = shown(await find_topic(call, topic), call.place.at(request.topic_arn))
+    await _put_labels(call, topic, {"Policy": without_permission(attributes["Policy"], request.label)})
+
+
+async def put_data_protection_policy(call: Call, request: shapes.PutDataProtectionPolicy) -> None:
+    """Store the topic's data protection policy, which has no effect."""
+    topic = topic_of_arn(request.resource_arn, "ResourceArn")
+    await _put_labels(call, topic, {DATA_PROTECTION: check_data_protection(request.data_protection_policy)})
+
+
+async def get_data_protection_policy(call: Call, request: shapes.GetDataProtectionPolicy) -> shapes.DataProtection:
+    """Return the topic's data protection policy."""
+    found = await find_topic(call, topic_of_arn(request.resource_arn, "ResourceArn"))
+    return shapes.DataProtection(data_protection_policy=found.labels.get(DATA_PROTECTION))
 
 
 # --- tags -------------------------------------------------------------------------------------------------------------
@@ -99,7 +129,7 @@ async def tag_resource(call: Call, wish: shapes.TagResource) -> shapes.Tagged:
 async def untag_resource(call: Call, wish: shapes.UntagResource) -> shapes.Tagged:
     """Take tags off a topic; those that it has not do not matter."""
     found = await _tagged(call, wish.resource_arn)
-    await do(call, PutTopic(found.topic, found.fifo, {_TAG + key: "" for key in wish.tag_keys}, when="there"))
+    await do(call, PutTopic(found.topic, found.fifo, {TAG_PREFIX + key: "" for key in wish.tag_keys}, when="there"))
     return shapes.Tagged()
 
 
@@ -120,8 +150,10 @@ async def _tagged(call: Call, arn: str) -> TopicInfo:
 
 def _labels(tags: Sequence[shapes.Tag]) -> dict[str, str]:
     """Tags as labels, whose texts are never empty."""
-    return {_TAG + tag.key: f"={tag.value}" for tag in tags}
+    return {TAG_PREFIX + tag.key: f"={tag.value}" for tag in tags}
 
 
 def _tags(found: TopicInfo) -> dict[str, str]:
-    return {name.removeprefix(_TAG): text[1:] for name, text in found.labels.items() if name.startswith(_TAG)}
+    return {
+        name.removeprefix(TAG_PREFIX): text[1:] for name, text in found.labels.items() if name.startswith(TAG_PREFIX)
+    }

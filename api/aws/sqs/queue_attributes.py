@@ -72,6 +72,8 @@ _KEPT = {
 """Attributes that are kept and shown but have no effect, with their defaults."""
 _OWN_DEAD_LETTERS = "OwnMaxReceiveCount"
 """Keeps the RedrivePolicy of a queue that is its own dead-letter queue. Its messages stay in place."""
+_ALLOW_ALL = '{"redrivePermission":"allowAll"}'
+"""The RedriveAllowPolicy that acts like none. It is stored only to be returned."""
 POLICY_BYTES_MAX = 8192
 """Bytes of a policy."""
 DEDUP_WINDOW_MS = 5 * MINUTE_MS
@@ -219,9 +221,9 @@ def _redrive_allow_policy(text: str) -> str:
             f"Value {text[:200]} for parameter RedriveAllowPolicy is invalid. Reason: Amazon SQS can't create the "
             "redrive allow policy, as it's in an unsupported format."
         )
-    return (
-        "" if policy.redrive_permission == "allowAll" else _allowing([queue_of_arn(arn) or "" for arn in named or ()])
-    )
+    if policy.redrive_permission == "allowAll":
+        return _ALLOW_ALL
+    return _allowing([queue_of_arn(arn) or "" for arn in named or ()])
 
 
 def _allowing(sources: list[str], place: Place = HOME) -> str:
@@ -299,10 +301,13 @@ def changed(queue: str, settings: QueueSettings, checked: Mapping[str, str]) -> 
                 changes[setting] = int(text) * unit
             case "RedriveAllowPolicy":
                 changes["dead_letters_from"] = _allowed_sources(text)
+                kept[name] = text if text == _ALLOW_ALL else ""
             case _:
                 kept[name] = text
     _check_encryption(checked, kept)
-    changes["sqs"] = {name: text for name, text in kept.items() if text != _KEPT.get(name, "")}
+    # The default reuse period is returned only with a key, so one that was set is always stored.
+    unstored = _KEPT | {"KmsDataKeyReusePeriodSeconds": ""}
+    changes["sqs"] = {name: text for name, text in kept.items() if text != unstored.get(name, "")}
     told = msgspec.structs.replace(settings, **changes)
     if told.sqs.get("FifoThroughputLimit") == "perMessageGroupId" and told.dedup_scope != "group":
         raise _throughput_without_scope()
@@ -331,7 +336,7 @@ def _check_encryption(checked: Mapping[str, str], kept: dict[str, str]) -> None:
 
 def _allowed_sources(policy: str) -> list[str] | None:
     """The queues that a checked RedriveAllowPolicy names; None for any."""
-    if not policy:
+    if policy in ("", _ALLOW_ALL):
         return None
     return [queue_of_arn(arn) or "" for arn in _read(policy, RedriveAllowPolicy).source_queue_arns or ()]
 
@@ -380,6 +385,8 @@ def shown(info: QueueInfo, place: Place = HOME) -> dict[str, str]:
         }
     if settings.dead_letters_from is not None:
         attributes["RedriveAllowPolicy"] = _allowing(settings.dead_letters_from, place)
+    elif settings.sqs.get("RedriveAllowPolicy") == _ALLOW_ALL:
+        attributes["RedriveAllowPolicy"] = _ALLOW_ALL
     return attributes | {name: text for name, text in settings.sqs.items() if name in _KEPT}
 
 
@@ -396,4 +403,6 @@ def chosen(names: list[str], attributes: Mapping[str, str]) -> dict[str, str]:
 def difference(given: Mapping[str, str], info: QueueInfo) -> str | None:
     """Return the first attribute given that differs from the queue's, or None."""
     own = {"RedriveAllowPolicy": "", "RedrivePolicy": "", **_KEPT, **shown(info)}
+    if info.settings.dead_letters_from is None and given.get("RedriveAllowPolicy") in ("", _ALLOW_ALL):
+        own["RedriveAllowPolicy"] = given["RedriveAllowPolicy"]  # both mean the same
     return next((name for name, text in given.items() if own.get(name) != text), None)

@@ -1,0 +1,167 @@
+"""The attributes of a topic: their checks, their defaults, and the values that `GetTopicAttributes` returns.
+
+Each attribute is stored as the topic's label of the same name. An empty value removes it and restores the default.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Any
+
+import msgspec
+
+from trimaran.api.aws.errors import AwsError
+from trimaran.api.aws.names import Place, is_fifo
+from trimaran.api.aws.sns import shapes
+from trimaran.api.aws.sns.checks import check_tags, invalid, is_topic_name, json_object
+from trimaran.api.aws.sns.gaps import sns_gap
+from trimaran.api.aws.sns.permissions import default_policy
+from trimaran.storage.operations.topics import TopicInfo
+
+CONTENT_DEDUP = "ContentBasedDeduplication"
+MESSAGE_SIZE = "MaximumMessageSize"
+SIGNATURE_VERSION = "SignatureVersion"
+DATA_PROTECTION = "DataProtectionPolicy"
+"""The label of the data protection policy, which has actions of its own and is not an attribute."""
+TAG_PREFIX = "tag:"
+"""Begins the labels that are tags."""
+
+MESSAGE_BYTES_DEFAULT = 256 * 1024
+LARGE_MESSAGE_SUBSCRIPTIONS_MAX = 100
+"""Subscriptions of a topic whose `MaximumMessageSize` is above the default."""
+DATA_PROTECTION_MAX = 30_720
+"""Characters of a data protection policy."""
+
+_FEEDBACK = ("Application", "Firehose", "HTTP", "Lambda", "SQS")
+INTEGERS = {MESSAGE_SIZE: (1024, 1024 * 1024)} | {f"{each}SuccessFeedbackSampleRate": (0, 100) for each in _FEEDBACK}
+"""Attributes that are numbers, with their minimum and maximum."""
+CHOICES = {SIGNATURE_VERSION: ("1", "2"), "TracingConfig": ("PassThrough", "Active")}
+_FLAGS = ("FifoTopic", CONTENT_DEDUP)
+_DOCUMENTS = ("ArchivePolicy", "DeliveryPolicy", "Policy")
+SETTABLE = {
+    *(*INTEGERS, *CHOICES, *_FLAGS, *_DOCUMENTS, "DisplayName", "FifoThroughputScope", "KmsMasterKeyId"),
+    *(f"{each}{result}FeedbackRoleArn" for each in _FEEDBACK for result in ("Success", "Failure")),
+}
+_HIDDEN_DEFAULTS = {MESSAGE_SIZE: str(MESSAGE_BYTES_DEFAULT), SIGNATURE_VERSION: "1", "TracingConfig": "PassThrough"}
+"""Defaults that SNS returns only after they were set explicitly."""
+_DEFAULT_DELIVERY = {
+    "http": {
+        "defaultHealthyRetryPolicy": {
+            **dict.fromkeys(("minDelayTarget", "maxDelayTarget"), 20),
+            "numRetries": 3,
+            **dict.fromkeys(("numMaxDelayRetries", "numNoDelayRetries", "numMinDelayRetries"), 0),
+            "backoffFunction": "linear",
+        },
+        "disableSubscriptionOverrides": False,
+        "defaultRequestPolicy": {"headerContentType": "text/plain; charset=UTF-8"},
+    }
+}
+_INTEGER = re.compile(r"\d{1,12}", re.ASCII)
+
+
+def check_topic(request: shapes.CreateTopic) -> dict[str, str]:
+    """Check a topic to create, and return its labels other than tags. Raises `AwsError`."""
+    given = request.attributes or {}
+    fifo = given.get("FifoTopic", "").lower() == "true"
+    labels = {name: check_topic_attribute(name, text, fifo=fifo) for name, text in given.items()}
+    if not is_topic_name(request.name) or is_fifo(request.name) != fifo:
+        raise invalid("Topic Name")
+    check_tags(request.tags or [])
+    if request.data_protection_policy:
+        labels[DATA_PROTECTION] = check_data_protection(request.data_protection_policy)
+    return labels
+
+
+def check_topic_attribute(name: str, text: str | None, *, fifo: bool) -> str:
+    """Check one attribute of a topic, and return the value to store. Raises `AwsError`."""
+    if name not in SETTABLE:
+        raise invalid("AttributeName")
+    text = text or ""
+    if name == CONTENT_DEDUP and not fifo:
+        raise invalid("Attributes Reason: Content-based deduplication can only be set for FIFO topics")
+    if name == "FifoThroughputScope" and (not fifo or text not in ("Topic", "MessageGroup")):
+        raise invalid("FifoThroughputScope Reason: it is Topic or MessageGroup, of a FIFO topic")
+    if name in _FLAGS:
+        if text.lower() not in ("true", "false"):
+            raise _invalid_value(name, text, "true or false")
+        return text.lower()
+    if not text:
+        return ""
+    if name in INTEGERS:
+        lowest, highest = INTEGERS[name]
+        if not _INTEGER.fullmatch(text) or not lowest <= int(text) <= highest:
+            raise _invalid_value(name, text, f"an integer from {lowest} to {highest}")
+        return str(int(text))
+    if name in CHOICES and text not in CHOICES[name]:
+        raise _invalid_value(name, text, " or ".join(CHOICES[name]))
+    if name in _DOCUMENTS and json_object(text) is None:
+        raise invalid(f"{name}: failed to parse JSON.")
+    if name == "ArchivePolicy":
+        if json_object(text):
+            raise sns_gap(name)
+        return ""
+    return text
+
+
+def _invalid_value(name: str, text: str, expected: str) -> AwsError:
+    return invalid(f"Attributes Reason: {name}: Invalid value [{text[:100]}]. Must be {expected}.")
+
+
+def check_data_protection(policy: str) -> str:
+    """Check a data protection policy; an empty one removes it. Raises `AwsError`."""
+    if len(policy) > DATA_PROTECTION_MAX or (policy and json_object(policy) is None):
+        raise invalid(f"{DATA_PROTECTION} Reason: it must be a JSON object of at most {DATA_PROTECTION_MAX} characters")
+    return policy
+
+
+def message_bytes_max(labels: Mapping[str, str]) -> int:
+    """Return the size limit of a message with its attributes, which is also that of a whole batch."""
+    text = labels.get(MESSAGE_SIZE, "")  # the native API can set a label to any text
+    return min(int(text), INTEGERS[MESSAGE_SIZE][1]) if _INTEGER.fullmatch(text) else MESSAGE_BYTES_DEFAULT
+
+
+def check_subscription_count(labels: Mapping[str, str], subscriptions: int) -> None:
+    """Check that a topic with these labels may have this many subscriptions. Raises `AwsError`."""
+    if message_bytes_max(labels) > MESSAGE_BYTES_DEFAULT and subscriptions > LARGE_MESSAGE_SUBSCRIPTIONS_MAX:
+        raise invalid(
+            f"{MESSAGE_SIZE} Reason: a topic with a value above {MESSAGE_BYTES_DEFAULT} can have at most "
+            f"{LARGE_MESSAGE_SUBSCRIPTIONS_MAX} subscriptions"
+        )
+
+
+def shown(topic: TopicInfo, place: Place) -> dict[str, str]:
+    """Return all attributes of a topic, with ARNs in the client's region and account."""
+    arn = place.topic_arn(topic.topic)
+    delivery = _merged(_DEFAULT_DELIVERY, json_object(topic.labels.get("DeliveryPolicy", "")))
+    defaults = {
+        "TopicArn": arn,
+        "Owner": place.account,
+        "DisplayName": "",
+        "Policy": default_policy(arn, place.account),
+        "EffectiveDeliveryPolicy": msgspec.json.encode(delivery).decode(),
+        "SubscriptionsConfirmed": str(topic.subscriptions),
+        "SubscriptionsPending": "0",
+        "SubscriptionsDeleted": "0",
+    }
+    if topic.fifo:
+        defaults |= {"FifoTopic": "true", CONTENT_DEDUP: "false", "FifoThroughputScope": "Topic"}
+    return defaults | {name: text for name, text in topic.labels.items() if _is_attribute(name)}
+
+
+def _is_attribute(label: str) -> bool:
+    return label != DATA_PROTECTION and not label.startswith(TAG_PREFIX)
+
+
+def _merged(default: Any, given: Any) -> Any:
+    """Fill in the members that are missing or null in a JSON document."""
+    if isinstance(default, dict) and isinstance(given, dict):
+        merged = {name: _merged(default.get(name), given.get(name)) for name in default | given}
+        return {name: value for name, value in merged.items() if value is not None}
+    return default if given is None else given
+
+
+def has_labels(topic: TopicInfo, labels: Mapping[str, str], place: Place) -> bool:
+    """Whether a topic already has these checked values. An empty value matches an attribute that was never set."""
+    current = _HIDDEN_DEFAULTS | shown(topic, place) | topic.labels
+    return all(text == current.get(name) if text else name not in topic.labels for name, text in labels.items())

@@ -1,0 +1,130 @@
+"""Attributes, policies and permissions of topics."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from tests.aws.asking import ARN, NEWS, Aws, refused
+from trimaran.api.aws.sns import topic_attributes
+
+DEFAULT_STATEMENT = {
+    "Sid": "__default_statement_ID",
+    "Effect": "Allow",
+    "Principal": {"AWS": "*"},
+    "Action": [
+        *("SNS:GetTopicAttributes", "SNS:SetTopicAttributes", "SNS:AddPermission", "SNS:RemovePermission"),
+        *("SNS:DeleteTopic", "SNS:Subscribe", "SNS:ListSubscriptionsByTopic", "SNS:Publish"),
+    ],
+    "Resource": NEWS,
+    "Condition": {"StringEquals": {"AWS:SourceOwner": "000000000000"}},
+}
+
+
+async def attributes(aws: Aws, topic=NEWS):
+    return (await aws.sns("GetTopicAttributes", TopicArn=topic))["Attributes"]
+
+
+async def statements(aws: Aws):
+    return json.loads((await attributes(aws))["Policy"])["Statement"]
+
+
+async def test_topic_policy_has_a_default_that_an_empty_value_restores(aws: Aws):
+    default = {"Version": "2008-10-17", "Id": "__default_policy_ID", "Statement": [DEFAULT_STATEMENT]}
+    assert json.loads((await attributes(aws))["Policy"]) == default
+    await aws.set_attribute("Policy", '{ "Statement": [] }')
+    assert (await attributes(aws))["Policy"] == '{ "Statement": [] }'
+    await aws.set_attribute("Policy", "")
+    assert json.loads((await attributes(aws))["Policy"]) == default
+
+
+async def test_effective_delivery_policy_fills_in_the_defaults(aws: Aws):
+    retries = {"minDelayTarget": 20, "maxDelayTarget": 20, "numRetries": 3, "backoffFunction": "linear"}
+    retries |= {"numMaxDelayRetries": 0, "numNoDelayRetries": 0, "numMinDelayRetries": 0}
+    http = {
+        "defaultHealthyRetryPolicy": retries,
+        "disableSubscriptionOverrides": False,
+        "defaultRequestPolicy": {"headerContentType": "text/plain; charset=UTF-8"},
+    }
+    assert json.loads((await attributes(aws))["EffectiveDeliveryPolicy"]) == {"http": http}
+    throttle = {"defaultThrottlePolicy": {"maxReceivesPerSecond": 1}}
+    given = {"defaultHealthyRetryPolicy": {"numRetries": 0}, "defaultRequestPolicy": None} | throttle
+    await aws.set_attribute("DeliveryPolicy", json.dumps({"http": given}))
+    effective = http | {"defaultHealthyRetryPolicy": retries | {"numRetries": 0}} | throttle
+    assert json.loads((await attributes(aws))["EffectiveDeliveryPolicy"]) == {"http": effective}
+
+
+async def test_create_topic_finds_a_topic_whose_defaults_equal_the_given_values(aws: Aws):
+    defaults = {"MaximumMessageSize": "262144", "SignatureVersion": "1", "TracingConfig": "PassThrough"}
+    for given in (defaults, {"Policy": (await attributes(aws))["Policy"]}, {"Policy": "", "SignatureVersion": ""}):
+        assert await aws.sns("CreateTopic", Name="news", Attributes=given) == {"TopicArn": NEWS}
+    assert "different" in (await refused(aws.sns, "CreateTopic", Name="news", Attributes={"SignatureVersion": "2"}))[2]
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "expected"),
+    [
+        ("SignatureVersion", "3", "1 or 2"),
+        ("TracingConfig", "On", "PassThrough or Active"),
+        ("SQSSuccessFeedbackSampleRate", "half", "an integer from 0 to 100"),
+    ],
+)
+async def test_topic_attribute_error_names_the_valid_values(aws: Aws, name, value, expected):
+    error = await refused(aws.sns, "SetTopicAttributes", TopicArn=NEWS, AttributeName=name, AttributeValue=value)
+    assert error[:2] == (400, "InvalidParameter")
+    assert error[2].endswith(f"{name}: Invalid value [{value}]. Must be {expected}.")
+
+
+async def test_large_message_topic_has_few_subscriptions(aws: Aws, monkeypatch):
+    monkeypatch.setattr(topic_attributes, "LARGE_MESSAGE_SUBSCRIPTIONS_MAX", 1)
+    await aws.set_attribute("MaximumMessageSize", "262145")
+    assert await aws.subscribe("a") == await aws.subscribe("a")
+    with pytest.raises(Exception, match="at most 1 subscriptions"):
+        await aws.subscribe("b")
+    await aws.set_attribute("MaximumMessageSize", "262144")
+    await aws.subscribe("b")
+    with pytest.raises(Exception, match="at most 1 subscriptions"):
+        await aws.set_attribute("MaximumMessageSize", "262145")
+
+
+async def test_permissions_are_added_to_and_removed_from_the_policy(aws: Aws):
+    await aws.sns("AddPermission", TopicArn=NEWS, Label="one", AWSAccountId=["1" * 12], ActionName=["Publish"])
+    both = {"AWSAccountId": ["1" * 12, "2" * 12], "ActionName": ["Publish", "Subscribe"]}
+    await aws.sns("AddPermission", TopicArn=NEWS, Label="two", **both)
+    roots = ["arn:aws:iam::111111111111:root", "arn:aws:iam::222222222222:root"]
+    one = {"Sid": "one", "Effect": "Allow", "Principal": {"AWS": roots[0]}, "Action": "SNS:Publish", "Resource": NEWS}
+    two = one | {"Sid": "two", "Principal": {"AWS": roots}, "Action": ["SNS:Publish", "SNS:Subscribe"]}
+    assert await statements(aws) == [DEFAULT_STATEMENT, one, two]
+    for wrong, message in (
+        ({"Label": "two"}, "Statement already exists"),
+        ({"ActionName": ["Fly"]}, "action out of service scope"),
+        ({"AWSAccountId": ["me"]}, "12 digits"),
+        ({"TopicArn": ARN + "none"}, "Topic does not exist"),
+    ):
+        assert (
+            message in (await refused(aws.sns, "AddPermission", **{"TopicArn": NEWS, "Label": "x"} | both | wrong))[2]
+        )
+    for _ in range(2):
+        await aws.sns("RemovePermission", TopicArn=NEWS, Label="one")
+        assert await statements(aws) == [DEFAULT_STATEMENT, two]
+
+
+async def test_data_protection_policy_reads_back_and_is_not_an_attribute(aws: Aws):
+    arn = (await aws.sns("CreateTopic", Name="a", DataProtectionPolicy='{"Name": "a"}'))["TopicArn"]
+    assert await aws.sns("GetDataProtectionPolicy", ResourceArn=arn) == {"DataProtectionPolicy": '{"Name": "a"}'}
+    assert "DataProtectionPolicy" not in await attributes(aws, arn)
+    assert "JSON" in (await refused(aws.sns, "PutDataProtectionPolicy", ResourceArn=arn, DataProtectionPolicy="x"))[2]
+    await aws.sns("PutDataProtectionPolicy", ResourceArn=arn, DataProtectionPolicy="")
+    assert await aws.sns("GetDataProtectionPolicy", ResourceArn=arn) == {}
+
+
+async def test_subject_is_any_text_without_control_characters(aws: Aws):
+    await aws.subscribe()
+    subjects = ["Caf\u00e9", "\u6ce8" * 100, " \U0001f6a2"]
+    for subject in subjects:
+        await aws.publish(Subject=subject)
+    assert [json.loads(body)["Subject"] for body in await aws.bodies()] == subjects
+    for character in "\r\t\x7f\x85\u2028":
+        error = await refused(aws.sns, "Publish", TopicArn=NEWS, Message="x", Subject=f"a{character}")
+        assert error[2] == "Invalid parameter: Subject"
