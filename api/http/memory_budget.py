@@ -9,6 +9,7 @@ its own, which nobody can fill with what is large.
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from pathlib import Path
 from typing import Protocol, cast
 
@@ -46,10 +47,25 @@ def default_bytes(gateways: int) -> int:
 def _memory_bytes() -> int:
     """The memory that the machine has, or that the container may use."""
     memory = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
-    try:
-        return min(memory, int(Path("/sys/fs/cgroup/memory.max").read_text()))
-    except (OSError, ValueError):  # there is no such limit
-        return memory
+    return min([memory, *cgroup_limits(Path("/proc/self/cgroup"), Path("/sys/fs/cgroup"))])
+
+
+def cgroup_limits(membership: Path, root: Path) -> list[int]:
+    """Read the memory limits of this process's control group and of its ancestors, in version 1 or 2."""
+    files = {root / "memory.max"}
+    with suppress(OSError, ValueError):
+        for line in membership.read_text().splitlines():
+            _, controllers, group = line.split(":", 2)
+            for folder in (Path(group.lstrip("/")), *Path(group.lstrip("/")).parents):
+                if not controllers:
+                    files.add(root / folder / "memory.max")
+                elif "memory" in controllers.split(","):
+                    files.add(root / "memory" / folder / "memory.limit_in_bytes")
+    limits = []
+    for file in files:
+        with suppress(OSError, ValueError):  # the file is absent, or says "max"
+            limits.append(int(file.read_text()))
+    return limits
 
 
 class Pot:

@@ -16,6 +16,7 @@ forward or back is decided here, after Debian's words too:
 from __future__ import annotations
 
 import re
+import zoneinfo
 from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
@@ -23,8 +24,10 @@ from difflib import get_close_matches
 from functools import cache
 from importlib import resources
 from itertools import islice
+from pathlib import Path
 from zoneinfo import ZoneInfo
 
+import tzdata
 from cronsim import CronSim, CronSimError
 
 from trimaran.storage.limits import CRON_CHARACTERS_MAX, SCHEDULE_EVERY_MS_MAX, SCHEDULE_EVERY_MS_MIN
@@ -224,7 +227,27 @@ def _zone(name: str) -> ZoneInfo:
         alike = get_close_matches(name[:CRON_CHARACTERS_MAX], _zones(), 1)
         hint = f"; {alike[0]} is one" if alike else ""
         raise ScheduleError("time_zone", 0, f"this is no IANA time zone{hint}")
-    return ZoneInfo(name)
+    return ZoneInfo(name) if _is_system_data_newer(zoneinfo.TZPATH) else _packaged_zone(name)
+
+
+@cache
+def _is_system_data_newer(folders: tuple[str, ...]) -> bool:
+    """Whether the machine's zone data state a later release, such as 2026f, than the `tzdata` package."""
+    folder = next((path for path in map(Path, folders) if path.is_dir()), None)
+    if folder is None:
+        return False
+    try:
+        with (folder / "tzdata.zi").open("rb") as file:
+            found = re.match(rb"# version (\d{4}[a-z]+)", file.readline())
+    except OSError:
+        return False
+    return found is not None and found[1].decode() > tzdata.IANA_VERSION
+
+
+@cache
+def _packaged_zone(name: str) -> ZoneInfo:
+    with resources.files("tzdata.zoneinfo").joinpath(name).open("rb") as file:
+        return ZoneInfo.from_file(file, key=name)
 
 
 @cache

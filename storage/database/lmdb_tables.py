@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import os
 from pathlib import Path
-from typing import NamedTuple, TypeAlias
+from typing import Any, NamedTuple, TypeAlias
 
 import lmdb
 import msgspec
@@ -55,6 +55,8 @@ def open_tables(path: Path, map_bytes: int, *, shared: bool) -> Tables:
     the tables, would end the process by a signal.
     """
     page = os.sysconf("SC_PAGE_SIZE")
+    # New files get format 0.9, which `lmdb_pages` reads. An existing file selects its engine itself.
+    engine: dict[str, Any] = {} if (path / FILE if shared else path).exists() else {"lib_version": 0}
     env = lmdb.Environment(
         str(path),
         map_size=-(-map_bytes // page) * page,
@@ -67,6 +69,7 @@ def open_tables(path: Path, map_bytes: int, *, shared: bool) -> Tables:
         readahead=False,  # of a state much larger than memory single records are needed
         sync=True,
         metasync=True,
+        **engine,
     )
     try:
         _check_length(path / FILE if shared else path, env)
