@@ -51,6 +51,9 @@ _YEAR_MAX = 9000
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _END_MS = (datetime(_YEAR_MAX, 1, 1, tzinfo=UTC) - _EPOCH) // _SECOND * 1000
 _FIELD = re.compile(r"\S+")
+_DAYS = ("SUN", "MON", "TUE", "WED", "THU", "FRI", "SAT")
+_DAY = "|".join((*_DAYS, "[0-7]"))
+_DAY_RANGE = re.compile(rf"(?<=[\s,])({_DAY})-({_DAY})(?:/([1-9]))?(?=(?:,\S*)?\s*$)", re.IGNORECASE | re.ASCII)
 
 
 class ScheduleError(Exception):
@@ -179,6 +182,18 @@ def parse_every(every_ms: int) -> Every:
         detail = f"an interval is from {SCHEDULE_EVERY_MS_MIN} to {SCHEDULE_EVERY_MS_MAX} ms"
         raise ScheduleError("every_ms", 0, detail)
     return Every(every_ms)
+
+
+def unwrap_weekdays(expression: str) -> str:
+    """Rewrite ranges of weekdays that pass Saturday, such as SAT-SUN or FRI-MON, as lists, which any leader reads."""
+
+    def unwrap(found: re.Match[str]) -> str:
+        first, last = (int(day) if day.isdigit() else _DAYS.index(day.upper()) for day in found.group(1, 2))
+        if first <= last:
+            return found[0]
+        return ",".join(_DAYS[day % 7] for day in range(first, last + 8, int(found[3] or 1)))
+
+    return _DAY_RANGE.sub(unwrap, expression)
 
 
 def parse_cron(expression: str, time_zone: str = "UTC") -> Cron:
