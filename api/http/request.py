@@ -22,7 +22,7 @@ from trimaran.api.http.decoder import AT_ONCE_BYTES, BESIDE, takes_long
 from trimaran.api.http.encoder import Pieces
 from trimaran.api.http.memory_budget import TRAFFIC_BYTES_MIN, hold_of
 from trimaran.api.http.problem import SERVER, Problem, invalid, out_of_range
-from trimaran.storage.limits import OPERATION_BYTES_MAX
+from trimaran.storage.limits import FILTER_NESTING_MAX, OPERATION_BYTES_MAX
 from trimaran.storage.settings import QUEUE_NAME, TOPIC_NAME
 
 JSON, MSGPACK = "application/json", "application/msgpack"
@@ -244,7 +244,10 @@ def _decoded(data: bytes, kind: type[_W], form: ModuleType) -> _W:
         wish: _W = _decoder(kind, form)(data)
     except msgspec.ValidationError as error:
         raise _malformed(error) from None
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except RecursionError:
+        detail = f"this is nested too deeply; in a filter, objects are nested at most {FILTER_NESTING_MAX} deep"
+        raise invalid("$", detail, "Use fewer levels of objects and arrays.", FILTER_NESTING_MAX) from None
+    except (msgspec.DecodeError, UnicodeDecodeError):
         if form is msgspec.msgpack:
             raise invalid("$", "this is not msgpack", "Send one map.") from None
         raise invalid("$", "this is not JSON", "Send one JSON object in UTF-8, without lone surrogates.") from None
