@@ -4,6 +4,14 @@ What is submitted within one pass of the loop leaves as one frame, and what is a
 (`cluster.client.merging`). An operation keeps its id (session, seq) however often it is sent, so that it takes effect
 once. The client tells the leader up to where it has all outcomes, and these are forgotten. `cluster.client.links` finds
 the leader; `cluster.client.questions` asks what is no operation.
+
+A refusal promises that the operation has no effect, but it answers only one copy of an operation that was resent:
+
+- A refusal of an earlier copy is ignored, because the latest copy may succeed.
+- A refusal that does not come from the log (`UNLOGGED_REFUSALS`) is reported as an unknown outcome, because an earlier
+  copy may have succeeded.
+- A refusal from the log is final: an earlier success would have been remembered. From level 8 on the refusal is
+  remembered too, so a copy that was delayed in the network cannot succeed after it.
 """
 
 from __future__ import annotations
@@ -23,8 +31,9 @@ from trimaran.cluster.client.links import Leader
 from trimaran.cluster.client.merging import Merged, Merging, Part
 from trimaran.cluster.client.questions import Questions
 from trimaran.cluster.client.reply import Reply
+from trimaran.cluster.leader.disk_space import STORE_FULL
 from trimaran.cluster.network.tls import Tls, Watched
-from trimaran.cluster.network.wire import CANCEL, CANCEL_PAYLOAD, FRAME_BYTES_MAX, OPERATIONS
+from trimaran.cluster.network.wire import CANCEL, CANCEL_PAYLOAD, FRAME_BYTES_MAX, OPERATIONS, Connection
 from trimaran.cluster.passes import passes
 from trimaran.storage.levels import LEVEL_MAX
 from trimaran.storage.limits import WAIT_MS_MAX
@@ -36,14 +45,25 @@ from trimaran.storage.operations.entry import (
     Outcome,
     decode_outcome,
     encode_item,
+    is_query,
 )
 from trimaran.storage.operations.messages import AwaitFate
 from trimaran.storage.operations.receive import Receive, Received
-from trimaran.storage.operations.refusals import UPGRADE_NOT_FINISHED, Refused
+from trimaran.storage.operations.refusals import (
+    DAMAGED,
+    MATCHING_TOO_LONG,
+    MEMBERS_NOT_READY,
+    UPGRADE_NOT_FINISHED,
+    Refused,
+)
 from trimaran.storage.operations.required_level import level_of
 from trimaran.storage.operations.settle import Claim, Nack
 
 TIMED_OUT = "the cluster did not answer in time"
+REFUSED_WHEN_RESENT = "the leader changed, and the new one refused the repeated request without knowing its outcome"
+UNLOGGED_REFUSALS = frozenset({STORE_FULL, DAMAGED, MATCHING_TOO_LONG, UPGRADE_NOT_FINISHED, MEMBERS_NOT_READY})
+"""Refusals that a leader or a gateway decides without the log, and so without the remembered outcomes."""
+
 NACK_TIMEOUT_MS = 5000
 """Time for trying to give back the messages of a consumer that has gone. After that their lease ends by itself."""
 
@@ -67,6 +87,7 @@ class _Call:
     may_wait: bool
     """The leader holds it, and is told when nobody waits any more."""
     sent_to: Leader | None = None
+    is_resent: bool = False
     gone: bool = False
     """Its consumer has gone; a late delivery is given back."""
 
@@ -256,9 +277,10 @@ class Client(Questions):
         for call in calls:
             if call.seq not in self._calls or call.gone:
                 continue
+            call.is_resent = call.sent_to is not None
             if leader.level_max < LEVEL_MAX and (level := level_of(call.operation)) > leader.level_max:
                 # This leader would drop the connection, or ignore a field.
-                self._conclude(call, Reply(Refused(UPGRADE_NOT_FINISHED, level), memoryview(b"")))
+                self._refuse(call, Refused(UPGRADE_NOT_FINISHED, level))
                 continue
             if parts and size + len(call.item) > FRAME_BYTES_MAX // 2:
                 connection.send(OPERATIONS, *parts)
@@ -280,16 +302,27 @@ class Client(Questions):
 
     # --- answers ------------------------------------------------------------------------------------------------------
 
-    def _on_outcomes(self, payload: memoryview) -> None:
+    def _on_outcomes(self, payload: memoryview, source: Connection) -> None:
         position = 0
         while position < len(payload):
             _, seq, outcome_bytes, block_bytes = ITEM_HEADER.unpack_from(payload, position)
             start = position + ITEM_HEADER.size
             position = start + outcome_bytes + block_bytes
             call = self._calls.get(seq)
-            if call is not None:
-                outcome = decode_outcome(payload[start : start + outcome_bytes])
+            if call is None:
+                continue
+            outcome = decode_outcome(payload[start : start + outcome_bytes])
+            if type(outcome) is not Refused:
                 self._conclude(call, Reply(outcome, payload[start + outcome_bytes : position]))
+            elif call.sent_to is not None and call.sent_to.connection is source:
+                self._refuse(call, outcome)
+
+    def _refuse(self, call: _Call, refusal: Refused) -> None:
+        """Pass on the refusal of an operation's latest copy, unless an earlier copy may have taken effect."""
+        if call.is_resent and refusal.code in UNLOGGED_REFUSALS and not is_query(call.operation):
+            self._give_up(call, REFUSED_WHEN_RESENT)
+        else:
+            self._conclude(call, Reply(refusal, memoryview(b"")))
 
     def _conclude(self, call: _Call, reply: Reply) -> None:
         """Pass a reply to the requests that wait for it."""

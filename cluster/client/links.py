@@ -75,7 +75,7 @@ class Links:
         own: str,
         tls: Tls | None,
         *,
-        on_outcomes: Callable[[memoryview], None],
+        on_outcomes: Callable[[memoryview, Connection], None],
         on_answer: Callable[[Answer], None],
         on_leader: Callable[[Leader], None],
         on_own_lost: Callable[[], None],
@@ -83,9 +83,9 @@ class Links:
     ) -> None:
         """`node` is this one, `own` the address of its replica: "unix:PATH".
 
-        Call on_outcomes(payload) and on_answer(answer) with what replicas send, on_leader(leader) with every report
-        of one, new or not, on_own_lost() when the connection to this node's replica has ended, and on_lonely() time and
-        again while `is_lonely`.
+        Call on_outcomes(payload, connection) and on_answer(answer) with what replicas send, on_leader(leader) with
+        every report of one, new or not, on_own_lost() when the connection to this node's replica has ended, and
+        on_lonely() time and again while `is_lonely`.
         """
         self._node, self._tls = node, tls
         self._on_outcomes, self._on_answer = on_outcomes, on_answer
@@ -203,7 +203,7 @@ class Links:
                 connection.introduce(hello_decoder.decode(payload))
                 link.connection = connection
             elif kind == OUTCOMES:
-                self._on_outcomes(payload)
+                self._on_outcomes(payload, connection)
             elif kind == ANSWER:
                 self._on_answer(answer_decoder.decode(payload))
             elif kind == REPORT:

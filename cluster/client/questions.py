@@ -85,7 +85,7 @@ class Questions:
             on_lonely=self._on_lonely,
         )
 
-    def _on_outcomes(self, payload: memoryview) -> None:
+    def _on_outcomes(self, payload: memoryview, source: Connection) -> None:
         raise NotImplementedError
 
     def _on_lonely(self) -> None:

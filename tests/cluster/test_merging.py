@@ -406,7 +406,7 @@ async def test_who_leaves_just_as_its_message_comes_gives_it_back_unless_it_may_
     await send(client, b"a")
     receive = Receive("q", 1, 0, 7)
     task = ask(client, Keyed(bytes(16), bytes(16), receive) if is_keyed else receive)
-    monkeypatch.setattr(client._links, "_on_outcomes", lambda payload: (task.cancel(), client._on_outcomes(payload)))
+    monkeypatch.setattr(client._links, "_on_outcomes", lambda *frame: (task.cancel(), client._on_outcomes(*frame)))
     await asyncio.wait([task])
     await asyncio.gather(*client._givebacks)
     assert await received(client, 9) == ({} if is_keyed else {1: b"a"})

@@ -57,7 +57,7 @@ class _Shard(Gateway):
             [NAME],
             MemoryStore(),
             post=lambda node, message: None,
-            answer=lambda gateway, parts: self._on_outcomes(memoryview(b"".join(parts))),
+            answer=lambda gateway, parts: self._on_outcomes(memoryview(b"".join(parts)), cast(Connection, self)),
             monotonic=self._now_s,
             wall_ms=lambda: time.time_ns() // 1_000_000 + round(1000 * self._ahead_s),
             rng=random.Random(0),
