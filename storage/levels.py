@@ -13,6 +13,7 @@ the same state and the same outcomes, byte for byte. `CONTRIBUTING.md` explains 
         fifo topics deduplicate for themselves (`storage.rules.topic_dedup`)
         a late ack follows its message into the dead-letter queue (`storage.work.forwards`)
         the queue setting `delete_unused_after_ms` (`storage.work.activity`)
+        a session remembers refusals (`storage.machine`)
 """
 
 from __future__ import annotations

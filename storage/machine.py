@@ -53,7 +53,7 @@ from trimaran.storage.operations.queues import QueueOperation
 from trimaran.storage.operations.quotas import QuotaOperation
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.redrive import RedriveOperation, StepRedrive
-from trimaran.storage.operations.refusals import MALFORMED, STALE_OPERATION, Done, Refused
+from trimaran.storage.operations.refusals import MALFORMED, STALE_OPERATION, TARGETS_CHANGED, Done, Refused
 from trimaran.storage.operations.schedules import Occur, ScheduleOperation
 from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.settle import Ack, Extend, Nack
@@ -135,9 +135,14 @@ def _once(work: UnitOfWork, item: Item) -> tuple[Outcome, bytes]:
         return decode_outcome(encoded), encoded
     outcome = _do(work, operation, Bodies(item.block, item.offset))
     encoded = encode_outcome(outcome)
-    if _has_effect(outcome):
+    if _has_effect(outcome) or (work.level >= 8 and _is_final_refusal(outcome)):
         session.remember(item.seq, encoded)
     return outcome, encoded
+
+
+def _is_final_refusal(outcome: Outcome) -> bool:
+    """Whether the client hears this refusal, so that a delayed copy of the operation must not succeed after it."""
+    return type(outcome) is Refused and outcome.code != TARGETS_CHANGED  # the leader routes that publish again
 
 
 def _has_effect(outcome: Outcome) -> bool:

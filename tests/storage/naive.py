@@ -294,7 +294,8 @@ class Naive:
             return Refused(refusals.STALE_OPERATION)
         if seq not in session.outcomes:
             outcome = self.do(operation, bodies, actual)
-            if not has_effect(outcome):
+            is_final = self.level >= 8 and isinstance(outcome, Refused) and outcome.code != refusals.TARGETS_CHANGED
+            if not (has_effect(outcome) or is_final):
                 return outcome
             session.outcomes[seq] = outcome
         return session.outcomes[seq]
