@@ -13,6 +13,7 @@ from typing import Any
 
 import msgspec
 
+import trimaran.cluster.client.client
 import trimaran.cluster.raft.clock
 import trimaran.storage.machine
 import trimaran.storage.rules.filter_indexes
@@ -30,11 +31,14 @@ from trimaran.cluster.raft.engine import Engine
 from trimaran.cluster.raft.messages import Message
 from trimaran.cluster.raft.replication import Follower
 from trimaran.cluster.raft.tuning import Tuning
+from trimaran.cluster.replica.levels import Levels
 from trimaran.cluster.replica.repair import Repair
 from trimaran.storage import keys
 from trimaran.storage.base.protocols import Logged
 from trimaran.storage.database.memory_store import MemoryStore
+from trimaran.storage.levels import LEVEL_MIN, read_level
 from trimaran.storage.limits import ID_END
+from trimaran.storage.operations.levels import RaiseLevel
 from trimaran.storage.work.segments import isolate
 from trimaran.storage.work.sessions import OpenSession
 from trimaran.storage.work.unit_of_work import UnitOfWork
@@ -216,6 +220,15 @@ def _abandon_all_alike(client: Client, call: Any) -> None:
     _abandon(client, call)
 
 
+# --- levels -----------------------------------------------------------------------------------------------------------
+
+_check_level = Levels.check
+
+
+def _check_only_raises(levels: Levels, operation: Any) -> Any:
+    return _check_level(levels, operation) if type(operation) is RaiseLevel else None
+
+
 BROKEN: dict[str, Variant] = {
     "truncates": Variant(engine=engines.Truncates),
     "commits-unverified": Variant(engine=engines.CommitsUnverified),
@@ -271,5 +284,9 @@ BROKEN: dict[str, Variant] = {
     "tells-nobody-of-marks": Variant(patches={trimaran.storage.machine: {"step_indexing": _index_untold}}),
     "indexes-for-ever": Variant(replica=IndexesForever),
     "leads-without-room": Variant(patches={Leadership: {"make_way": lambda self, now_s: None}}),
+    "raises-unchecked": Variant(patches={Levels: {"_not_ready": lambda self, level: []}}),
+    "no-leader-gate": Variant(patches={Levels: {"check": _check_only_raises}}),
+    "no-gateway-gate": Variant(patches={trimaran.cluster.client.client: {"level_of": lambda operation: LEVEL_MIN}}),
+    "ignores-a-newer-level": Variant(patches={Levels: {"_read": lambda self: read_level(self._store)}}),
     "wakes-nobody": Variant(patches={Dispatcher: {"wake": lambda *_, **__: []}}),
 }

@@ -9,12 +9,14 @@ from typing import Any
 
 from tests.simulation.filters import FILTERS, PROPERTIES
 from tests.simulation.history import History, Hold
+from tests.simulation.levels import NEW_FEATURE
 from tests.simulation.machines import BrokenError, World
 from tests.simulation.oracle import Counts
 from tests.simulation.plan import Clients
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.reply import Reply
 from trimaran.storage.block import StoredMessage, encode_block, messages_in
+from trimaran.storage.levels import LEVEL_MAX
 from trimaran.storage.operations.entry import Keyed, Operation, Outcome
 from trimaran.storage.operations.messages import Browse, ChangeMessage, MessageList
 from trimaran.storage.operations.queues import (
@@ -241,6 +243,15 @@ class Client:
             reply = await self.ask(GetQueue(queue))
             if reply is not None:
                 oracle.read_counts(queue, asked_index, counts(reply.outcome))
+
+    async def early_adopter(self) -> None:
+        """Uses a feature of the newest release, at any level, through the nodes that offer it."""
+        offering = [name for name, machine in self.world.machines.items() if machine.level_max == LEVEL_MAX]
+        if offering:
+            self.place = (self.rng.choice(offering), NEW_FEATURE)
+            reply = await self.ask(PutQueue(NEW_FEATURE, self._settings()))
+            if reply is not None and not isinstance(reply.outcome, Refused):
+                self.world.oracle.count("new feature used")
 
     async def admin(self) -> None:
         await self.world.outside.rest(self.rng.uniform(0.0, 10.0))

@@ -9,6 +9,7 @@ from tests.simulation.machines import BrokenError
 from tests.simulation.run import Run
 from tests.simulation.test_simulation import quiet
 from trimaran.cluster.client.errors import ClusterError
+from trimaran.storage.levels import LEVEL_MAX
 from trimaran.storage.operations.queues import PutQueue
 from trimaran.storage.settings import QueueSettings
 
@@ -16,9 +17,9 @@ from trimaran.storage.settings import QueueSettings
 class Life(Run):
     """One life of a cluster of three, with its transcript."""
 
-    def __init__(self, seed: int) -> None:
+    def __init__(self, seed: int, level_max: int = LEVEL_MAX) -> None:
         plan = quiet(clients=0)
-        plan.seed = seed
+        plan.seed, plan.level_max = seed, level_max
         self.said: list[str] = []
         self.violations: list[str] = []
         super().__init__(plan, log=lambda now_s, who, text: self.said.append(f"{who}: {text}"))

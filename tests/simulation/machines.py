@@ -23,6 +23,7 @@ from math import ceil, inf
 from typing import Any, Literal, NoReturn, TypeVar, cast
 from unittest.mock import patch
 
+import msgspec
 import structlog
 
 import trimaran.cluster.client.client
@@ -32,6 +33,7 @@ import trimaran.cluster.leader.leadership
 import trimaran.cluster.metrics
 import trimaran.cluster.network.peers
 import trimaran.cluster.process
+import trimaran.cluster.replica.levels
 import trimaran.cluster.replica.lifecycle
 import trimaran.cluster.replica.replica
 import trimaran.cluster.shard
@@ -40,6 +42,7 @@ from tests.simulation.clockwork import Clockwork, Killed, Process
 from tests.simulation.cluster_time import EPOCH_MS
 from tests.simulation.disk import Disk, DiskStore
 from tests.simulation.disk_space import RELIEF_S
+from tests.simulation.levels import level_of
 from tests.simulation.network import Network, Socket
 from tests.simulation.oracle import Oracle
 from tests.simulation.plan import Plan
@@ -52,18 +55,22 @@ from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.gateways import REPORT_S
 from trimaran.cluster.metrics import LAG_PROBE_S
 from trimaran.cluster.network.peers import PING_S, SILENCE_S
+from trimaran.cluster.network.wire import Hello, Report
 from trimaran.cluster.passes import Passes
 from trimaran.cluster.raft.membership import ChangeRefusedError
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.replica import identity
+from trimaran.cluster.replica.levels import UnsupportedLevelError
 from trimaran.cluster.replica.lifecycle import Lifecycle
+from trimaran.cluster.replica.repair import Patient
 from trimaran.cluster.replica.replica import Replica
 from trimaran.cluster.shard import Shard
 from trimaran.cluster.shard_config import ShardConfig
 from trimaran.storage import machine as rules
 from trimaran.storage.base.protocols import StorageFailure
 from trimaran.storage.filters import indexer
-from trimaran.storage.operations.entry import ITEM_HEADER, Operation, decode_outcome
+from trimaran.storage.levels import LEVEL_MIN
+from trimaran.storage.operations.entry import Operation
 from trimaran.storage.operations.send import Send
 from trimaran.storage.rules import filter_indexes
 
@@ -138,19 +145,11 @@ class ToldClient(Client):
             self.seqs[asyncio.current_task()] = call.seq
         return call
 
-    def _on_outcomes(self, payload: memoryview) -> None:
-        position = 0
-        while position < len(payload):
-            session, seq, outcome_bytes, block_bytes = ITEM_HEADER.unpack_from(payload, position)
-            begin = position + ITEM_HEADER.size
-            end = begin + outcome_bytes
-            position = end + block_bytes
-            merged = self._calls[seq].answer if seq in self._calls else None
-            if isinstance(merged, Merged):
-                reply = Reply(decode_outcome(payload[begin:end]), payload[end:position])
-                self._oracle.count("merged", len(merged.parts) - 1)
-                self._oracle.answered(session, seq, merged.operation, reply)
-        super()._on_outcomes(payload)
+    def _conclude(self, call: Any, reply: Reply) -> None:
+        if isinstance(call.answer, Merged):
+            self._oracle.count("merged", len(call.answer.parts) - 1)
+            self._oracle.answered(self._session, call.seq, call.operation, reply)
+        super()._conclude(call, reply)
 
 
 class Machine:
@@ -232,6 +231,8 @@ class World:
         """One story is told at a time (`tests.simulation.stories`)."""
         self.changes = 0
         """Changes of the members that are under way."""
+        self.is_upgrading = False
+        """Whether any node has changed its release (`tests.simulation.upgrades`)."""
         self.has_strangers = False
         """Whether somebody takes part who does not belong here, and may contradict the others."""
         oracle.time.true_ms = lambda: EPOCH_MS + self.present.now_s() * 1000
@@ -239,7 +240,8 @@ class World:
 
     def _machine(self, name: str, skew_s: float, pace: float) -> Machine:
         disk = self.variant.disk(random.Random(f"disk {self.plan.chance} {name}"), self.plan.commit_s, self.plan.copy_s)
-        return Machine(name, self.network, disk, pace, skew_s, self.plan.level_max)
+        level_max = min((other.installed_level_max for other in self.machines.values()), default=self.plan.level_max)
+        return Machine(name, self.network, disk, pace, skew_s, level_max)
 
     # --- what is replaced under the product's code -------------------------------------------------------------------
 
@@ -281,6 +283,10 @@ class World:
             put(trimaran.cluster.replica.replica, machine=_Rules(self.oracle), Engine=self.variant.engine)
             put(filter_indexes, FILTER_INDEXES_MAX=FILTER_INDEXES_MAX, FILTER_INDEX_WINDOW_MS=WINDOW_MS)
             put(indexer, INDEXING_MESSAGES_MAX=INDEXING_MESSAGES_MAX)
+            put(trimaran.cluster.client.client, level_of=level_of)
+            put(trimaran.cluster.replica.levels, level_of=level_of)
+            put(trimaran.cluster.client.links, Hello=self._of_own_release(Hello))
+            put(Patient, report=self._of_own_release(Patient.report))
             for module, values in self.variant.patches.items():
                 put(module, **values)
             stack.enter_context(self._logging())
@@ -332,6 +338,14 @@ class World:
         process = self.present
         return random.Random(f"{self.plan.chance} {process.name} {process.machine.starts}")
 
+    def _of_own_release(self, make: Callable[..., Hello | Report]) -> Callable[..., Hello | Report]:
+        """Wrap `make`, so that its hello or report announces the highest level of the calling machine's release."""
+
+        def wrapped(*args: Any, **kwargs: Any) -> Hello | Report:
+            return msgspec.structs.replace(make(*args, **kwargs), level_max=self.present.machine.level_max)
+
+        return wrapped
+
     def _open_store(self, directory: Any, **_: Any) -> DiskStore:
         process = self.present
         return process.machine.disk.open(process, self.oracle)
@@ -366,6 +380,7 @@ class World:
         if machine.is_up or machine.is_dark or machine.rest_s == inf:
             return
         machine.starts += 1
+        machine.level_max = machine.installed_level_max
         machine.is_stopping, machine.rest_s = False, 0.0
         shard = machine.shard = Process(self.clockwork, f"{machine.name} shard", machine, self._ended)
         gateway = machine.gateway = Process(self.clockwork, f"{machine.name} gateway", machine, self._ended)
@@ -399,11 +414,12 @@ class World:
             election_max_ms=plan.election_max_ms,
             log_format="",
             log_level="",
+            auto_finish_upgrade=plan.auto_finish,
         )
         try:
             shard = Shard(config)
-        except StorageFailure as error:
-            raise Failed("storage failed at the start", error) from error
+        except (StorageFailure, UnsupportedLevelError) as error:
+            raise Failed("cannot use the store", error) from error
 
         def over(task: asyncio.Task[None]) -> None:
             error = task.exception()
@@ -608,10 +624,13 @@ class World:
                 self.oracle.answered_together(operation, block, reply)
             return reply
 
-        return await self.through(name, submit)
+        return await self.through(name, submit, level_of(operation))
 
-    async def through(self, name: str, work: Callable[[ToldClient], Awaitable[T]]) -> T:
-        """Have `work` done by the gateway of machine `name`. Raises `BrokenError`, and what `work` raises."""
+    async def through(self, name: str, work: Callable[[ToldClient], Awaitable[T]], level: int = LEVEL_MIN) -> T:
+        """Have `work` done by the gateway of machine `name`. Raises `BrokenError`, and what `work` raises.
+
+        A gateway whose release does not support `level` has no route for the work.
+        """
         machine, clockwork = self.machines.get(name), self.clockwork
         answer: asyncio.Future[T] = self.outside.loop.create_future()
         serving: list[asyncio.Task[None]] = []
@@ -643,7 +662,7 @@ class World:
             gateway = machine.gateway
             if machine.is_dark:
                 clockwork.later(HANG_S, self.outside.dispatch, _break, answer)
-            elif gateway is None or machine.client is None or machine.is_stopping:
+            elif gateway is None or machine.client is None or machine.is_stopping or machine.level_max < level:
                 self.outside.dispatch(_break, answer)
             else:
                 machine.asked[answer] = None

@@ -5,12 +5,13 @@ everywhere, and so is what precedes it); committed entries never change, and eve
 never goes back nor beyond the log; states are the same after the same entry; a state that is taken in is newer than the
 one that it replaces, and leaves what is held after it.
 Checked of the rules, at every entry: outcomes are those of the naive model (`tests.storage.naive`), fed once.
-Checked of answers: see `tests.simulation.history`.
+Checked of levels: see `tests.simulation.levels`.
+Checked of answers: an operation that a client hears refused never takes effect; see also `tests.simulation.history`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any
 
@@ -18,19 +19,31 @@ from tests.simulation.cluster_time import ClusterTime
 from tests.simulation.disk import DiskStore, Watch
 from tests.simulation.disk_space import DiskSpaces
 from tests.simulation.filters import FILTERS, ON
+from tests.simulation.levels import LevelChecks
 from tests.storage import naive
 from tests.storage.naive import Body, Naive, has_effect
 from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.leader.leadership import Leadership
+from trimaran.cluster.replica.levels import UnsupportedLevelError
 from trimaran.cluster.replica.replica import Replica
 from trimaran.storage import keys, limits, machine, records
 from trimaran.storage.base.protocols import StorageFailure
 from trimaran.storage.block import messages_in
+from trimaran.storage.levels import LEVEL_MAX
 from trimaran.storage.lookup import find_queue
-from trimaran.storage.operations.entry import Change, Operation, Outcome, decode_outcome
+from trimaran.storage.operations.entry import (
+    ENTRY_KIND,
+    Change,
+    Operation,
+    Outcome,
+    decode_entry,
+    decode_items,
+    decode_outcome,
+)
 from trimaran.storage.operations.filter_indexes import StepIndexing
-from trimaran.storage.operations.levels import RaiseLevel
-from trimaran.storage.operations.receive import Received
+from trimaran.storage.operations.levels import CurrentLevel, RaiseLevel
+from trimaran.storage.operations.receive import Receive, Received
+from trimaran.storage.operations.refusals import QUEUE_NOT_FOUND, Refused
 from trimaran.storage.operations.send import Send, Sent
 from trimaran.storage.operations.timers import RunTimers, TimersRun
 from trimaran.storage.records import Queue
@@ -77,6 +90,7 @@ class Oracle(Watch):
         """Bodies of which a gateway has said that they were not sent and never will be."""
         self.totals: dict[str, int] = {}
         self.time = ClusterTime(self.violate)
+        self.levels = LevelChecks(self.violate)
         self._seen: dict[Replica, list[int]] = {}
         self._rooms = DiskSpaces(self.violate)
 
@@ -95,7 +109,9 @@ class Oracle(Watch):
 
     def process_ended(self, where: Any, name: str, cause: BaseException) -> None:
         error = getattr(cause, "error", None)
-        if error is not None and not (isinstance(error, StorageFailure) and where.disk.is_troubled):
+        if isinstance(error, UnsupportedLevelError) and where.level_max < self.levels.level:
+            self.count("older releases that ended themselves")
+        elif error is not None and not (isinstance(error, StorageFailure) and where.disk.is_troubled):
             self.violate("no process fails", f"{name}: {cause}")
 
     # --- the consensus ------------------------------------------------------------------------------------------------
@@ -116,6 +132,9 @@ class Oracle(Watch):
     def installed(self, store: DiskStore, log: dict[int, tuple[int, bytes]], saved_index: int) -> None:
         self.count("copies installed")
         index, term = store.applied
+        held_index = max([saved_index, *(each for each in log if each <= index)])
+        if self.levels.level_after(index) > self.levels.level_after(held_index):
+            self.count("raises crossed by snapshot")
         if index < saved_index:
             self.violate("a copy is newer", f"{store.name} had saved {saved_index}, and takes a state up to {index}")
         if index in log and log[index][0] == term:  # what is held after it may have been acknowledged
@@ -137,6 +156,7 @@ class Oracle(Watch):
         if engine.is_leader and seen[1] != engine.current_term:
             seen[1] = engine.current_term
             self._elected(replica, engine.current_term)
+        self.levels.holds(replica.name, replica._levels.level_max, engine.applied_index)
         self._rooms.ticked(replica, self._has_room)
         if commit_index == seen[0]:
             return
@@ -185,6 +205,7 @@ class Oracle(Watch):
 
     def applied(self, store: DiskStore, index: int, entry: bytes, result: machine.Result) -> None:
         """A replica has applied an entry: the first to do so feeds the model, all others must agree."""
+        self.levels.holds(store.name, store._process.machine.level_max, index - 1)
         digest = self.states.get(index)
         if digest is not None:
             if digest != store.digest:
@@ -195,6 +216,7 @@ class Oracle(Watch):
         self.states[index] = store.digest
         self.applied_index = index
         self.count("entries")
+        self.levels.committed(index, [applied.item.operation for applied in result.applied])
         model = self.model
         model.now_ms = max(model.now_ms, int.from_bytes(entry[1:9], "little"))
         model.indexing.index = index
@@ -220,6 +242,8 @@ class Oracle(Watch):
             right = model.once(item.session, item.seq, operation, bodies, outcome)
             if right != outcome:
                 self.violate("outcomes follow the rules", f"{operation} at entry {index} gave {outcome}, not {right}")
+            if isinstance(operation, RaiseLevel) and item.session:
+                self._has_effect(index, (item.session, item.seq), encoded)
             name = getattr(inner, "queue", None)
             if name is None:
                 continue
@@ -293,6 +317,15 @@ class Oracle(Watch):
         """A gateway has the answer to an operation: what it says must have happened, and stay."""
         known = self.effects.get((session, seq))
         outcome: Outcome = reply.outcome
+        if isinstance(outcome, Refused):
+            # A leader tells a waiting receive without a log entry that its queue is gone, and any lease with it.
+            is_receive = isinstance(getattr(operation, "operation", operation), Receive)
+            if not (is_receive and outcome.code == QUEUE_NOT_FOUND):
+                self.denied(session, seq)
+        if isinstance(outcome, CurrentLevel):
+            if outcome.level > self.levels.level:
+                self.violate("acked means kept", f"{operation} was answered by {outcome} at level {self.levels.level}")
+            return
         if not has_effect(outcome) or not isinstance(operation, Change):
             return
         if known is None:
@@ -367,6 +400,23 @@ class Watched(Replica):
         super().__init__(*args, **kwargs)
         self.oracle, self._observe = oracle, self.engine._observe
         self.engine._observe = self._told
+        self._announced = {self.name: self._levels.level_max}
+        """The highest level of each replica, by its last hello."""
+        self._lost: set[str] = set()
+
+    def connected(self, node: str, born: bool, level_max: int = LEVEL_MAX, migrated_index: int | None = None) -> None:
+        self._announced[node] = level_max
+        self._lost.discard(node)
+        super().connected(node, born, level_max, migrated_index)
+
+    def disconnected(self, node: str) -> None:
+        self._lost.add(node)
+        super().disconnected(node)
+
+    def request(self, gateway: object, items: memoryview) -> bool:
+        if (level_max := self._levels.level_max) < LEVEL_MAX:
+            self.oracle.levels.requested(self.name, level_max, [item.operation for item, _ in decode_items(items)])
+        return super().request(gateway, items)
 
     def _told(self, stamp_ms: int) -> None:
         self.oracle.time.told(self, stamp_ms)
@@ -381,9 +431,19 @@ class Watched(Replica):
 
     def _watch_proposals(self, lead: Callable[[Leadership, float], None], leadership: Leadership, now_s: float) -> None:
         engine, before_index = self.engine, self.engine.last_index
+        members = engine.membership.members
         lead(leadership, now_s)
         for index in range(before_index + 1, engine.last_index + 1):
             self.oracle.looks[index, engine.current_term] = engine.applied_index
+            if self._levels.level < LEVEL_MAX:
+                self._watch_raises(self._store._log.values[index][1], members)
+
+    def _watch_raises(self, entry: bytes, members: Iterable[str]) -> None:
+        for item in decode_entry(entry)[1] if entry[0] == ENTRY_KIND else ():
+            if isinstance(item.operation, RaiseLevel):
+                lost = self._lost if self.oracle.applied_index else ()  # a new cluster has no data to protect
+                supported = {name: 0 if name in lost else self._announced.get(name, 0) for name in members}
+                self.oracle.levels.proposed(self.name, item.operation.level, supported)
 
     def short_tick(self) -> float:
         due_s = super().short_tick()

@@ -11,7 +11,7 @@ from collections.abc import Collection
 
 import msgspec
 
-from trimaran.storage.levels import LEVEL_MAX
+from trimaran.storage.levels import LEVEL_MAX, LEVEL_MIN
 
 NAMES = ("n1", "n2", "n3", "n4", "n5")
 
@@ -48,7 +48,8 @@ class Plan(msgspec.Struct):
     network carries arrives at multiples of `grain_s`, what clients ask at multiples of `beat_s`: often together, so
     that it is taken together, as under load.
     `boots_s` is when each machine starts, `salt` another stream of chance for the same plan.
-    `level_max` is the highest level of the release with which every machine starts.
+    `level_max` is the highest level of the release with which every machine starts. With `auto_finish`, a leader
+    raises the level by itself.
     """
 
     seed: int
@@ -71,6 +72,7 @@ class Plan(msgspec.Struct):
     episodes: list[Episode]
     salt: int = 0
     level_max: int = LEVEL_MAX
+    auto_finish: bool = False
 
     @property
     def chance(self) -> str:
@@ -117,7 +119,7 @@ KINDS = {
 }
 STORIES = dict.fromkeys(
     ("ghost", "laggard", "comeback", "flood", "surplus", "belated", "heir", "needed", "encore", "bulk", "patchwork"), 1
-) | {"moths": 1, "muddle": 1}
+) | dict.fromkeys(("moths", "muddle", "late_refusal", "full_at_resend", "late_original"), 1)
 """Told only when asked for (`--faults`), one in an episode: what goes wrong afterwards may undo what they show."""
 OF_FIVE = frozenset({"comeback", "surplus", "patchwork"})
 """Stories that three machines cannot tell."""
@@ -130,6 +132,16 @@ TUNED = {
     "patchwork": "tight",
 }
 """Stories in which entries and answers come one by one, and the tuning by which there are too many soon."""
+AT_RAISE = (
+    "kill_leader_at_raise",
+    "kill_all_at_raise",
+    "downgrade_leader_at_raise",
+    "downgrade_follower_at_raise",
+    "miss_raise",
+)
+"""Faults that strike when the level is raised (`tests.simulation.upgrades`)."""
+UPGRADE_SHARE = 0.35
+"""The share of seeds that start on the oldest release and are upgraded."""
 
 
 # Heartbeats (ms), the silence after which a leader may be doubted (ms), and the ease: in earnest, and more seldom. What
@@ -175,7 +187,36 @@ def make(seed: int, only: Collection[str] = ()) -> Plan:
         plan.clients.append(Clients("crowd", len(plan.clients), 3 * plan.clients[0].pause_s))
     if only and TUNED.keys() >= set(only):
         plan.tuning, plan.grain_s, plan.beat_s = TUNED[rng.choice(list(only))], 0.0, 0.0
+    if not only and random.Random(f"is upgraded {seed}").random() < UPGRADE_SHARE:
+        add_upgrade(plan)
     return plan
+
+
+def add_upgrade(plan: Plan) -> None:
+    """Start a plan on the oldest release. Nodes change releases in both directions, and one episode upgrades all."""
+    rng = random.Random(f"upgrade {plan.seed}")
+    plan.level_max, plan.auto_finish = LEVEL_MIN, rng.random() < 0.3
+    plan.clients.append(Clients("early_adopter", len(plan.clients), 1.0))
+    upgraded = rng.choice(plan.episodes)
+
+    def add(episode: Episode, at_s: float, kind: str, for_s: float = 0.0, value: float = 0.0) -> None:
+        who = rng.sample(plan.names, plan.machines)
+        episode.events.append(Event(round(at_s, 4), kind, who, round(for_s, 4), round(value, 4)))
+
+    for episode in plan.episodes:
+        # The delay spans the life of the entry: proposed, durable on a majority, applied, and checkpointed.
+        delay_s = rng.choice((0.0, 1.0, 1.0, 3.0)) * rng.uniform(0.0, 2 * (plan.delay_s[1] + plan.commit_s[1]))
+        add(episode, 0.0, rng.choice(AT_RAISE), rng.uniform(0.0, 2.0), delay_s)
+        mixed_s = episode.trouble_s / 3 if episode is upgraded else episode.trouble_s
+        for _ in range(rng.randint(1, 5)):
+            level_max = rng.choice((rng.randint(LEVEL_MIN, LEVEL_MAX), LEVEL_MAX))
+            add(episode, rng.uniform(0.0, mixed_s), "install", rng.choice((0.0, rng.uniform(0.0, 6.0))), level_max)
+            add(episode, rng.uniform(0.0, mixed_s), "finish")
+        if episode is upgraded:
+            add(episode, mixed_s, "install_everywhere", rng.uniform(0.0, 2.0))
+            for at_s in range(int(mixed_s) + 1, int(episode.trouble_s)):
+                add(episode, at_s, "finish")
+        episode.events.sort(key=lambda event: event.at_s)
 
 
 def _clients(rng: random.Random) -> list[Clients]:

@@ -9,7 +9,8 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from typing import Any, NamedTuple
 
-import tests.simulation.stories  # noqa: F401 (faults of its own)
+import tests.simulation.resends
+import tests.simulation.upgrades  # noqa: F401 (these modules register faults)
 from tests.simulation.broken import SOUND, Variant
 from tests.simulation.clients import Client
 from tests.simulation.faults import happen

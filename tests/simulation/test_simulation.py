@@ -17,7 +17,7 @@ from tests.simulation.broken import BROKEN
 from tests.simulation.minimise import Minimiser
 from tests.simulation.plan import Clients, Episode, Event, Plan, make
 from tests.simulation.run import Told, lived
-from trimaran.storage.levels import LEVEL_MIN
+from trimaran.storage.levels import LEVEL_MAX, LEVEL_MIN
 
 
 def short(seed: int) -> Plan:
@@ -111,6 +111,7 @@ def test_a_failing_plan_is_cut_down_to_what_it_takes() -> None:
 def quiet(*events: Event, clients: int = 4, heartbeat_ms: int = 100) -> Plan:
     """Three machines of which nothing is wrong but these events."""
     plan = make(0)
+    plan.level_max, plan.auto_finish = LEVEL_MAX, False
     plan.machines, plan.tuning, plan.delay_s, plan.commit_s = 3, "plain", (0.0002, 0.001), (0.0002, 0.002)
     plan.boots_s, plan.skews_s, plan.paces = [0.0] * 3, [0.1, 0.0, -0.1], [1.0001, 1.0, 0.9999]
     plan.copy_s, plan.scrub_ms, plan.ease, plan.grain_s, plan.beat_s = 0.0, 0, 1.0, 0.0, 0.0

@@ -1,0 +1,110 @@
+"""Upgrades of a simulated cluster in which nothing else goes wrong. Seeds add upgrades to all other faults."""
+
+import pytest
+
+from tests.simulation.broken import BROKEN
+from tests.simulation.life import Life
+from tests.simulation.plan import Clients, Event
+from tests.simulation.run import lived
+from tests.simulation.test_simulation import quiet, told
+from tests.simulation.upgrades import try_to_finish
+from trimaran.storage.levels import LEVEL_MAX, LEVEL_MIN
+
+ALL = ["n1", "n2", "n3"]
+
+
+def upgrade(*events, auto_finish=False):
+    """The nodes are upgraded in turn. The operator tries to finish too early, with an old and with a new leader."""
+    installs = [
+        Event(at_s, "install", [name], value=LEVEL_MAX) for at_s, name in zip((1.0, 3.1, 5.5), ALL, strict=True)
+    ]
+    transfers = [Event(0.5, "transfer", ["n3"]), Event(5.0, "transfer", ["n1"])]
+    attempts = [Event(at_s, "finish", ALL) for at_s in (3.0, 5.3, *(() if auto_finish else (8.0, 12.0)))]
+    plan = quiet(*installs, *transfers, *attempts, *events, clients=2)
+    plan.level_max, plan.auto_finish, plan.episodes[0].trouble_s = LEVEL_MIN, auto_finish, 13.0
+    plan.clients.append(Clients("early_adopter", 2, 0.3))
+    return plan
+
+
+def finished(plan):
+    outcome = lived(plan)
+    assert outcome.check is None, told(lived(plan, transcript=True))
+    assert outcome.totals["finish upgrade_not_finished"] > 0, "the gateway refuses for an old leader"
+    assert outcome.totals["finish members_not_ready"] > 0, "a new leader refuses"
+    assert outcome.totals["refused upgrade_not_finished"] > 0
+    assert outcome.totals["new feature used"] > 0
+    return outcome.totals
+
+
+@pytest.mark.parametrize("auto_finish", [False, True])
+def test_upgrade_turns_on_a_new_feature_only_when_it_is_finished(auto_finish):
+    assert ("finish done" in finished(upgrade(auto_finish=auto_finish))) != auto_finish
+
+
+@pytest.mark.parametrize(
+    ("fault", "delay_s"), [("kill_leader_at_raise", 0.0), ("kill_all_at_raise", 0.0), ("kill_all_at_raise", 0.02)]
+)
+def test_upgrade_survives_kills_at_the_raise(fault, delay_s):
+    assert finished(upgrade(Event(0.0, fault, ALL, value=delay_s)))[f"struck {fault}"] == 1
+
+
+def test_upgrade_reaches_a_follower_by_snapshot():
+    plan = upgrade(Event(0.0, "miss_raise", ALL))
+    plan.tuning = "tight"
+    assert finished(plan)["raises crossed by snapshot"] == 1
+
+
+@pytest.mark.parametrize("role", ["leader", "follower"])
+@pytest.mark.parametrize("holds", ["no raise", "the raise in its log", "the raise in its checkpoint"])
+def test_downgrade_at_the_raise_takes_out_only_that_node(role, holds):
+    life = Life(1, level_max=LEVEL_MIN)
+    world, levels = life.world, life.oracle.levels
+    with world.standing():
+        life.boot(*ALL)
+        assert life.serves("n1")
+        life.crash()
+        for machine in world.machines.values():
+            machine.installed_level_max = LEVEL_MAX
+        life.boot(*ALL)
+        assert all(life.serves(name) for name in ALL)
+        leader = world.leader()
+        victim = next(machine for machine in world.machines.values() if (machine is leader) == (role == "leader"))
+        others = [name for name in ALL if name != victim.name]
+        raise_index = leader.replica.engine.last_index + 1
+
+        def has_come():
+            if holds == "the raise in its checkpoint":
+                return victim.disk.saved_index >= raise_index
+            holder = victim if holds == "the raise in its log" else leader
+            return holder.replica.engine.last_index >= raise_index
+
+        world.spawn(try_to_finish(world, others[0]))
+        while not has_come():
+            assert life.now_s < 30
+            life.go_on(0.0001)
+        victim.installed_level_max = LEVEL_MIN
+        life.crash([victim.name])
+        life.boot(victim.name)
+        life.go_on(4.0)
+
+        assert levels.level == LEVEL_MAX
+        assert all(life.serves(name) for name in others)
+        assert not life.serves(victim.name)
+        assert any("the cluster is at level" in line for line in life.said if line.startswith(victim.name))
+        victim.installed_level_max = LEVEL_MAX
+        life.crash([victim.name])
+        life.calm()
+
+
+@pytest.mark.parametrize(
+    ("variant", "check"),
+    [
+        ("raises-unchecked", "all members support a raise"),
+        ("no-leader-gate", "no entry is above its level"),
+        ("no-gateway-gate", "a release gets only what it can decode"),
+        ("ignores-a-newer-level", "an older release never uses newer data"),
+    ],
+)
+def test_upgrade_with_a_broken_rule_is_noticed(variant, check):
+    plan = upgrade(Event(0.0, "downgrade_follower_at_raise", ALL, value=0.5))
+    assert lived(plan, BROKEN[variant]).check == check
