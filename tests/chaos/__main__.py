@@ -16,10 +16,12 @@ from pathlib import Path
 import msgspec
 
 from tests.chaos.broken import BROKEN
+from tests.chaos.fault_releases import SWITCHES
 from tests.chaos.faults import FAULTS
 from tests.chaos.run import VERDICT, Plan, Verdict, say, summary
 from tests.chaos.table import table
 from tests.chaos.tools import in_world, install, obstacle
+from tests.releases.checkout import RELEASES, WORKING_TREE, missing_history
 
 SKIPPED = 77
 """Exit code when chaos cannot run here."""
@@ -31,6 +33,9 @@ def parse() -> argparse.Namespace:
     parser.add_argument("--seconds", type=float, default=180, help="of faults in each run")
     parser.add_argument("--nodes", default="3,5", help="nodes of the runs in turn, such as 3 or 3,5")
     parser.add_argument("--faults", default=",".join(FAULTS), help="which, separated by commas")
+    parser.add_argument(
+        "--upgrade-every", type=int, default=3, metavar="N", help="every Nth run starts on an earlier release; 0: none"
+    )
     parser.add_argument("--seed", default="1")
     parser.add_argument("--once", action="store_true", help="each fault once and briefly, as many as --seconds allow")
     parser.add_argument(
@@ -45,7 +50,21 @@ def parse() -> argparse.Namespace:
     unknown = [kind for kind in arguments.faults if kind not in FAULTS]
     if unknown:
         parser.error(f"{unknown[0]} is no fault; there are: {', '.join(FAULTS)}")
+    if set(arguments.faults) <= set(SWITCHES) and arguments.faults:
+        arguments.upgrade_every = 1  # these faults happen in no other run
     return arguments
+
+
+def first_release(number: int, every: int) -> str:
+    """The release on which the run with this number, from 1 on, starts. Empty: the working tree."""
+    if not every or number % every:
+        return ""
+    releases = [release for release in RELEASES.values() if release.rolling_upgrade]
+    release = releases[-(number // every) % len(releases)]
+    if reason := missing_history(release):
+        say(f"the upgrade in run {number} is skipped: {reason}")
+        return ""
+    return release.name
 
 
 def main() -> int:
@@ -71,8 +90,10 @@ def main() -> int:
             f"{arguments.seed}-{number + 1}",
             arguments.once,
             arguments.broken,
+            first_release(number + 1, arguments.upgrade_every),
         )
-        say(f"run {number + 1} of {arguments.runs}: seed {plan.seed}, {nodes} nodes")
+        release = plan.release or WORKING_TREE.name
+        say(f"run {number + 1} of {arguments.runs}: seed {plan.seed}, {nodes} nodes of {release}")
         verdict = one(plan)
         if verdict is None:
             return 1

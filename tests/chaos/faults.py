@@ -27,6 +27,7 @@ from tests.chaos.fault_processes import (
     PauseMajority,
     RollingRestart,
 )
+from tests.chaos.fault_releases import SwitchBySnapshot, SwitchRelease
 
 FAMILIES: dict[str, tuple[type[Fault], ...]] = {
     "processes": (Kill, KillLeader, KillMajority, KillAll, Pause, PauseLeader, PauseMajority, RollingRestart),
@@ -36,6 +37,7 @@ FAMILIES: dict[str, tuple[type[Fault], ...]] = {
     "damage": (FlippedBits, FewFlippedBits, LostTail),
     "networks": (Cut, CutLeader, CutHalves, CutAll, CutOneWay, CutRing, Loss, SlowLinks),
     "members": (Replace, GrowAndShrink),
+    "releases": (SwitchRelease, SwitchBySnapshot),
     "clocks": (ClockJump,),
 }
 FAULTS = {kind.name: kind for kinds in FAMILIES.values() for kind in kinds}

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
 import random
 import signal
 import time
@@ -15,6 +16,7 @@ from tests.chaos.network import HTTP_PORT, RAFT_PORT, Network
 from tests.chaos.tools import run
 from tests.cluster.certs import Authority
 from tests.processes.nodes import POLL_S, Cluster, Node, eventually
+from tests.releases.checkout import WORKING_TREE, Checkout
 
 MIB = 1024 * 1024
 INSIDE = Path(__file__).parent / "inside"
@@ -31,6 +33,7 @@ NEVER_SAID = frozenset(
     {
         "shard failed",
         "gateway failed",
+        "this release is too old for the cluster",
         "unexpected error",
         "a request failed unexpectedly",
         "the replicas differ",
@@ -52,7 +55,9 @@ class Fleet(Cluster):
     answer_s = 5.0
     start_s = RECOVERY_S
 
-    def __init__(self, directory: Path, count: int = 3, seed: str = "", broken: str = "") -> None:
+    def __init__(
+        self, directory: Path, count: int = 3, seed: str = "", broken: str = "", release: Checkout = WORKING_TREE
+    ) -> None:
         self.directory, self.rng, self.broken = directory, random.Random(seed), broken
         self.network, self.authority = Network(), Authority(directory / "certs")
         self.disks: dict[str, Disk] = {}
@@ -61,25 +66,38 @@ class Fleet(Cluster):
         self._wanted: set[str] = set()
         self._may_end: set[str] = set()
         self._started_s: dict[str, float] = {}
-        self.nodes = {name: self._node(name) for name in (f"n{number}" for number in range(1, count + 1))}
+        self.base_release = release
+        """The release on which new nodes start, and to which upgraded nodes may go back."""
+        self.releases: dict[str, Checkout] = {}
+        self.nodes = {}
+        for number in range(1, count + 1):
+            self._add_node(f"n{number}")
         self.named = count
         """Nodes there ever were: a name is never used again."""
         self.serving = list(self.nodes)
         """The nodes that clients may ask, kept up to date."""
         self.configure()
 
-    def _node(self, name: str) -> Node:
-        """A node as it is started, but for its peers."""
+    def _add_node(self, name: str) -> Node:
+        """Add a node as it is started, but for its peers."""
         http, raft = (f"{self.network.address(name)}:{port}" for port in (HTTP_PORT, RAFT_PORT))
         place = Path("/run") / self.directory.name / name
         files = self.authority.files(name)
         tls = ("--tls-ca", files.ca, "--tls-cert", files.cert, "--tls-key", files.key)
         node = Node(name, place / "data", self.directory / f"{name}.log", http, raft, "", (*SETTINGS, *tls))
         node.prefix = self.network.inside(name)
-        node.environment = {"PYTHONPATH": str(INSIDE), "TRIMARAN_CHAOS_CLOCK": str(self._clock_file(name))}
+        node.environment = {"TRIMARAN_CHAOS_CLOCK": str(self._clock_file(name))}
         if self.broken:
             node.environment["TRIMARAN_CHAOS_BROKEN"] = self.broken
+        self.nodes[name] = node
+        self.install(name, self.base_release)
         return node
+
+    def install(self, name: str, release: Checkout) -> None:
+        """Make a node run `release` from its next start on."""
+        node, self.releases[name] = self.nodes[name], release
+        release.install(node)
+        node.environment["PYTHONPATH"] = os.pathsep.join(filter(None, (str(INSIDE), node.environment["PYTHONPATH"])))
 
     @property
     def majority(self) -> int:
@@ -153,7 +171,7 @@ class Fleet(Cluster):
         """Have one more node become a member that votes; returns its name."""
         self.named += 1
         name = f"n{self.named}"
-        node = self.nodes[name] = self._node(name)
+        node = self._add_node(name)
         self.configure()
         self._build(name)
         self.up(name)

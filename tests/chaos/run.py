@@ -14,17 +14,23 @@ from pathlib import Path
 import msgspec
 
 from tests.chaos.fault import Fault
+from tests.chaos.fault_releases import SWITCHES, finish_upgrade
 from tests.chaos.faults import FAULTS, spread
 from tests.chaos.fleet import Fleet
 from tests.chaos.history import Findings, History, check
 from tests.chaos.load import Habits, Load
 from tests.processes.nodes import POLL_S, eventually
+from tests.releases.checkout import WORKING_TREE, checkout
 
 VERDICT = "verdict.json"
 HISTORY = "history.json"
 """What everybody saw, kept of a run that failed."""
 PAIR_CHANCE = 0.3
 """How often a second fault of another layer goes on at the same time."""
+SWITCH_CHANCE = 0.5
+"""How often the next fault changes a node's release, while an upgrade is not finished."""
+MIXED_SHARE = 0.8
+"""The share of a run's time after which its upgrade is finished."""
 CALM_S = (0.5, 3.0)
 """How long nothing goes wrong between two faults."""
 HABITS = Habits(
@@ -89,7 +95,10 @@ def say(text: str) -> None:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """What a run is to be. With `once`, each kind of fault comes once and briefly, as far as `seconds` allow."""
+    """What a run is to be. With `once`, each kind of fault comes once and briefly, as far as `seconds` allow.
+
+    With a `release`, all nodes start on it, and the upgrade to the working tree is finished near the end.
+    """
 
     nodes: int
     seconds: float
@@ -97,6 +106,7 @@ class Plan:
     seed: str
     once: bool = False
     broken: str = ""
+    release: str = ""
 
 
 class Run:
@@ -111,7 +121,8 @@ class Run:
     async def go(self) -> Verdict:
         """Run it, and judge."""
         violations, began_s, is_drained = list[str](), time.monotonic(), False
-        async with Fleet(self.directory, self.plan.nodes, self.plan.seed, self.plan.broken) as fleet:
+        release = checkout(self.plan.release) if self.plan.release else WORKING_TREE
+        async with Fleet(self.directory, self.plan.nodes, self.plan.seed, self.plan.broken, release) as fleet:
             for queue in HABITS.queues:
                 await fleet.ok("n1", "PUT", f"/v1/queues/{queue}", {"fifo": queue in HABITS.fifo_queues})
             load = Load(fleet, fleet.serving, HABITS, self.plan.seed)
@@ -154,19 +165,29 @@ class Run:
     # --- faults -------------------------------------------------------------------------------------------------------
 
     async def _storm(self, fleet: Fleet, load: Load) -> None:
-        ends_s = self.began_s + self.plan.seconds
-        left = spread(self.plan.kinds, self.rng)
+        left, switches = spread(self.plan.kinds, self.rng), []
         await self._calm(load)
-        while time.monotonic() < ends_s and (left or not self.plan.once):
-            kinds = take(left) if self.plan.once else self._choose()
+        if self.plan.release:
+            await self._faults(fleet, load, left, MIXED_SHARE * self.plan.seconds)
+            await finish_upgrade(fleet)
+            say(f"  [{time.monotonic() - self.began_s:5.0f} s] the upgrade from {self.plan.release} is finished")
+            switches = [name for name in left if name in SWITCHES]
+        left = [name for name in left if name not in SWITCHES]
+        await self._faults(fleet, load, left, self.plan.seconds)
+        self.left_out = switches + left if self.plan.once else []
+
+    async def _faults(self, fleet: Fleet, load: Load, names: list[str], until_s: float) -> None:
+        """Inject faults until the run is `until_s` old. With `once`, each is removed from `names`."""
+        while names and time.monotonic() < self.began_s + until_s:
+            kinds = take(names) if self.plan.once else self._choose(names)
             await self._episode(fleet, load, [kind(fleet, self.rng) for kind in kinds])
             await self._calm(load)
-        self.left_out = left if self.plan.once else []
 
-    def _choose(self) -> list[type[Fault]]:
+    def _choose(self, names: list[str]) -> list[type[Fault]]:
         """A fault, or two of different layers."""
-        kinds = [FAULTS[name] for name in self.plan.kinds]
-        chosen = self.rng.choice(kinds)
+        kinds = [FAULTS[name] for name in sorted(names)]
+        switches = [kind for kind in kinds if kind.name in SWITCHES]
+        chosen = self.rng.choice(switches if switches and self.rng.random() < SWITCH_CHANCE else kinds)
         others = [kind for kind in kinds if kind.layer != chosen.layer and not kind.goes_alone]
         if chosen.goes_alone or not others or self.rng.random() > PAIR_CHANCE:
             return [chosen]

@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.chaos import __main__ as command
 from tests.chaos.faults import FAMILIES, FAULTS, spread
 from tests.chaos.fleet import NEVER_SAID, never_said
 from tests.chaos.run import take
@@ -60,6 +61,17 @@ def test_every_reason_for_which_a_process_ends_at_once_is_a_defect_but_for_its_d
     sources = [path.read_text() for package in ("api", "cluster") for path in Path(package).rglob("*.py")]
     reasons = {reason for source in sources for reason in re.findall(r'(?<![\w.])fail\("([^"]+)"', source)}
     assert reasons - NEVER_SAID == {"storage failed"}
+
+
+def test_upgrade_runs_come_in_turn_and_are_skipped_with_a_reason_without_history(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(command, "missing_history", lambda release: None)
+    assert [bool(command.first_release(number, 3)) for number in range(1, 7)] == [False, False, True] * 2
+    assert command.first_release(3, 0) == ""
+    monkeypatch.setattr(command, "missing_history", lambda release: "this clone is shallow")
+    assert command.first_release(3, 3) == ""
+    assert capsys.readouterr().err == "the upgrade in run 3 is skipped: this clone is shallow\n"
 
 
 @pytest.fixture(scope="module")

@@ -6,6 +6,7 @@ on the monotonic clock wrong. Nothing but Python reads a wall clock in a node.
 """
 
 import os
+import runpy
 import sys
 import time
 from pathlib import Path
@@ -18,6 +19,10 @@ def _offset_s() -> int:
     with open(_path) as file:
         return int(file.read())
 
+
+# This module hides the one in the checkout of an earlier release (`tests.releases.import_guard`), so it runs that one.
+for _folder in os.environ["PYTHONPATH"].split(os.pathsep)[1:]:
+    runpy.run_path(str(Path(_folder, "sitecustomize.py")))
 
 if "TRIMARAN_CHAOS_BROKEN" in os.environ:
     sys.path.insert(0, str(Path(__file__).parents[3]))
