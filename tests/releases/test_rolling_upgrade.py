@@ -168,7 +168,7 @@ async def check_empty_old_node_is_refused(cluster, name, old):
     cluster.start(name, old)
     sentence = f"the cluster is at level {LEVEL_MAX}, and the release of {name} supports levels up to"
     await cluster.logged(name, sentence)
-    await cluster.status(name, lambda status: sentence in (status["shards"][0]["trouble"] or ""))
+    await cluster.status(name, lambda status: any(sentence in (node["trouble"] or "") for node in status["nodes"]))
     assert (await cluster.call(name, "GET", "/readyz"))[0] == 503
     for other in {*cluster.nodes} - {name}:
         await cluster.ok(other, "POST", "/v1/queues/q/messages", {"body": "the others go on"})
