@@ -1,0 +1,68 @@
+"""`trimaran cluster resync` on real nodes whose three states differ."""
+
+import asyncio
+import sys
+
+import pytest
+
+from tests.processes.nodes import Cluster, eventually
+from tests.storage.harness import tick
+from trimaran.cluster.replica.recovery import survivor
+from trimaran.storage import machine
+from trimaran.storage.operations.entry import encode_entry, encode_item
+from trimaran.storage.operations.queues import PutQueue
+from trimaran.storage.settings import QueueSettings
+
+pytestmark = pytest.mark.processes
+
+QUICK_SCRUB = ("--store-bytes-max", str(128 << 20), "--scrub-bytes-per-s", str(1 << 30))
+
+
+def diverge(node):
+    """Create a queue in one stopped node's state only."""
+    with survivor(node.directory) as opened, tick(opened.shards[0].store) as store:
+        entry = encode_entry(0, [encode_item(0, 0, PutQueue(f"only-{node.name}", QueueSettings()))])
+        machine.apply(store, store.applied[0], entry)
+        store.save()
+
+
+async def command(node, *arguments):
+    process = await asyncio.create_subprocess_exec(
+        *(sys.executable, "-m", "trimaran.api.cli.main", *arguments, "--url", node.url),
+        stdin=asyncio.subprocess.DEVNULL,
+        stdout=asyncio.subprocess.PIPE,
+        stderr=asyncio.subprocess.STDOUT,
+    )
+    output, _ = await process.communicate()
+    return process.returncode, output.decode()
+
+
+async def test_resync_resolves_three_different_states_with_the_command_that_doctor_names(tmp_path):
+    async with Cluster(tmp_path, extra=QUICK_SCRUB) as cluster:
+        n1 = cluster.nodes["n1"]
+        await cluster.ok("n1", "PUT", "/v1/queues/jobs", {})
+        await cluster.ok("n1", "POST", "/v1/queues/jobs/messages", {"body": "kept"})
+        await cluster.same_digest()
+        for node in cluster.nodes.values():
+            node.kill()
+        for node in cluster.nodes.values():
+            diverge(node)
+            node.start()
+        await cluster.ready(*cluster.nodes)
+        await cluster.ok("n1", "POST", "/v1/cluster/scrub")
+
+        async def commands():
+            problems = (await cluster.ok("n1", "GET", "/v1/problems"))["problems"]
+            return {problem["command"] for problem in problems if problem["code"] == "states-differ"}
+
+        assert await eventually(commands, "the difference is reported") == {"trimaran cluster resync"}
+        source = min(cluster.nodes.keys() - {await cluster.leader()})
+        code, output = await command(n1, "cluster", "resync", "--from", source)
+        assert (code, "--yes" in output) == (2, True), output
+        code, output = await command(n1, "cluster", "resync", "--from", source, "--yes", "--timeout-s", "120")
+        assert code == 0, output
+
+        await cluster.same_digest()
+        assert not await commands()
+        queues = (await cluster.ok("n1", "GET", "/v1/queues"))["queues"]
+        assert {queue["queue"]: queue["ready"] for queue in queues} == {"jobs": 1, f"only-{source}": 0}
