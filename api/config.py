@@ -19,7 +19,8 @@ from typing import Annotated, Any, Literal, NamedTuple, get_args, get_origin
 
 import msgspec
 
-from trimaran.api.sizes import GIB, KIB, MIB, read_size
+from trimaran.api.input.text import decode_text, split_lines
+from trimaran.api.input.values import GIB, KIB, MIB, parse_bool, parse_by_name, parse_path
 from trimaran.cluster.raft.membership import MEMBERS_MAX
 from trimaran.storage.limits import OPERATION_BYTES_MAX
 
@@ -44,7 +45,9 @@ class Address(NamedTuple):
     @classmethod
     def parse(cls, text: str) -> Address:
         """Read `HOST:PORT` or `[IPV6]:PORT`. Raises `ConfigError`."""
-        host, _, port = text.rpartition(":")
+        host, _, port = text.strip().rpartition(":")
+        if "://" in host:
+            raise ConfigError(f"{text!r} is a URL: write only HOST:PORT, such as 127.0.0.1:7700")
         if host.startswith("[") and host.endswith("]"):
             host = host[1:-1]
         elif ":" in host:
@@ -351,11 +354,11 @@ def _check_order(config: Config) -> None:
 
 def _read(file: Path) -> dict[str, Any]:
     try:
-        values = tomllib.loads(file.read_text(encoding="utf-8"))
+        values = tomllib.loads("\n".join(split_lines(decode_text(file.read_bytes()))))
     except OSError as error:
         raise ConfigError(f"--config {file} cannot be read: {error.strerror}") from error
     except ValueError as error:
-        raise ConfigError(f"--config {file} is no TOML: {error}") from error
+        raise ConfigError(f"--config {file} is not valid TOML: {error}") from error
     for kind in ("tls", "https"):
         if isinstance(table := values.get(kind), dict):
             del values[kind]
@@ -368,27 +371,40 @@ def _read(file: Path) -> dict[str, Any]:
 
 
 def _convert(name: str, value: Any, source: str) -> Any:
-    if name == "peers" and isinstance(value, str):
-        value = _parse_peers(value, source)
-    elif "bytes" in name and isinstance(value, str):
-        with suppress(ValueError):  # it is refused below, as any other value that is none
-            value = read_size(value)
+    kind = get_args(FIELDS[name].type)[0]
     try:
-        return msgspec.convert(value, FIELDS[name].type, strict=False, dec_hook=_decode_other)
+        parsed = _parse_text(name, kind, value) if isinstance(value, str) else value
+    except ValueError as error:
+        raise ConfigError(f"{source}: {error}") from None
+    try:
+        return msgspec.convert(parsed, FIELDS[name].type, strict=False, dec_hook=_decode_other)
     except msgspec.ValidationError as error:
-        kind = get_args(FIELDS[name].type)[0]
         choices = get_args(kind) if get_origin(kind) is Literal else ()
         why = f"choose from {', '.join(choices)}" if choices else str(error).replace("`", "")
         raise ConfigError(f"{source}: {value!r} is not allowed: {why}") from error
 
 
-def _parse_peers(text: str, source: str) -> dict[str, str]:
+def _parse_text(name: str, kind: Any, text: str) -> Any:
+    """Parse a setting's value as it was typed. Raises `ValueError`."""
+    if kind in (Path, Path | None):
+        return str(parse_path(text))
+    if name == "peers":
+        return _parse_peers(text)
+    if kind is bool:
+        return parse_bool(text)
+    if get_origin(kind) is Literal:
+        return text.strip().lower()
+    number = parse_by_name(name, text)
+    return text.strip() if number is None else number
+
+
+def _parse_peers(text: str) -> dict[str, str]:
     peers: dict[str, str] = {}
-    for part in filter(None, (part.strip() for part in text.split(","))):
-        name, equals, address = part.partition("=")
+    for part in filter(None, (part.strip() for part in re.split("[,\n]", text))):
+        name, equals, address = (piece.strip() for piece in part.partition("="))
         if not equals or name in peers:
             why = "is given twice" if equals else "is not NAME=HOST:PORT"
-            raise ConfigError(f"{source}: {part!r} {why}")
+            raise ValueError(f"{part!r} {why}")
         peers[name] = address
     return peers
 

@@ -9,7 +9,6 @@ nothing to whoever gets hold of a store, a copy of one, or what travels between 
 from __future__ import annotations
 
 import base64
-import binascii
 import hashlib
 import os
 import secrets
@@ -17,6 +16,7 @@ from pathlib import Path
 
 import structlog
 
+from trimaran.api.input.text import decode_text
 from trimaran.storage.base.files import write_whole
 
 KEY_BYTES = 32
@@ -110,7 +110,7 @@ def fingerprint(key: bytes) -> bytes:
 def read(path: Path) -> bytes:
     """The seal key in a file. Raises `SealError`."""
     try:
-        key = base64.b64decode(path.read_bytes().strip(), validate=True)
+        key = base64.b64decode(decode_text(path.read_bytes()).strip(), validate=True)
     except FileNotFoundError:
         raise SealError(
             f"this node has no seal key, {path}: make one with `trimaran keys seal-key {SEAL_KEY}`, and give the same "
@@ -118,7 +118,7 @@ def read(path: Path) -> bytes:
         ) from None
     except OSError as error:
         raise SealError(f"the seal key {path} cannot be read: {error.strerror}") from error
-    except binascii.Error as error:
+    except ValueError as error:
         raise SealError(f"{path} is no seal key: it must be as `trimaran keys seal-key` makes it") from error
     if len(key) != KEY_BYTES:
         raise SealError(f"{path} is no seal key: it must be as `trimaran keys seal-key` makes it")

@@ -12,6 +12,7 @@ from cyclopts import App, Parameter
 
 from trimaran.api.monitoring.dashboards import DASHBOARDS
 from trimaran.api.monitoring.grafana import to_json
+from trimaran.api.terminal.files import UserPath
 from trimaran.api.terminal.output import CommandError, Exit, UsageError, say
 
 ALERTS = "trimaran-alerts.yml"
@@ -30,7 +31,7 @@ dashboards = App(
 
 @dashboards.command
 def export(
-    directory: Annotated[Path, Parameter(help="Where to write them. It is created if need be.")] = Path(),
+    directory: Annotated[UserPath, Parameter(help="Where to write them. It is created if need be.")] = Path(),
     /,
     *,
     job: Annotated[str, Parameter(help="The job_name under which Prometheus scrapes the nodes.")] = "trimaran",

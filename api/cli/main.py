@@ -6,6 +6,7 @@ Each subcommand is imported only when it is run, so that none waits for the othe
 from __future__ import annotations
 
 import os
+import re
 import sys
 from collections.abc import Sequence
 from functools import cache
@@ -81,6 +82,11 @@ COMMANDS = {
 }
 """Module and function of each command, and its line of help, by the heading under which help lists it."""
 
+TAKE_LEADING_HYPHENS = frozenset({"send", "publish", "ack", "nack", "extend"})
+"""Commands with an argument that may begin with a hyphen."""
+_FLAG = re.compile(r"(--?|[–—])[A-Za-z][\w-]*(=.*)?", re.DOTALL)
+"""An option, also with the dash that word processors make of two hyphens."""
+
 NAMES = {name for commands in COMMANDS.values() for name in commands}
 
 
@@ -124,12 +130,28 @@ def _app(is_listed: bool) -> App:
         if ca is not None:
             os.environ[CA_VARIABLE] = ca
         try:
-            return int(app(translate(tokens), exit_on_error=False, print_error=False) or Exit.DONE)
+            translated = translate(tokens)
+            _refuse_unknown_flags(app, translated)
+            return int(app(translated, exit_on_error=False, print_error=False) or Exit.DONE)
         except UnusedCliTokensError as error:
             unknown = " ".join(error.unused_tokens or ())
             raise UsageError(f"what is {printable(unknown)}? See: trimaran {tokens[0]} --help") from None
 
     return app
+
+
+def _refuse_unknown_flags(app: App, tokens: list[str]) -> None:
+    """Raise `UsageError` if a mistyped flag would be taken for a message body or a receipt, which may begin with -."""
+    if not TAKE_LEADING_HYPHENS.intersection(tokens[:2]):
+        return
+    _, bound, _ = app.parse_args(tokens, exit_on_error=False, print_error=False)
+    values = [each for value in bound.args for each in (value if isinstance(value, tuple) else (value,))]
+    options = tokens[: tokens.index("--")] if "--" in tokens else tokens
+    for value in values:
+        if isinstance(value, str) and value in options and _FLAG.fullmatch(value):
+            raise UsageError(
+                f"unknown option {printable(value)}; see trimaran {tokens[0]} --help. If it is data, put -- before it"
+            )
 
 
 def run(tokens: Sequence[str]) -> int:

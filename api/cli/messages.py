@@ -9,7 +9,9 @@ from typing import Annotated, Any, Literal
 
 from cyclopts import Parameter, validators
 
+from trimaran.api.input.text import nonblank_lines
 from trimaran.api.terminal.client import Client, path_of
+from trimaran.api.terminal.files import STANDARD_INPUT, UserPath, read_file, read_text
 from trimaran.api.terminal.messages import as_message, read_attribute, read_body, show_message
 from trimaran.api.terminal.output import (
     DEFAULT_URL,
@@ -21,7 +23,6 @@ from trimaran.api.terminal.output import (
     complain,
     json_option,
     printable,
-    read_lines,
     say,
     say_json,
 )
@@ -47,9 +48,12 @@ def send(
     /,
     *,
     file: Annotated[
-        Path | None,
-        Parameter(allow_leading_hyphen=True, help="Send each line of this file as a message; - is standard input."),
+        UserPath | None,
+        Parameter(allow_leading_hyphen=True, help="Send each non-blank line as a message; - is standard input."),
     ] = None,
+    encoding: Annotated[
+        str, Parameter(help="Of --file, if not Unicode: cp1252, for example. binary sends every line unchanged.")
+    ] = "",
     attribute: Annotated[
         tuple[str, ...], Parameter(alias="-a", help="NAME=VALUE, sent beside each body; may be repeated.")
     ] = (),
@@ -74,6 +78,7 @@ def send(
     trimaran send orders --priority 9 --key order-7 "a red buoy, quickly"
     trimaran send orders --delay 5m "a sloop, a little later"
     trimaran send orders --at 2030-01-31T08:00:00Z "a sloop in winter"
+    trimaran send orders -- --a-body-that-looks-like-a-flag
     trimaran send photos - < cat.jpg
     trimaran send orders --file orders.jsonl
     ```
@@ -82,7 +87,7 @@ def send(
     """
     if (body is None) == (file is None):
         raise UsageError("give either a body (- for standard input) or --file")
-    bodies = read_lines(_read(file)) if file is not None else [read_body(body or "")]
+    bodies = _read_bodies(file, encoding) if file is not None else [read_body(body or "")]
     if not bodies:
         complain(f"{file} is empty: nothing was sent")
         return Exit.DONE
@@ -239,7 +244,7 @@ def extend(
 def _read_receipts(receipts: tuple[str, ...], done: str) -> Iterable[str]:
     if receipts != ("-",):
         return receipts
-    found = [line.decode("utf-8", "replace") for line in read_lines(sys.stdin.buffer.read()) if line]
+    found = [line.strip() for line in nonblank_lines(read_text(STANDARD_INPUT))]
     if not found:
         complain(f"no receipts came in: nothing was {done}")
     return found
@@ -272,11 +277,13 @@ def _settle(
     return Exit.FAILED if failed else Exit.DONE
 
 
-def _read(file: Path) -> bytes:
-    try:
-        return sys.stdin.buffer.read() if str(file) == "-" else file.read_bytes()
-    except OSError as error:
-        raise UsageError(f"--file {file} cannot be read: {error.strerror}") from error
+def _read_bodies(file: Path, encoding: str) -> list[bytes]:
+    """Read a body from each line. The whole file is decoded first, so that a bad line leaves nothing half sent."""
+    if encoding == "binary":
+        data = read_file(file)
+        return [line.removesuffix(b"\r") for line in data.removesuffix(b"\n").split(b"\n")] if data else []
+    remedy = "Nothing was sent. Save it as UTF-8, or add --encoding cp1252 (or another), or --encoding binary"
+    return [line.encode() for line in nonblank_lines(read_text(file, encoding, remedy))]
 
 
 def _batches(bodies: list[bytes]) -> Iterable[list[bytes]]:

@@ -7,6 +7,7 @@ from typing import Annotated, Any
 
 from cyclopts import App, Parameter
 
+from trimaran.api.input.queue_settings import parse_queue_setting
 from trimaran.api.terminal.client import Client, Refused, path_of
 from trimaran.api.terminal.output import (
     DEFAULT_URL,
@@ -72,7 +73,7 @@ def create(
         Duration | None, Parameter(help="Delete the queue, with its messages, when it has been unused for so long.")
     ] = None,
     set_: Annotated[
-        tuple[str, ...], Parameter(name="--set", help="SETTING=VALUE, for any setting; VALUE is JSON, or a text.")
+        tuple[str, ...], Parameter(name="--set", help="SETTING=VALUE, for any setting: 30s, 10MiB, true, or JSON.")
     ] = (),
     url: Url = DEFAULT_URL,
     json: Json = False,
@@ -123,7 +124,7 @@ def _update_existing(client: Client, queue: str, settings: dict[str, Any], *, ma
 @queues.command(name="set")
 def set_settings(
     queue: Queue,
-    settings: Annotated[tuple[str, ...], Parameter(help="SETTING=VALUE; VALUE is JSON, or a text.")],
+    settings: Annotated[tuple[str, ...], Parameter(help="SETTING=VALUE, such as 30s, 10MiB, true, or JSON.")],
     /,
     *,
     url: Url = DEFAULT_URL,
@@ -133,7 +134,7 @@ def set_settings(
 
     ```
     trimaran queues set orders attempts_max=5
-    trimaran queues set orders lease_ms=60000 dead_letter_queue=dead
+    trimaran queues set orders lease_ms=1m dead_letter_queue=dead
     ```
     """
     answer = Client(url).request("PATCH", path_of("queue", queue), dict(_setting(text) for text in settings))
@@ -204,13 +205,13 @@ def delete(
 
 
 def _setting(text: str) -> tuple[str, Any]:
-    name, equals, value = text.partition("=")
+    name, equals, value = (part.strip() for part in text.partition("="))
     if not equals or not name:
         raise UsageError(f"--set {text!r} is not SETTING=VALUE")
     try:
-        return name, json_module.loads(value)
-    except ValueError:
-        return name, value
+        return name, parse_queue_setting(name, value)
+    except ValueError as error:
+        raise UsageError(f"{printable(name)}: {error}") from None
 
 
 def _confirm(yes: bool, what: str) -> None:

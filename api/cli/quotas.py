@@ -6,7 +6,7 @@ from typing import Annotated
 
 from cyclopts import App, Parameter
 
-from trimaran.api.sizes import read_size
+from trimaran.api.input.values import parse_size
 from trimaran.api.terminal.client import Client, path_of
 from trimaran.api.terminal.output import DEFAULT_URL, Exit, Json, Url, UsageError, say, say_json, say_table
 
@@ -75,7 +75,7 @@ def set_(
     ```
     """
     try:
-        size = read_size(stored_bytes)
+        size = parse_size(stored_bytes)
     except ValueError as error:
         raise UsageError(f"--stored-bytes: {error}") from None
     limits = (queues, topics, schedules, parties, size, requests_per_s)

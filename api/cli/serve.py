@@ -11,7 +11,8 @@ from typing import Annotated, Any
 from cyclopts import Parameter
 
 from trimaran.api.config import FIELDS, LEGACY_SETTINGS, ConfigError, flag, load
-from trimaran.api.sizes import write_size
+from trimaran.api.input.values import format_size
+from trimaran.api.terminal.files import UserPath
 from trimaran.api.terminal.output import UsageError
 
 
@@ -44,7 +45,7 @@ def _signature() -> inspect.Signature:
             "config",
             inspect.Parameter.KEYWORD_ONLY,
             default=None,
-            annotation=Annotated[Path | None, Parameter(help="A TOML file of settings.")],
+            annotation=Annotated[UserPath | None, Parameter(help="A TOML file of settings.")],
         )
     ]
     for name, field in FIELDS.items():
@@ -69,7 +70,7 @@ def _default(name: str, value: object) -> str | bool:
     """Return a setting's default for help, or False where it has none."""
     if not value or not isinstance(value, int | str | Path):
         return False
-    return write_size(value) if isinstance(value, int) and "bytes" in name else str(value)
+    return format_size(value) if isinstance(value, int) and "bytes" in name else str(value)
 
 
 serve.__signature__ = _signature()  # type: ignore[attr-defined]
@@ -79,7 +80,7 @@ serve.__annotations__ = {p.name: p.annotation for p in _signature().parameters.v
 def local(
     *,
     nodes: Annotated[int, Parameter(help="How many nodes: 1, 3, 5 or 7.")] = 3,
-    data: Annotated[Path, Parameter(help="Directory for the nodes' data.")] = Path("trimaran-data"),
+    data: Annotated[UserPath, Parameter(help="Directory for the nodes' data.")] = Path("trimaran-data"),
     http_port: Annotated[int, Parameter(help="HTTP port of the first node; the others follow.")] = 7700,
     fresh: Annotated[bool, Parameter(help="Begin with nothing: forget what an earlier run has kept.")] = False,
 ) -> int:

@@ -3,18 +3,19 @@
 from __future__ import annotations
 
 import json as json_module
-import sys
-from pathlib import Path
 from typing import Annotated
 
 from cyclopts import Parameter
 
 from trimaran.api.terminal.client import Client
+from trimaran.api.terminal.files import UserPath, read_text
 from trimaran.api.terminal.output import DEFAULT_URL, Exit, Json, Url, UsageError, printable, say, say_json
 
 
 def transaction(
-    file: Annotated[Path, Parameter(allow_leading_hyphen=True, help="The transaction, as JSON; - is standard input.")],
+    file: Annotated[
+        UserPath, Parameter(allow_leading_hyphen=True, help="The transaction, as JSON; - is standard input.")
+    ],
     /,
     *,
     url: Url = DEFAULT_URL,
@@ -31,9 +32,7 @@ def transaction(
     Exit code 1: a step cannot be done, such as one with a stale receipt, and nothing has happened.
     """
     try:
-        steps = json_module.loads(sys.stdin.buffer.read() if str(file) == "-" else file.read_bytes())
-    except OSError as error:
-        raise UsageError(f"{file} cannot be read: {error.strerror}") from error
+        steps = json_module.loads(read_text(file))
     except ValueError as error:
         raise UsageError(f"{file} is not JSON: {error}") from error
     answer = Client(url).request("POST", "/v1/transactions", steps)

@@ -7,7 +7,6 @@ it is noticed when somebody else has changed that meanwhile.
 from __future__ import annotations
 
 import json
-import re
 from typing import Any, Literal, NamedTuple, get_args, get_origin
 from urllib.parse import urlencode
 
@@ -18,6 +17,7 @@ from trimaran.api.console import words
 from trimaran.api.console.visit import Page, Visit, path_of
 from trimaran.api.http.problem import Problem, invalid
 from trimaran.api.http.request import WISH_BYTES_MAX, parse, too_large
+from trimaran.api.input.queue_settings import parse_queue_setting
 from trimaran.api.native.queues import check_settings
 from trimaran.storage.settings import QueueSettings
 
@@ -36,7 +36,6 @@ _EXAMPLES = {
 }
 _CHANGED = "settings-changed"
 _UNITS = {"d": 86_400_000, "h": 3_600_000, "min": 60_000, "s": 1000, "ms": 1}
-_DURATION = re.compile(rf"([0-9]{{1,15}}) ?({'|'.join(_UNITS)})")
 
 
 class Difference(NamedTuple):
@@ -142,17 +141,12 @@ def _value(name: str, text: str) -> Any:
     text = text.strip()
     if not text:
         return _DEFAULTS[name]
-    if name == "dead_letter_queue":  # a name, even if it looks like a number
+    if name == "dead_letter_queue":  # a form has no quotes, so even null is a name
         return text
-    if name.endswith("_ms") and not text.isdecimal():
-        duration = _DURATION.fullmatch(text)
-        if duration is None:
-            raise invalid(name, "this is no duration", f"Write a whole number and one of {', '.join(_UNITS)}.")
-        return int(duration[1]) * _UNITS[duration[2]]
     try:
-        return json.loads(text)
-    except (ValueError, RecursionError):
-        return text
+        return parse_queue_setting(name, text)
+    except ValueError as error:
+        raise invalid(name, str(error), "Correct the value.") from None
 
 
 async def _destroy(visit: Visit, name: str) -> web.Response:

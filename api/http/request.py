@@ -22,6 +22,7 @@ from trimaran.api.http.decoder import AT_ONCE_BYTES, BESIDE, takes_long
 from trimaran.api.http.encoder import Pieces
 from trimaran.api.http.memory_budget import TRAFFIC_BYTES_MIN, hold_of
 from trimaran.api.http.problem import SERVER, Problem, invalid, out_of_range
+from trimaran.api.input.text import as_utf8
 from trimaran.storage.limits import FILTER_NESTING_MAX, OPERATION_BYTES_MAX
 from trimaran.storage.settings import QUEUE_NAME, TOPIC_NAME
 
@@ -218,10 +219,20 @@ def parse(data: bytes, kind: type[_W], form: str = JSON) -> _W:
         return _decoded(b"{}", kind, msgspec.json)
     if form == MSGPACK:
         return _decoded(data, kind, msgspec.msgpack)
+    if not data.startswith(b'{"'):
+        data = json_in_utf8(data)
     wish = _decoded(data, kind, msgspec.json)
     if data.count(b":") > 1 and _may_repeat_members(data, wish.members() if isinstance(wish, Wish) else 1):
         _refuse_repeated_members(data)
     return wish
+
+
+def json_in_utf8(data: bytes) -> bytes:
+    """Convert a JSON body that has a byte order mark, or is in UTF-16 or UTF-32. Raises `Problem`."""
+    try:
+        return as_utf8(data)
+    except ValueError as error:
+        raise invalid("$", str(error), "Send one JSON object in UTF-8.") from None
 
 
 def prepare() -> None:

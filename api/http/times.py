@@ -6,6 +6,7 @@ from datetime import UTC, datetime, timedelta
 from functools import lru_cache
 
 from trimaran.api.http.problem import invalid
+from trimaran.api.input.values import parse_time
 from trimaran.storage.limits import TIME_END_MS
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
@@ -26,11 +27,9 @@ def _second(at_s: int) -> str:
 def read_time(text: str, field: str) -> int:
     """The cluster time (milliseconds) that a text says. Raises `Problem`."""
     try:
-        at = datetime.fromisoformat(text)
-    except ValueError:
-        at = None
-    if at is None or at.tzinfo is None:
-        raise invalid(field, "this is no time", "Write it as in RFC 3339, with its offset: 2030-01-31T08:00:00Z.")
+        at = parse_time(text)
+    except ValueError as error:
+        raise invalid(field, str(error), "Write it as in RFC 3339, with its offset: 2030-01-31T08:00:00Z.") from None
     at_ms = (at - _EPOCH) // _MILLISECOND
     if not 0 < at_ms <= TIME_END_MS:
         remedy = f"Choose a time between 1970 and {timestamp(TIME_END_MS)}."

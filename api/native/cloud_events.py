@@ -22,7 +22,7 @@ from msgspec import UNSET, UnsetType
 from trimaran.api.http.decoder import AT_ONCE_BYTES, BESIDE
 from trimaran.api.http.fields import said
 from trimaran.api.http.problem import invalid
-from trimaran.api.http.request import media_type, read_bytes
+from trimaran.api.http.request import json_in_utf8, media_type, read_bytes
 from trimaran.api.native.message_format import MessageIn, PackedMessageIn
 from trimaran.storage.limits import BATCH_MESSAGES_MAX, DEDUP_BYTES_MAX
 
@@ -87,7 +87,7 @@ def structured(data: bytes, form: str) -> list[MessageIn | PackedMessageIn]:
 
 def _decoded(data: bytes, kind: type[_T], place: str) -> _T:
     try:
-        return msgspec.json.decode(data, type=kind)
+        return msgspec.json.decode(json_in_utf8(data), type=kind)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
         raise invalid(place, "this is no event in JSON", "Send one object, or an array of them for a batch.") from None
 

@@ -19,7 +19,7 @@ from trimaran.api.native.message_format import MessageIn, PackedMessageIn, decod
 from trimaran.api.native.message_options import read_runs
 from trimaran.api.native.submit import query, submit
 from trimaran.api.openapi.route import CONSISTENCY, KEY, PAGE, Route, put_answers
-from trimaran.cluster.leader.cron import ScheduleError, unwrap_weekdays
+from trimaran.cluster.leader.cron import ScheduleError, canonical_zone, unwrap_weekdays
 from trimaran.cluster.leader.schedules import next_times, timing_of
 from trimaran.storage.block import StoredMessage
 from trimaran.storage.limits import (
@@ -168,7 +168,7 @@ def _plan(wish: ScheduleIn | PackedScheduleIn) -> Plan:
         options,
         cron="" if wish.cron is UNSET else unwrap_weekdays(wish.cron),
         every_ms=0 if wish.every_ms is UNSET else wish.every_ms,
-        time_zone="UTC" if wish.time_zone is UNSET else wish.time_zone,
+        time_zone="UTC" if wish.time_zone is UNSET else canonical_zone(wish.time_zone),
         overlap=wish.overlap,
         catch_up=wish.catch_up,
         paused=wish.paused,

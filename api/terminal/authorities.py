@@ -13,8 +13,8 @@ from trimaran.api.terminal.own_key import key_file
 
 def authorities() -> Path | None:
     """Return the file of trusted authorities; None for those that the system trusts."""
-    if given := os.environ.get(CA_VARIABLE):
-        return Path(given)
+    if given := os.environ.get(CA_VARIABLE, "").strip():
+        return Path(os.path.expanduser(given))
     own = key_file().with_name("ca.crt")
     return own if own.exists() else None
 

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import json
-import re
 import sys
 from collections.abc import Iterable, Sequence
 from enum import IntEnum
 from typing import Annotated, Any
 
 from cyclopts import Parameter, Token
+
+from trimaran.api.input.text import BYTE_ORDER_MARK
+from trimaran.api.input.values import parse_duration_ms
 
 DEFAULT_URL = "http://127.0.0.1:7700"
 CA_VARIABLE = "TRIMARAN_CA"
@@ -23,14 +25,11 @@ Json = Annotated[bool, Parameter(name="--json", help="Print JSON, for programs."
 
 
 def _read_duration(_: type, tokens: Sequence[Token]) -> int:
-    try:
-        return duration_ms(tokens[0].keyword or "", tokens[0].value)
-    except UsageError as error:
-        raise ValueError(str(error)) from None
+    return parse_duration_ms(tokens[0].value)
 
 
 Duration = Annotated[int, Parameter(converter=_read_duration, metavar="DURATION")]
-"""Milliseconds, given as 250ms, 30s, 5m, 12h or 7d."""
+"""Milliseconds, given as 250ms, 30s, 5m, 1h30m or 7d. A number alone means seconds."""
 
 
 class Exit(IntEnum):
@@ -121,29 +120,9 @@ def printable(text: str) -> str:
     )
 
 
-_DURATION = re.compile(r"\+?((?:\d+(?:_\d+)*\.?\d*|\.\d+)(?:[eE][-+]?\d{1,2})?)(ms|s|m|h|d)?", re.ASCII)
-_UNITS_MS = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
-
-
-def duration_ms(name: str, text: str) -> int:
-    """Read a duration such as 250ms, 30s, 5m, 12h or 7d, in milliseconds; a bare number means seconds.
-
-    Raises `UsageError`.
-    """
-    found = _DURATION.fullmatch(text.strip())
-    if found is None:
-        raise UsageError(f"{name} {text!r} is no duration: write 250ms, 30s, 5m, 12h or 7d")
-    return round(float(found[1]) * _UNITS_MS[found[2] or "s"])
-
-
 def json_option(name: str, text: str) -> Any:
     """Decode an option's JSON. Raises `UsageError`."""
     try:
-        return json.loads(text)
+        return json.loads(text.removeprefix(BYTE_ORDER_MARK))
     except ValueError as error:
         raise UsageError(f"{name} is not JSON: {error}") from None
-
-
-def read_lines(data: bytes) -> list[bytes]:
-    """Split `data` into lines without their ends. A last line without an end counts, an empty one does not."""
-    return [line.removesuffix(b"\r") for line in data.removesuffix(b"\n").split(b"\n")] if data else []

@@ -6,6 +6,7 @@ import base64
 import os
 from pathlib import Path
 
+from trimaran.api.input.text import decode_text
 from trimaran.api.terminal.output import CommandError, UsageError
 from trimaran.storage.base.files import write_whole
 
@@ -26,11 +27,11 @@ def authorization() -> str | None:
 
 def own_key() -> str | None:
     """Return this user's key as ID:SECRET; None without one. Raises `UsageError`."""
-    text, source = os.environ.get(VARIABLE, ""), VARIABLE
+    text, source = os.environ.get(VARIABLE, "").strip(), VARIABLE
     if not text:
         source = str(key_file())
         try:
-            text = key_file().read_text(encoding="ascii").strip()
+            text = decode_text(key_file().read_bytes()).strip()
         except FileNotFoundError:
             return None
         except (OSError, ValueError) as error:

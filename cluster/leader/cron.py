@@ -196,6 +196,12 @@ def unwrap_weekdays(expression: str) -> str:
     return _DAY_RANGE.sub(unwrap, expression)
 
 
+def canonical_zone(name: str) -> str:
+    """Return the IANA spelling of a time zone that was given in any case; an unknown name unchanged."""
+    wanted = name.strip().lower()
+    return next((zone for zone in _zones() if zone.lower() == wanted), name)
+
+
 def parse_cron(expression: str, time_zone: str = "UTC") -> Cron:
     """A cron expression in an IANA time zone. Raises `ScheduleError`, also for one that never fires."""
     zone = _zone(time_zone)

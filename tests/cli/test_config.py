@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from trimaran.api.config import FIELDS, Address, Config, ConfigError, load
-from trimaran.api.sizes import read_size, write_size
+from trimaran.api.input.values import format_size, parse_size
 
 
 def test_defaults_make_a_single_node_on_loopback() -> None:
@@ -93,10 +93,10 @@ THREE = "n1=127.0.0.1:7800,n2=127.0.0.1:7801,n3=127.0.0.1:7802"
         ({"election_max_ms": "600"}, "--election-max-ms 600 must be above --election-min-ms 600"),
         ({"request_bytes_max": "17 MiB"}, "is above what one operation may carry"),
         ({"room_reserve_bytes": "128 GiB", "store_bytes_max": "255 GiB"}, "is more than half of --store-bytes-max"),
-        ({"heartbeat_ms": "often"}, "--heartbeat-ms: 'often' is not allowed: Expected int"),
+        ({"heartbeat_ms": "often"}, "--heartbeat-ms: 'often' is not a duration"),
         ({"gateways": "0"}, "--gateways: '0' is not allowed: Expected int >= 1"),
         ({"log_format": "xml"}, "choose from json, console"),
-        ({"data": ""}, "expected a path"),
+        ({"data": ""}, "the path is empty"),
         ({"public_url": "queue.example.com"}, "--public-url 'queue.example.com' is no URL"),
         ({"public_url": "https://a/?x"}, "http(s)://HOST[:PORT][/PATH] is expected"),
     ],
@@ -118,7 +118,7 @@ def test_an_error_names_where_the_value_came_from(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(
     ("text", "said"),
-    [("heartbeat = 1\n", "heartbeat in .* is no setting"), ("{", "is no TOML"), (None, "cannot be read")],
+    [("heartbeat = 1\n", "heartbeat in .* is no setting"), ("{", "is not valid TOML"), (None, "cannot be read")],
 )
 def test_a_bad_file_is_refused(tmp_path: Path, text: str | None, said: str) -> None:
     file = tmp_path / "trimaran.toml"
@@ -152,5 +152,5 @@ def test_what_counts_as_loopback(text: str, loopback: bool) -> None:
 
 
 def test_sizes_are_written_as_they_are_read() -> None:
-    assert [write_size(size) for size in (0, 1000, 2**10, 3 * 2**20, 2**38)] == ["0", "1000", "1KiB", "3MiB", "256GiB"]
-    assert all(read_size(write_size(size)) == size for size in (0, 1, 1025, 2**20, 2**40, 2**41 + 1))
+    assert [format_size(size) for size in (0, 1000, 2**10, 3 * 2**20, 2**38)] == ["0", "1000", "1KiB", "3MiB", "256GiB"]
+    assert all(parse_size(format_size(size)) == size for size in (0, 1, 1025, 2**20, 2**40, 2**41 + 1))

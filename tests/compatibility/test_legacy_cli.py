@@ -13,7 +13,7 @@ from trimaran.api.cli.legacy_flags import LEGACY_FLAGS, translate
 from trimaran.api.cli.main import run
 from trimaran.api.config import LEGACY_SETTINGS, ConfigError, flag, load
 from trimaran.api.http.times import timestamp
-from trimaran.api.terminal.output import duration_ms
+from trimaran.api.input.values import parse_duration_ms
 
 __all__ = ["node", "trimaran"]
 
@@ -94,7 +94,7 @@ async def test_queues_create_set_changes_only_the_named_settings_of_an_existing_
 
 @pytest.mark.parametrize(("text", "expected"), [(".5", 500), ("2.", 2000), ("1e-2", 10), ("+3", 3000), ("1_0", 10_000)])
 def test_durations_take_seconds_in_any_float_notation(text, expected):
-    assert duration_ms("--wait", text) == expected
+    assert parse_duration_ms(text) == expected
 
 
 async def test_receive_waits_for_a_fraction_of_a_second(trimaran):

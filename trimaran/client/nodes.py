@@ -7,6 +7,7 @@ import base64
 import errno
 import logging
 import os
+import re
 import ssl
 import time
 import weakref
@@ -90,20 +91,21 @@ class Nodes:
         patience_s: how long a request is repeated; every node is asked once in any case. form: of requests and answers.
         """
         given = urls or os.environ.get("TRIMARAN_URL") or DEFAULT_URL
-        self.urls = [url.strip().rstrip("/") for url in given.split(",") if url.strip()]
+        access_key = (access_key or os.environ.get("TRIMARAN_KEY", "")).strip()
+        named = [url.strip().rstrip("/") for url in given.split(",") if url.strip()]
+        self.urls = [_with_scheme(url, has_key=bool(access_key)) for url in named]
         for url in self.urls or [given]:
             if not _is_url(url):
                 raise ValueError(
                     f"{url!r} is no URL, and names no nodes: give one or several like http://127.0.0.1:7700"
                 )
-        access_key = access_key or os.environ.get("TRIMARAN_KEY")
         self._headers = {"Content-Type": form, "Accept": form, "User-Agent": f"trimaran-python/{__version__}"}
         self._encode = msgspec.msgpack.encode if form == MSGPACK else msgspec.json.encode
         if access_key:
             if ":" not in access_key:
                 raise ValueError("an access key is given as ID:SECRET")
             self._headers["Authorization"] = "Basic " + base64.b64encode(access_key.encode()).decode()
-        self._authority = authority or os.environ.get("TRIMARAN_CA")
+        self._authority = os.path.expanduser(authority or os.environ.get("TRIMARAN_CA", "").strip()) or None
         if self._authority and not Path(self._authority).is_file():
             raise ValueError(f"there is no file {self._authority}: ca, or TRIMARAN_CA, names the cluster's ca.pem")
         self._patience_s = patience_s
@@ -247,6 +249,16 @@ def _wait_s(path: str, document: Any) -> float:
         return max(0, wait_ms) / 1000 if isinstance(wait_ms, int) else 0.0
     asked = parse_qs(urlsplit(path).query).get("wait_ms", ["0"])[0] if "wait_ms" in path else "0"
     return int(asked) / 1000 if asked.isdecimal() else 0.0
+
+
+def _with_scheme(url: str, *, has_key: bool) -> str:
+    """Add http:// to HOST:PORT, unless that guess could send an access key over a network unencrypted."""
+    found = re.fullmatch(r"([\w.-]+|\[[0-9a-fA-F:]+\]):\d+(/.*)?", url)
+    if found is None:
+        return url
+    if has_key and not re.fullmatch(r"localhost|127(\.\d+){3}|\[::1\]", found[1]):
+        raise ValueError(f"{url!r} has no scheme, and an access key is set: write https://{url} or http://{url}")
+    return f"http://{url}"
 
 
 def _is_url(url: str) -> bool:

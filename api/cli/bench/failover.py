@@ -12,6 +12,7 @@ from cyclopts import Parameter, validators
 
 from trimaran.api.bench.failover import Failover, FailoverError, Findings
 from trimaran.api.node.local import local_cluster, taken_port, wait_until_ready
+from trimaran.api.terminal.files import UserPath
 from trimaran.api.terminal.output import CommandError, Exit, Json, complain, say, say_json, say_table
 
 NODES = 3
@@ -32,7 +33,7 @@ def failover(
         int, Parameter(validator=validators.Number(gte=16, lte=2**20), help="Bytes of one body.")
     ] = 1024,
     data: Annotated[
-        Path | None, Parameter(help="A directory on the disk to measure; else one that is deleted afterwards.")
+        UserPath | None, Parameter(help="A directory on the disk to measure; else one that is deleted afterwards.")
     ] = None,
     http_port: Annotated[int, Parameter(help="HTTP port of the first node; the others follow.")] = 17_700,
     json: Json = False,
