@@ -4,7 +4,7 @@ import asyncio
 import itertools
 import signal
 
-from tests.processes.nodes import PATIENCE_S, eventually
+from tests.processes.nodes import PATIENCE_S, POLL_S, eventually
 from tests.releases.checkout import WORKING_TREE
 from tests.releases.data.session import HOUR_MS
 from trimaran.storage.levels import LEVEL_MAX
@@ -36,7 +36,7 @@ async def stop_under_load(api, number, *names):
             if status == 201:
                 acknowledged[body] = response["messages"][0]["message_id"]
             else:
-                await asyncio.sleep(0.02)
+                await asyncio.sleep(POLL_S)
 
     async def is_busy():
         return len(acknowledged) >= 100

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import msgspec
 
-config = importlib.import_module(sys.argv[1].partition("api.")[0] + "api.config")
+config = importlib.import_module(sys.argv[1].partition(".cli")[0] + ".config")
 
 COMBINATIONS = (
     {"http": "0.0.0.0:7700"},
