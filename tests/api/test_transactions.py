@@ -10,9 +10,13 @@ from tests.api.asking import MSGPACK, Answer, ask, receipts, send
 from tests.api.fake_client import Gateway
 from trimaran.storage.operations.entry import Keyed
 from trimaran.storage.operations.transactions import Transaction
-from trimaran.storage.queries.shard import digest_of
 
 STALE = "10000000000000007" + "1"
+
+
+def queue_state(node: Gateway) -> dict[bytes, bytes]:
+    """Return every record but those of the gateway's session, which remembers a refusal."""
+    return {key: value for key, value in node.client.store.scan(b"") if key[:1] not in (b"s", b"o")}
 
 
 async def transact(node: Gateway, **steps: Any) -> Answer:
@@ -77,7 +81,7 @@ async def test_a_stale_receipt_undoes_everything_and_is_named(node: Gateway, out
     held = await receipts(node, "jobs")
     gone = [held[1], held[3]]
     await ask(node, "POST", "/v1/queues/jobs/ack", {"receipts": gone})
-    before = digest_of(node.client.store)
+    before = queue_state(node)
     more = {"lease_ms": 60_000} if kind == "extends" else {}
     asked: dict[str, Any] = {
         "acks": [{"queue": "jobs", "receipts": [held[2]]}],
@@ -89,7 +93,7 @@ async def test_a_stale_receipt_undoes_everything_and_is_named(node: Gateway, out
     assert (refused.status, refused["type"]) == (409, "urn:trimaran:stale-receipt")
     assert refused["stale"] == [f"{place}[1]", f"{place}[2]"]
     assert refused["field"] == f"{place}[1]"
-    assert digest_of(node.client.store) == before
+    assert queue_state(node) == before
 
 
 async def test_of_a_message_named_under_two_leases_the_older_one_is_stale(node: Gateway) -> None:
@@ -133,12 +137,12 @@ async def test_a_send_that_is_refused_undoes_everything_and_is_named(
         await ask(node, "PUT", "/v1/queues/target", settings)
     await send(node, "jobs", "a")
     held = await receipts(node, "jobs")
-    before = digest_of(node.client.store)
+    before = queue_state(node)
     sends = [{"queue": out, "messages": [{"body": "e"}]}, {"queue": "target", "messages": messages}]
     refused = await transact(node, acks=[{"queue": "jobs", "receipts": held}], sends=sends)
     assert (refused.status, refused["type"]) == (status, f"urn:trimaran:{kind}")
     assert refused["field"] == f"$.sends[1].{field}"
-    assert digest_of(node.client.store) == before
+    assert queue_state(node) == before
 
 
 async def test_a_settlement_of_a_queue_that_is_not_there_is_named(node: Gateway) -> None:

@@ -122,7 +122,7 @@ async def test_targets_that_are_not_known(node: Gateway, target: str, code: str)
         (b"Version=2012-11-05", "MissingAction"),
         (b"", "MissingAction"),
         (b"Action=Nope", "InvalidAction"),
-        (b"Action=Publish", "InvalidAction"),
+        (b"Action=Publish&Version=2012-11-05", "InvalidAction"),
         (b"Action=ListQueues&x=%FF", "MalformedInput"),
         (b"Action=ListQueues&" + b"a&" * 10_001, "MalformedInput"),
         ("Action=ListQueues&x=ü".encode(), "MalformedInput"),
