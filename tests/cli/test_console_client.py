@@ -96,7 +96,7 @@ def test_a_refusal_is_final() -> None:
         assert (refusal.value.status, other_saw) == (413, [])
 
 
-@pytest.mark.parametrize("urls", ["", " , ", "127.0.0.1:7700", "ftp://x", "http://", "http://a:x"])
+@pytest.mark.parametrize("urls", ["", " , ", "127.0.0.1:port", "ftp://x", "http://", "http://a:x"])
 def test_urls_that_are_none(urls: str) -> None:
     with pytest.raises(UsageError):
         Client(urls)

@@ -79,7 +79,7 @@ async def test_nobody_there_is_told_in_a_sentence(nobody: str) -> None:
     assert raised.value.outcome == "not_done"
 
 
-@pytest.mark.parametrize("urls", ["", "localhost:7700", ","])
+@pytest.mark.parametrize("urls", ["", "localhost:port", ","])
 def test_what_is_no_url_is_refused_at_once(urls: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("TRIMARAN_URL", urls or "nowhere")
     with pytest.raises(ValueError, match="names no nodes"):
