@@ -302,6 +302,9 @@ class World:
                 if process is not None:
                     process.kill()
         self.outside.kill()
+        # A run that ended with an exception leaves its loop as the running one, which breaks later asyncio tests.
+        self.clockwork.running = None
+        asyncio._set_running_loop(None)
 
     @contextmanager
     def _logging(self) -> Iterator[None]:
