@@ -121,7 +121,8 @@ def test_lines_become_messages_in_order_and_ack_takes_them_away(trimaran: Trimar
 @pytest.mark.parametrize(
     ("stdin", "flags", "bodies"),
     [
-        (b"a\nb\r\n\nc", ("--file", "-"), ["a", "b", "", "c"]),
+        (b"a\nb\r\n\nc", ("--file", "-"), ["a", "b", "c"]),
+        (b"a\nb\r\n\nc", ("--file", "-", "--encoding", "binary"), ["a", "b", "", "c"]),
         (b"a\nb\n", ("-",), ["a\nb\n"]),
         (b"", ("-",), [""]),
         (b"", ("--", "-x"), ["-x"]),
@@ -187,7 +188,7 @@ def test_a_refusal_tells_what_to_do(trimaran: Trimaran) -> None:
         (("send", "", "x"), "name is empty"),
         (("send", "orders", "x", "-a", "colour"), "'colour' is not NAME=VALUE"),
         (("send", "orders", "--file", "/nowhere/at/all"), "cannot be read: No such file"),
-        (("send", "orders", "x", "--url", "localhost:7700"), "is no URL"),
+        (("send", "orders", "x", "--url", "localhost:port"), "is no URL"),
         (("receive", "orders", "--max", "0"), "--max"),
         (("queues", "delete", "orders"), "add --yes"),
         (("serve", "--node", "n4", "--peers", "n1=127.0.0.1:7800"), "--node n4 is not among --peers n1"),
