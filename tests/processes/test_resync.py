@@ -15,15 +15,37 @@ from trimaran.storage.settings import QueueSettings
 
 pytestmark = pytest.mark.processes
 
-QUICK_SCRUB = ("--store-bytes-max", str(128 << 20), "--scrub-bytes-per-s", str(1 << 30))
+QUICK_SCRUB = ("--store-bytes-max", str(128 << 20), "--scrub-bytes-per-s", str(1 << 30), "--scrub-interval-ms", "0")
 
 
-def diverge(node):
+def diverge(node, queue):
     """Create a queue in one stopped node's state only."""
     with survivor(node.directory) as opened, tick(opened.shards[0].store) as store:
-        entry = encode_entry(0, [encode_item(0, 0, PutQueue(f"only-{node.name}", QueueSettings()))])
+        entry = encode_entry(0, [encode_item(0, 0, PutQueue(queue, QueueSettings()))])
         machine.apply(store, store.applied[0], entry)
         store.save()
+
+
+async def local_queues(cluster, name):
+    queues = (await cluster.ok(name, "GET", "/v1/queues?consistency=local"))["queues"]
+    return {queue["queue"]: queue["ready"] for queue in queues}
+
+
+async def make_three_states(cluster):
+    """Restart all nodes with different states. A node that starts late gets a snapshot, so this may take retries."""
+    await cluster.same_digest()
+    for attempt in range(5):
+        for node in cluster.nodes.values():
+            node.kill()
+        for node in cluster.nodes.values():
+            diverge(node, f"only-{node.name}-{attempt}")
+        for node in cluster.nodes.values():
+            node.start()
+        await cluster.ready(*cluster.nodes)
+        states = {name: await local_queues(cluster, name) for name in cluster.nodes}
+        if all(f"only-{name}-{attempt}" in queues for name, queues in states.items()):
+            return states
+    raise AssertionError("a node got a snapshot in every attempt")
 
 
 async def command(node, *arguments):
@@ -42,13 +64,7 @@ async def test_resync_resolves_three_different_states_with_the_command_that_doct
         n1 = cluster.nodes["n1"]
         await cluster.ok("n1", "PUT", "/v1/queues/jobs", {})
         await cluster.ok("n1", "POST", "/v1/queues/jobs/messages", {"body": "kept"})
-        await cluster.same_digest()
-        for node in cluster.nodes.values():
-            node.kill()
-        for node in cluster.nodes.values():
-            diverge(node)
-            node.start()
-        await cluster.ready(*cluster.nodes)
+        states = await make_three_states(cluster)
         await cluster.ok("n1", "POST", "/v1/cluster/scrub")
 
         async def commands():
@@ -64,5 +80,5 @@ async def test_resync_resolves_three_different_states_with_the_command_that_doct
 
         await cluster.same_digest()
         assert not await commands()
-        queues = (await cluster.ok("n1", "GET", "/v1/queues"))["queues"]
-        assert {queue["queue"]: queue["ready"] for queue in queues} == {"jobs": 1, f"only-{source}": 0}
+        assert await local_queues(cluster, "n1") == states[source]
+        assert states[source]["jobs"] == 1
