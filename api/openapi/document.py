@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 from aiohttp import web
 
+from trimaran import __version__
 from trimaran.api.access.rights import Right
 from trimaran.api.config import NODE_NAME
 from trimaran.api.http.fields import QueueName, TopicName
@@ -79,7 +80,7 @@ def document(routes: Sequence[Route], *, with_legacy: bool = False) -> dict[str,
         paths.setdefault(route.path, {})[route.method.lower()] = operation
     return {
         "openapi": "3.1.0",
-        "info": {"title": "Trimaran", "version": "0.1.0", "description": "A replicated, durable message queue."},
+        "info": {"title": "Trimaran", "version": __version__, "description": "A replicated, durable message queue."},
         "paths": paths,
         "components": {"schemas": components, "securitySchemes": {"key": {"type": "http", "scheme": "basic"}}},
         "security": [{"key": []}, {}],
