@@ -26,10 +26,10 @@ from trimaran.api.console.pages import FILES
 from trimaran.api.console.queues import PAGE
 from trimaran.api.console.visit import PLACE
 from trimaran.api.console.words import milliseconds
-from trimaran.api.node.gateway import FLOW_FILE
 from trimaran.api.overview.flow_history import ALL_QUEUES, RECENT_S, STEP_S, TIERS, FlowHistory, series_of
-from trimaran.api.terminal.client import Client
-from trimaran.api.terminal.output import say_table
+from trimaran.cli.terminal.client import Client
+from trimaran.cli.terminal.output import say_table
+from trimaran.node.gateway import FLOW_FILE
 from trimaran.storage.operations.queues import QueueInfo
 from trimaran.storage.settings import QueueSettings
 

@@ -16,13 +16,13 @@ from collections import defaultdict
 from collections.abc import Callable
 from pathlib import Path
 
-from trimaran.api.bench.connection import Connection
-from trimaran.api.bench.load import Plan
-from trimaran.api.cli.bench.load import run
-from trimaran.api.node.certificates import CA_CERT, NODE_CERT, NODE_KEY, issue, make_authority
-from trimaran.api.node.local import LocalNode
-from trimaran.api.terminal.client import Client, path_of
-from trimaran.api.terminal.output import CA_VARIABLE, CommandError, say, say_table
+from trimaran.cli.bench.load import run
+from trimaran.cli.loadgen.connection import Connection
+from trimaran.cli.loadgen.load import Plan
+from trimaran.cli.terminal.client import Client, path_of
+from trimaran.cli.terminal.output import CA_VARIABLE, CommandError, say, say_table
+from trimaran.node.certificates import CA_CERT, NODE_CERT, NODE_KEY, issue, make_authority
+from trimaran.node.local import LocalNode
 
 HTTP_PORT = 18_700
 PATIENCE_S = 60.0
@@ -38,7 +38,7 @@ def gateway_cpu_s(node: LocalNode) -> float:
     pid = node.process.pid
     children = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
     gateway = next(
-        child for child in children if b"trimaran.api.node.gateway" in Path(f"/proc/{child}/cmdline").read_bytes()
+        child for child in children if b"trimaran.node.gateway" in Path(f"/proc/{child}/cmdline").read_bytes()
     )
     fields = Path(f"/proc/{gateway}/stat").read_text().rpartition(")")[2].split()
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")  # in user mode, in the kernel

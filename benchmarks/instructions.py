@@ -22,10 +22,10 @@ from typing import cast
 import msgspec
 import uvloop
 
+from trimaran.api.app import HttpServer
 from trimaran.api.http.request import HttpSettings
 from trimaran.api.http.server import GuardedServer
-from trimaran.api.node.app import HttpServer
-from trimaran.api.terminal.output import say, say_table
+from trimaran.cli.terminal.output import say, say_table
 from trimaran.cluster.client.client import Client
 from trimaran.cluster.client.reply import Reply
 from trimaran.storage import machine

@@ -27,10 +27,10 @@ from typing import Any
 import msgspec
 
 from trimaran.api.access.sealing import SEAL_KEY, make
-from trimaran.api.bench.load import Plan
-from trimaran.api.cli.bench.load import run
-from trimaran.api.terminal.client import Client, path_of
-from trimaran.api.terminal.output import say, say_table
+from trimaran.cli.bench.load import run
+from trimaran.cli.loadgen.load import Plan
+from trimaran.cli.terminal.client import Client, path_of
+from trimaran.cli.terminal.output import say, say_table
 
 NODES = ("n1", "n2", "n3")
 PATIENCE_S = 60.0
@@ -43,7 +43,7 @@ class Node:
     def __init__(self, name: str, data: Path, http: int, raft: int, peers: str) -> None:
         self.name, self.url = name, f"http://127.0.0.1:{http}"
         self._argv = [
-            *(sys.executable, "-m", "trimaran.api.cli.main", "serve", "--node", name, "--data", str(data / name)),
+            *(sys.executable, "-m", "trimaran.cli.main", "serve", "--node", name, "--data", str(data / name)),
             *("--http", f"127.0.0.1:{http}", "--raft", f"127.0.0.1:{raft}", "--peers", peers),
             *("--seal-key", str(data / SEAL_KEY)),
         ]

@@ -16,7 +16,7 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from trimaran.api.terminal.output import say_table
+from trimaran.cli.terminal.output import say_table
 from trimaran.storage.database.lmdb_state import LmdbState
 from trimaran.storage.keys import u64
 from trimaran.storage.log.files import Folder

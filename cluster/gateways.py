@@ -14,7 +14,6 @@ from collections.abc import Callable
 import msgspec
 import structlog
 
-from trimaran.cluster import garbage_collection
 from trimaran.cluster.audit import AuditLog
 from trimaran.cluster.metrics import GatewayMetrics, ShardMetrics
 from trimaran.cluster.network.peers import Peers
@@ -50,6 +49,7 @@ from trimaran.cluster.network.wire import (
 from trimaran.cluster.raft.tuning import TICK_S
 from trimaran.cluster.replica.lifecycle import Lifecycle
 from trimaran.cluster.replica.repair import Patient
+from trimaran.cluster.runtime import garbage_collection
 from trimaran.storage.base.protocols import BackgroundRead, DamageError
 
 REPORT_S = 0.2

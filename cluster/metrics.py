@@ -1,6 +1,6 @@
 """Metrics of a node's processes. They are cheap enough to be taken for every entry and request.
 
-`api.node.metrics` has their names for operators. A gateway that is asked for the node's metrics asks its own replica
+`api.admin.metrics` has their names for operators. A gateway that is asked for the node's metrics asks its own replica
 (`AskMetrics`), and hands in its own numbers with the question. The answer has those of all the node's gateways. So
 every gateway can report all of them.
 """
@@ -16,7 +16,7 @@ from pathlib import Path
 
 import msgspec
 
-from trimaran.cluster.beats import next_beat_s
+from trimaran.cluster.runtime.aligned_timers import next_beat_s
 
 LATENCY_S = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0)
 """Upper bounds of a histogram's buckets: from what a fast disk takes to the longest that a request may."""

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from trimaran.cluster.process import python
+from trimaran.cluster.runtime.process import python
 
 ROOT = Path(__file__).parent.parent
 PACKAGES = ("storage", "cluster", "api")
@@ -138,7 +138,7 @@ def test_no_folder_is_crowded() -> None:
 
 def test_every_python_is_started_without_the_current_folder() -> None:
     homes = {str(path.relative_to(ROOT)) for path in SOURCES if "sys.executable" in path.read_text()}
-    assert homes == {"cluster/process.py"}
+    assert homes == {"cluster/runtime/process.py"}
     assert "-P" in python("a.module")
     assert "PYTHONSAFEPATH=1" in (ROOT / "deploy/compose/Dockerfile").read_text()
 

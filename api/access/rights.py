@@ -1,6 +1,6 @@
 """Rights of access keys: a key's roles give it rights, its patterns say on which queues.
 
-Rights are asked for twice. Every route has one (`api.node.routes`), which is looked at before anything is read. And
+Rights are asked for twice. Every route has one (`api.routes`), which is looked at before anything is read. And
 every operation, by whichever API it comes, needs what `needs` says, for each queue that it names.
 """
 

@@ -14,7 +14,7 @@ from aiohttp import web
 
 from trimaran.api.http.memory_budget import hold_of
 from trimaran.api.http.meter import METER
-from trimaran.cluster.process import Rarely
+from trimaran.cluster.runtime.process import Rarely
 
 FORGET_S = 60.0
 """How long failures are remembered, at most."""

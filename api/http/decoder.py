@@ -24,7 +24,7 @@ from aiohttp import web
 from trimaran.api.http.memory_budget import hold_of
 from trimaran.api.http.problem import Problem
 from trimaran.cluster.client.errors import ClusterError
-from trimaran.cluster.process import python
+from trimaran.cluster.runtime.process import python
 from trimaran.storage.limits import BATCH_MESSAGES_MAX
 
 AT_ONCE_BYTES = 128 * 1024

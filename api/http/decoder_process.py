@@ -14,7 +14,7 @@ import msgspec
 
 from trimaran.api.http.decoder import LENGTHS, Refusal
 from trimaran.api.http.problem import Problem, invalid
-from trimaran.cluster.process import die_with
+from trimaran.cluster.runtime.process import die_with
 
 VALUES_MAX = 200_000
 """Values of one request: a thousand messages with 64 attributes, and a type for each, have fewer."""

@@ -10,7 +10,7 @@ from typing import TypeVar
 from aiohttp import web
 
 from trimaran.cluster.metrics import GatewayMetrics, Histogram, ProcessMeter
-from trimaran.cluster.passes import passes
+from trimaran.cluster.runtime.time_slices import passes
 
 PROBLEM = web.ResponseKey("problem", str)
 """An answer's item that says what kind of refusal it is; kinds are few."""

@@ -60,7 +60,7 @@ _P = TypeVar("_P", bound=msgspec.Struct)
 
 @dataclass(frozen=True, slots=True)
 class HttpSettings:
-    """Deadlines and limits of a gateway's HTTP side; see `api.config` for their reasons."""
+    """Deadlines and limits of a gateway's HTTP side; see `trimaran.node.config` for their reasons."""
 
     request_timeout_ms: int = 10_000
     header_timeout_ms: int = 10_000

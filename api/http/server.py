@@ -30,8 +30,8 @@ from trimaran.api.http.memory_budget import UNCOUNTED_BYTES, Hold, Traffic
 from trimaran.api.http.meter import ABANDONED, Meter
 from trimaran.api.http.problem import CONTENT_TYPE, Problem, invalid, of_http, problem_of
 from trimaran.api.http.request import ANSWER_HEADERS, HttpSettings, encode
-from trimaran.cluster.passes import passes
-from trimaran.cluster.process import Rarely
+from trimaran.cluster.runtime.process import Rarely
+from trimaran.cluster.runtime.time_slices import passes
 
 _log = structlog.get_logger()
 _Handler = Callable[[web.BaseRequest], Awaitable[web.StreamResponse]]

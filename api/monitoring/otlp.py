@@ -19,7 +19,7 @@ from opentelemetry.sdk.trace.sampling import ALWAYS_ON
 from opentelemetry.trace import Tracer
 
 from trimaran import __version__
-from trimaran.cluster.process import Rarely
+from trimaran.cluster.runtime.process import Rarely
 
 PATH = "/v1/traces"
 BATCH_SPANS = 128

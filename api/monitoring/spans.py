@@ -29,7 +29,7 @@ from trimaran.api.http.meter import ABANDONED, PROBLEM
 from trimaran.api.native.tracing import TRACEPARENT, TRACEPARENT_FORM
 from trimaran.cluster.client.client import Client
 from trimaran.cluster.client.reply import Reply
-from trimaran.cluster.process import Rarely
+from trimaran.cluster.runtime.process import Rarely
 from trimaran.storage.block import StoredMessage, messages_in
 from trimaran.storage.operations.entry import Keyed, Operation
 from trimaran.storage.operations.receive import Delivery, Received

@@ -13,13 +13,13 @@ from aiohttp import web
 from msgspec import UNSET, UnsetType
 
 from trimaran.api.access.rights import Right
-from trimaran.api.config import NODE_NAME, Address, ConfigError
 from trimaran.api.http.fields import said
 from trimaran.api.http.problem import Problem, invalid
 from trimaran.api.http.request import SETTINGS, Wish, answer, read
 from trimaran.api.native.submit import CLIENT
 from trimaran.api.openapi.route import Route
 from trimaran.cluster.raft.membership import ChangeRefusedError
+from trimaran.node.config import NODE_NAME, Address, ConfigError
 
 _REFUSALS: dict[str, tuple[int, str, str]] = {
     # code: (status, title, remedy)

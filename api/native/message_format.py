@@ -19,7 +19,7 @@ from trimaran.api.http.problem import invalid
 from trimaran.api.http.request import Wish
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.message_options import Hold, OptionsIn, OptionsOut, Priority, options_out
-from trimaran.cluster.passes import passes
+from trimaran.cluster.runtime.time_slices import passes
 from trimaran.storage.block import StoredMessage
 from trimaran.storage.filters.fields import nesting, without_escapes
 from trimaran.storage.limits import BATCH_MESSAGES_MAX, PROPERTIES_BYTES_MAX

@@ -20,7 +20,7 @@ from trimaran.api.native.message_options import read_runs
 from trimaran.api.native.submit import ENVELOPE_BYTES, Submit, submit
 from trimaran.api.native.tracing import carry, trace_of
 from trimaran.api.openapi.route import KEY, TRACEPARENT, Route
-from trimaran.cluster.passes import passes
+from trimaran.cluster.runtime.time_slices import passes
 from trimaran.storage.block import encode_block
 from trimaran.storage.limits import OPERATION_BYTES_MAX
 from trimaran.storage.operations.send import Send, Sent

@@ -1,4 +1,4 @@
-"""Routes, each described once: every module of handlers ends with its `ROUTES`, and `api.node.routes` joins them.
+"""Routes, each described once: every module of handlers ends with its `ROUTES`, and `api.routes` joins them.
 
 The server, the rights of access keys and /openapi.json read these rows. To add a route: a handler, and its row.
 """

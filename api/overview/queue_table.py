@@ -14,7 +14,7 @@ from trimaran.api.access.authentication import admitted
 from trimaran.api.native.submit import look_on
 from trimaran.api.overview.flow_history import series_of
 from trimaran.cluster.client.errors import ClusterError
-from trimaran.cluster.passes import passes
+from trimaran.cluster.runtime.time_slices import passes
 from trimaran.storage.operations.entry import Outcome, Query
 from trimaran.storage.operations.queues import ListQueues, QueueInfo, QueueList
 from trimaran.storage.operations.refusals import Refused

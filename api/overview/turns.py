@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Iterable
 from itertools import islice
 from typing import TypeVar
 
-from trimaran.cluster.passes import passes
+from trimaran.cluster.runtime.time_slices import passes
 
 TURN_ITEMS = 200
 """Queues, or pieces of a page, in one turn: about half a millisecond."""

@@ -79,4 +79,4 @@ class Watched(Cluster):
             assert found, f"no loop of {module} is watched"
             return 1000 * max(found)
 
-        return Holds(of("trimaran.cluster.shard"), of("trimaran.api.node.gateway"))
+        return Holds(of("trimaran.cluster.shard"), of("trimaran.node.gateway"))

@@ -15,8 +15,8 @@ import signal
 import uvloop
 
 from benchmarks.sizes import backlog, full_disks, long_polls, store, waiting, wiped_node
-from trimaran.api.bench.load import BenchError
-from trimaran.api.terminal.output import say
+from trimaran.cli.loadgen.load import BenchError
+from trimaran.cli.terminal.output import say
 
 PROGRAMS = {
     "backlog": backlog,

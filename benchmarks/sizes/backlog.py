@@ -7,8 +7,8 @@ from collections import defaultdict
 
 from benchmarks.sizes.nodes import cpu_s, leader_url, started, summary
 from benchmarks.sizes.traffic import GIB, KIB, Flow
-from trimaran.api.bench.load import Latency
-from trimaran.api.terminal.output import say, say_table
+from trimaran.cli.loadgen.load import Latency
+from trimaran.cli.terminal.output import say, say_table
 
 BATCH = 1_000
 """Messages of 1 KiB in a measured send."""

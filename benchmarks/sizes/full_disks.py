@@ -19,8 +19,8 @@ from benchmarks.sizes.traffic import MIB, Flow, RefusedError
 from tests.chaos.disks import Disk
 from tests.chaos.tools import obstacle
 from tests.processes.nodes import Cluster, eventually
-from trimaran.api.bench.load import BenchError
-from trimaran.api.terminal.output import say
+from trimaran.cli.loadgen.load import BenchError
+from trimaran.cli.terminal.output import say
 from trimaran.storage.base.disk import writes_in_place
 
 BODY_BYTES = (5_000, 20_000, 60_000)

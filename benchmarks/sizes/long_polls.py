@@ -10,8 +10,8 @@ from collections import defaultdict
 from benchmarks.sizes.nodes import cpu_s, greatest, started, summary
 from benchmarks.sizes.traffic import Flow, paced
 from tests.processes.nodes import Cluster
-from trimaran.api.bench.load import Latency
-from trimaran.api.terminal.output import say, say_table
+from trimaran.cli.loadgen.load import Latency
+from trimaran.cli.terminal.output import say, say_table
 
 WAIT_S = 20
 DIALLED_AT_ONCE = 150

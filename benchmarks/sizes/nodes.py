@@ -10,7 +10,7 @@ from pathlib import Path
 
 from benchmarks.sizes.traffic import MIB, family, metrics
 from tests.processes.nodes import Cluster
-from trimaran.api.terminal.output import say
+from trimaran.cli.terminal.output import say
 
 
 class PatientCluster(Cluster):

@@ -15,8 +15,8 @@ from pathlib import Path
 from statistics import mean
 
 from benchmarks.sizes.traffic import GIB, KIB
-from trimaran.api.bench.load import Latency
-from trimaran.api.terminal.output import say, say_table
+from trimaran.cli.loadgen.load import Latency
+from trimaran.cli.terminal.output import say, say_table
 from trimaran.storage.block import encode_block
 from trimaran.storage.database.disk_store import DiskStore
 from trimaran.storage.machine import apply

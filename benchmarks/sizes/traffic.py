@@ -11,8 +11,8 @@ from typing import Any
 
 import msgspec
 
-from trimaran.api.bench.connection import Connection
-from trimaran.api.bench.load import BenchError
+from trimaran.cli.loadgen.connection import Connection
+from trimaran.cli.loadgen.load import BenchError
 
 KIB, MIB, GIB = 1 << 10, 1 << 20, 1 << 30
 NUMBER_BYTES = 8

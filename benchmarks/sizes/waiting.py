@@ -12,7 +12,7 @@ from statistics import median
 from benchmarks.sizes.nodes import cpu_s, leader_url, started, summary
 from benchmarks.sizes.traffic import Flow
 from tests.processes.nodes import Cluster
-from trimaran.api.terminal.output import say, say_table
+from trimaran.cli.terminal.output import say, say_table
 
 QUEUE = "waiting"
 TURNS = 9

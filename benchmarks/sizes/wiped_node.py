@@ -9,8 +9,8 @@ from collections import defaultdict
 from benchmarks.sizes.backlog import fill
 from benchmarks.sizes.nodes import started, summary
 from benchmarks.sizes.traffic import GIB, KIB, Flow, metrics, paced
-from trimaran.api.bench.load import BenchError, Latency
-from trimaran.api.terminal.output import say, say_table
+from trimaran.cli.loadgen.load import BenchError, Latency
+from trimaran.cli.terminal.output import say, say_table
 
 BODY_BYTES, BATCH = 15 * KIB, 32
 """A stream waits for three answers for each batch: with smaller ones, that and not `mb_per_s` would set the pace."""

@@ -44,7 +44,7 @@ class Contender(NamedTuple):
 OURS, CELERY, DRAMATIQ, TASKIQ, ARQ = (
     f"benchmarks.tasks.with_{name}" for name in ("trimaran", "celery", "dramatiq", "taskiq", "arq")
 )
-WORK = f"trimaran.api.cli.main work {OURS}:app"
+WORK = f"trimaran.cli.main work {OURS}:app"
 ON_BOTH = {
     "Celery": (CELERY, f"celery --app {CELERY} worker --pool solo --without-mingle --without-gossip"),
     "dramatiq": (DRAMATIQ, f"dramatiq {DRAMATIQ} --processes 1"),

@@ -14,7 +14,7 @@ import msgspec
 
 from benchmarks.versus.servers import KERNEL, TICKS_PER_S, Usage, usage
 from benchmarks.versus.system import Connection, System
-from trimaran.api.bench.load import quantiles
+from trimaran.cli.loadgen.load import quantiles
 
 STAMP = "<d"
 TAIL = os.urandom(1024 - 8)

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import NamedTuple
 
-from trimaran.cluster.process import die_with
+from trimaran.cluster.runtime.process import die_with
 
 READY_S = 60.0
 POLL_S = 0.05

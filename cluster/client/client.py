@@ -34,7 +34,7 @@ from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.leader.disk_space import STORE_FULL
 from trimaran.cluster.network.tls import Tls, Watched
 from trimaran.cluster.network.wire import CANCEL, CANCEL_PAYLOAD, FRAME_BYTES_MAX, OPERATIONS, Connection
-from trimaran.cluster.passes import passes
+from trimaran.cluster.runtime.time_slices import passes
 from trimaran.storage.levels import LEVEL_MAX
 from trimaran.storage.limits import WAIT_MS_MAX
 from trimaran.storage.operations.entry import (

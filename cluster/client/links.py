@@ -35,7 +35,7 @@ from trimaran.cluster.network.wire import (
     hello_decoder,
     report_decoder,
 )
-from trimaran.cluster.process import forever
+from trimaran.cluster.runtime.process import forever
 from trimaran.storage.levels import LEVEL_MAX
 
 NO_QUORUM_S = 0.3

@@ -15,7 +15,6 @@ from functools import partial
 import msgspec
 import structlog
 
-from trimaran.cluster.beats import next_beat
 from trimaran.cluster.network.sockets import dial, keep_dialling
 from trimaran.cluster.network.tls import Tls
 from trimaran.cluster.network.wire import (
@@ -29,8 +28,9 @@ from trimaran.cluster.network.wire import (
     Hello,
     hello_decoder,
 )
-from trimaran.cluster.process import forever
 from trimaran.cluster.raft.messages import Message, encode_message
+from trimaran.cluster.runtime.aligned_timers import next_beat
+from trimaran.cluster.runtime.process import forever
 
 PING_S = 0.125
 """A connection on which nothing was sent for so long gets a sign of life, so that silence means something. Heartbeats

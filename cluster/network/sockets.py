@@ -19,7 +19,7 @@ import structlog
 
 from trimaran.cluster.network.tls import Tls, why
 from trimaran.cluster.network.wire import HELLO_TIMEOUT_S, Connection
-from trimaran.cluster.process import Rarely, forever
+from trimaran.cluster.runtime.process import Rarely, forever
 
 STRANGERS_MAX = 64
 """Strangers at a time: about as many as gateways and replicas dial at once after a start. Each may come to cost the

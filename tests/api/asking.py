@@ -8,8 +8,8 @@ import msgspec
 from jsonschema import Draft202012Validator
 
 from tests.api.fake_client import Gateway
-from trimaran.api.node.routes import ROUTES
 from trimaran.api.openapi.document import document, template
+from trimaran.api.routes import ROUTES
 
 
 def _complete(described: Any) -> Any:

@@ -13,10 +13,10 @@ from aiohttp.typedefs import Middleware
 
 from tests.cluster.routed import due, routed
 from tests.storage.harness import at_level
+from trimaran.api.app import HttpServer
 from trimaran.api.http.memory_budget import Traffic
 from trimaran.api.http.request import HttpSettings
 from trimaran.api.http.server import GuardedServer
-from trimaran.api.node.app import HttpServer
 from trimaran.cluster.audit import AuditLog, ChangeRecord
 from trimaran.cluster.client.client import Client
 from trimaran.cluster.client.errors import ClusterError

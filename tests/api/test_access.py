@@ -22,7 +22,7 @@ from tests.api.keys import SEAL, basic, keyed_gateway, make_key
 from trimaran.api.access import authentication as access
 from trimaran.api.access import rights, sealing, sign_ins
 from trimaran.api.access.rights import NAMED, ROLES, AccessKey, Grant, Need, Right
-from trimaran.api.node.routes import RIGHTS
+from trimaran.api.routes import RIGHTS
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.reply import Reply
 from trimaran.storage.operations import entry

@@ -13,7 +13,7 @@ from tests.api.keys import basic, keyed_gateway, make_key
 from tests.aws.asking import Caller
 from tests.console.visitor import Visitor
 from trimaran.api.access.audit import NAME_CHARACTERS_MAX, REFUSED_MAX
-from trimaran.api.cli.main import run
+from trimaran.cli.main import run
 
 ADMIN, SHOP = "TRIADMINADMINADMIN01", "TRISHOPSHOPSHOPSHOP1"
 

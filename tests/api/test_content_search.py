@@ -12,8 +12,8 @@ import pytest
 from tests.api.asking import ask, send
 from tests.api.fake_client import Gateway
 from tests.api.keys import basic, keyed_gateway, make_key
-from trimaran.api.cli.main import run
 from trimaran.api.overview import search
+from trimaran.cli.main import run
 from trimaran.storage.queries import content
 
 

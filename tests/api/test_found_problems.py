@@ -13,11 +13,11 @@ import pytest
 from tests.api.asking import ask, send
 from tests.api.fake_client import START_MS, Gateway, gateway
 from tests.api.keys import basic, keyed_gateway, make_key
-from trimaran.api.cli.main import run
 from trimaran.api.overview import problems, queue_table
 from trimaran.api.overview.problems import WAITS_MS, queue_problems
 from trimaran.api.overview.queue_table import Queues
 from trimaran.api.overview.turns import TURN_ITEMS
+from trimaran.cli.main import run
 from trimaran.cluster.client.problems import Finding
 from trimaran.storage.operations.queues import ListQueues, QueueInfo
 from trimaran.storage.settings import QueueSettings

@@ -14,9 +14,9 @@ import pytest
 
 from tests.api.asking import JSON, MSGPACK, ask
 from tests.api.fake_client import Gateway, gateway
+from trimaran.api import app
 from trimaran.api.native import receive
 from trimaran.api.native.receipts import receipt
-from trimaran.api.node import app
 
 SEEDS = int(os.environ.get("FUZZ_EXAMPLES", "4"))
 CONNECTIONS, REQUESTS = 50, 8

@@ -15,8 +15,8 @@ import pytest_asyncio
 
 from tests.processes.nodes import Cluster
 from trimaran.api.http.problem import REFUSALS
-from trimaran.api.node.routes import ROUTES
 from trimaran.api.openapi.document import document
+from trimaran.api.routes import ROUTES
 from trimaran.cluster.leader.disk_space import STORE_FULL
 from trimaran.cluster.replica.repair import REPLICA_DAMAGED
 from trimaran.storage.operations import refusals

@@ -19,17 +19,16 @@ from structlog.testing import capture_logs
 from tests.api.fake_client import FakeClient
 from tests.api.keys import SEAL, make_key
 from trimaran.api.access import sealing
-from trimaran.api.bench import connection as bench_client
-from trimaran.api.http import server
+from trimaran.api.app import HttpServer
+from trimaran.api.http import https, server
+from trimaran.api.http.https import Certificate
 from trimaran.api.http.request import HttpSettings
-from trimaran.api.node import https
-from trimaran.api.node.app import HttpServer
-from trimaran.api.node.certificates import CA_CERT, NODE_CERT, NODE_KEY, issue, make_authority
-from trimaran.api.node.https import Certificate
-from trimaran.api.terminal import client as commands
-from trimaran.api.terminal.authorities import trusting
-from trimaran.api.terminal.output import CA_VARIABLE
+from trimaran.cli.loadgen import connection as bench_client
+from trimaran.cli.terminal import client as commands
+from trimaran.cli.terminal.authorities import trusting
+from trimaran.cli.terminal.output import CA_VARIABLE
 from trimaran.cluster.client.client import Client
+from trimaran.node.certificates import CA_CERT, NODE_CERT, NODE_KEY, issue, make_authority
 
 PATIENCE_S = 10.0
 

@@ -12,7 +12,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from tests.api.asking import ask
 from tests.api.fake_client import START_MS, Gateway, gateway, unknown
 from tests.aws.asking import Caller
-from trimaran.api.node import metrics
+from trimaran.api.admin import metrics
 from trimaran.cluster.metrics import LATENCY_S, GatewayMetrics, Histogram
 
 DOCUMENT = Path(__file__).parents[2] / "docs" / "operations.md"

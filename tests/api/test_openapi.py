@@ -14,12 +14,12 @@ from jsonschema import Draft202012Validator
 from tests.api.asking import ask, validator
 from tests.api.fake_client import FakeClient, Gateway, gateway
 from trimaran.api.access.rights import TOLD_BY_THE_NODE
+from trimaran.api.app import application
 from trimaran.api.http.problem import REFUSALS
 from trimaran.api.http.request import HttpSettings
-from trimaran.api.node.app import application
-from trimaran.api.node.routes import RIGHTS, ROUTES
 from trimaran.api.openapi.document import document, template
 from trimaran.api.openapi.examples import EXAMPLES
+from trimaran.api.routes import RIGHTS, ROUTES
 
 DESCRIBED = document(ROUTES)
 DOCS = Path(__file__).parents[2] / "docs"

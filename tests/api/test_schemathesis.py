@@ -20,8 +20,8 @@ from schemathesis import APIOperation, Case, GenerationMode
 from schemathesis.specs.openapi.checks import negative_data_rejection, positive_data_acceptance
 
 from tests.processes.nodes import Cluster
-from trimaran.api.node.routes import ROUTES
 from trimaran.api.openapi.document import document
+from trimaran.api.routes import ROUTES
 
 pytestmark = pytest.mark.processes
 EXAMPLES = int(os.environ.get("FUZZ_EXAMPLES", "0"))

@@ -10,7 +10,7 @@ import pytest
 from tests.api.asking import ask, send
 from tests.api.fake_client import Gateway
 from tests.api.keys import basic, keyed_gateway, make_key
-from trimaran.api.cli.main import run
+from trimaran.cli.main import run
 from trimaran.storage.operations.search import MessagesFound, SearchMessages
 from trimaran.storage.queries import search
 from trimaran.storage.queries.search import answer

@@ -12,13 +12,13 @@ import pytest
 
 from tests.cluster.test_tls import shake_hands
 from trimaran.api.access.sealing import SealError, make
-from trimaran.api.config import Config, load
-from trimaran.api.node.serve import _check_certificates, _children, is_unsealed, tls_files
 from trimaran.cluster.network.tls import Tls
 from trimaran.cluster.network.wire import HEADER, AskChange, ChangeAnswer, Connection, answer_decoder
 from trimaran.cluster.replica.identity import take_directory
 from trimaran.cluster.shard import Shard
 from trimaran.cluster.shard_config import ShardConfig
+from trimaran.node.config import Config, load
+from trimaran.node.serve import _check_certificates, _children, is_unsealed, tls_files
 
 PEERS = "n1=127.0.0.1:7800,n2=127.0.0.1:7801"
 

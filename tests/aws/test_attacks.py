@@ -27,7 +27,7 @@ from trimaran.api.access.rights import Right
 from trimaran.api.aws.endpoint import FORM
 from trimaran.api.aws.protocols import SNS, SQS
 from trimaran.api.aws.query import FORM_BYTES_MAX
-from trimaran.api.node.routes import RIGHTS
+from trimaran.api.routes import RIGHTS
 from trimaran.storage.operations.access_keys import ListAccessKeys
 
 VERSIONS = {service.name: service.version for service in (SQS, SNS)}

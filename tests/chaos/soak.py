@@ -23,7 +23,7 @@ from benchmarks.sizes.traffic import GIB, MIB
 from tests.chaos.run import say
 from tests.chaos.soak_backlog import CYCLES, STAGES, Backlog, judge
 from tests.processes.nodes import Cluster
-from trimaran.api.bench.load import Bench, BenchError, Plan
+from trimaran.cli.loadgen.load import Bench, BenchError, Plan
 from trimaran.cluster.election_log import ELECTION_STEPS
 
 QUEUE = "soak"

@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from benchmarks.sizes.traffic import GIB, KIB, MIB, Flow, family, metrics, paced
 from tests.chaos.run import say
-from trimaran.api.bench.load import Latency
+from trimaran.cli.loadgen.load import Latency
 
 CYCLES = 3
 STAGES = 10

@@ -49,7 +49,7 @@ def test_a_defect_that_a_fresh_start_would_hide_is_seen_in_the_log() -> None:
         '{"event": "shard failed", "error": "BrokenInvariantError: entry 1", "level": "critical"}',
         '{"event": "shard fai',
         "Fatal Python error: Segmentation fault",
-        "  File api/node/gateway.py, line 1",
+        "  File trimaran/node/gateway.py, line 1",
     ]
     assert never_said("\n".join(said)) == [
         "shard failed: BrokenInvariantError: entry 1",

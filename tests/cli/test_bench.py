@@ -7,8 +7,8 @@ from contextlib import asynccontextmanager
 import pytest
 from aiohttp import web
 
-from trimaran.api.bench import load as bench
-from trimaran.api.bench.load import Bench, BenchError, Latency, Plan, Verdict, quantiles
+from trimaran.cli.loadgen import load as bench
+from trimaran.cli.loadgen.load import Bench, BenchError, Latency, Plan, Verdict, quantiles
 
 MESSAGES = 60
 Break = Callable[["Queue", list[str]], list[str]]

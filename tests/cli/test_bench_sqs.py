@@ -10,9 +10,9 @@ import pytest
 from aiohttp import web
 
 from tests.api.fake_client import gateway
-from trimaran.api.bench.load import BenchError
-from trimaran.api.bench.sqs import WORKLOADS, Figure, Sqs, compare
-from trimaran.api.cli.main import run
+from trimaran.cli.loadgen.load import BenchError
+from trimaran.cli.loadgen.sqs import WORKLOADS, Figure, Sqs, compare
+from trimaran.cli.main import run
 
 
 async def test_both_apis_do_the_same_work(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
@@ -41,7 +41,7 @@ async def test_a_queue_that_breaks_a_promise_has_no_figures(
     breaks: str, said: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     waiting: list[str] = []
-    monkeypatch.setattr("trimaran.api.bench.sqs.SILENCE_MAX_S", 0.3)
+    monkeypatch.setattr("trimaran.cli.loadgen.sqs.SILENCE_MAX_S", 0.3)
 
     async def answer(request: web.Request) -> web.Response:
         wish = await request.json()

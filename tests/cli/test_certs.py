@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from trimaran.api.cli.main import run
-from trimaran.api.node.certificates import CertificateError, describe, issue, make_authority
+from trimaran.cli.main import run
 from trimaran.cluster.network.tls import Tls, TlsFiles
+from trimaran.node.certificates import CertificateError, describe, issue, make_authority
 
 Trimaran = Callable[..., tuple[int, str, str]]
 

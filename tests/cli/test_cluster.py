@@ -8,8 +8,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from trimaran.api.cli import cluster as cli_cluster
-from trimaran.api.cli.main import run
+from trimaran.cli import cluster as cli_cluster
+from trimaran.cli.main import run
 from trimaran.cluster.client.status import NodeStatus, ShardStatus, Status
 
 WAITS = "n2 is empty, and waits for a leader of the cluster of n3: start more of its nodes"

@@ -12,7 +12,7 @@ import aiohttp
 import pytest
 
 from tests.processes.nodes import Cluster
-from trimaran.api.cli.main import run
+from trimaran.cli.main import run
 
 pytestmark = pytest.mark.processes
 _numbers = count()

@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from trimaran.api.terminal.output import say_json
+from trimaran.cli.terminal.output import say_json
 
 
 def test_json_is_printed_as_it_is_but_for_what_would_steer_a_terminal(capsys: pytest.CaptureFixture[str]) -> None:

@@ -11,11 +11,11 @@ from pathlib import Path
 
 import pytest
 
-from trimaran.api.cli.main import run
-from trimaran.api.terminal.client import Client, Refused, Unavailable, path_of
-from trimaran.api.terminal.output import UsageError
-from trimaran.api.terminal.own_key import save
-from trimaran.cluster.process import python
+from trimaran.cli.main import run
+from trimaran.cli.terminal.client import Client, Refused, Unavailable, path_of
+from trimaran.cli.terminal.output import UsageError
+from trimaran.cli.terminal.own_key import save
+from trimaran.cluster.runtime.process import python
 
 Request = tuple[str, str, str | None]
 
@@ -82,7 +82,7 @@ def test_when_no_node_can_each_is_told_of() -> None:
 
 
 def test_a_command_that_fails_says_nothing_else() -> None:
-    done = subprocess.run([*python("trimaran.api.cli.main"), "queues", "--url", NOBODY], capture_output=True, text=True)
+    done = subprocess.run([*python("trimaran.cli.main"), "queues", "--url", NOBODY], capture_output=True, text=True)
     assert done.stderr == f"trimaran: {NOBODY}: nothing listens there\n"
 
 

@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from trimaran.api.bench import failover
-from trimaran.api.bench.connection import Answer
-from trimaran.api.bench.failover import Findings, Round, Spread, longest_gap_ms, timeline
-from trimaran.api.bench.failover_load import Ledger, Load
-from trimaran.api.node.local import LocalNode
+from trimaran.cli.loadgen import failover
+from trimaran.cli.loadgen.connection import Answer
+from trimaran.cli.loadgen.failover import Findings, Round, Spread, longest_gap_ms, timeline
+from trimaran.cli.loadgen.failover_load import Ledger, Load
 from trimaran.cluster.election_log import ELECTION_STEPS
+from trimaran.node.local import LocalNode
 
 
 class Wire:

@@ -11,10 +11,10 @@ from tests.api.asking import ask
 from tests.cli.test_message import trimaran
 from tests.cli.test_queues import node, settings
 from trimaran.api.access import sealing
-from trimaran.api.config import ConfigError, load
 from trimaran.api.input.values import parse_duration_ms, parse_size
-from trimaran.api.terminal.own_key import key_file, own_key
+from trimaran.cli.terminal.own_key import key_file, own_key
 from trimaran.client.nodes import Nodes
+from trimaran.node.config import ConfigError, load
 
 __all__ = ["node", "trimaran"]
 

@@ -16,8 +16,8 @@ from pathlib import Path
 import pytest
 
 from tests.processes.nodes import eventually
-from trimaran.api.node.local import RAFT_PORT_OFFSET
-from trimaran.cluster.process import python
+from trimaran.cluster.runtime.process import python
+from trimaran.node.local import RAFT_PORT_OFFSET
 
 pytestmark = pytest.mark.processes
 
@@ -42,7 +42,7 @@ def is_free(port: int) -> bool:
 class Local:
     def __init__(self, directory: Path, nodes: int) -> None:
         self.port, self.output = first_port(nodes), directory / "output"
-        argv = python("trimaran.api.cli.main", "local", "--nodes", str(nodes), "--data", str(directory / "data"))
+        argv = python("trimaran.cli.main", "local", "--nodes", str(nodes), "--data", str(directory / "data"))
         self.argv = [*argv, "--http-port", str(self.port)]
         self.folder = directory / "hostile"
         self.folder.mkdir()
@@ -147,7 +147,7 @@ async def test_when_it_is_killed_itself_no_node_survives(local: Local) -> None:
 @pytest.mark.parametrize("local", [1], indirect=True)
 async def test_an_occupied_port_is_told_and_ends_it(local: Local, tmp_path: Path) -> None:
     await local.started()
-    argv = (sys.executable, "-m", "trimaran.api.cli.main", "local", "--nodes", "1", "--data", str(tmp_path / "other"))
+    argv = (sys.executable, "-m", "trimaran.cli.main", "local", "--nodes", "1", "--data", str(tmp_path / "other"))
     second = await asyncio.create_subprocess_exec(
         *argv, "--http-port", str(local.port), stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.PIPE
     )

@@ -14,7 +14,7 @@ import pytest
 
 from tests.api.asking import ask, receipts, send
 from tests.api.fake_client import Gateway, gateway
-from trimaran.api.cli.main import run
+from trimaran.cli.main import run
 
 Trimaran = Callable[..., Awaitable[tuple[int, str, str]]]
 

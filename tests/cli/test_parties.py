@@ -8,7 +8,7 @@ import json
 import pytest
 
 from tests.api.fake_client import gateway
-from trimaran.api.cli.main import run
+from trimaran.cli.main import run
 
 
 @pytest.mark.parametrize("kind", ["producer", "consumer"])

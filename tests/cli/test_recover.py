@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from trimaran.api.cli.main import run
+from trimaran.cli.main import run
 from trimaran.cluster.raft.engine import REMOVED_META
 from trimaran.cluster.raft.journal import Journal
 from trimaran.cluster.raft.membership import Membership

@@ -9,7 +9,7 @@ import pytest
 
 from tests.api.fake_client import Gateway, gateway
 from tests.api.test_redrive import fail
-from trimaran.api.cli.main import run
+from trimaran.cli.main import run
 
 
 class Shell:
@@ -17,7 +17,7 @@ class Shell:
 
     def __init__(self, node: Gateway, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
         monkeypatch.setenv("TRIMARAN_URL", f"http://127.0.0.1:{node.port}")
-        monkeypatch.setattr("trimaran.api.cli.redrive.POLL_S", 0.01)
+        monkeypatch.setattr("trimaran.cli.redrive.POLL_S", 0.01)
         self._capsys = capsys
 
     async def __call__(self, *tokens: str) -> tuple[int, str, str]:

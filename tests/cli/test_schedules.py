@@ -8,7 +8,7 @@ import json
 import pytest
 
 from tests.api.fake_client import gateway
-from trimaran.api.cli.main import run
+from trimaran.cli.main import run
 
 
 async def test_a_schedule_is_put_looked_at_paused_resumed_and_deleted(

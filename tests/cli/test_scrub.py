@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from trimaran.api.cli import scrub as cli_scrub
-from trimaran.api.cli.main import run
+from trimaran.cli import scrub as cli_scrub
+from trimaran.cli.main import run
 
 ASKED_MS = 1000
 

@@ -8,7 +8,7 @@ import json
 import pytest
 
 from tests.api.fake_client import gateway
-from trimaran.api.cli.main import run
+from trimaran.cli.main import run
 
 
 async def test_topics_are_made_subscribed_tried_published_to_and_asked_about(

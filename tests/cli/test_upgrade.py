@@ -5,9 +5,9 @@ import json
 
 import pytest
 
-from trimaran.api.cli import upgrade
-from trimaran.api.cli.main import run
-from trimaran.api.terminal.client import Unavailable
+from trimaran.cli import upgrade
+from trimaran.cli.main import run
+from trimaran.cli.terminal.client import Unavailable
 
 
 def member(name, **fields):

@@ -18,8 +18,8 @@ import trimaran.kombu  # noqa: F401 - it makes the transport known
 from tests.api.fake_client import Gateway
 from tests.api.test_https import Place, served
 from trimaran import Client, NotFound
-from trimaran.api.node.certificates import CA_CERT
 from trimaran.client.names import allowed
+from trimaran.node.certificates import CA_CERT
 
 PATIENCE_S = 10
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
-from trimaran.api.node.certificates import CA_CERT, NODE_CERT, NODE_KEY, issue, make_authority
 from trimaran.cluster.network.tls import Tls, TlsFiles
+from trimaran.node.certificates import CA_CERT, NODE_CERT, NODE_KEY, issue, make_authority
 
 
 class Authority:

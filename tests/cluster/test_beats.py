@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from trimaran.cluster.beats import next_beat_s
+from trimaran.cluster.runtime.aligned_timers import next_beat_s
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from trimaran.cluster import garbage_collection as collector
+from trimaran.cluster.runtime import garbage_collection as collector
 
 
 @pytest.fixture(autouse=True)

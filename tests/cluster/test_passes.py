@@ -8,8 +8,8 @@ from itertools import pairwise
 
 import pytest
 
-from trimaran.cluster import passes as module
-from trimaran.cluster.passes import Passes
+from trimaran.cluster.runtime import time_slices as module
+from trimaran.cluster.runtime.time_slices import Passes
 
 
 async def test_a_crowd_is_served_in_order_and_others_between(monkeypatch: pytest.MonkeyPatch) -> None:

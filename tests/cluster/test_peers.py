@@ -12,8 +12,8 @@ import pytest
 from trimaran.cluster.network import peers
 from trimaran.cluster.network.peers import Peers
 from trimaran.cluster.network.wire import HELLO, PING, RAFT, REMOVED, VERSION, Connection, Hello, hello_decoder
-from trimaran.cluster.process import forever
 from trimaran.cluster.raft.messages import Vote
+from trimaran.cluster.runtime.process import forever
 
 
 def hello(name: str) -> Hello:

@@ -9,7 +9,7 @@ import sys
 import pytest
 import structlog
 
-from trimaran.cluster.process import configure_logging
+from trimaran.cluster.runtime.process import configure_logging
 
 
 class Unbuffered(io.StringIO):

@@ -10,10 +10,10 @@ import pytest
 
 from tests.api.test_serve import shard as shard_config
 from tests.cluster.ward import Ward
-from trimaran.api.config import load
 from trimaran.cluster.network.wire import AskLocalRead, LocalReadAnswer
 from trimaran.cluster.raft.tuning import TICK_S
 from trimaran.cluster.shard import Shard
+from trimaran.node.config import load
 from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.block import encode_block
 from trimaran.storage.operations.queues import GetQueue, PutQueue

@@ -22,7 +22,7 @@ from trimaran.cluster.network import sockets
 from trimaran.cluster.network.sockets import STRANGERS_MAX, Port, dial
 from trimaran.cluster.network.tls import Tls
 from trimaran.cluster.network.wire import HELLO, PING, VERSION, Connection, Hello, frame, hello_decoder
-from trimaran.cluster.process import Rarely
+from trimaran.cluster.runtime.process import Rarely
 
 PATIENCE_S = 10.0
 

@@ -11,7 +11,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from tests.api.asking import ask
 from tests.api.keys import basic, keyed_gateway, make_key
 from tests.cli.test_message import node, trimaran
-from trimaran.api.node import health
+from trimaran.api.admin import health
 from trimaran.cluster.client.status import NodeStatus, Status
 from trimaran.storage.limits import FILTER_INDEXES_MAX
 

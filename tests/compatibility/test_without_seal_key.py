@@ -9,8 +9,8 @@ import pytest
 from tests.api.keys import basic
 from tests.processes.nodes import Cluster, eventually
 from trimaran.api.access.sealing import SEAL_KEY, make
-from trimaran.api.config import load
-from trimaran.api.node.serve import TLS_FOLDER, is_unsealed
+from trimaran.node.config import load
+from trimaran.node.serve import TLS_FOLDER, is_unsealed
 
 LOOPBACK, REMOTE = "n1=127.0.0.1:7800,n2=localhost:7801", "n1=127.0.0.1:7800,n2=192.0.2.2:7800"
 

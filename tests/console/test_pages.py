@@ -14,11 +14,11 @@ from aiohttp import ClientSession
 from tests.api.asking import ask, receipts, send
 from tests.api.fake_client import unknown
 from tests.console.visitor import Visitor, links, visited
+from trimaran.api.app import HttpServer
 from trimaran.api.console import visit
 from trimaran.api.console.pages import FILES, PAGES
 from trimaran.api.console.visit import PLACE
 from trimaran.api.http.request import HttpSettings
-from trimaran.api.node.app import HttpServer
 from trimaran.cluster.client.client import Client
 from trimaran.cluster.client.problems import Finding
 

@@ -19,7 +19,7 @@ import pytest
 import yaml
 
 from tests.processes.nodes import eventually, free_ports
-from trimaran.api.config import FIELDS, load
+from trimaran.node.config import FIELDS, load
 
 ROOT = Path(__file__).parents[2]
 DEPLOY = ROOT / "deploy" / "compose"
@@ -133,7 +133,7 @@ def containers(tmp_path: Path) -> Iterator[dict[str, int]]:
             variables.pop("PATH")
             program, *arguments = command_line(service)
             assert program == "trimaran"
-            argv = [sys.executable, "-m", "trimaran.api.cli.main", *arguments]
+            argv = [sys.executable, "-m", "trimaran.cli.main", *arguments]
             log = (tmp_path / f"{name}.log").open("wb")
             with log:
                 processes.append(

@@ -18,10 +18,10 @@ from tests.api.asking import ask, send
 from tests.api.fake_client import gateway
 from tests.deploy import promtool
 from tests.deploy.test_alerts import ALERTS
-from trimaran.api.cli.main import run
 from trimaran.api.monitoring.dashboards import DASHBOARDS, OLD_S, ONE_QUEUE, OVERVIEW
 from trimaran.api.monitoring.grafana import GRID_WIDTH, Dashboard
 from trimaran.api.overview.problems import WAITS_MS
+from trimaran.cli.main import run
 
 CHOSEN = {"$job": "trimaran", "$queue": "orders", "$__rate_interval": "4m", "$__interval": "1m"}
 QUERIES = [each for board in DASHBOARDS for row in board.rows for panel in row for each in panel.queries.items()]

@@ -14,12 +14,12 @@ import pytest_asyncio
 from packaging.requirements import Requirement
 
 from tests.processes.nodes import Cluster, eventually
-from trimaran.api.cli.main import run
-from trimaran.cluster.process import python
+from trimaran.cli.main import run
+from trimaran.cluster.runtime.process import python
 
 ROOT = Path(__file__).parents[2]
 COMPOSE = "deploy/compose/compose.yaml"
-TRIMARAN = python("trimaran.api.cli.main")
+TRIMARAN = python("trimaran.cli.main")
 TIMEOUT_S = 120
 
 APPLICATION = """
@@ -115,12 +115,12 @@ def test_testing_module_says_why_it_does_not_work_on_windows():
 def test_every_other_command_can_be_imported_on_windows():
     program = """
 from importlib import import_module
-from trimaran.api.cli.main import COMMANDS
-from trimaran.api.cli.platforms import NEED_LINUX, NOT_ON_WINDOWS
+from trimaran.cli.main import COMMANDS
+from trimaran.cli.platforms import NEED_LINUX, NOT_ON_WINDOWS
 for commands in COMMANDS.values():
     for name, (where, _) in commands.items():
         if name not in NEED_LINUX + NOT_ON_WINDOWS:
-            import_module("trimaran.api.cli." + where.partition(":")[0])
+            import_module("trimaran.cli." + where.partition(":")[0])
 """
     done = call(simulated("win32"), sys.executable, "-c", program)
     assert (done.returncode, done.stderr) == (0, "")

@@ -15,11 +15,11 @@ import pytest
 from tests.api.asking import ask, send
 from tests.api.fake_client import gateway, unknown
 from tests.processes.nodes import PATIENCE_S, eventually
-from trimaran.api.cli.main import run
-from trimaran.api.cli.top.readings import PAGE, REST, WINDOW_S, Readings
-from trimaran.api.cli.top.screen import View, draw
+from trimaran.cli.main import run
+from trimaran.cli.top.readings import PAGE, REST, WINDOW_S, Readings
+from trimaran.cli.top.screen import View, draw
 from trimaran.cluster.client.problems import Finding
-from trimaran.cluster.process import python
+from trimaran.cluster.runtime.process import python
 
 
 class Node:
@@ -133,7 +133,7 @@ async def test_in_a_terminal_it_follows_keys_outlives_its_node_and_cleans_up() -
         await eventually(is_there, f"{text!r} is shown")
 
     async with gateway() as node:
-        command = python("trimaran.api.cli.main", "top", "--every", "100ms", "--url", f"http://127.0.0.1:{node.port}")
+        command = python("trimaran.cli.main", "top", "--every", "100ms", "--url", f"http://127.0.0.1:{node.port}")
         terminal = os.environ | {"TERM": "xterm", "COLUMNS": "80", "LINES": "24"}
         process = await asyncio.create_subprocess_exec(*command, stdin=its, stdout=its, env=terminal)
         try:

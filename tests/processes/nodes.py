@@ -73,7 +73,7 @@ class Node:
         self.name, self.directory, self.log = name, directory, log
         self.url, self.raft = f"http://{http}", raft
         self.argv = [
-            *(sys.executable, "-m", "trimaran.api.cli.main", "serve", "--node", name, "--data", str(self.directory)),
+            *(sys.executable, "-m", "trimaran.cli.main", "serve", "--node", name, "--data", str(self.directory)),
             *("--http", http, "--raft", raft, *extra),
             *(("--peers", peers) if peers else ()),
         ]

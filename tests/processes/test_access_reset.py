@@ -11,8 +11,8 @@ import pytest
 from tests.api.keys import basic
 from tests.processes.nodes import Cluster, eventually
 from trimaran.api.access import sealing
-from trimaran.api.cli.main import run
-from trimaran.api.node.certificates import issue, make_authority
+from trimaran.cli.main import run
+from trimaran.node.certificates import issue, make_authority
 
 pytestmark = pytest.mark.processes
 

@@ -15,9 +15,9 @@ import pytest
 from tests.cli.test_local import first_port
 from tests.processes.nodes import Cluster, eventually
 from tests.storage.harness import quick_directory
-from trimaran.api.bench import failover
-from trimaran.api.bench.failover import Failover, Findings
-from trimaran.api.node.local import local_cluster, wait_until_ready
+from trimaran.cli.loadgen import failover
+from trimaran.cli.loadgen.failover import Failover, Findings
+from trimaran.node.local import local_cluster, wait_until_ready
 
 pytestmark = pytest.mark.processes
 

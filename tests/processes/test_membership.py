@@ -12,7 +12,7 @@ import pytest
 from tests.chaos.load import Load
 from tests.processes.nodes import Cluster, eventually
 from tests.processes.test_cluster import progress
-from trimaran.api.cli.main import run
+from trimaran.cli.main import run
 
 pytestmark = pytest.mark.processes
 

@@ -50,7 +50,7 @@ async def make_three_states(cluster):
 
 async def command(node, *arguments):
     process = await asyncio.create_subprocess_exec(
-        *(sys.executable, "-m", "trimaran.api.cli.main", *arguments, "--url", node.url),
+        *(sys.executable, "-m", "trimaran.cli.main", *arguments, "--url", node.url),
         stdin=asyncio.subprocess.DEVNULL,
         stdout=asyncio.subprocess.PIPE,
         stderr=asyncio.subprocess.STDOUT,

@@ -51,7 +51,7 @@ def spoil(directory: Path) -> None:
 
 async def scrub_command(url: str) -> tuple[int | None, str]:
     """Run `trimaran scrub`: its exit code and what it said."""
-    argv = [sys.executable, "-m", "trimaran.api.cli.main", "scrub", "--url", url]
+    argv = [sys.executable, "-m", "trimaran.cli.main", "scrub", "--url", url]
     process = await asyncio.create_subprocess_exec(
         *argv, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.STDOUT
     )

@@ -71,7 +71,7 @@ class Checkout:
             node.environment |= self.environment
 
 
-WORKING_TREE = Checkout("the working tree", REPOSITORY, "trimaran.api.cli.main")
+WORKING_TREE = Checkout("the working tree", REPOSITORY, "trimaran.cli.main")
 
 
 @functools.cache

@@ -32,10 +32,10 @@ import trimaran.cluster.gateways
 import trimaran.cluster.leader.leadership
 import trimaran.cluster.metrics
 import trimaran.cluster.network.peers
-import trimaran.cluster.process
 import trimaran.cluster.replica.levels
 import trimaran.cluster.replica.lifecycle
 import trimaran.cluster.replica.replica
+import trimaran.cluster.runtime.process
 import trimaran.cluster.shard
 from tests.simulation.broken import Variant
 from tests.simulation.clockwork import Clockwork, Killed, Process
@@ -56,7 +56,6 @@ from trimaran.cluster.gateways import REPORT_S
 from trimaran.cluster.metrics import LAG_PROBE_S
 from trimaran.cluster.network.peers import PING_S, SILENCE_S
 from trimaran.cluster.network.wire import Hello, Report
-from trimaran.cluster.passes import Passes
 from trimaran.cluster.raft.membership import ChangeRefusedError
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.replica import identity
@@ -64,6 +63,7 @@ from trimaran.cluster.replica.levels import UnsupportedLevelError
 from trimaran.cluster.replica.lifecycle import Lifecycle
 from trimaran.cluster.replica.repair import Patient
 from trimaran.cluster.replica.replica import Replica
+from trimaran.cluster.runtime.time_slices import Passes
 from trimaran.cluster.shard import Shard
 from trimaran.cluster.shard_config import ShardConfig
 from trimaran.storage import machine as rules
@@ -279,7 +279,7 @@ class World:
             put(trimaran.cluster.client.client, passes=Passes())  # that of this process knows another clock
             put(trimaran.cluster.metrics, LAG_PROBE_S=LAG_PROBE_S * 100)
             put(trimaran.cluster.replica.lifecycle, **{name: partial(self._beside, name) for name in BESIDE})
-            put(trimaran.cluster.process, fail=self._fail)
+            put(trimaran.cluster.runtime.process, fail=self._fail)
             put(trimaran.cluster.replica.replica, machine=_Rules(self.oracle), Engine=self.variant.engine)
             put(filter_indexes, FILTER_INDEXES_MAX=FILTER_INDEXES_MAX, FILTER_INDEX_WINDOW_MS=WINDOW_MS)
             put(indexer, INDEXING_MESSAGES_MAX=INDEXING_MESSAGES_MAX)
@@ -431,7 +431,7 @@ class World:
         process.loop.create_task(shard.run()).add_done_callback(over)
 
     async def _run_gateway(self, machine: Machine) -> None:
-        trimaran.cluster.process.fail_on_surprise(asyncio.get_running_loop())
+        trimaran.cluster.runtime.process.fail_on_surprise(asyncio.get_running_loop())
         name = machine.name
         client = ToldClient(name, f"unix:/simulated/{name}/socket", self.oracle)
         await client.start()

@@ -15,7 +15,7 @@ import pytest_asyncio
 
 from tests.processes.nodes import Cluster, eventually
 from tests.tasks import shop
-from trimaran.cluster.process import python
+from trimaran.cluster.runtime.process import python
 
 pytestmark = [pytest.mark.processes, pytest.mark.asyncio(loop_scope="module")]
 PATIENCE_S = 60
@@ -58,7 +58,7 @@ def ledger(tmp_path: Path) -> Ledger:
 def worker(ledger: Ledger, *options: str, lease: str = "30s") -> Iterator[subprocess.Popen[bytes]]:
     """`trimaran work`, as a process."""
     environment = {**os.environ, "LEDGER": str(ledger.path), "TRIMARAN_URL": str(shop.app.urls)}
-    argv = [*python("trimaran.api.cli.main"), "work", "tests.tasks.shop:app", "--lease", lease, *options]
+    argv = [*python("trimaran.cli.main"), "work", "tests.tasks.shop:app", "--lease", lease, *options]
     process = subprocess.Popen(argv, env=environment, cwd=Path(__file__).parents[2])
     try:
         yield process

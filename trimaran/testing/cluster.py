@@ -11,8 +11,8 @@ from typing import cast
 
 import msgspec
 
+from trimaran.api.app import HttpServer
 from trimaran.api.http.request import HttpSettings
-from trimaran.api.node.app import HttpServer
 from trimaran.client.background import in_background
 from trimaran.client.blocking import Client as BlockingClient
 from trimaran.client.client import AsyncClient

@@ -6,7 +6,7 @@ import asyncio
 from itertools import count
 
 from benchmarks.holds.watch import Watched
-from trimaran.api.bench.connection import Connection
+from trimaran.cli.loadgen.connection import Connection
 
 
 async def attack(node: Watched) -> None:

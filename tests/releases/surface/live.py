@@ -17,8 +17,8 @@ from tests.releases.checkout import WORKING_TREE
 from tests.releases.surface.openapi import JSON, documented_surface, route_name
 from tests.releases.surface.requests import REQUESTS, Request
 from tests.releases.surface.static import probe
-from trimaran.api.node.routes import ROUTES
 from trimaran.api.openapi import document as openapi
+from trimaran.api.routes import ROUTES
 
 RECEIPT = re.compile(r'"receipt": "(\w+)"')
 TIMING_DEPENDENT = re.compile(r"/v1/(cluster|problems|flow|audit|queues/[^/]+/(flow|redrive))|/readyz")

@@ -1,0 +1,1 @@
+"""Routes for operators: health checks, metrics and upgrades."""

@@ -1,0 +1,115 @@
+"""The HTTP side of a gateway: the application, and the server around it."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections import ChainMap
+from collections.abc import Sequence
+
+import msgspec
+from aiohttp import web
+from aiohttp.typedefs import Middleware
+
+from trimaran.api.access.audit import AUDIT, Audit
+from trimaran.api.access.authentication import KEYS, KeyRing, admit
+from trimaran.api.access.sealing import SealFile
+from trimaran.api.access.sign_ins import SIGN_INS, SignIns
+from trimaran.api.admin import metrics
+from trimaran.api.aws import endpoint
+from trimaran.api.console.pages import OPEN, add_console
+from trimaran.api.http.decoder import BESIDE, Beside
+from trimaran.api.http.drain import DRAIN, LINGER_S, Drain
+from trimaran.api.http.hot_path import Shortcuts
+from trimaran.api.http.https import Certificate, HttpsPort
+from trimaran.api.http.meter import METER, Meter, measured
+from trimaran.api.http.problem import tell_problems
+from trimaran.api.http.request import SETTINGS, HttpSettings
+from trimaran.api.http.server import GuardedRunner, GuardedServer
+from trimaran.api.native.shortcuts import shortcut_for
+from trimaran.api.native.submit import CLIENT
+from trimaran.api.openapi.document import DESCRIPTION, document
+from trimaran.api.overview.flow import HISTORY
+from trimaran.api.overview.flow_history import FlowHistory
+from trimaran.api.overview.queue_table import TABLES, QueueTables
+from trimaran.api.routes import RIGHTS, ROUTES
+from trimaran.cluster.client.client import Client
+from trimaran.cluster.runtime.process import forever
+
+_DESCRIPTION = msgspec.Raw(msgspec.json.encode(document(ROUTES)))
+
+
+MIDDLEWARES = (endpoint.face, measured, tell_problems, admit(ChainMap(RIGHTS, OPEN)))
+"""The steps of every request on its way to a handler."""
+
+
+def application(client: Client, settings: HttpSettings, around: Sequence[Middleware] = ()) -> web.Application:
+    """The application: every route of this node. `around`: what requests pass before all else."""
+    app = web.Application(middlewares=(*around, *MIDDLEWARES), client_max_size=settings.request_bytes_max)
+    app[CLIENT] = client
+    app[BESIDE] = beside = Beside()
+    app.on_cleanup.append(lambda _: beside.close())
+    app[AUDIT] = audit = Audit(client)
+    app.on_cleanup.append(lambda _: audit.hand_in())
+    app[DRAIN] = Drain()
+    app[KEYS] = KeyRing(client, SealFile(settings.seal_key), settings.request_timeout_ms)
+    app[SETTINGS] = settings
+    app[TABLES] = QueueTables()
+    app[HISTORY] = history = FlowHistory(settings.flow_file)
+    app.on_cleanup.append(lambda _: history.close())
+    app[SIGN_INS] = SignIns()
+    app[METER] = Meter(settings.gateway)
+    app[metrics.CACHE] = metrics.Cache()
+    app[DESCRIPTION] = _DESCRIPTION
+    for route in ROUTES:
+        app.router.add_route(route.method, route.path, route.handler)
+    add_console(app, ROUTES)
+    return app
+
+
+class HttpServer:
+    """Serves the application on one address until closed."""
+
+    def __init__(
+        self,
+        client: Client,
+        settings: HttpSettings,
+        certificate: Certificate | None = None,
+        around: Sequence[Middleware] = (),
+    ) -> None:
+        """With a `certificate`, HTTPS is served, and nothing else."""
+        app = application(client, settings, around)
+        self._drain, self.meter, self.tables = app[DRAIN], app[METER], app[TABLES]
+        self.keys = app[KEYS]
+        # What stands around the middlewares wants to see every request.
+        shortcuts = Shortcuts((lambda _: None) if around else shortcut_for, settings.request_bytes_max)
+        self._runner = GuardedRunner(app, settings, self._drain, self.meter, shortcuts)
+        self._certificate = certificate
+        self._patience = {"handshake_s": settings.header_timeout_ms / 1000, "unread_s": settings.body_timeout_ms / 1000}
+        self._port: HttpsPort | None = None
+        self._minding: asyncio.Task[None] | None = None
+
+    async def start(self, host: str, port: int) -> int:
+        """Listen; several gateways may share the address. Returns the port. Raises `OSError`."""
+        await self._runner.setup()
+        self.meter.process.start()
+        if self._certificate is not None:
+            assert self._runner.server is not None
+            self._port = HttpsPort(self._runner.server, self._certificate, **self._patience)
+            self._minding = forever(self._certificate.watch())
+            return await self._port.listen(host, port, shared=True)
+        site = web.TCPSite(self._runner, host, port, reuse_port=hasattr(socket, "SO_REUSEPORT"), backlog=1024)
+        await site.start()
+        return int(self._runner.addresses[0][1])
+
+    async def close(self) -> None:
+        """Stop listening, answer what waits, let what is under way end, and close. See `api.http.drain`."""
+        for site in list(self._runner.sites):
+            await site.stop()
+        if self._port is not None and self._minding is not None:
+            self._minding.cancel()
+            await self._port.close(LINGER_S)
+        self._drain.begin()
+        if isinstance(self._runner.server, GuardedServer) and self._runner.server.clients:
+            await self._drain.linger()
+        await self._runner.cleanup()

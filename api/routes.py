@@ -1,0 +1,59 @@
+"""All that a node serves: each module's `ROUTES`, in one list that the server, access and /openapi.json read."""
+
+from __future__ import annotations
+
+from trimaran.api.admin import health, metrics, upgrade
+from trimaran.api.aws import endpoint
+from trimaran.api.native import (
+    access_keys,
+    cluster,
+    members,
+    messages,
+    parties,
+    publish,
+    queues,
+    quotas,
+    receive,
+    redrive,
+    schedules,
+    send,
+    settle,
+    simple,
+    topics,
+    transactions,
+)
+from trimaran.api.openapi import document
+from trimaran.api.openapi.route import Route
+from trimaran.api.overview import audit, flow, holders, problems, search
+
+ROUTES: tuple[Route, ...] = (
+    # They are tried in this order: what is asked for most stands first.
+    *send.ROUTES,
+    *receive.ROUTES,
+    *settle.ROUTES,
+    *messages.ROUTES,
+    *queues.ROUTES,
+    *transactions.ROUTES,
+    *redrive.ROUTES,
+    *publish.ROUTES,
+    *topics.ROUTES,
+    *schedules.ROUTES,
+    *parties.ROUTES,
+    *quotas.ROUTES,
+    *audit.ROUTES,
+    *problems.ROUTES,
+    *search.ROUTES,
+    *flow.ROUTES,
+    *holders.ROUTES,
+    *cluster.ROUTES,
+    *members.ROUTES,
+    *upgrade.ROUTES,
+    *access_keys.ROUTES,
+    *simple.ROUTES,
+    *health.ROUTES,
+    *metrics.ROUTES,
+    *document.ROUTES,
+    *endpoint.ROUTES,
+)
+RIGHTS = {(route.method, route.path): route.right for route in ROUTES}
+"""The least that any request to a route needs."""

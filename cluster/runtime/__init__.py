@@ -1,0 +1,1 @@
+"""Process plumbing: supervision, start-up, event-loop scheduling and garbage collection."""

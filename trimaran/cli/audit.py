@@ -1,0 +1,46 @@
+"""`trimaran audit`: who changed what, and what was refused."""
+
+from __future__ import annotations
+
+from typing import Annotated, Any
+
+from cyclopts import Parameter, validators
+
+from trimaran.cli.terminal.client import Client
+from trimaran.cli.terminal.output import DEFAULT_URL, Exit, Json, Url, complain, say, say_json, say_table
+
+
+def audit(
+    *,
+    max_: Annotated[
+        int, Parameter(name=["--max", "-n"], validator=validators.Number(gte=1, lte=1000), help="Changes at most.")
+    ] = 50,
+    url: Url = DEFAULT_URL,
+    json: Json = False,
+) -> int:
+    """Show who changed what, when and from where, and what was refused, the newest first.
+
+    Each node remembers what it was asked; all that can be reached are asked. Messages that come and go are not in it.
+
+    ```
+    trimaran audit
+    trimaran audit --json | jq '.changes[] | select(.refusal != "")'
+    ```
+    """
+    answer = Client(url).request("GET", f"/v1/audit?limit={max_}")
+    if json:
+        say_json(answer)
+    elif not answer["changes"]:
+        say("Nothing was changed yet.")
+    else:
+        say_table(("when", "who", "from", "what", "answer"), map(_row, answer["changes"]))
+    for name in answer["silent"]:
+        complain(f"trimaran: {name} did not answer: what it was asked is missing")
+    return Exit.DONE
+
+
+def _row(change: dict[str, Any]) -> list[str]:
+    times = f", {change['times']:,} times" if change["times"] > 1 else ""
+    when = change["timestamp"][:19].replace("T", " ")
+    where = f"{change['address']} at {change['node']}"
+    return [when, change["key"] or "-", where, f"{change['what']} {change['on']}{times}", change["refusal"] or "done"]

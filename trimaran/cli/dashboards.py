@@ -1,0 +1,62 @@
+"""`trimaran dashboards export`: the files for Grafana and Prometheus."""
+
+from __future__ import annotations
+
+import json
+import re
+from importlib.resources import files
+from pathlib import Path
+from typing import Annotated
+
+from cyclopts import App, Parameter
+
+from trimaran.api.monitoring.dashboards import DASHBOARDS
+from trimaran.api.monitoring.grafana import to_json
+from trimaran.cli.terminal.files import UserPath
+from trimaran.cli.terminal.output import CommandError, Exit, UsageError, say
+
+ALERTS = "trimaran-alerts.yml"
+_JOB = re.compile(r"[A-Za-z0-9_./-]+", re.ASCII)
+
+dashboards = App(
+    name="dashboards",
+    help="""Get dashboards for Grafana and alerts for Prometheus.
+
+    ```
+    trimaran dashboards export monitoring
+    ```
+    """,
+)
+
+
+@dashboards.command
+def export(
+    directory: Annotated[UserPath, Parameter(help="Where to write them. It is created if need be.")] = Path(),
+    /,
+    *,
+    job: Annotated[str, Parameter(help="The job_name under which Prometheus scrapes the nodes.")] = "trimaran",
+    force: Annotated[bool, Parameter(help="Replace files that differ.")] = False,
+) -> int:
+    """Write three dashboards for Grafana and the alerts for Prometheus. No node is needed.
+
+    ```
+    trimaran dashboards export monitoring
+    trimaran dashboards export monitoring --job queues --force
+    ```
+    """
+    if not _JOB.fullmatch(job):
+        raise UsageError(f"--job {job!r}: use letters, digits and _ . / -")
+    texts = {directory / f"{each.uid}.json": json.dumps(to_json(each), indent=2) + "\n" for each in DASHBOARDS}
+    alerts = (files("trimaran.api.monitoring") / ALERTS).read_text(encoding="utf-8")
+    texts[directory / ALERTS] = alerts.replace('job="trimaran"', f'job="{job}"')
+    try:
+        for path, text in texts.items():
+            if not force and path.exists() and path.read_bytes() != text.encode():  # people tune thresholds
+                raise CommandError(f"{path} exists and differs: choose another directory, or replace it with --force")
+        directory.mkdir(parents=True, exist_ok=True)
+        for path, text in texts.items():
+            path.write_bytes(text.encode())
+            say(str(path))
+    except OSError as error:
+        raise CommandError(f"{directory} cannot be written to: {error.strerror}") from None
+    return Exit.DONE

@@ -1,0 +1,34 @@
+"""`trimaran doctor`: what is wrong, worst first, and what to do."""
+
+from __future__ import annotations
+
+from trimaran.cli.terminal.client import Client
+from trimaran.cli.terminal.output import DEFAULT_URL, Exit, Json, Url, printable, say, say_json
+
+
+def doctor(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
+    """Say what is wrong with the cluster and its queues, worst first, since when, and what to do.
+
+    ```
+    trimaran doctor
+    trimaran doctor --json | jq -r '.problems[].code'
+    ```
+
+    Exit code 1: something is wrong. What is merely good to know does not count.
+    """
+    answer = Client(url).request("GET", "/v1/problems")
+    problems = answer["problems"]
+    if json:
+        say_json(answer)
+    elif not problems:
+        say("All is well.")
+    else:
+        for problem in problems:
+            since = f", since {problem['since']}" if "since" in problem else ""
+            say(f"{problem['severity']}: {printable(problem['what'])}{since}")
+            say(f"    {printable(problem['remedy'])}")
+            if "command" in problem:
+                say(f"    {printable(problem['command'])}")
+        for code, count in answer["more"].items():
+            say(f"and {count:,} more: {code}")
+    return Exit.FAILED if any(problem["severity"] != "note" for problem in problems) else Exit.DONE

@@ -1,0 +1,70 @@
+"""`trimaran find`: queues, messages, producers and consumers by what one has in hand."""
+
+from __future__ import annotations
+
+from typing import Annotated, Any
+from urllib.parse import urlencode
+
+from cyclopts import Parameter
+
+from trimaran.cli.terminal.client import Client
+from trimaran.cli.terminal.output import DEFAULT_URL, Exit, Json, Url, printable, say, say_json, say_table
+
+FOUND_ENOUGH = 100
+"""A search of content stops when it has found so many: a common word would list the whole queue."""
+
+
+def find(
+    text: Annotated[str, Parameter(help="A message's id or key, QUEUE/ID, a consumer, or part of a queue's name.")],
+    /,
+    *,
+    queue: Annotated[str | None, Parameter(help="Search bodies, keys and attributes in this queue instead.")] = None,
+    after: Annotated[int, Parameter(help="With --queue: only messages with higher ids.")] = 0,
+    url: Url = DEFAULT_URL,
+    json: Json = False,
+) -> int:
+    """Search all queues for a message, a queue, a producer or a consumer.
+
+    ```
+    trimaran find order-7
+    trimaran find ada@example.org --queue mails
+    trimaran find worker-1 --json | jq -r '.messages[].message_id'
+    ```
+
+    Exit code 1: nothing was found.
+    """
+    if queue is not None:
+        return _find_content(Client(url), queue, text, after, json=json)
+    found = Client(url).request("GET", f"/v1/search?{urlencode({'text': text})}")
+    if json:
+        say_json(found)
+    elif not any(found.values()):
+        say(f"nothing is called {printable(text)}")
+    else:
+        if found["messages"]:
+            columns = ("queue", "message_id", "state", "by", "timestamp")
+            rows = ([each[column] for column in columns] for each in found["messages"])
+            say_table(columns, rows, numbers=("message_id",))
+        for kind in ("queues", "producers", "consumers"):
+            if found[kind]:
+                say(f"{kind}: {', '.join(map(printable, found[kind]))}")
+    return Exit.DONE if any(found.values()) else Exit.FAILED
+
+
+def _find_content(client: Client, queue: str, text: str, after: int, *, json: bool) -> int:
+    messages: list[dict[str, Any]] = []
+    found: dict[str, Any] = {"after": after}
+    while "after" in found and len(messages) < FOUND_ENOUGH:
+        asked = {"text": text, "queue": queue, "after": found["after"]}
+        found = client.request("GET", f"/v1/search?{urlencode(asked)}")
+        messages += found["messages"]
+    if json:
+        say_json(found | {"messages": messages})
+    elif messages:
+        rows = ((each["message_id"], each["state"], printable(each["excerpt"])) for each in messages)
+        say_table(("message_id", "state", "excerpt"), rows, numbers=("message_id",))
+        if "after" in found:
+            say(f"there may be more: --after {found['after']}")
+    else:
+        say(f"no message in {queue} contains {printable(text)}")
+    return Exit.DONE if messages else Exit.FAILED

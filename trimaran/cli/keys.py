@@ -1,0 +1,255 @@
+"""Commands for access keys."""
+
+from __future__ import annotations
+
+import os
+import socket
+import sys
+import time
+from pathlib import Path
+from typing import Annotated, Any, Literal
+
+from cyclopts import App, Parameter
+
+from trimaran.cli.terminal.client import Client, path_of
+from trimaran.cli.terminal.output import (
+    DEFAULT_URL,
+    CommandError,
+    Exit,
+    Json,
+    Url,
+    complain,
+    printable,
+    say,
+    say_json,
+    say_table,
+)
+from trimaran.cli.terminal.own_key import VARIABLE, check_can_save, save
+
+Key = Annotated[str, Parameter(help="The key's id.")]
+Role = Literal["monitor", "viewer", "producer", "consumer", "manager", "admin"]
+Save = Annotated[bool, Parameter(name="--save", help="Keep the key for this user's commands.")]
+Force = Annotated[bool, Parameter(help="With --save: replace the key that is saved already.")]
+RESET_WAIT_S = 15.0
+"""How long `keys reset` waits for a running node to carry out its request."""
+
+keys = App(
+    name="keys",
+    help="""Make, list and revoke access keys. By itself, it lists them.
+
+    As long as there is none, programs on a node's own machine may do everything. The first must be an admin's.
+
+    ```
+    trimaran keys create --role admin --save
+    trimaran keys create --role producer --role consumer --queues 'orders-*' --note "the shop"
+    trimaran keys revoke TRIABCDEFGHIJKLMNOPQ
+    ```
+    """,
+)
+
+
+@keys.default
+@keys.command(name="list")
+def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
+    """List all keys, without their secrets.
+
+    ```
+    trimaran keys list
+    ```
+    """
+    answer = Client(url).request("GET", "/v1/keys")
+    if json:
+        say_json(answer)
+    elif not answer["keys"]:
+        say("There are no keys yet: programs on a node's own machine may do everything, and nobody else anything.")
+        say("Make the first: trimaran keys create --role admin --save")
+    else:
+        _say_keys(answer["keys"])
+    return Exit.DONE
+
+
+@keys.command
+def create(
+    *,
+    role: Annotated[tuple[Role, ...], Parameter(help="What it may do. monitor and viewer are read-only.")],
+    queues: Annotated[
+        tuple[str, ...], Parameter(help="With which queues: a name, or a pattern with * for any characters.")
+    ] = (),
+    note: Annotated[str, Parameter(help="What it is for.")] = "",
+    save_: Save = False,
+    force: Force = False,
+    url: Url = DEFAULT_URL,
+    json: Json = False,
+) -> int:
+    """Make a key. Its secret is told this once, and never again.
+
+    ```
+    trimaran keys create --role admin --save
+    trimaran keys create --role manager --queues 'celery*' --note "Celery"
+    ```
+    """
+    if save_:
+        check_can_save(force=force)
+    asked: dict[str, Any] = {"roles": list(role), "note": note} | ({"queues": list(queues)} if queues else {})
+    _deliver(Client(url).request("POST", "/v1/keys", asked), save_, force, json)
+    return Exit.DONE
+
+
+@keys.command
+def show(key: Key, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
+    """Show one key, without its secret.
+
+    ```
+    trimaran keys show TRIABCDEFGHIJKLMNOPQ
+    ```
+    """
+    answer = Client(url).request("GET", path_of("key", key))
+    say_json(answer) if json else _say_keys([answer])
+    return Exit.DONE
+
+
+@keys.command
+def revoke(key: Key, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
+    """Revoke a key, on all nodes at once. What was asked with it before is still done.
+
+    ```
+    trimaran keys revoke TRIABCDEFGHIJKLMNOPQ
+    ```
+    """
+    Client(url).request("DELETE", path_of("key", key))
+    say_json({"id": key, "revoked": True}) if json else say(f"key {printable(key)} is revoked")
+    return Exit.DONE
+
+
+@keys.command
+def reset(
+    *,
+    data: Annotated[Path, Parameter(help="The data directory of one node, stopped or running.")],
+    seal_key_lost: Annotated[
+        bool, Parameter(help="All nodes have a new seal key: give the existing access keys new secrets.")
+    ] = False,
+    revoke: Annotated[str, Parameter(help="A key to revoke if the cluster is at its limit of keys.")] = "",
+    save_: Save = False,
+    force: Force = False,
+    json: Json = False,
+) -> int:
+    """Regain access after losing the admin key or the seal key. Run it on one node, as the owner of its data directory.
+
+    It prints a new admin key, which works as soon as that node runs and the cluster has a leader. Messages, members and
+    the other keys stay. If the seal key is lost, first give every node the same new one (trimaran keys seal-key).
+
+    ```
+    trimaran keys reset --data /var/lib/trimaran
+    trimaran keys reset --data /var/lib/trimaran --seal-key-lost
+    ```
+    """
+    from trimaran.api.access import new_keys
+    from trimaran.api.access.reset_files import REPLACED_FILE, REQUEST_FILE, VALID_HOURS, ResetRequest, write_request
+
+    node, replaced = _node_of(data), data / REPLACED_FILE
+    if seal_key_lost and replaced.exists():
+        raise CommandError(f"{replaced} holds the secrets of an earlier reset: move it away first")
+    if save_:
+        check_can_save(force=force)
+    if (data / REQUEST_FILE).exists():
+        complain("trimaran: this request replaces the one that was still pending")
+    key_id, secret = new_keys.new_id(), new_keys.new_secret()
+    try:
+        write_request(data, ResetRequest(key_id, secret, time.time() + VALID_HOURS * 3600, seal_key_lost, revoke))
+    except OSError as error:
+        raise CommandError(f"{data} cannot be written: {error.strerror}") from error
+    _deliver({"id": key_id, "roles": ["admin"], "queues": ["*"], "secret": secret}, save_, force, json)
+    is_running = _is_running(data)
+    deadline_s = time.monotonic() + RESET_WAIT_S
+    while is_running and (data / REQUEST_FILE).exists():
+        if time.monotonic() > deadline_s:
+            raise CommandError(
+                f"the key does not work yet. {node} keeps trying; its log and GET /readyz?verbose=1 give the reason"
+            )
+        time.sleep(0.1)
+    complain("Access is reset." if is_running else f"Start {node} within {VALID_HOURS} hours: the key then works.")
+    if seal_key_lost and (replaced.exists() or not is_running):
+        complain(f"{node} writes the other keys' new secrets to {replaced}. Hand them out, then delete that file.")
+    else:
+        complain("Revoke the lost key afterwards: trimaran keys list, trimaran keys revoke ID")
+    return Exit.DONE
+
+
+@keys.command(name="seal-key")
+def seal_key(file: Annotated[Path, Parameter(help="The file to make.")], /) -> int:
+    """Make a seal key: the file that encrypts the secrets of access keys. All nodes of a cluster need the same one.
+
+    A single node makes its own, and `trimaran certs issue` puts one beside each node's certificate.
+
+    ```
+    trimaran keys seal-key seal.key
+    trimaran serve --seal-key seal.key
+    ```
+    """
+    from trimaran.api.access.sealing import make
+
+    try:
+        made = make(file)
+    except OSError as error:
+        raise CommandError(f"{file} cannot be written: {error.strerror}") from error
+    if not made:
+        raise CommandError(f"{file} exists: with another seal key, the access keys that there are could not be used")
+    say(f"made {file}: give it to every node, by --seal-key, and to nobody else")
+    return Exit.DONE
+
+
+def _node_of(data: Path) -> str:
+    """Return the name of the node whose data directory this is, if this user owns it."""
+    from trimaran.cluster.replica import identity
+
+    if sys.platform != "linux":
+        raise CommandError("nodes run on Linux only: run this command on a node's machine")
+    try:
+        if not (data / identity.FILE).exists():
+            inside = sorted(data.glob(f"*/{identity.FILE}"))
+            hint = f"try --data {inside[0].parent}" if inside else "give the --data of trimaran serve"
+            raise CommandError(f"{data} is not a node's data directory: {hint}")
+        return identity.read(data).node
+    except OSError as error:
+        raise CommandError(f"{data}: {error.strerror}: run this as the user that the node runs as") from error
+    except identity.IdentityError as error:
+        raise CommandError(str(error)) from error
+
+
+def _is_running(data: Path) -> bool:
+    """Whether the node listens on its Unix socket. The path goes through a descriptor, since it may be too long."""
+    descriptor = os.open(data, os.O_RDONLY)
+    try:
+        with socket.socket(socket.AF_UNIX) as probe:
+            return probe.connect_ex(f"/proc/self/fd/{descriptor}/shard-0/gateway.sock") == 0
+    finally:
+        os.close(descriptor)
+
+
+def _deliver(made: dict[str, Any], save_: bool, force: bool, json: bool) -> None:
+    """Print a new key, and only then save it: if saving fails, the secret is not lost."""
+    say_json(made) if json else _say_made(made)
+    if save_:
+        path = save(made["id"], made["secret"], force=force)
+        if not json:
+            say(f"It was saved in {path}, where every command of this user finds it.")
+
+
+def _say_keys(found: list[dict[str, Any]]) -> None:
+    columns = ("id", "roles", "queues", "note", "created")
+    rows = (
+        (key["id"], ", ".join(key["roles"]), ", ".join(key["queues"]), key["note"], key["created"]) for key in found
+    )
+    say_table(columns, rows)
+
+
+def _say_made(made: dict[str, Any]) -> None:
+    say(f"made a key, {' and '.join(made['roles'])} of {', '.join(made['queues'])}. Its secret is not told again.")
+    say(f"""
+  id      {made["id"]}
+  secret  {made["secret"]}
+
+For trimaran's commands:  export {VARIABLE}={made["id"]}:{made["secret"]}
+For curl and others:      curl --user {made["id"]}:{made["secret"]} …
+For clients of SQS:       aws_access_key_id and aws_secret_access_key
+""")

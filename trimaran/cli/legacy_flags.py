@@ -1,0 +1,59 @@
+"""Flags of earlier releases, translated to today's before a command line is parsed. Help never shows them.
+
+To rename a flag, add a row to `LEGACY_FLAGS`. Settings of `trimaran serve` are in `trimaran.node.config.LEGACY_SETTINGS`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from cyclopts import CoercionError, convert
+
+from trimaran.cli.terminal.output import UsageError
+
+IGNORED = None
+"""Replaces a switch that is accepted and has no effect."""
+
+LEGACY_FLAGS: dict[tuple[str, ...], dict[str, str | None]] = {
+    # command: {legacy flag: its replacement, in which {} stands for the flag's value, a whole number}
+    ("send",): {"--delay-ms": "--delay={}ms", "--ttl-ms": "--ttl={}ms"},
+    ("nack",): {"--delay-ms": "--delay={}ms"},
+    ("extend",): {"--lease-ms": "--lease={}ms"},
+    ("message", "change"): {"--delay-ms": "--delay={}ms", "--ttl-ms": "--ttl={}ms"},
+    ("schedules", "put"): {"--every-ms": "--every={}ms"},
+    # These become --set, because they also changed a queue that exists.
+    ("queues", "create"): {
+        "--lease-ms": "--set=lease_ms={}",
+        "--retention-ms": "--set=retention_ms={}",
+        "--body-bytes-max": "--set=body_bytes_max={}",
+    },
+    # Nodes always use TLS between them.
+    ("local",): {"--tls": IGNORED},
+    ("bench", "failover"): {"--tls": IGNORED},
+}
+
+
+def translate(tokens: Sequence[str]) -> list[str]:
+    """Return the command line with legacy flags replaced. Tokens after `--` are data. Raises `UsageError`."""
+    flags = LEGACY_FLAGS.get(tuple(tokens[:1])) or LEGACY_FLAGS.get(tuple(tokens[:2]), {})
+    translated: list[str] = []
+    remaining = iter(tokens)
+    for token in remaining:
+        flag, equals, value = token.partition("=")
+        if token == "--":
+            translated += [token, *remaining]
+        elif flag not in flags:
+            translated.append(token)
+        elif (replacement := flags[flag]) is not IGNORED:
+            translated.append(replacement.format(_whole_number(flag, value if equals else next(remaining, ""))))
+    return translated
+
+
+def _whole_number(flag: str, text: str) -> int:
+    try:
+        number: int = convert(int, [text])
+    except (CoercionError, OverflowError):
+        number = -1
+    if number < 0:
+        raise UsageError(f"{flag} {text!r}: give a whole number, 0 or more")
+    return number

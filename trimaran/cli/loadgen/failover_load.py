@@ -1,0 +1,126 @@
+"""Requests of every kind while leaders are killed, and a ledger of what became of them."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import secrets
+import time
+from collections import Counter
+from collections.abc import Callable, Coroutine
+from typing import Any
+
+import msgspec
+
+from trimaran.cli.loadgen.connection import Answer, Connection
+
+WAIT_MS = 1000
+"""Time that receives on an empty queue wait: long enough that every kill meets some of them."""
+QUEUE, EMPTY = "failover", "failover-empty"
+RETRY_S = 0.02
+
+
+class Load:
+    """Requests of every kind through the gateways at `urls`, until stopped. All loads of a run share one `Ledger`.
+
+    `leaves`: a client whose connection the gateway closes after an answer is done, and is no consumer who would have to
+    ack elsewhere.
+    """
+
+    def __init__(self, ledger: Ledger, urls: list[str], workers: int, body_bytes: int, *, leaves: bool = False) -> None:
+        kinds = (self._send, self._consume, self._send_keyed, self._read, self._send, self._wait)
+        if leaves:
+            kinds = (self._send, self._wait, self._send_keyed, self._read, self._send, self._wait)
+        self._ledger, self._fill = ledger, "x" * max(0, body_bytes - 16)
+        self._stopping, self._leaves = False, leaves
+        self._tasks = [
+            asyncio.create_task(self._work(url, kind))
+            for kind, url in zip(itertools.islice(itertools.cycle(kinds), workers), itertools.cycle(urls), strict=False)
+        ]
+
+    async def stop(self) -> None:
+        """Stop, when every request under way has been answered."""
+        self._stopping = True
+        await asyncio.gather(*self._tasks)
+
+    async def _work(self, url: str, kind: Callable[[Connection], Coroutine[Any, Any, None]]) -> None:
+        connection: Connection | None = None
+        while not self._stopping:
+            try:
+                if connection is None or not connection.is_open:
+                    if connection is not None and self._leaves:
+                        return
+                    connection = await Connection.open(url)
+                await kind(connection)
+            except (OSError, TimeoutError) as error:
+                self._ledger.failures[f"{type(error).__name__}: {error}"] += 1
+                connection = None
+                await asyncio.sleep(RETRY_S)
+        if connection is not None:
+            connection.close()
+
+    async def _send(self, connection: Connection) -> None:
+        await self._ledger.send(connection, self._fill)
+
+    async def _send_keyed(self, connection: Connection) -> None:
+        await self._ledger.send(connection, self._fill, key=secrets.token_hex(8))
+
+    async def _consume(self, connection: Connection) -> None:
+        await self._ledger.consume(connection, wait_ms=200)
+
+    async def _read(self, connection: Connection) -> None:
+        await self._ledger.ask("read", connection, "GET", f"/v1/queues/{QUEUE}")
+
+    async def _wait(self, connection: Connection) -> None:
+        content = msgspec.json.encode({"wait_ms": WAIT_MS})
+        await self._ledger.ask("receive that waits", connection, "POST", f"/v1/queues/{EMPTY}/receive", content)
+
+
+class Ledger:
+    """A count of requests and failures, the times of acknowledgements, and the messages sent and received."""
+
+    def __init__(self) -> None:
+        self.requests: Counter[str] = Counter()
+        self.failures: Counter[str] = Counter()
+        self.acknowledged_s: list[float] = []
+        self.sent = itertools.count()
+        self.kept: set[int] = set()
+        self.came: dict[int, int] = {}
+        self.doubled = 0
+
+    async def ask(
+        self, kind: str, connection: Connection, method: str, path: str, content: bytes = b"", headers: bytes = b""
+    ) -> Answer | None:
+        """Make a request, and count it. Returns None if it failed."""
+        self.requests[kind] += 1
+        try:
+            answer = await connection.request(method, path, content, headers=headers)
+        except (OSError, TimeoutError) as error:
+            self.failures[f"{kind}: {error}"] += 1
+            return None
+        if answer.status < 300:
+            return answer
+        self.failures[f"{kind}: {answer.status} {answer.content[:200].decode(errors='replace')}"] += 1
+        return None
+
+    async def send(self, connection: Connection, fill: str, key: str | None = None) -> None:
+        """Send the next message."""
+        number = next(self.sent)
+        content = msgspec.json.encode({"body": f"{number:016x}{fill}"})
+        kind, headers = ("send", b"") if key is None else ("send with a key", f"Idempotency-Key: {key}\r\n".encode())
+        if await self.ask(kind, connection, "POST", f"/v1/queues/{QUEUE}/messages", content, headers) is not None:
+            self.acknowledged_s.append(time.perf_counter())
+            self.kept.add(number)
+
+    async def consume(self, connection: Connection, wait_ms: int) -> int:
+        """Receive and ack; returns how many messages there were."""
+        content = msgspec.json.encode({"max": 100, "wait_ms": wait_ms})
+        answer = await self.ask("receive", connection, "POST", f"/v1/queues/{QUEUE}/receive", content)
+        messages = [] if answer is None else msgspec.json.decode(answer.content)["messages"]
+        for message in messages:
+            number, message_id = int(message["body"][:16], 16), message["message_id"]
+            self.doubled += self.came.setdefault(number, message_id) != message_id
+        if messages:
+            content = msgspec.json.encode({"receipts": [message["receipt"] for message in messages]})
+            await self.ask("ack", connection, "POST", f"/v1/queues/{QUEUE}/ack", content)
+        return len(messages)

@@ -1,0 +1,193 @@
+"""The command `trimaran`: its subcommands, and how their errors are reported.
+
+Each subcommand is imported only when it is run, so that none waits for the others' imports.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import sys
+from collections.abc import Sequence
+from functools import cache
+from importlib.metadata import PackageNotFoundError, version
+from typing import Annotated
+
+from cyclopts import App, CycloptsError, Group, Parameter, UnusedCliTokensError
+
+from trimaran.cli.legacy_flags import translate
+from trimaran.cli.platforms import check_platform
+from trimaran.cli.terminal.output import CA_VARIABLE, CommandError, Exit, UsageError, complain, printable
+
+HELP = """A durable, highly available message queue over plain HTTP, replicated on three small machines.
+
+Start a cluster on this machine, and use it from another terminal:
+
+```
+trimaran local
+trimaran queues create orders
+trimaran send orders "one sloop, two oars"
+trimaran receive orders --ack
+```
+"""
+
+EPILOGUE = """Exit codes: 0 done; 1 refused or failed; 2 wrong usage or configuration; 3 nothing was received;
+4 no node could carry it out; 130 interrupted."""
+
+
+def _version() -> str:
+    try:
+        return version("trimaran")
+    except PackageNotFoundError:
+        return "unknown: not installed"
+
+
+COMMANDS = {
+    "Nodes": {
+        "local": ("serve:local", "Run a cluster on this machine, to try it."),
+        "serve": ("serve:serve", "Run a node."),
+        "cluster": ("cluster:cluster", "Show who leads; add, remove, replace and upgrade nodes."),
+        "certs": ("certs:certs", "Make certificates for nodes."),
+        "doctor": ("doctor:doctor", "Say what is wrong, and what to do."),
+        "top": ("top.command:top", "Watch problems, nodes and queues in the terminal."),
+        "dashboards": ("dashboards:dashboards", "Get dashboards for Grafana and alerts for Prometheus."),
+        "scrub": ("scrub:scrub", "Look for damage in everything stored."),
+        "recover": ("recover:recover", "Go on when a majority of the nodes is lost for good."),
+        "bench": ("bench.load:bench", "Load a cluster, measure it, and check that nothing is lost."),
+    },
+    "Messages": {
+        "send": ("messages:send", "Send a message, or a file of them."),
+        "receive": ("messages:receive", "Receive messages."),
+        "ack": ("messages:ack", "Ack messages: they are done."),
+        "nack": ("messages:nack", "Nack messages: they are delivered again."),
+        "extend": ("messages:extend", "Hold messages longer."),
+        "find": ("find:find", "Find a message, a queue or a consumer, wherever it is."),
+        "message": ("message:message", "Show, change or cancel a message; ask why it waits."),
+        "work": ("work:work", "Run the tasks of an application."),
+        "transaction": ("transaction:transaction", "Ack, nack, extend and send: all or nothing."),
+    },
+    "Queues and topics": {
+        "queues": ("queues:queues", "List, create, change, purge and delete queues."),
+        "topics": ("topics:topics", "Send one message to many queues."),
+        "schedules": ("schedules:schedules", "Send messages at set times, or again and again."),
+        "redrive": ("redrive:redrive", "Move dead letters back to their queues."),
+    },
+    "Users": {
+        "audit": ("audit:audit", "Show who changed what, and what was refused."),
+        "keys": ("keys:keys", "Make access keys, and say what each may do."),
+        "quotas": ("quotas:quotas", "Limit what a tenant may use."),
+        "producers": ("parties:producers", "List who sends, and when each was last seen."),
+        "consumers": ("parties:consumers", "List who receives, and when each was last seen."),
+    },
+}
+"""Module and function of each command, and its line of help, by the heading under which help lists it."""
+
+TAKE_LEADING_HYPHENS = frozenset({"send", "publish", "ack", "nack", "extend"})
+"""Commands with an argument that may begin with a hyphen."""
+_FLAG = re.compile(r"(--?|[–—])[A-Za-z][\w-]*(=.*)?", re.DOTALL)
+"""An option, also with the dash that word processors make of two hyphens."""
+
+NAMES = {name for commands in COMMANDS.values() for name in commands}
+
+
+def _told_default(value: object) -> str | None:
+    """Return an option's default for help; None where it only says that nothing is given."""
+    return None if value is False or value in (None, "", ()) else str(value)
+
+
+@cache
+def _app(is_listed: bool) -> App:
+    """Build the app. is_listed: with one line of help for each command, and none imported."""
+    app = App(
+        name="trimaran",
+        help=HELP,
+        help_epilogue=EPILOGUE,
+        version=_version,
+        help_format="markdown",
+        default_parameter=Parameter(negative="", show_default=_told_default),
+        result_action="return_value",
+    )
+    for heading, commands in COMMANDS.items():
+        group = Group.create_ordered(heading)
+        for order, (name, (where, line)) in enumerate(commands.items()):
+            listed = App(help=line, group=group, sort_key=order)
+            app.command(listed if is_listed else f"trimaran.cli.{where}", name=name)
+    app["--help"].group = app["--version"].group = "Parameters"
+
+    @app.meta.default
+    def launch(
+        *tokens: Annotated[str, Parameter(show=False, allow_leading_hyphen=True)],
+        ca: Annotated[
+            str | None,
+            Parameter(
+                env_var=CA_VARIABLE,
+                help="File of the certificate authorities to trust for HTTPS; default: those of the system.",
+            ),
+        ] = None,
+    ) -> int:
+        """Take the options that every command has."""
+        check_platform(tokens)
+        if ca is not None:
+            os.environ[CA_VARIABLE] = ca
+        try:
+            translated = translate(tokens)
+            _refuse_unknown_flags(app, translated)
+            return int(app(translated, exit_on_error=False, print_error=False) or Exit.DONE)
+        except UnusedCliTokensError as error:
+            unknown = " ".join(error.unused_tokens or ())
+            raise UsageError(f"what is {printable(unknown)}? See: trimaran {tokens[0]} --help") from None
+
+    return app
+
+
+def _refuse_unknown_flags(app: App, tokens: list[str]) -> None:
+    """Raise `UsageError` if a mistyped flag would be taken for a message body or a receipt, which may begin with -."""
+    if not TAKE_LEADING_HYPHENS.intersection(tokens[:2]):
+        return
+    _, bound, _ = app.parse_args(tokens, exit_on_error=False, print_error=False)
+    values = [each for value in bound.args for each in (value if isinstance(value, tuple) else (value,))]
+    options = tokens[: tokens.index("--")] if "--" in tokens else tokens
+    for value in values:
+        if isinstance(value, str) and value in options and _FLAG.fullmatch(value):
+            raise UsageError(
+                f"unknown option {printable(value)}; see trimaran {tokens[0]} --help. If it is data, put -- before it"
+            )
+
+
+def run(tokens: Sequence[str]) -> int:
+    """Carry out one command line and return its exit code. Only a bug ends in a trace."""
+    try:
+        check_platform(tokens)  # also here, since --help imports a command without launching it
+        return int(_app(NAMES.isdisjoint(tokens)).meta(tokens, exit_on_error=False, print_error=False) or Exit.DONE)
+    except CycloptsError as error:
+        complain(f"trimaran: {error}")
+        return Exit.USAGE
+    except CommandError as error:
+        complain(f"trimaran: {error}")
+        return error.code
+    except ImportError as error:
+        missing = error.__cause__ or error  # cyclopts raises its own where a command cannot be imported
+        if not isinstance(missing, ModuleNotFoundError) or f"{missing.name}.".startswith("trimaran."):
+            raise
+        complain("trimaran: this command needs the extra `server`: pip install '/path/to/trimaran[server]'")
+        return Exit.USAGE
+    except KeyboardInterrupt:
+        return Exit.INTERRUPTED
+
+
+def main() -> None:
+    """Run as a program."""
+    if sys.platform == "win32":  # redirected output would use a code page, which cannot encode every message
+        sys.stdout.reconfigure(encoding="utf-8")
+    try:
+        code = run(sys.argv[1:])
+        sys.stdout.flush()
+    except BrokenPipeError:
+        # Whoever read our output has read enough. What is still buffered must not be tried again at exit.
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+        code = Exit.DONE
+    sys.exit(code)
+
+
+if __name__ == "__main__":
+    main()

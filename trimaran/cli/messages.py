@@ -1,0 +1,305 @@
+"""Commands for messages: send, receive, ack, nack, extend."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Annotated, Any, Literal
+
+from cyclopts import Parameter, validators
+
+from trimaran.api.input.text import nonblank_lines
+from trimaran.cli.terminal.client import Client, path_of
+from trimaran.cli.terminal.files import STANDARD_INPUT, UserPath, read_file, read_text
+from trimaran.cli.terminal.messages import as_message, read_attribute, read_body, show_message
+from trimaran.cli.terminal.output import (
+    DEFAULT_URL,
+    Duration,
+    Exit,
+    Json,
+    Url,
+    UsageError,
+    complain,
+    json_option,
+    printable,
+    say,
+    say_json,
+)
+from trimaran.storage.limits import BATCH_MESSAGES_MAX, OPERATION_BYTES_MAX
+
+BATCH_BYTES_MAX = OPERATION_BYTES_MAX // 4
+"""Bytes of bodies in one request: a quarter, because JSON may spell a byte with several."""
+
+WAIT_MS_MAX = 20_000
+"""Longest a node holds back an empty answer; a longer --wait asks again."""
+
+Queue = Annotated[str, Parameter(help="The queue.")]
+Receipts = Annotated[
+    tuple[str, ...], Parameter(allow_leading_hyphen=True, help="Receipts of messages; - reads one from each line.")
+]
+
+
+def send(
+    queue: Queue,
+    body: Annotated[
+        str | None, Parameter(allow_leading_hyphen=True, help="The body; - reads it from standard input.")
+    ] = None,
+    /,
+    *,
+    file: Annotated[
+        UserPath | None,
+        Parameter(allow_leading_hyphen=True, help="Send each non-blank line as a message; - is standard input."),
+    ] = None,
+    encoding: Annotated[
+        str, Parameter(help="Of --file, if not Unicode: cp1252, for example. binary sends every line unchanged.")
+    ] = "",
+    attribute: Annotated[
+        tuple[str, ...], Parameter(alias="-a", help="NAME=VALUE, sent beside each body; may be repeated.")
+    ] = (),
+    delay: Annotated[Duration | None, Parameter(help="Deliver it so long from now: 30s, 5m, 12h, 7d.")] = None,
+    at: Annotated[str | None, Parameter(help="Deliver it then: 2030-01-31T08:00:00Z.")] = None,
+    ttl: Annotated[Duration | None, Parameter(help="How long it is kept when nobody takes it.")] = None,
+    priority: Annotated[int | None, Parameter(help="0 to 9; higher goes first.")] = None,
+    group: Annotated[str | None, Parameter(help="Its group: order in fifo queues, turns in fair ones.")] = None,
+    key: Annotated[str | None, Parameter(help="A key of your own to find it by.")] = None,
+    unique: Annotated[bool, Parameter(help="Only if none with its key waits or is worked on.")] = False,
+    dedup_id: Annotated[str | None, Parameter(help="What was sent with this id before is not sent again.")] = None,
+    url: Url = DEFAULT_URL,
+    json: Json = False,
+) -> int:
+    """Send a message, or a file of them. The options are those of each message.
+
+    When it returns, the messages are on the disks of a majority of the nodes.
+
+    ```
+    trimaran send orders "one sloop, two oars"
+    trimaran send orders --attribute colour=red "a red buoy"
+    trimaran send orders --priority 9 --key order-7 "a red buoy, quickly"
+    trimaran send orders --delay 5m "a sloop, a little later"
+    trimaran send orders --at 2030-01-31T08:00:00Z "a sloop in winter"
+    trimaran send orders -- --a-body-that-looks-like-a-flag
+    trimaran send photos - < cat.jpg
+    trimaran send orders --file orders.jsonl
+    ```
+
+    With --json, one line for each message: its id and its time.
+    """
+    if (body is None) == (file is None):
+        raise UsageError("give either a body (- for standard input) or --file")
+    bodies = _read_bodies(file, encoding) if file is not None else [read_body(body or "")]
+    if not bodies:
+        complain(f"{file} is empty: nothing was sent")
+        return Exit.DONE
+    given = {
+        "attributes": dict(read_attribute(text) for text in attribute) or None,
+        "delay_ms": delay,
+        "at": at,
+        "ttl_ms": ttl,
+        "priority": priority,
+        "group": group,
+        "key": key,
+        "unique": unique or None,
+        "dedup_id": dedup_id,
+    }
+    options = {name: value for name, value in given.items() if value is not None}
+    client, sent = Client(url), 0
+    for batch in _batches(bodies):
+        messages = [as_message(item) | options for item in batch]
+        answer = client.request("POST", path_of("queue", queue, "messages"), {"messages": messages})
+        sent += len(answer["messages"])
+        for message in answer["messages"] if json else ():
+            say_json(message)
+    if not json:
+        what = f"message {answer['messages'][0]['message_id']}" if sent == 1 else f"{sent:,} messages"
+        say(f"sent {what} to {printable(queue)}")
+    return Exit.DONE
+
+
+def receive(
+    queue: Queue,
+    /,
+    *,
+    max_: Annotated[
+        int, Parameter(name=["--max", "-n"], validator=validators.Number(gte=1), help="Messages at most.")
+    ] = 1,
+    wait: Annotated[Duration, Parameter(alias="-w", help="How long to wait for a message: 20s, 5m.")] = 0,
+    lease: Annotated[
+        Duration | None,
+        Parameter(help="How long they are yours before they are delivered again; default: the queue's."),
+    ] = None,
+    consumer: Annotated[str, Parameter(help="Who receives: shown beside what is leased.")] = "",
+    filter_: Annotated[str | None, Parameter(name="--filter", help="Only what matches: a filter in JSON.")] = None,
+    filter_on: Annotated[Literal["attributes", "body"], Parameter(help="What the filter looks at.")] = "attributes",
+    ack: Annotated[bool, Parameter(help="Ack what was printed: it is gone then.")] = False,
+    url: Url = DEFAULT_URL,
+    json: Json = False,
+) -> int:
+    """Receive messages: each is leased to you, and comes back when the lease ends and it was not acked.
+
+    ```
+    trimaran receive orders
+    trimaran receive orders --max 100 --wait 20s --ack
+    trimaran receive orders --lease 5m --json | jq -r .receipt
+    trimaran receive orders --filter '{"colour": ["red"]}' --wait 20s
+    ```
+
+    With --json, one line for each message. Exit code 3: nothing was received.
+    """
+    asked: dict[str, Any] = {"max": min(max_, BATCH_MESSAGES_MAX)}
+    client, left_ms = Client(url), wait
+    if lease is not None:
+        asked["lease_ms"] = lease
+    if consumer:
+        asked["consumer"] = consumer
+    if filter_ is not None:
+        asked |= {"filter": json_option("--filter", filter_), "filter_on": filter_on}
+    messages: list[Any] = []
+    while not messages:
+        wait_ms = min(left_ms, WAIT_MS_MAX)
+        answer = client.request("POST", path_of("queue", queue, "receive"), {**asked, "wait_ms": wait_ms})
+        messages, left_ms = answer["messages"], left_ms - wait_ms
+        if not messages and left_ms <= 0:
+            if answer.get("indexing"):
+                complain("not all messages have been put to the filter yet: ask again, or --wait")
+            if given_up := answer.get("given_up"):
+                complain(f"the filter was given up for message {given_up['message_id']}: {given_up['detail']}")
+            complain(f"nothing was there for you in {printable(queue)}")
+            return Exit.NOTHING_RECEIVED
+    # One answer is bounded in bytes as well: the rest of what was asked for is fetched as long as there is any.
+    while len(messages) < max_:
+        more = {**asked, "max": min(max_ - len(messages), BATCH_MESSAGES_MAX), "wait_ms": 0}
+        answer = client.request("POST", path_of("queue", queue, "receive"), more)
+        if not answer["messages"]:
+            break
+        messages += answer["messages"]
+    for message in messages:
+        say_json(message) if json else _show(message, with_receipt=not ack)
+    if not ack:
+        return Exit.DONE
+    sys.stdout.flush()  # acked means gone: not before it is really printed
+    return _settle(client, queue, "ack", [message["receipt"] for message in messages], json=False, quiet=True)
+
+
+def ack(queue: Queue, receipts: Receipts, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
+    """Ack messages: they are done, and never delivered again.
+
+    ```
+    trimaran ack orders AQAAAAAAAAABb3N2
+    trimaran receive orders --json | jq -r .receipt | trimaran ack orders -
+    ```
+
+    With --json, one line for each receipt. Exit code 1: some receipt was stale (the message went to somebody else) or
+    invalid.
+    """
+    return _settle(Client(url), queue, "ack", _read_receipts(receipts, "acked"), json=json)
+
+
+def nack(
+    queue: Queue,
+    receipts: Receipts,
+    /,
+    *,
+    delay: Annotated[
+        Duration | None, Parameter(help="Deliver them so long from now; default: the queue's backoff.")
+    ] = None,
+    reason: Annotated[str, Parameter(help="Why; it is kept with a message that is given up for it.")] = "",
+    give_up: Annotated[bool, Parameter(help="Make them dead letters now.")] = False,
+    url: Url = DEFAULT_URL,
+    json: Json = False,
+) -> int:
+    """Nack messages: they were not handled, and are delivered again.
+
+    ```
+    trimaran nack orders AQAAAAAAAAABb3N2 --delay 1m --reason "the yard is closed"
+    ```
+
+    With --json, one line for each receipt. Exit code 1: some receipt was stale (its lease is over) or invalid.
+    """
+    more = {"reason": reason, "give_up": give_up} | ({} if delay is None else {"delay_ms": delay})
+    return _settle(Client(url), queue, "nack", _read_receipts(receipts, "nacked"), more, json=json)
+
+
+def extend(
+    queue: Queue,
+    receipts: Receipts,
+    /,
+    *,
+    lease: Annotated[Duration, Parameter(help="Hold them so long from now: 30s, 5m.")],
+    url: Url = DEFAULT_URL,
+    json: Json = False,
+) -> int:
+    """Extend leases: messages are held longer than they were received for.
+
+    ```
+    trimaran extend orders AQAAAAAAAAABb3N2 --lease 10m
+    ```
+
+    With --json, one line for each receipt. Exit code 1: some receipt was stale (its lease is over) or invalid.
+    """
+    more = {"lease_ms": lease}
+    return _settle(Client(url), queue, "extend", _read_receipts(receipts, "extended"), more, json=json)
+
+
+def _read_receipts(receipts: tuple[str, ...], done: str) -> Iterable[str]:
+    if receipts != ("-",):
+        return receipts
+    found = [line.strip() for line in nonblank_lines(read_text(STANDARD_INPUT))]
+    if not found:
+        complain(f"no receipts came in: nothing was {done}")
+    return found
+
+
+def _settle(
+    client: Client,
+    queue: str,
+    verb: str,
+    receipts: Iterable[str],
+    more: dict[str, Any] | None = None,
+    *,
+    json: bool,
+    quiet: bool = False,
+) -> int:
+    done = f"{verb}ed"
+    receipts, settled, failed = list(receipts), 0, 0
+    for start in range(0, len(receipts), BATCH_MESSAGES_MAX):
+        wish = {"receipts": receipts[start : start + BATCH_MESSAGES_MAX]} | (more or {})
+        for result in client.request("POST", path_of("queue", queue, verb), wish)["results"]:
+            if json:
+                say_json(result)
+            if result["status"] == done:
+                settled += 1
+            else:
+                failed += 1
+                complain(f"not {done}, {result['status']}: {printable(str(result['receipt']))}")
+    if receipts and not json and not quiet:
+        say(f"{done} {settled:,} of {settled + failed:,}")
+    return Exit.FAILED if failed else Exit.DONE
+
+
+def _read_bodies(file: Path, encoding: str) -> list[bytes]:
+    """Read a body from each line. The whole file is decoded first, so that a bad line leaves nothing half sent."""
+    if encoding == "binary":
+        data = read_file(file)
+        return [line.removesuffix(b"\r") for line in data.removesuffix(b"\n").split(b"\n")] if data else []
+    remedy = "Nothing was sent. Save it as UTF-8, or add --encoding cp1252 (or another), or --encoding binary"
+    return [line.encode() for line in nonblank_lines(read_text(file, encoding, remedy))]
+
+
+def _batches(bodies: list[bytes]) -> Iterable[list[bytes]]:
+    batch: list[bytes] = []
+    size = 0
+    for body in bodies:
+        if batch and (len(batch) == BATCH_MESSAGES_MAX or size + len(body) > BATCH_BYTES_MAX):
+            yield batch
+            batch, size = [], 0
+        batch.append(body)
+        size += len(body)
+    yield batch
+
+
+def _show(message: dict[str, Any], *, with_receipt: bool) -> None:
+    say(f"message {message['message_id']}, attempt {message['attempt']}, sent {message['timestamp']}")
+    show_message(message)
+    if with_receipt:
+        say(f"  receipt {message['receipt']}")

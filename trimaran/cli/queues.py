@@ -1,0 +1,225 @@
+"""Commands for queues."""
+
+from __future__ import annotations
+
+import json as json_module
+from typing import Annotated, Any
+
+from cyclopts import App, Parameter
+
+from trimaran.api.input.queue_settings import parse_queue_setting
+from trimaran.cli.terminal.client import Client, Refused, path_of
+from trimaran.cli.terminal.output import (
+    DEFAULT_URL,
+    CommandError,
+    Duration,
+    Exit,
+    Json,
+    Url,
+    UsageError,
+    complain,
+    printable,
+    say,
+    say_json,
+    say_members,
+    say_table,
+)
+
+Queue = Annotated[str, Parameter(help="The queue.")]
+
+queues = App(
+    name="queues",
+    help="""List, create, change, look at, purge and delete queues. By itself, it lists them.
+
+    ```
+    trimaran queues
+    trimaran queues create orders --lease 1m
+    trimaran queues show orders
+    ```
+    """,
+)
+
+
+@queues.default
+@queues.command(name="list")
+def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
+    """List all queues with their counts.
+
+    ```
+    trimaran queues list
+    trimaran queues list --json | jq -r '.queues[].queue'
+    ```
+    """
+    found = Client(url).pages("/v1/queues", "queue")
+    if json:
+        say_json({"queues": found})
+    elif not found:
+        say("There are no queues yet. Create one: trimaran queues create NAME")
+    else:
+        columns = ("queue", "ready", "leased", "delayed", "dead", "bytes", "oldest")
+        rows = ([queue.get(column) for column in columns] for queue in found)
+        say_table(columns, rows, numbers=columns[1:-1])
+    return Exit.DONE
+
+
+@queues.command
+def create(
+    queue: Queue,
+    /,
+    *,
+    lease: Annotated[Duration | None, Parameter(help="How long a received message is held: 30s, 5m, 12h.")] = None,
+    retention: Annotated[Duration | None, Parameter(help="How long a message is kept when nobody takes it.")] = None,
+    delete_unused_after: Annotated[
+        Duration | None, Parameter(help="Delete the queue, with its messages, when it has been unused for so long.")
+    ] = None,
+    set_: Annotated[
+        tuple[str, ...], Parameter(name="--set", help="SETTING=VALUE, for any setting: 30s, 10MiB, true, or JSON.")
+    ] = (),
+    url: Url = DEFAULT_URL,
+    json: Json = False,
+) -> int:
+    """Create a queue. If it exists, only the settings named by --set are changed.
+
+    ```
+    trimaran queues create orders
+    trimaran queues create thumbnails --lease 10m
+    trimaran queues create replies --delete-unused-after 1h
+    trimaran queues create mails --set attempts_max=5 --set dead_letter_queue=dead --set fair=true
+    trimaran queues create calls --set 'rate={"messages": 10, "per_ms": 60000}'
+    ```
+    """
+    given = {"lease_ms": lease, "retention_ms": retention, "delete_unused_after_ms": delete_unused_after}
+    settings: dict[str, Any] = {name: value for name, value in given.items() if value is not None}
+    settings |= dict(_setting(text) for text in set_)
+    client = Client(url)
+    try:
+        answer = client.request("PUT", path_of("queue", queue), settings, only_new=True)
+    except Refused as refused:
+        if refused.slug != "queue-exists":
+            raise
+        answer = _update_existing(client, queue, settings, may_change=all(value is None for value in given.values()))
+    say_json(answer) if json else say(f"queue {printable(queue)} is ready")
+    _warn(answer)
+    return Exit.DONE
+
+
+def _update_existing(client: Client, queue: str, settings: dict[str, Any], *, may_change: bool) -> dict[str, Any]:
+    """Give an existing queue these settings, and return it. Raises `CommandError` if that needs a forbidden change."""
+    existing: dict[str, Any] = client.request("GET", path_of("queue", queue))
+    differing = [name for name, value in settings.items() if existing["settings"].get(name) != value]
+    if not differing:
+        return existing | {"changed": False}
+    if not may_change:
+        wanted = " ".join(f"{name}={json_module.dumps(settings[name])}" for name in differing)
+        raise CommandError(
+            f"queue {printable(queue)} exists, with other settings: nothing was changed\n"
+            f"Change them with: trimaran queues set {printable(queue)} {printable(wanted)}"
+        )
+    updated: dict[str, Any] = client.request("PATCH", path_of("queue", queue), settings)
+    if updated["changed"]:
+        complain(f"queue {printable(queue)} existed; changed: {printable(', '.join(differing))}")
+    return existing | updated
+
+
+@queues.command(name="set")
+def set_settings(
+    queue: Queue,
+    settings: Annotated[tuple[str, ...], Parameter(help="SETTING=VALUE, such as 30s, 10MiB, true, or JSON.")],
+    /,
+    *,
+    url: Url = DEFAULT_URL,
+    json: Json = False,
+) -> int:
+    """Change settings of a queue. The others stay as they are.
+
+    ```
+    trimaran queues set orders attempts_max=5
+    trimaran queues set orders lease_ms=1m dead_letter_queue=dead
+    ```
+    """
+    answer = Client(url).request("PATCH", path_of("queue", queue), dict(_setting(text) for text in settings))
+    if json:
+        say_json(answer)
+    else:
+        say(f"queue {printable(queue)} {'is changed' if answer['changed'] else 'had these settings already'}")
+    _warn(answer)
+    return Exit.DONE
+
+
+@queues.command
+def show(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
+    """Show one queue's counts and settings.
+
+    ```
+    trimaran queues show orders
+    ```
+    """
+    answer = Client(url).request("GET", path_of("queue", queue))
+    if json:
+        say_json(answer)
+    else:
+        say_members(answer)
+    return Exit.DONE
+
+
+@queues.command
+def purge(
+    queue: Queue,
+    /,
+    *,
+    yes: Annotated[bool, Parameter(alias="-y", help="Really do it.")] = False,
+    url: Url = DEFAULT_URL,
+    json: Json = False,
+) -> int:
+    """Forget every message of a queue, leased ones too. The queue stays.
+
+    ```
+    trimaran queues purge orders --yes
+    ```
+    """
+    _confirm(yes, f"every message of {queue} will be lost")
+    answer = Client(url).request("POST", path_of("queue", queue, "purge"), {})
+    say_json(answer) if json else say(f"queue {printable(queue)} is empty")
+    return Exit.DONE
+
+
+@queues.command
+def delete(
+    queue: Queue,
+    /,
+    *,
+    yes: Annotated[bool, Parameter(alias="-y", help="Really do it.")] = False,
+    url: Url = DEFAULT_URL,
+    json: Json = False,
+) -> int:
+    """Delete a queue and every message in it.
+
+    ```
+    trimaran queues delete orders --yes
+    ```
+    """
+    _confirm(yes, f"{queue} and every message in it will be lost")
+    Client(url).request("DELETE", path_of("queue", queue))
+    say_json({"queue": queue, "deleted": True}) if json else say(f"queue {printable(queue)} is deleted")
+    return Exit.DONE
+
+
+def _setting(text: str) -> tuple[str, Any]:
+    name, equals, value = (part.strip() for part in text.partition("="))
+    if not equals or not name:
+        raise UsageError(f"--set {text!r} is not SETTING=VALUE")
+    try:
+        return name, parse_queue_setting(name, value)
+    except ValueError as error:
+        raise UsageError(f"{printable(name)}: {error}") from None
+
+
+def _confirm(yes: bool, what: str) -> None:
+    if not yes:
+        raise UsageError(f"{what}: add --yes if you mean it")
+
+
+def _warn(answer: dict[str, Any]) -> None:
+    """Print the node's warnings about a queue's settings."""
+    for warning in answer.get("warnings", ()):
+        complain(f"trimaran: {printable(warning)}")

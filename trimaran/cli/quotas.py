@@ -1,0 +1,97 @@
+"""Commands for quotas."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from cyclopts import App, Parameter
+
+from trimaran.api.input.values import parse_size
+from trimaran.cli.terminal.client import Client, path_of
+from trimaran.cli.terminal.output import DEFAULT_URL, Exit, Json, Url, UsageError, say, say_json, say_table
+
+Pattern = Annotated[str, Parameter(help="Names, with * for any characters, or an access key's id.")]
+_COLUMNS = ("queues", "topics", "schedules", "parties", "stored_bytes", "requests_per_s")
+
+quotas = App(
+    name="quotas",
+    help="""Limit how much of the cluster some may have. By itself, it lists the limits and what is used.
+
+    ```
+    trimaran quotas set 'shop-*' --queues 100 --stored-bytes 10GiB --requests-per-s 2000
+    trimaran quotas
+    trimaran quotas delete 'shop-*'
+    ```
+    """,
+)
+
+
+@quotas.default
+@quotas.command(name="list")
+def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
+    """List all quotas: what is used, of how much.
+
+    ```
+    trimaran quotas list
+    ```
+    """
+    answer = Client(url).request("GET", "/v1/quotas")
+    if json:
+        say_json(answer)
+    elif not answer["quotas"]:
+        say("There are no quotas. Set one: trimaran quotas set 'shop-*' --queues 100")
+    else:
+        rows = [[each["pattern"], *(_cell(each, column) for column in _COLUMNS)] for each in answer["quotas"]]
+        say_table(["pattern", *_COLUMNS], rows)
+    return Exit.DONE
+
+
+def _cell(told: dict[str, dict[str, int]], column: str) -> str:
+    limit, used = told["limits"].get(column), told["used"].get(column)
+    if limit is None:
+        return "" if used is None else f"{used:,}"
+    return f"{limit:,}" if used is None else f"{used:,} of {limit:,}"
+
+
+@quotas.command(name="set")
+def set_(
+    pattern: Pattern,
+    /,
+    *,
+    queues: Annotated[int, Parameter(help="Queues of these names.")] = 0,
+    topics: Annotated[int, Parameter(help="Topics.")] = 0,
+    schedules: Annotated[int, Parameter(help="Schedules.")] = 0,
+    parties: Annotated[int, Parameter(help="Registered producers and consumers.")] = 0,
+    stored_bytes: Annotated[str, Parameter(help="Bytes of all messages in the queues, such as 10GiB.")] = "0",
+    requests_per_s: Annotated[int, Parameter(help="Requests a second, in all nodes together.")] = 0,
+    url: Url = DEFAULT_URL,
+    json: Json = False,
+) -> int:
+    """Set a quota, or replace it. What is left out has no limit.
+
+    ```
+    trimaran quotas set 'shop-*' --queues 100 --stored-bytes 10GiB
+    trimaran quotas set TRIABCDEFGHIJKLMNOPQ --requests-per-s 2000
+    ```
+    """
+    try:
+        size = parse_size(stored_bytes)
+    except ValueError as error:
+        raise UsageError(f"--stored-bytes: {error}") from None
+    limits = (queues, topics, schedules, parties, size, requests_per_s)
+    answer = Client(url).request("PUT", path_of("quota", pattern), dict(zip(_COLUMNS, limits, strict=True)))
+    say_json(answer) if json else say(f"{pattern} has a quota")
+    return Exit.DONE
+
+
+@quotas.command
+def delete(pattern: Pattern, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
+    """Delete a quota: it limits nobody any more.
+
+    ```
+    trimaran quotas delete 'shop-*'
+    ```
+    """
+    Client(url).request("DELETE", path_of("quota", pattern))
+    say_json({"pattern": pattern, "deleted": True}) if json else say(f"{pattern} has no quota")
+    return Exit.DONE

@@ -1,0 +1,73 @@
+"""`trimaran cluster resync`: resolve replicas whose states differ without a majority."""
+
+from __future__ import annotations
+
+import time
+from typing import Annotated, Any
+
+from cyclopts import Parameter
+
+from trimaran.cli.scrub import scrub
+from trimaran.cli.terminal.client import Client, Unavailable
+from trimaran.cli.terminal.output import DEFAULT_URL, CommandError, Json, Url, complain, printable
+from trimaran.cli.terminal.prompt import Yes, confirm
+
+POLL_S = 0.2
+PROGRESS_S = 2.0
+"""Time between two lines of progress."""
+
+
+def resync(
+    *,
+    source: Annotated[str, Parameter(name="--from", help="The node whose state is kept. Default: the leader.")] = "",
+    yes: Yes = False,
+    timeout_s: Annotated[int, Parameter(help="Seconds to wait. The resync continues after that.")] = 3600,
+    url: Url = DEFAULT_URL,
+    json: Json = False,
+) -> int:
+    """Keep one node's state and copy it to all others, when `trimaran doctor` reports that the states differ.
+
+    By default the leader's state is kept, which is the one that clients see now. The cluster keeps serving. The command
+    ends with a scrub, which confirms that all nodes agree.
+
+    ```
+    trimaran cluster resync
+    trimaran cluster resync --from n1 --yes
+    ```
+    """
+    client = Client(url)
+    before = client.request("GET", "/v1/cluster")
+    source = source or before["shards"][0]["leader"]
+    if not source:
+        raise CommandError("no leader is known: name the node whose state is kept with --from")
+    consequence = f"All other nodes will take the state of {printable(source)}. Messages that only they hold are lost."
+    confirm(consequence, yes=yes)
+    nodes = client.request("POST", "/v1/cluster/resync", {"source": source})["nodes"]
+    _wait_for_repairs(client, {name: _repairs(before).get(name, 0) for name in nodes}, timeout_s)
+    return scrub(timeout_s=timeout_s, url=url, json=json)
+
+
+def _repairs(cluster: dict[str, Any]) -> dict[str, int]:
+    """Count, by node, the repairs since it started."""
+    return {node["name"]: node["scrub"]["repairs"] for node in cluster["nodes"] if node["scrub"]}
+
+
+def _wait_for_repairs(client: Client, repairs_before: dict[str, int], timeout_s: int) -> None:
+    """Wait until each of these nodes has completed another repair, and is ready."""
+    began_s = reported_s = time.monotonic()
+    while True:
+        cluster = client.request("GET", "/v1/cluster")
+        ready = {node["name"] for node in cluster["nodes"] if node["reachable"] and node["trouble"] is None}
+        repairs = _repairs(cluster)
+        # A node that restarts counts from zero again.
+        repairs_before = {name: min(count, repairs.get(name, 0)) for name, count in repairs_before.items()}
+        waiting = [name for name, count in repairs_before.items() if name not in ready or repairs[name] == count]
+        if not waiting:
+            return
+        now_s = time.monotonic()
+        if now_s - began_s > timeout_s:
+            raise Unavailable(f"{', '.join(waiting)} did not finish within {timeout_s} s; watch trimaran cluster")
+        if now_s - reported_s > PROGRESS_S:
+            reported_s = now_s
+            complain(f"replacing the state of {', '.join(waiting)}, for {now_s - began_s:.0f} s")
+        time.sleep(POLL_S)

@@ -1,0 +1,171 @@
+"""Commands for schedules: messages that are sent at times."""
+
+from __future__ import annotations
+
+from typing import Annotated, Any, Literal
+
+from cyclopts import App, Parameter
+
+from trimaran.cli.terminal.client import Client, path_of
+from trimaran.cli.terminal.output import (
+    DEFAULT_URL,
+    Duration,
+    Exit,
+    Json,
+    Url,
+    UsageError,
+    printable,
+    say,
+    say_json,
+    say_members,
+    say_table,
+)
+
+Name = Annotated[str, Parameter(help="The schedule.")]
+
+schedules = App(
+    name="schedules",
+    help="""Send messages at times: list, put, look at, pause, resume and delete schedules. By itself, it lists them.
+
+    ```
+    trimaran schedules put digest mails "what is new" --cron "0 9 * * MON-FRI" --time-zone Europe/Berlin
+    trimaran schedules show digest
+    trimaran schedules pause digest
+    ```
+    """,
+)
+
+
+@schedules.default
+@schedules.command(name="list")
+def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
+    """List all schedules, with when each sends next.
+
+    ```
+    trimaran schedules list
+    ```
+    """
+    found = Client(url).pages("/v1/schedules", "schedule")
+    if json:
+        say_json({"schedules": found})
+    elif not found:
+        say("There are no schedules yet. Make one: trimaran schedules put NAME QUEUE BODY --cron '0 9 * * *'")
+    else:
+        columns = ("schedule", "when", "to", "next", "sent", "trouble")
+        say_table(columns, (_row(schedule) for schedule in found), numbers=("sent",))
+    return Exit.DONE
+
+
+@schedules.command
+def put(
+    name: Name,
+    queue: Annotated[str, Parameter(help="The queue to send to; with --topic, leave it out.")],
+    body: Annotated[str | None, Parameter(help="The message.")] = None,
+    /,
+    *,
+    topic: Annotated[str | None, Parameter(help="Publish to this topic instead.")] = None,
+    routing_key: Annotated[str | None, Parameter(help="With --topic: what patterns look at.")] = None,
+    cron: Annotated[str | None, Parameter(help="When: minute, hour, day of month, month, day of week.")] = None,
+    time_zone: Annotated[str | None, Parameter(help="Whose clocks cron means, such as Europe/Berlin.")] = None,
+    every: Annotated[Duration | None, Parameter(help="Or: how often: 30s, 5m, 12h.")] = None,
+    overlap: Annotated[
+        Literal["allow", "skip"], Parameter(help="skip: not while the message before is still in the queue.")
+    ] = "allow",
+    catch_up: Annotated[
+        Literal["none", "one", "all"], Parameter(help="How many of the times that an outage or a pause held up.")
+    ] = "one",
+    url: Url = DEFAULT_URL,
+    json: Json = False,
+) -> int:
+    """Create a schedule, or replace it.
+
+    ```
+    trimaran schedules put digest mails "what is new" --cron "0 9 * * MON-FRI" --time-zone Europe/Berlin
+    trimaran schedules put beat jobs tick --every 1m --overlap skip
+    trimaran schedules put news "what is new" --topic news --cron @daily
+    ```
+    """
+    target: dict[str, str | None] = {"queue": queue}
+    if topic is not None:
+        if body is not None:
+            raise UsageError("give either a queue or --topic")
+        target, body = {"topic": topic}, queue
+    elif body is None:
+        raise UsageError("say where to send, and what: NAME QUEUE BODY, or NAME BODY --topic TOPIC")
+    given = target | {"routing_key": routing_key, "cron": cron, "time_zone": time_zone, "every_ms": every}
+    asked: dict[str, Any] = {field: value for field, value in given.items() if value is not None}
+    asked |= {"message": {"body": body}, "overlap": overlap, "catch_up": catch_up}
+    return _say_next(Client(url).request("PUT", path_of("schedule", name), asked), json=json)
+
+
+@schedules.command
+def show(name: Name, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
+    """Show what a schedule sends, when it does so next, and what came of it.
+
+    ```
+    trimaran schedules show digest
+    ```
+    """
+    answer = Client(url).request("GET", path_of("schedule", name))
+    say_json(answer) if json else say_members(answer)
+    return Exit.DONE
+
+
+@schedules.command
+def pause(name: Name, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
+    """Send nothing until it is resumed.
+
+    ```
+    trimaran schedules pause digest
+    ```
+    """
+    return _set_paused(name, True, url, json=json)
+
+
+@schedules.command
+def resume(name: Name, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
+    """Go on after a pause. What becomes of what it has held up is the schedule's catch_up.
+
+    ```
+    trimaran schedules resume digest
+    ```
+    """
+    return _set_paused(name, False, url, json=json)
+
+
+@schedules.command
+def delete(name: Name, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
+    """Delete a schedule. What it has sent stays.
+
+    ```
+    trimaran schedules delete digest
+    ```
+    """
+    Client(url).request("DELETE", path_of("schedule", name))
+    say_json({"schedule": name, "deleted": True}) if json else say(f"schedule {printable(name)} is deleted")
+    return Exit.DONE
+
+
+def _set_paused(name: str, paused: bool, url: str, *, json: bool) -> int:
+    client = Client(url)
+    client.request("PATCH", path_of("schedule", name), {"paused": paused})
+    return _say_next(client.request("GET", path_of("schedule", name)), json=json)
+
+
+def _say_next(answer: dict[str, Any], *, json: bool) -> int:
+    name, times = printable(answer["schedule"]), answer["next"]
+    if json:
+        say_json(answer)
+    elif times:
+        say(f"schedule {name} sends next at {times[0]}, then at {', '.join(times[1:3]) or 'no time more'}")
+    else:
+        say(f"schedule {name} sends nothing until it is resumed")
+    return Exit.DONE
+
+
+def _row(schedule: dict[str, Any]) -> list[Any]:
+    when = f"{schedule['cron']} {schedule['time_zone']}" if "cron" in schedule else f"every {schedule['every_ms']} ms"
+    to = schedule["queue"] if "queue" in schedule else f"topic {schedule['topic']}"
+    following = "paused" if schedule["paused"] else (schedule["next"] or ["never"])[0]
+    trouble = schedule["last_error"]["detail"] if "last_error" in schedule else None
+    return [schedule["schedule"], when, to, following, schedule["sent"], trouble]

@@ -1,0 +1,100 @@
+"""Commands that start nodes. The flags of `serve` are the settings of `trimaran.node.config`, with their descriptions."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import os
+from pathlib import Path
+from typing import Annotated, Any
+
+from cyclopts import Parameter
+
+from trimaran.api.input.values import format_size
+from trimaran.cli.terminal.files import UserPath
+from trimaran.cli.terminal.output import UsageError
+from trimaran.node.config import FIELDS, LEGACY_SETTINGS, ConfigError, flag, load
+
+
+def serve(**flags: Any) -> int:
+    """Run one node of a cluster, or a single node of its own.
+
+    A flag beats its environment variable (`TRIMARAN_HEARTBEAT_MS`), which beats the file named by `--config`.
+
+    ```
+    trimaran serve --data ./data
+    trimaran serve --node n1 --data /var/lib/trimaran --seal-key /etc/trimaran/seal.key \\
+        --peers n1=10.0.0.1:7800,n2=10.0.0.2:7800,n3=10.0.0.3:7800
+    ```
+    """
+    from trimaran.node.serve import serve as run  # what starts processes is not needed to print help
+
+    file = flags.pop("config", None)
+    given = {name: value for name, value in flags.items() if value not in (None, False)}
+    try:
+        config = load(given, os.environ, file)
+    except ConfigError as error:
+        raise UsageError(str(error)) from error
+    return run(config)
+
+
+def _signature() -> inspect.Signature:
+    """Build a signature with one keyword for each setting, so that help lists them all."""
+    parameters = [
+        inspect.Parameter(
+            "config",
+            inspect.Parameter.KEYWORD_ONLY,
+            default=None,
+            annotation=Annotated[UserPath | None, Parameter(help="A TOML file of settings.")],
+        )
+    ]
+    for name, field in FIELDS.items():
+        meta = field.type.__metadata__[0]
+        kind = bool if field.default is False else str | None
+        parameters.append(
+            inspect.Parameter(
+                name,
+                inspect.Parameter.KEYWORD_ONLY,
+                default=False if kind is bool else None,
+                annotation=Annotated[
+                    kind,
+                    Parameter(name=flag(name), help=meta.description, show_default=_default(name, field.default)),
+                    Parameter(show=name not in LEGACY_SETTINGS),
+                ],
+            )
+        )
+    return inspect.Signature(parameters, return_annotation=int)
+
+
+def _default(name: str, value: object) -> str | bool:
+    """Return a setting's default for help, or False where it has none."""
+    if not value or not isinstance(value, int | str | Path):
+        return False
+    return format_size(value) if isinstance(value, int) and "bytes" in name else str(value)
+
+
+serve.__signature__ = _signature()  # type: ignore[attr-defined]
+serve.__annotations__ = {p.name: p.annotation for p in _signature().parameters.values()} | {"return": int}
+
+
+def local(
+    *,
+    nodes: Annotated[int, Parameter(help="How many nodes: 1, 3, 5 or 7.")] = 3,
+    data: Annotated[UserPath, Parameter(help="Directory for the nodes' data.")] = Path("trimaran-data"),
+    http_port: Annotated[int, Parameter(help="HTTP port of the first node; the others follow.")] = 7700,
+    fresh: Annotated[bool, Parameter(help="Begin with nothing: forget what an earlier run has kept.")] = False,
+) -> int:
+    """Run a whole cluster on this machine, each node with its own data, until Ctrl-C.
+
+    ```
+    trimaran local
+    trimaran local --nodes 1 --data /tmp/try --http-port 9000
+    ```
+    """
+    from trimaran.node.local import run_local
+
+    if nodes not in (1, 3, 5, 7):
+        raise UsageError(f"--nodes {nodes}: a cluster has 1, 3, 5 or 7 nodes, so that a majority survives a loss")
+    if not 1 <= http_port <= 65_000:
+        raise UsageError(f"--http-port {http_port}: choose from 1 to 65000")
+    return asyncio.run(run_local(nodes, data, http_port, fresh=fresh))

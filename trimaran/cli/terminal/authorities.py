@@ -1,0 +1,31 @@
+"""The certificate authorities that commands trust when they speak HTTPS with a node."""
+
+from __future__ import annotations
+
+import os
+import ssl
+from functools import cache
+from pathlib import Path
+
+from trimaran.cli.terminal.output import CA_VARIABLE, UsageError
+from trimaran.cli.terminal.own_key import key_file
+
+
+def authorities() -> Path | None:
+    """Return the file of trusted authorities; None for those that the system trusts."""
+    if given := os.environ.get(CA_VARIABLE, "").strip():
+        return Path(os.path.expanduser(given))
+    own = key_file().with_name("ca.crt")
+    return own if own.exists() else None
+
+
+@cache
+def trusting() -> ssl.SSLContext:
+    """Return the TLS context for connections to nodes. Raises `UsageError`."""
+    path = authorities()
+    try:
+        return ssl.create_default_context(cafile=path)
+    except ssl.SSLError as error:
+        raise UsageError(f"the authorities in {path} cannot be used: it holds no certificate in PEM form") from error
+    except OSError as error:
+        raise UsageError(f"the authorities in {path} cannot be read: {error.strerror}") from error

@@ -1,0 +1,111 @@
+"""The Python client as commands use it: each node is tried once, and errors speak of commands."""
+
+from __future__ import annotations
+
+from typing import Any
+from urllib.parse import quote, unquote
+
+from trimaran.cli.terminal.authorities import authorities, trusting
+from trimaran.cli.terminal.output import CommandError, Exit, UsageError, printable
+from trimaran.cli.terminal.own_key import own_key
+from trimaran.client import errors
+from trimaran.client.background import in_background
+
+ANSWER_TIMEOUT_S = 30.0
+"""Time for a node to answer, on top of what the request itself waits: longer than a node holds any request."""
+
+
+class Unavailable(CommandError):
+    """No node could carry the request out; the message says why, node by node."""
+
+    code = Exit.UNAVAILABLE
+
+
+REMEDIES = {
+    "queue-not-found": "Create it: trimaran queues create {name}",
+    "topic-not-found": "Create it: trimaran topics create {name}",
+    "schedule-not-found": "Look at those that there are: trimaran schedules",
+    "unauthorized": "Set TRIMARAN_KEY to ID:SECRET, or have `trimaran keys create --save` keep it for you",
+}
+"""Remedies in terms of commands, where a node speaks of requests; `name` is the queue, topic or schedule."""
+
+
+class Refused(CommandError):
+    """A node refused the request; `problem` is its answer (RFC 9457: title, detail, remedy, …)."""
+
+    def __init__(self, status: int, problem: dict[str, Any], path: str = "") -> None:
+        slug = str(problem.get("type", "")).rpartition(":")[2]
+        if slug in REMEDIES:
+            name = printable(unquote("".join(path.partition("?")[0].split("/")[3:4])))
+            problem = problem | {"remedy": REMEDIES[slug].format(name=name)}
+            if slug.endswith("-not-found"):
+                problem["detail"] = name
+        super().__init__(explain(status, problem))
+        self.status = status
+        self.problem = problem
+        self.slug = slug
+
+
+def explain(status: int, problem: dict[str, Any]) -> str:
+    """Say in one or two lines what went wrong, and what to do."""
+    title, detail, remedy = (str(problem.get(name) or "").rstrip(".") for name in ("title", "detail", "remedy"))
+    said = [part for part in (title, detail) if part] or [f"HTTP {status}"]
+    line = ": ".join(dict.fromkeys(said))
+    return f"{line}\n{remedy}." if remedy else line
+
+
+class Client:
+    """A client of a few nodes, by URL. The node that answered last is asked first."""
+
+    def __init__(self, urls: str) -> None:
+        """`urls`: one or more, comma-separated. Raises `UsageError`."""
+        from trimaran.client.nodes import JSON, Nodes  # aiohttp takes long to import: help does without
+
+        if not urls:
+            raise UsageError("--url is empty: give at least one, such as http://127.0.0.1:7700")
+        if authority := authorities():
+            trusting()  # says what is wrong with the file
+        try:
+            self._nodes = Nodes(urls, own_key(), str(authority or ""), patience_s=0, form=JSON)
+        except ValueError as error:
+            raise UsageError(f"--url {error}") from error
+        self.urls = self._nodes.urls
+
+    def request(self, method: str, path: str, content: Any = None, *, only_new: bool = False) -> Any:
+        """Make a request and return the decoded answer. only_new: refuse to replace what exists.
+
+        Raises `Refused` and `Unavailable`.
+        """
+        try:
+            return in_background(
+                self._nodes.ask(method, path, content, only_new=only_new, answer_s=ANSWER_TIMEOUT_S)
+            ).document
+        except errors.Refused as refused:
+            raise Refused(refused.status, refused.problem, path) from refused
+        except errors.NoAnswer as error:
+            raise Unavailable("\n".join(f"{url}: {reason}" for url, reason in error.failures.items())) from error
+        except errors.Unencodable as error:
+            raise UsageError(str(error)) from error
+
+    def pages(self, path: str, key: str) -> list[dict[str, Any]]:
+        """Return a whole list that nodes tell page by page; `key` is the member that names each of its entries."""
+        found: list[dict[str, Any]] = []
+        after, collection = "", path.rpartition("/")[2]
+        while page := self.request("GET", f"{path}?after={quote(after, safe='')}")[collection]:
+            found += page
+            after = page[-1][key]
+        return found
+
+    def close(self) -> None:
+        """Close the connections."""
+        in_background(self._nodes.close())
+
+
+def path_of(kind: str, name: str, *rest: str) -> str:
+    """Return the path of a queue, a topic or another thing with a name, or of something in it.
+
+    Raises `UsageError` for an empty name, which would mean all things of that kind.
+    """
+    if not name:
+        raise UsageError(f"the {kind}'s name is empty")
+    return "/".join((f"/v1/{kind}s", quote(name, safe=""), *rest))

@@ -1,0 +1,46 @@
+"""Messages as commands read them and print them."""
+
+from __future__ import annotations
+
+import base64
+import sys
+from typing import Any
+
+from trimaran.cli.terminal.output import UsageError, printable, say
+
+
+def read_body(text: str) -> bytes:
+    """Return the body given, or standard input for -."""
+    return sys.stdin.buffer.read() if text == "-" else text.encode("utf-8", "surrogateescape")
+
+
+def read_attribute(text: str) -> tuple[str, str]:
+    """Split NAME=VALUE. Raises `UsageError`."""
+    name, equals, value = text.partition("=")
+    if not equals or not name:
+        raise UsageError(f"--attribute {text!r} is not NAME=VALUE")
+    return name, value
+
+
+def as_message(body: bytes) -> dict[str, Any]:
+    """Make a message for the native API: text as it is, other bytes in base64."""
+    try:
+        return {"body": body.decode()}
+    except UnicodeDecodeError:
+        return {"body_base64": base64.b64encode(body).decode()}
+
+
+def show_message(message: dict[str, Any]) -> None:
+    """Print a message's options, attributes and body."""
+    for name in ("key", "group", "priority", "dedup_id", "expires"):
+        if name in message:
+            say(f"  {name} {printable(str(message[name]))}")
+    if dead := message.get("dead"):
+        origin = f"message {dead['message_id']} of {printable(dead['queue'])}"
+        why = f"{printable(dead['reason'])}, after {dead['attempts']} attempts"
+        say(f"  given up {dead['given_up']}, as {origin}: {why}")
+    for name, value in (message.get("attributes") or {}).items():
+        say(f"  {printable(name)}: {printable(str(value))}")
+    body = message.get("body")
+    text = printable(body) if body is not None else f"(binary, base64) {message.get('body_base64', '')}"
+    say("\n".join(f"    {line}" for line in text.split("\n")))

@@ -1,0 +1,67 @@
+"""The access key that commands use: from the environment, or from a file of the user's own."""
+
+from __future__ import annotations
+
+import base64
+import os
+from pathlib import Path
+
+from trimaran.api.input.text import decode_text
+from trimaran.cli.terminal.output import CommandError, UsageError
+from trimaran.storage.base.files import write_whole
+
+VARIABLE = "TRIMARAN_KEY"
+
+
+def key_file() -> Path:
+    """Return the file in which `trimaran keys create --save` keeps the key, and every command looks for it."""
+    home = os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config"
+    return Path(home) / "trimaran" / "key"
+
+
+def authorization() -> str | None:
+    """Return the Authorization header of this user's requests; None without a key. Raises `UsageError`."""
+    key = own_key()
+    return None if key is None else "Basic " + base64.b64encode(key.encode()).decode()
+
+
+def own_key() -> str | None:
+    """Return this user's key as ID:SECRET; None without one. Raises `UsageError`."""
+    text, source = os.environ.get(VARIABLE, "").strip(), VARIABLE
+    if not text:
+        source = str(key_file())
+        try:
+            text = decode_text(key_file().read_bytes()).strip()
+        except FileNotFoundError:
+            return None
+        except (OSError, ValueError) as error:
+            raise UsageError(f"the access key in {source} cannot be read: {error}") from error
+    key_id, colon, secret = text.partition(":")
+    if not (key_id and colon and secret and text.isascii() and text.isprintable()):
+        raise UsageError(f"{source} is no access key: ID:SECRET is expected, as `trimaran keys create` tells them")
+    return text
+
+
+def check_can_save(*, force: bool) -> None:
+    """Raise `CommandError` if `save` would fail. Call it before the key is created."""
+    path = key_file()
+    if os.path.lexists(path) and not force:
+        raise CommandError(
+            f"{path} already holds an access key, perhaps its only copy. No key was created.\n"
+            "Leave out --save, or keep a copy of that file and add --force to replace it."
+        )
+    folder = next(each for each in path.absolute().parents if os.path.lexists(each))
+    if path.is_dir() or not folder.is_dir() or not os.access(folder, os.W_OK | os.X_OK):
+        raise CommandError(f"{path} cannot be written. No key was created.\nLeave out --save, or set XDG_CONFIG_HOME.")
+
+
+def save(key_id: str, secret: str, *, force: bool = False) -> Path:
+    """Save the key for this user's commands, in a file that nobody else may read. Raises `CommandError`."""
+    path = key_file()
+    try:
+        if write_whole(path, f"{key_id}:{secret}\n".encode(), replace=force):
+            return path
+        cause = "the file exists"
+    except OSError as error:
+        cause = error.strerror or str(error)
+    raise CommandError(f"the key was not saved in {path}: {cause}. Copy it from the output.")

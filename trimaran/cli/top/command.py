@@ -1,0 +1,126 @@
+"""The command `trimaran top`: its options, its keys, and the terminal."""
+
+from __future__ import annotations
+
+import os
+import select
+import signal
+import sys
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import partial
+from typing import Annotated, get_args
+
+from cyclopts import Parameter
+from rich.console import Console
+from rich.text import Text
+
+from trimaran.cli.terminal.client import Client
+from trimaran.cli.terminal.output import DEFAULT_URL, CommandError, Duration, Exit, Url, UsageError, say
+from trimaran.cli.top.readings import Readings
+from trimaran.cli.top.screen import Order, View, draw, line
+
+EVERY_MS_MIN = 100
+"""Nobody reads faster, and each reading is work for a node."""
+DRAW_S = 0.5
+"""Time between two drawings: so soon a new reading, or a new size of the window, is shown."""
+LATE_S = 3.0
+"""A reading that is overdue for so long is announced as missing: old numbers must not pass for new ones."""
+KEY_BYTES_MAX = 64
+"""Bytes of input that are read at a time: more than any key sends."""
+_ORDERS: dict[bytes, Order] = {order[0].encode(): order for order in get_args(Order)}
+
+
+def top(
+    part: Annotated[str, Parameter(help="Show only queues with this in their names.")] = "",
+    /,
+    *,
+    sort: Annotated[Order, Parameter(help="What to sort the queues by.")] = "ready",
+    every: Annotated[Duration, Parameter(help="Time between two readings.", show_default="2s")] = 2000,
+    once: Annotated[bool, Parameter(help="Take two readings, print all queues, and end.")] = False,
+    url: Url = DEFAULT_URL,
+) -> int:
+    """Watch problems, nodes and queues: rates, the age of the oldest ready message, and the time to drain.
+
+    ```
+    trimaran top
+    trimaran top orders --sort oldest
+    ```
+
+    The first letter of an order sorts by it; q ends. Without a terminal it prints once.
+    """
+    if every < EVERY_MS_MIN:
+        raise UsageError(f"--every {every}ms is too short: give at least {EVERY_MS_MIN}ms")
+    readings, view, console = Readings(partial(Client(url).request, "GET")), View(part, sort), Console()
+    readings.read()
+    has_screen = os.name == "posix" and sys.stdin.isatty() and sys.stdout.isatty() and not console.is_dumb_terminal
+    if has_screen and not once:
+        return _watch(console, readings, view, every / 1000)
+    time.sleep(every / 1000)
+    readings.read(force=True)
+    say("\n".join(text.plain for text in draw(readings, view, console.width, None)))
+    return Exit.DONE
+
+
+class _Reader(threading.Thread):
+    """Reads again and again beside the screen, whose keys must work while a node hangs."""
+
+    def __init__(self, readings: Readings, every_s: float) -> None:
+        super().__init__(daemon=True)
+        self._readings, self._every_s, self._error = readings, every_s, ""
+
+    def run(self) -> None:
+        while True:
+            time.sleep(self._every_s)
+            try:
+                self._readings.read()
+                self._error = ""
+            except CommandError as error:
+                self._error = str(error)
+
+    @property
+    def trouble(self) -> str:
+        """Why the readings are out of date; empty if they are not."""
+        if not self._error and self._readings.silence_s < self._every_s + LATE_S:
+            return ""
+        return f"Out of date for {self._readings.rows_age_s:.0f}s: {self._error or 'the node does not answer'}"
+
+
+def _watch(console: Console, readings: Readings, view: View, every_s: float) -> int:
+    reader = _Reader(readings, every_s)
+    reader.start()
+    with _single_keys() as keys, console.screen() as screen:
+        while True:
+            width, height = console.size
+            lines = draw(readings, view, width, height - 1, reader.trouble)
+            lines += [*[Text()] * (height - 1 - len(lines)), _footer(view)]
+            screen.update(Text("\n", no_wrap=True, overflow="ellipsis").join(lines))
+            if select.select([keys], [], [], DRAW_S)[0]:
+                typed = os.read(keys, KEY_BYTES_MAX)
+                if not typed or b"q" in typed:
+                    return Exit.DONE
+                view = view._replace(order=_ORDERS.get(typed[-1:], view.order))
+
+
+def _footer(view: View) -> Text:
+    orders = [line(f"[{each[0]}]{each[1:]}", "bold" if each == view.order else "dim") for each in _ORDERS.values()]
+    return Text(" ").join([line("[q]uit  sort:", "dim"), *orders])
+
+
+@contextmanager
+def _single_keys() -> Iterator[int]:
+    """Have keys arrive as they are pressed, on the descriptor that is yielded; restore the terminal afterwards."""
+    import termios  # not on Windows
+    import tty
+
+    keys = sys.stdin.fileno()
+    before = termios.tcgetattr(keys)
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    signal.signal(signal.SIGTSTP, signal.SIG_IGN)  # Ctrl-Z would leave the shell on this screen, without a cursor
+    try:
+        tty.setcbreak(keys)
+        yield keys
+    finally:
+        termios.tcsetattr(keys, termios.TCSANOW, before)

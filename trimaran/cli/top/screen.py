@@ -1,0 +1,134 @@
+"""The screen of `trimaran top`: nodes, problems, and as many queues as fit."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from heapq import nlargest
+from math import inf
+from typing import Any, Literal, NamedTuple
+
+from rich.text import Text
+
+from trimaran.cli.terminal.output import printable
+from trimaran.cli.top.readings import Readings, Row, age_s
+
+Order = Literal["ready", "leased", "dead", "sent", "acked", "oldest", "name"]
+"""Orders of the queues. Each begins with another letter, which is its key."""
+_COLUMNS = {
+    "ready": "ready",
+    "leased": "leased",
+    "delayed": "delayed",
+    "dead": "dead",
+    "sent": "sent_per_s",
+    "acked": "acked_per_s",
+    "oldest": "oldest_s",
+    "drain": "drain_s",
+}
+_NUMBER_WIDTH = 8
+_NAME_WIDTH_MIN = 16
+_STYLES = {"critical": "bold red", "warning": "yellow", "note": ""}
+
+
+class View(NamedTuple):
+    """The view that the user has chosen."""
+
+    part: str = ""
+    """Only queues with this in their names."""
+    order: Order = "ready"
+
+
+def draw(readings: Readings, view: View, width: int, height: int | None, trouble: str = "") -> list[Text]:
+    """Lay out the lines of a screen. Without a `height` nothing is cut. trouble: why the readings are out of date."""
+    lines = [line(trouble, "bold white on red")] if trouble else []
+    lines.append(_nodes(readings.cluster))
+    problems = list(_problems(readings.problems, None if height is None else max(1, height // 8)))
+    lines += problems or ([] if trouble else [line("All is well.", "green")])
+    rows = [row for row in readings.rows if view.part in row.name]
+    lines += [Text(), line(f"{_totals(rows)} ({_duration(readings.rows_age_s)} ago)")]
+    shown = _first(rows, view.order, len(rows) if height is None else max(0, height - len(lines) - 1))
+    name_width = max([_NAME_WIDTH_MIN, *(len(row.name) for row in shown)])
+    if height is not None:
+        name_width = min(name_width, max(_NAME_WIDTH_MIN, width - len(_COLUMNS) * _NUMBER_WIDTH))
+    headings = [f"{name}/s" if field.endswith("_per_s") else name for name, field in _COLUMNS.items()]
+    lines.append(line(_cells("queue", name_width, headings), "reverse"))
+    lines += [line(_cells(row.name, name_width, _numbers(row))) for row in shown]
+    return lines[:height]
+
+
+def line(text: str, style: str = "") -> Text:
+    """Make one line of a text that may be anybody's: it has no markup, and cannot steer the terminal."""
+    return Text(printable(text).replace("\n", "; ").replace("\t", " "), style)
+
+
+def _nodes(cluster: dict[str, Any]) -> Text:
+    leader = cluster["shards"][0]["leader"]
+    parts = []
+    for node in cluster["nodes"]:
+        if not node["reachable"]:
+            state, style = "unreachable", "bold red"
+        elif leader is None:
+            state, style = "has no leader", "yellow"
+        elif node["trouble"]:
+            state, style = "in trouble", "yellow"
+        elif node["name"] == leader:
+            state, style = "leads", "bold"
+        else:
+            state, style = "follows" if node["role"] == "voter" else "learns", ""
+        parts.append(line(f"{node['name']} {state}", style))
+    return Text("   ").join([*parts, line(f"(as {cluster['node']} sees it)", "dim")])
+
+
+def _problems(answer: dict[str, Any], most: int | None) -> Iterator[Text]:
+    shown = answer["problems"][:most]
+    for problem in shown:
+        since = f" for {_duration(age_s(problem['since']))}" if "since" in problem else ""
+        yield line(f"{problem['severity']}{since}: {problem['what']}", _STYLES[problem["severity"]])
+        yield line(f"    {problem['remedy']}", "dim")
+    if more := len(answer["problems"]) - len(shown) + sum(answer["more"].values()):
+        yield line(f"and {more:,} more: trimaran doctor")
+
+
+def _totals(rows: list[Row]) -> str:
+    parts = [f"{len(rows):,} {'queue' if len(rows) == 1 else 'queues'}", f"{sum(row.ready for row in rows):,} ready"]
+    if any(row.sent_per_s is not None for row in rows):
+        parts.append(f"{_number(sum(row.sent_per_s or 0 for row in rows))} sent/s")
+        parts.append(f"{_number(sum(row.acked_per_s or 0 for row in rows))} acked/s")
+    return ", ".join(parts)
+
+
+def _first(rows: list[Row], order: Order, count: int) -> list[Row]:
+    """Choose the rows with the largest numbers, and of equal ones the busiest. Rows come in order of name."""
+    if order == "name":
+        return rows[:count]
+    return nlargest(count, rows, key=lambda row: (getattr(row, _COLUMNS[order]) or 0, row.sent_per_s or 0))
+
+
+def _cells(name: str, name_width: int, numbers: list[str]) -> str:
+    if len(name) > name_width:  # names of one application tend to differ at their ends
+        name = f"{name[: (name_width - 1) // 2]}~{name[-(name_width // 2) :]}"
+    return name.ljust(name_width) + "".join(number.rjust(_NUMBER_WIDTH) for number in numbers)
+
+
+def _numbers(row: Row) -> list[str]:
+    counts = row.ready, row.leased, row.delayed, row.dead, row.sent_per_s, row.acked_per_s
+    return [*map(_number, counts), _duration(row.oldest_s), _duration(row.drain_s)]
+
+
+def _number(value: float | None) -> str:
+    if value is None:
+        return "-"
+    for unit, size in (("G", 1e9), ("M", 1e6)):
+        if value >= size:
+            return f"{value / size:.1f}{unit}"
+    return f"{value:.2g}" if value < 10 else f"{value:,.0f}"
+
+
+def _duration(seconds: float | None) -> str:
+    if seconds is None:
+        return "-"
+    if seconds == inf:
+        return "never"
+    for unit, size in (("d", 86_400), ("h", 3600), ("m", 60)):
+        if seconds >= 2 * size:
+            return f"{seconds / size:.0f}{unit}"
+    return f"{seconds:.0f}s"

@@ -1,0 +1,226 @@
+"""Commands for a rolling upgrade: `cluster may-stop`, `cluster upgrade` and `cluster upgrade finish`.
+
+They read only `GET /v1/cluster`, and treat missing fields as release 0.1.0, so they also work against that release.
+"""
+
+from __future__ import annotations
+
+import time
+from typing import Annotated, Any
+
+from cyclopts import App, Parameter
+
+from trimaran.cli.terminal.client import Client, Unavailable
+from trimaran.cli.terminal.output import (
+    DEFAULT_URL,
+    CommandError,
+    Duration,
+    Exit,
+    Json,
+    Url,
+    complain,
+    printable,
+    say,
+    say_json,
+    say_table,
+)
+from trimaran.cli.terminal.prompt import Yes, confirm
+
+POLL_S = 0.1
+PROGRESS_S = 2.0
+"""Time between two lines of progress."""
+REPORT_LAG_MS = 1000
+"""The least time that `may-stop` waits for a yes: under load, followers lag a few entries in any single report."""
+
+FIRST_RELEASE, FIRST_LEVEL = "0.1.0", 7
+"""The release and level of a node that reports neither."""
+
+upgrade = App(
+    name="upgrade",
+    help="""Show each node's release and the cluster's level, or finish an upgrade.
+
+    ```
+    trimaran cluster upgrade
+    trimaran cluster upgrade finish
+    ```
+    """,
+)
+
+
+def may_stop(
+    node: Annotated[str, Parameter(help="The name of the node that you want to stop.")],
+    /,
+    *,
+    wait: Annotated[Duration, Parameter(help="Wait this long for it to become safe, such as 30s or 10m.")] = 0,
+    url: Url = DEFAULT_URL,
+    json: Json = False,
+) -> int:
+    """Check that the cluster keeps serving if a node stops now.
+
+    It does if the other voters are a majority that is reachable and ready, and that has every log entry which the
+    leader had when this command began. Stop one node at a time.
+
+    ```
+    trimaran cluster may-stop n2 --wait 10m && systemctl restart trimaran
+    ```
+
+    Exit code 1: the node must not stop; the reasons are printed.
+    """
+    reasons = _wait_until_safe(Client(url), node, max(wait, REPORT_LAG_MS) / 1000)
+    if json:
+        say_json({"node": node, "may_stop": not reasons, "reasons": reasons})
+    elif reasons:
+        complain(printable(f"trimaran: {node} must not stop now: {'; '.join(reasons)}"))
+    else:
+        say(printable(f"{node} may stop"))
+    return Exit.FAILED if reasons else Exit.DONE
+
+
+def _wait_until_safe(client: Client, node: str, wait_s: float) -> list[str]:
+    """Poll until `node` may stop, or until the time is up. Returns the reasons why it must not."""
+    began_s = reported_s = time.monotonic()
+    needed_index: int | None = None
+    while True:
+        is_last = time.monotonic() - began_s >= wait_s
+        try:
+            cluster = client.request("GET", "/v1/cluster")
+        except Unavailable:
+            if is_last:
+                raise
+            reasons = ["no node answers"]
+        else:
+            needed_index = needed_index or leader_index(cluster)
+            reasons = reasons_against_stopping(cluster, node, needed_index)
+        if is_last or not reasons:
+            return reasons
+        if time.monotonic() - reported_s > PROGRESS_S:
+            reported_s = time.monotonic()
+            complain(printable(f"waiting: {'; '.join(reasons)}"))
+        time.sleep(POLL_S)
+
+
+def leader_index(cluster: dict[str, Any]) -> int | None:
+    """Return the last index in the leader's log, or None if no leader is known."""
+    leader = cluster["shards"][0]["leader"]
+    return next((node["held_index"] for node in cluster["nodes"] if node["name"] == leader), None)
+
+
+def reasons_against_stopping(cluster: dict[str, Any], name: str, needed_index: int | None) -> list[str]:
+    """Return why the node `name` must not stop; empty if it may. Raises `CommandError` if waiting cannot help."""
+    nodes = cluster["nodes"]
+    if not nodes:
+        return [f"{cluster['node']} is still starting"]
+    if name not in {node["name"] for node in nodes}:
+        raise CommandError(printable(f"{name} is not a member: name one of {', '.join(n['name'] for n in nodes)}"))
+    voters = [node for node in nodes if node["role"] == "voter"]
+    others, majority = [node for node in voters if node["name"] != name], len(voters) // 2 + 1
+    if len(others) < majority:
+        raise CommandError(
+            f"{name} cannot stop without an outage: a cluster needs three voters for that, and this one has "
+            f"{len(voters)}. Add nodes with trimaran cluster add, or accept the outage"
+        )
+    if needed_index is None or cluster["shards"][0]["leader"] is None:
+        return ["no leader is known"]
+    reasons = [f"{node['name']} {reason}" for node in others if (reason := _unfit(node, needed_index))]
+    return reasons if len(others) - len(reasons) < majority else []
+
+
+def _unfit(node: dict[str, Any], needed_index: int) -> str | None:
+    """Return why the cluster cannot count on a node, or None."""
+    if not node["reachable"]:
+        return "is unreachable"
+    if node["trouble"] is not None:
+        return f"is not ready ({node['trouble']})"
+    if node["copy_percent"] is not None:
+        return f"is catching up from a snapshot ({node['copy_percent']} %)"
+    if (node["held_index"] or 0) < needed_index:
+        return f"is catching up (entry {node['held_index'] or 0:,} of {needed_index:,})"
+    return None
+
+
+@upgrade.default
+def status(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
+    """Show each node's release, the cluster's level, and the next step of an upgrade.
+
+    ```
+    trimaran cluster upgrade --json | jq .level
+    ```
+    """
+    found = _read_upgrade(Client(url))
+    level, possible, nodes = found["level"], found["possible_level"], found["nodes"]
+    if json:
+        say_json(found)
+        return Exit.DONE
+    say(f"level {level}" + (f"; all nodes support level {possible}" if possible > level else ""))
+    say_table(("node", "release", "highest level"), ([n["name"], n["release"], n["level_max"]] for n in nodes))
+    if not found["is_complete_view"]:
+        say(_OLD_NODE_ANSWERED)
+    elif obstacle := _obstacle(found):
+        say(f"{obstacle}.")
+    elif possible > level:
+        say("Any node can still go back to the previous release. To finish: trimaran cluster upgrade finish")
+    else:
+        say("No upgrade is waiting to be finished.")
+    return Exit.DONE
+
+
+@upgrade.command
+def finish(*, yes: Yes = False, url: Url = DEFAULT_URL, json: Json = False) -> int:
+    """Finish an upgrade: raise the cluster to the highest level that all nodes support.
+
+    This turns on the new release's rules and features. Afterwards no node can go back to an older release.
+
+    ```
+    trimaran cluster upgrade finish --yes
+    ```
+
+    Exit code 1: a node is unreachable, or still runs an older release.
+    """
+    client = Client(url)
+    found = _read_upgrade(client)
+    level, possible = found["level"], found["possible_level"]
+    if not found["is_complete_view"]:
+        raise CommandError(f"the node that answered still runs release {FIRST_RELEASE}: upgrade every node first")
+    if obstacle := _obstacle(found):
+        raise CommandError(obstacle)
+    if possible > level:
+        confirm(f"After this, releases below level {possible} cannot run in this cluster.", yes=yes)
+        level = client.request("PUT", "/v1/cluster/level", {"level": possible})["level"]
+    say_json({"level": level}) if json else say(f"level {level}")
+    return Exit.DONE
+
+
+_OLD_NODE_ANSWERED = (
+    f"The node that answered runs release {FIRST_RELEASE}, which does not report the releases of the others. "
+    "Ask an upgraded node with --url."
+)
+
+
+def _read_upgrade(client: Client) -> dict[str, Any]:
+    """Read the cluster's level, and each node's release and highest level: None where the answering node lacks them."""
+    cluster = client.request("GET", "/v1/cluster")
+    own = {"release": FIRST_RELEASE, "level_max": FIRST_LEVEL}
+    nodes = [
+        {"name": node["name"]}
+        | {field: node.get(field, own[field] if node["name"] == cluster["node"] else None) for field in own}
+        for node in cluster["nodes"]
+    ]
+    if not nodes:
+        raise Unavailable(f"{cluster['node']} is still starting: try again in a moment")
+    level = cluster.get("level", FIRST_LEVEL)
+    possible = min(node["level_max"] or level for node in nodes)
+    return {"level": level, "possible_level": possible, "is_complete_view": "level" in cluster, "nodes": nodes}
+
+
+def _obstacle(found: dict[str, Any]) -> str | None:
+    """Return what prevents finishing an upgrade that has begun, with the remedy, or None."""
+    nodes = found["nodes"]
+    highest = max(node["level_max"] or 0 for node in nodes)
+    if highest <= found["level"]:
+        return None
+    if unreachable := [node["name"] for node in nodes if node["level_max"] is None]:
+        return f"Start {', '.join(unreachable)}, or remove a node that is gone for good: all members must be reachable"
+    if found["possible_level"] > found["level"]:
+        return None
+    older = [node["name"] for node in nodes if node["level_max"] < highest]
+    return f"Upgrade {', '.join(older)} next, one at a time: trimaran cluster may-stop {older[0]} --wait 10m"

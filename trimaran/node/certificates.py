@@ -1,0 +1,378 @@
+"""Certificates for nodes: an authority of one's own, and what it signs.
+
+DIRECTORY/ca.key             signs certificates; needed only for that, so it is best kept off the nodes
+DIRECTORY/ca.crt             what every node believes
+DIRECTORY/NODE/ca.crt        what the node NODE needs: a copy of that,
+DIRECTORY/NODE/node.crt      its certificate, whose common name is NODE,
+DIRECTORY/NODE/node.key      and its key
+DIRECTORY/seal.key           what access keys are sealed with (`api.access.sealing`), the same for all nodes:
+DIRECTORY/NODE/seal.key      a copy of that
+DIRECTORY/hosts.json         the host names in each node's certificate, which a renewal keeps
+DIRECTORY/both.crt           of an authority that replaces another: the certificates of both
+"""
+
+from __future__ import annotations
+
+import hashlib
+import ipaddress
+import os
+import secrets
+from collections.abc import Sequence
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Any
+
+import msgspec
+from cryptography import x509
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.kdf.hkdf import HKDF
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+
+from trimaran.api.access.sealing import SEAL_KEY, SealError
+from trimaran.api.access.sealing import make as make_seal_key
+from trimaran.api.access.sealing import read as read_seal_key
+from trimaran.cli.terminal.output import CommandError
+from trimaran.storage.base.files import own_folder, write_whole
+
+CA_DAYS = 3650
+"""An authority outlives many certificates: to replace it, every node must be visited twice."""
+NODE_DAYS = 365
+"""A node's certificate is replaced without a restart, once a year."""
+CLOCK_SKEW = timedelta(days=1)
+"""Certificates are valid from so long before they are made: clocks of machines differ."""
+ALWAYS = datetime(2000, 1, 1, tzinfo=UTC), datetime(9999, 12, 31, tzinfo=UTC)
+"""For certificates that are made anew at every start, and must hold whatever the clock says."""
+CA_KEY, CA_CERT, NODE_CERT, NODE_KEY = "ca.key", "ca.crt", "node.crt", "node.key"
+BOTH_CERTS, HOSTS = "both.crt", "hosts.json"
+
+_USAGE = (
+    *("digital_signature", "content_commitment", "key_encipherment", "data_encipherment", "key_agreement"),
+    *("key_cert_sign", "crl_sign", "encipher_only", "decipher_only"),
+)
+
+
+class CertificateError(CommandError):
+    """A certificate cannot be made or renewed; the message says why."""
+
+
+class Described(msgspec.Struct, frozen=True):
+    """A certificate in words. `signed_by` is the authority that signed it, None if it is not among those looked at."""
+
+    name: str
+    authority: bool
+    hosts: list[str]
+    expires: datetime
+    days_left: int
+    signed_by: str | None
+    file: str
+
+
+def make_authority(
+    directory: Path,
+    *,
+    days: int = CA_DAYS,
+    now: datetime | None = None,
+    previous: Path | None = None,
+    seal_key: Path | None = None,
+) -> Path:
+    """Make a new authority in `directory`. Returns its certificate's path. Raises `CertificateError`.
+
+    previous: the directory of the authority that it replaces, whose seal key and host names it takes over.
+    seal_key: the file with the seal key to hand out to nodes.
+    """
+    for name in (CA_KEY, CA_CERT, *(() if previous is None else (BOTH_CERTS, HOSTS))):
+        if os.path.lexists(directory / name):
+            raise CertificateError(
+                f"{directory / name} exists: another authority would make its certificates worthless; "
+                "choose another directory"
+            )
+    key, begins = ec.generate_private_key(ec.SECP256R1()), now or datetime.now(UTC)
+    # Two authorities must not share a name, for a while both are believed: it is how the right one is found.
+    certificate = _sign_itself(f"Trimaran CA {secrets.token_hex(4)}", key, begins, begins + timedelta(days=days))
+    contents = {CA_KEY: _pem(key), CA_CERT: _pem(certificate)}
+    if previous is not None:
+        contents[BOTH_CERTS] = b"".join(map(_pem, (*_read(previous / CA_CERT), certificate)))
+        contents[HOSTS] = _encode_hosts(known_hosts(previous))
+        seal_key = seal_key or find_seal_key(previous)
+        if seal_key is None:
+            raise CertificateError(f"{previous} holds no {SEAL_KEY}: name the file that the nodes use with --seal-key")
+    if seal_key is not None:
+        contents[SEAL_KEY] = _seal_key_bytes(seal_key)
+        if (directory / SEAL_KEY).exists() and not same_seal_key(directory / SEAL_KEY, seal_key):
+            raise CertificateError(f"{directory / SEAL_KEY} exists and differs from {seal_key}: choose another --dir")
+    _write(directory, contents)
+    return directory / CA_CERT
+
+
+def issue_by_secret(directory: Path, node: str, secret: bytes) -> None:
+    """Make this node's files in `directory`, signed by an authority that is derived from `secret`.
+
+    So nodes know one another by the secret that they share, without showing it. Raises `CertificateError`.
+    """
+    # 31 bytes are below the order of the curve, whatever they are, and no easier to guess than the curve allows.
+    number = HKDF(hashes.SHA256(), 31, None, b"trimaran: the authority of nodes that share a seal key").derive(secret)
+    ca_key = ec.derive_private_key(int.from_bytes(number, "big"), ec.SECP256R1())
+    which = hashlib.sha256(_public(ca_key)).hexdigest()[:8]
+    ca = _sign_itself(f"Trimaran seal key {which}", ca_key, *ALWAYS)
+    key, certificate = _sign(node, [], ca, ca_key, *ALWAYS)
+    _write(directory, {CA_CERT: _pem(ca), NODE_KEY: _pem(key), NODE_CERT: _pem(certificate)}, public=False)
+
+
+def issue(
+    directory: Path,
+    nodes: Sequence[str],
+    hosts: Sequence[str] = (),
+    *,
+    days: int = NODE_DAYS,
+    replace: bool = False,
+    remove_hosts: Sequence[str] = (),
+    now: datetime | None = None,
+) -> list[Path]:
+    """Sign certificates for these nodes with the authority in `directory`. Returns the directory of each one's files.
+
+    Each certificate keeps the host names of the node's previous one, except `remove_hosts`, and gains `hosts`.
+    An existing seal key is never replaced. Raises `CertificateError`.
+    """
+    ca, ca_key = _authority(directory)
+    begins = now or datetime.now(UTC)
+    if ca.not_valid_after_utc <= begins:
+        raise CertificateError(f"the authority in {directory} has expired: make another one in another directory")
+    places = [directory / node for node in nodes]
+    there = [place / name for place in places for name in (NODE_CERT, NODE_KEY, CA_CERT) if (place / name).exists()]
+    if there and not replace:
+        raise CertificateError(f"{there[0]} exists: to put a new one in its place, add --replace")
+    ends = min(begins + timedelta(days=days), ca.not_valid_after_utc)
+    known = known_hosts(directory)
+    added, removed = ([str(_alternative(host).value) for host in each] for each in (hosts, remove_hosts))
+    for host in removed:
+        if not any(host in known.get(node, ()) for node in nodes):
+            raise CertificateError(f"--remove-host {host}: no certificate of {', '.join(nodes)} has this host name")
+    for node in nodes:
+        known[node] = [host for host in dict.fromkeys((*known.get(node, ()), *added)) if host not in (*removed, node)]
+    try:
+        if find_seal_key(directory) is None:
+            make_seal_key(directory / SEAL_KEY)
+        authorities = (directory / CA_CERT).read_bytes()
+    except OSError as error:
+        raise CertificateError(f"{error.filename or directory}: {error.strerror}") from error
+    seal_key = _seal_key_bytes(find_seal_key(directory) or directory / SEAL_KEY)
+    _write(directory, {HOSTS: _encode_hosts(known)})
+    for place in places:
+        key, certificate = _sign(place.name, list(map(_alternative, known[place.name])), ca, ca_key, begins, ends)
+        missing = {} if (place / SEAL_KEY).exists() else {SEAL_KEY: seal_key}
+        _write(place, {NODE_KEY: _pem(key), NODE_CERT: _pem(certificate), CA_CERT: authorities, **missing})
+    return places
+
+
+def known_hosts(directory: Path) -> dict[str, list[str]]:
+    """Return the host names in each node's latest certificate. Raises `CertificateError`.
+
+    `HOSTS` remembers them for nodes whose directories were moved away; earlier releases did not write that file.
+    """
+    try:
+        known = msgspec.json.decode((directory / HOSTS).read_bytes(), type=dict[str, list[str]])
+    except FileNotFoundError:
+        known = {}
+    except (OSError, msgspec.MsgspecError) as error:
+        raise CertificateError(f"{directory / HOSTS} cannot be read: {error}; repair or delete it") from error
+    for path in sorted(directory.glob(f"*/{NODE_CERT}")):
+        with suppress(CertificateError):  # a damaged certificate is a reason to issue a new one
+            known[path.parent.name] = [host for host in _hosts(_read(path)[0]) if host != path.parent.name]
+    return known
+
+
+def find_seal_key(directory: Path) -> Path | None:
+    """Find the seal key that the authority in `directory` hands out: its own copy, or else a node's."""
+    copies = (directory / SEAL_KEY, *sorted(directory.glob(f"*/{SEAL_KEY}")))
+    return next((path for path in copies if path.exists()), None)
+
+
+def same_seal_key(one: Path, other: Path) -> bool:
+    """Whether both files hold the same valid seal key."""
+    try:
+        return read_seal_key(one) == read_seal_key(other)
+    except SealError:
+        return False
+
+
+def _seal_key_bytes(path: Path) -> bytes:
+    try:
+        content = path.read_bytes()
+        read_seal_key(path)
+    except OSError as error:
+        raise CertificateError(f"{path} cannot be read: {error.strerror}") from error
+    except SealError as error:
+        raise CertificateError(str(error)) from error
+    return content
+
+
+def _encode_hosts(hosts: dict[str, list[str]]) -> bytes:
+    return msgspec.json.format(msgspec.json.encode(hosts, order="sorted")) + b"\n"
+
+
+def describe(paths: Sequence[Path], *, now: datetime | None = None) -> list[Described]:
+    """The certificates in these files and directories, each once. Raises `CertificateError`."""
+    found: dict[x509.Certificate, Path] = {}
+    for path in paths:
+        files = sorted(path.rglob("*.crt")) if path.is_dir() else [path]
+        if not files:
+            raise CertificateError(f"{path} holds no certificates: make some with `trimaran certs init`")
+        for file in files:
+            for certificate in _read(file):
+                found.setdefault(certificate, file)
+    authorities, today = [each for each in found if _is_authority(each)], now or datetime.now(UTC)
+    return [
+        Described(
+            _common_name(each),
+            _is_authority(each),
+            _hosts(each),
+            each.not_valid_after_utc,
+            (each.not_valid_after_utc - today).days,
+            next((_common_name(authority) for authority in authorities if _has_signed(authority, each)), None),
+            str(file),
+        )
+        for each, file in found.items()
+    ]
+
+
+def _sign(
+    node: str,
+    alternatives: list[x509.GeneralName],
+    ca: x509.Certificate,
+    ca_key: ec.EllipticCurvePrivateKey,
+    begins: datetime,
+    ends: datetime,
+) -> tuple[ec.EllipticCurvePrivateKey, x509.Certificate]:
+    key = ec.generate_private_key(ec.SECP256R1())
+    purposes = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
+    subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, node)])
+    certificate = (
+        _builder(subject, ca.subject, key.public_key(), begins, ends)
+        .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
+        .add_extension(_usage("digital_signature"), critical=True)
+        .add_extension(x509.ExtendedKeyUsage(purposes), critical=False)
+        .add_extension(x509.SubjectAlternativeName([x509.DNSName(node), *alternatives]), critical=False)
+        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
+        .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(ca_key.public_key()), critical=False)
+        .sign(ca_key, hashes.SHA256())
+    )
+    return key, certificate
+
+
+def _sign_itself(name: str, key: ec.EllipticCurvePrivateKey, begins: datetime, ends: datetime) -> x509.Certificate:
+    subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
+    return (
+        _builder(subject, subject, key.public_key(), begins, ends)
+        .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
+        .add_extension(_usage("key_cert_sign", "crl_sign"), critical=True)
+        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
+        .sign(key, hashes.SHA256())
+    )
+
+
+def _public(key: ec.EllipticCurvePrivateKey) -> bytes:
+    return key.public_key().public_bytes(serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo)
+
+
+def _authority(directory: Path) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey]:
+    for name in (CA_CERT, CA_KEY):
+        if not (directory / name).exists():
+            raise CertificateError(f"{directory / name} does not exist: make an authority with `trimaran certs init`")
+    certificate = _read(directory / CA_CERT)[0]
+    try:
+        key = serialization.load_pem_private_key((directory / CA_KEY).read_bytes(), None)
+    except OSError as error:
+        raise CertificateError(f"{directory / CA_KEY} cannot be read: {error.strerror}") from error
+    except (ValueError, TypeError, UnsupportedAlgorithm) as error:
+        raise CertificateError(f"{directory / CA_KEY} is no key in PEM form without a password") from error
+    if not isinstance(key, ec.EllipticCurvePrivateKey) or key.public_key() != certificate.public_key():
+        raise CertificateError(f"{directory / CA_KEY} is not the key of {directory / CA_CERT}")
+    return certificate, key
+
+
+def _builder(
+    subject: x509.Name, issuer: x509.Name, key: ec.EllipticCurvePublicKey, begins: datetime, ends: datetime
+) -> x509.CertificateBuilder:
+    return (
+        x509.CertificateBuilder()
+        .subject_name(subject)
+        .issuer_name(issuer)
+        .public_key(key)
+        .serial_number(x509.random_serial_number())
+        .not_valid_before(begins - CLOCK_SKEW)
+        .not_valid_after(ends)
+    )
+
+
+def _usage(*allowed: str) -> x509.KeyUsage:
+    return x509.KeyUsage(**{name: name in allowed for name in _USAGE})
+
+
+def _alternative(host: str) -> x509.GeneralName:
+    try:
+        return x509.IPAddress(ipaddress.ip_address(host))
+    except ValueError:
+        pass
+    try:
+        return x509.DNSName(host)
+    except ValueError as error:
+        raise CertificateError(f"--host {host!r} is neither an address nor a name in ASCII") from error
+
+
+def _pem(thing: x509.Certificate | ec.EllipticCurvePrivateKey) -> bytes:
+    if isinstance(thing, x509.Certificate):
+        return thing.public_bytes(serialization.Encoding.PEM)
+    form = serialization.PrivateFormat.PKCS8
+    return thing.private_bytes(serialization.Encoding.PEM, form, serialization.NoEncryption())
+
+
+def _write(directory: Path, contents: dict[str, bytes], *, public: bool = True) -> None:
+    """Write each file atomically, in the given order. public: everybody may read the certificates among them."""
+    try:
+        own_folder(directory)
+        for name, content in contents.items():
+            write_whole(directory / name, content, public=public and name.endswith(".crt"))
+    except OSError as error:
+        raise CertificateError(f"{error.filename or directory} cannot be written: {error.strerror}") from error
+
+
+def _read(path: Path) -> list[x509.Certificate]:
+    try:
+        return x509.load_pem_x509_certificates(path.read_bytes())
+    except OSError as error:
+        raise CertificateError(f"{path} cannot be read: {error.strerror}") from error
+    except ValueError as error:
+        raise CertificateError(f"{path} holds no certificate in PEM form") from error
+
+
+def _common_name(certificate: x509.Certificate) -> str:
+    names = certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
+    return str(names[0].value) if names else certificate.subject.rfc4514_string()
+
+
+def _extension(certificate: x509.Certificate, kind: type[Any]) -> Any:
+    try:
+        return certificate.extensions.get_extension_for_class(kind).value
+    except x509.ExtensionNotFound:
+        return None
+
+
+def _is_authority(certificate: x509.Certificate) -> bool:
+    constraints = _extension(certificate, x509.BasicConstraints)
+    return constraints is not None and bool(constraints.ca)
+
+
+def _hosts(certificate: x509.Certificate) -> list[str]:
+    names = _extension(certificate, x509.SubjectAlternativeName)
+    return [] if names is None else [str(name.value) for name in names]
+
+
+def _has_signed(authority: x509.Certificate, certificate: x509.Certificate) -> bool:
+    try:
+        certificate.verify_directly_issued_by(authority)
+    except (ValueError, TypeError, InvalidSignature):
+        return False
+    return True

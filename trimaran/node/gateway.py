@@ -1,0 +1,159 @@
+"""The process of a gateway: HTTP in, operations out. Keeps nothing that another gateway would miss."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import sys
+
+import msgspec
+import structlog
+import uvloop
+from aiohttp.typedefs import Middleware
+
+from trimaran.api.admin.metrics import hand_in
+from trimaran.api.app import HttpServer
+from trimaran.api.http.memory_budget import default_bytes
+from trimaran.api.http.request import HttpSettings, prepare
+from trimaran.api.overview.flow_history import FlowHistory
+from trimaran.api.overview.flow_recorder import FlowRecorder
+from trimaran.api.overview.problems import keep_dates
+from trimaran.cluster.client.client import Client
+from trimaran.cluster.network.tls import Tls, TlsError
+from trimaran.cluster.runtime.garbage_collection import keep_pauses_short, look_again_when_quiet, look_in_time
+from trimaran.cluster.runtime.process import (
+    allow_descriptors,
+    configure_logging,
+    die_with,
+    fail,
+    fail_on_surprise,
+    forever,
+    reuse_memory,
+)
+from trimaran.node import without_seal_key
+from trimaran.node.config import Address, Config
+from trimaran.node.self_checks import SelfChecker
+from trimaran.node.serve import GatewayConfig, https, seal_key, tls_files
+
+FLOW_FILE = "flow.db"
+OWN_DESCRIPTORS = 64
+"""Files and sockets that a gateway needs beside its clients' connections."""
+
+_log = structlog.get_logger()
+
+
+async def run(config: Config, gateway: GatewayConfig) -> None:
+    """Serve until SIGTERM. Raises `OSError` when the address cannot be had."""
+    if not config.otlp_url:
+        await _serve(config, gateway, Client)
+        return
+    from trimaran.api.monitoring import otlp, spans  # they need the extra `tracing`
+
+    with otlp.exporting(config.otlp_url, config.node) as tracer:
+        await _serve(config, gateway, spans.TracingClient, spans.Spans(tracer, config.trace_percent).middleware)
+
+
+async def _serve(config: Config, gateway: GatewayConfig, client_type: type[Client], *around: Middleware) -> None:
+    loop = asyncio.get_running_loop()
+    fail_on_surprise(loop)
+    files = tls_files(config, gateway.unsealed)
+    tls = Tls(files, config.node) if files is not None else None
+    certificate = https(config)
+    client = client_type(config.node, f"unix:{gateway.socket}", tls, [certificate] if certificate is not None else [])
+    await client.start()
+    connections_max, connections_per_address_max = _connections_max(config)
+    server = HttpServer(
+        client,
+        HttpSettings(
+            config.request_timeout_ms,
+            config.header_timeout_ms,
+            config.body_timeout_ms,
+            connections_max,
+            config.request_bytes_max,
+            public_url=config.public_url,
+            trust_forwarded=config.trust_forwarded,
+            insecure_listen=config.insecure_listen,
+            seal_key=None if gateway.unsealed else seal_key(config),
+            connections_per_address_max=connections_per_address_max,
+            under_way_bytes_max=config.under_way_bytes_max or default_bytes(config.gateways),
+            gateway=f"gateway-{gateway.number}",
+            sqs_without_pauses=config.sqs_without_pauses,
+            flow_file=config.data / FLOW_FILE,
+        ),
+        certificate,
+        around,
+    )
+    prepare()
+    keep_pauses_short()
+    reuse_memory()
+    address = Address.parse(config.http)
+    await server.start(address.host, address.port)
+    duties = [forever(look_again_when_quiet(lambda: client.submitted)), forever(keep_dates(client))]
+    duties.append(forever(look_in_time()))
+    if gateway.number == 0:
+        duties.append(forever(FlowRecorder(client, FlowHistory(config.data / FLOW_FILE), server.tables).run()))
+        duties.append(forever(SelfChecker(client, server.keys, config, gateway.derived_from).run()))
+    if gateway.number == 0 and gateway.unsealed:
+        duties.append(forever(_stop_at_access_key(client, config)))
+    if config.gateways > 1:
+        duties.append(forever(hand_in(client, server.meter)))
+    _log.info("gateway started", http=config.http)
+    stopped = asyncio.Event()
+    for number in (signal.SIGTERM, signal.SIGINT):
+        loop.add_signal_handler(number, stopped.set)
+    await stopped.wait()
+    await server.close()
+    for duty in duties:
+        duty.cancel()
+    await client.close()
+    _log.info("gateway stopped")
+
+
+async def _stop_at_access_key(client: Client, config: Config) -> None:
+    """End this process, and so the node, if a cluster without a seal key turns out to have access keys."""
+    await without_seal_key.wait_for_access_key(client, config.request_timeout_ms)
+    remedy = "start it with --seal-key, naming the file that the access keys were made with"
+    _log.critical("the cluster has access keys, but this node has no seal key", remedy=remedy)
+    os._exit(1)
+
+
+def _connections_max(config: Config) -> tuple[int, int]:
+    """How many in all and of one address: as many as are set, or as the system has descriptors for.
+
+    More would be cut off without an answer. Those of one address are then fewer in proportion.
+    """
+    per_address = config.connections_per_address_max or max(1, config.connections_max // 2)
+    most = max(1, allow_descriptors(config.connections_max + OWN_DESCRIPTORS) - OWN_DESCRIPTORS)
+    if most < config.connections_max:
+        per_address = max(1, per_address * most // config.connections_max)
+        _log.warning(
+            "fewer client connections than are set",
+            connections_max=most,
+            connections_per_address_max=per_address,
+            cause="the limit of open files",
+            remedy=f"ulimit -n {config.connections_max + OWN_DESCRIPTORS}, or LimitNOFILE in a systemd unit",
+        )
+    return most, per_address
+
+
+def main() -> None:
+    """Run the gateway that the first argument describes, as JSON."""
+    gateway = msgspec.json.decode(sys.argv[1], type=GatewayConfig)
+    die_with(gateway.parent)
+    config = Config.from_json(gateway.config)
+    configure_logging(config.log_format, config.log_level, node=config.node, process="gateway")
+    try:
+        uvloop.run(run(config, gateway))
+    except OSError as error:
+        _log.critical("cannot listen", http=config.http, cause=error.strerror or str(error))
+        os._exit(1)
+    except TlsError as error:
+        _log.critical("cannot use the certificates", cause=str(error))
+        os._exit(1)
+    except Exception as error:
+        fail("gateway failed", error)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,74 @@
+"""The duty of a node's first gateway: watch the seal key, carry out access resets, and report both to all nodes."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+import structlog
+
+from trimaran.api.access.authentication import KeyRing
+from trimaran.api.access.reset import AccessReset
+from trimaran.api.access.seal_check import check_seal_key
+from trimaran.api.access.sealing import SealError, fingerprint, read
+from trimaran.cli.terminal.output import CommandError
+from trimaran.cluster.client.client import Client
+from trimaran.node.config import Config
+from trimaran.node.serve import TLS_FOLDER
+
+INTERVAL_S = 1.0
+
+_log = structlog.get_logger()
+
+
+class SelfChecker:
+    """Repeats the checks of one node."""
+
+    def __init__(self, client: Client, ring: KeyRing, config: Config, derived_from: bytes) -> None:
+        """derived_from: the fingerprint of the seal key from which the node derived its certificate, if it did."""
+        self._client, self._ring, self._config, self._derived_from = client, ring, config, derived_from
+        self._reset = AccessReset(client, ring.seal_file, config.data, config.request_timeout_ms)
+        self._trouble: str | None = None
+
+    async def run(self) -> None:
+        """Check until cancelled."""
+        while True:
+            await self._follow_seal_key()
+            await self._reset.attempt()
+            await self._report()
+            await asyncio.sleep(INTERVAL_S)
+
+    async def _report(self) -> None:
+        client, keys = self._client, (await self._ring.known(here=True)).keys.values()
+        derives = bool(self._derived_from)
+        seal = self._ring.seal_file
+        checks = check_seal_key(seal, keys, client.status(), client.self_checks(), derives_certificates=derives)
+        if checks.trouble != self._trouble:
+            self._trouble = checks.trouble
+            if checks.trouble is None:
+                _log.info("the seal key is correct now")
+            else:
+                _log.error("wrong seal key: not ready", cause=checks.trouble, remedy=checks.notices[0].remedy)
+        notices = [*checks.notices, *self._reset.notices(self._config.node)]
+        client.publish_self_checks(msgspec.structs.replace(checks, notices=notices))
+
+    async def _follow_seal_key(self) -> None:
+        """Derive a new certificate when the seal key has changed. The node's processes watch those files."""
+        seal = self._ring.seal_file
+        if not self._derived_from or seal.path is None:
+            return
+        with suppress(SealError):  # `check_seal_key` reports it
+            if seal.sealer().fingerprint != self._derived_from:
+                try:
+                    self._derived_from = await asyncio.to_thread(self._derive, seal.path)
+                except CommandError as error:
+                    _log.error("cannot derive a certificate from the new seal key", cause=str(error))
+
+    def _derive(self, seal_key: Path) -> bytes:
+        from trimaran.node.certificates import issue_by_secret  # slow to import
+
+        secret = read(seal_key)
+        issue_by_secret(self._config.data / TLS_FOLDER, self._config.node, secret)
+        return fingerprint(secret)

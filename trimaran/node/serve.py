@@ -1,0 +1,186 @@
+"""The recipe of a node: whose data it is, which processes it has, and how they find one another."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+import sys
+from pathlib import Path
+
+import msgspec
+import structlog
+
+from trimaran.api.access.sealing import REMEDY, SEAL_KEY, SealError, fingerprint, make, read
+from trimaran.api.http.https import Certificate
+from trimaran.cluster.network.tls import Tls, TlsError, TlsFiles, warn_of_readers
+from trimaran.cluster.replica.identity import Identity, IdentityError, take_directory
+from trimaran.cluster.runtime.process import configure_logging, worker
+from trimaran.cluster.runtime.supervisor import Child, supervise
+from trimaran.cluster.shard_config import ShardConfig
+from trimaran.node import without_seal_key
+from trimaran.node.config import TLS_FILES, Address, Config
+from trimaran.storage.base.files import own_folder
+
+STOP_SPARE_S = 2.0
+"""How much longer than a request a process may take to stop: for what comes before and after the last answer."""
+TLS_FOLDER = "tls"
+"""Holds the certificates that a node derives from its seal key."""
+
+_log = structlog.get_logger()
+
+
+class GatewayConfig(msgspec.Struct, frozen=True):
+    """The argument of a gateway's process."""
+
+    parent: int
+    socket: str
+    config: str
+    number: int
+    unsealed: bool = False
+    """The node runs without a seal key. Decided once, at its start: a file that appears later changes nothing."""
+    derived_from: bytes = b""
+    """The fingerprint of the seal key from which the node derived its certificate, if it did."""
+
+
+def socket_path(config: Config) -> str:
+    """Where the node's own shard listens for gateways.
+
+    NB: a socket's path may have 107 bytes only, so a long one is reached through the supervisor's open directory.
+    """
+    path = str((config.data / "shard-0" / "gateway.sock").absolute())
+    if len(path.encode()) < 100:
+        return path
+    descriptor = os.open(config.data / "shard-0", os.O_RDONLY | os.O_DIRECTORY)
+    return f"/proc/{os.getpid()}/fd/{descriptor}/gateway.sock"
+
+
+def tls_files(config: Config, unsealed: bool = False) -> TlsFiles | None:
+    """By which files other nodes know this one; None if it has no port for them."""
+    if not config.raft:
+        return None
+    if config.tls_ca is not None:
+        return TlsFiles(*(str(getattr(config, name).absolute()) for name in TLS_FILES))
+    folder = config.data / (without_seal_key.TLS_FOLDER if unsealed else TLS_FOLDER)
+    return TlsFiles(*(str((folder / name).absolute()) for name in ("ca.crt", "node.crt", "node.key")))
+
+
+def https(config: Config) -> Certificate | None:
+    """The certificate for clients; None if they are served without TLS. Raises `TlsError`."""
+    if config.https_cert is None or config.https_key is None:
+        return None
+    return Certificate(str(config.https_cert.absolute()), str(config.https_key.absolute()))
+
+
+def seal_key(config: Config) -> Path:
+    """Where the node's seal key is, or will be: where it was told, or beside its certificate, or in its data."""
+    if config.seal_key is not None:
+        return config.seal_key.absolute()
+    if config.tls_key is not None and config.tls_key.with_name(SEAL_KEY).exists():
+        return config.tls_key.with_name(SEAL_KEY).absolute()
+    return (config.data / SEAL_KEY).absolute()
+
+
+def is_unsealed(config: Config) -> bool:
+    """Whether the node runs without a seal key. A node that once had one does not: its file is missing by mistake."""
+    has_had_one = seal_key(config).exists() or (config.data / TLS_FOLDER).exists()
+    return without_seal_key.is_allowed(config) and not has_had_one
+
+
+def serve(config: Config) -> int:
+    """Run a node until it is stopped. Returns its exit code."""
+    configure_logging(config.log_format, config.log_level, node=config.node, process="supervisor")
+    try:
+        if not config.data.exists():
+            _check_ports(config)  # a start that is refused leaves nothing behind
+        identity = take_directory(config.data, config.node, config.members)
+        _check_ports(config)
+        own_folder(config.data / "shard-0")
+        (config.data / "shard-0").chmod(0o700)  # whoever gets to its socket can do everything
+        if not config.peers and config.seal_key is None:
+            make(seal_key(config))  # a cluster's nodes must have the same one, so none makes it
+        unsealed = is_unsealed(config)
+        derived_from = _check_certificates(config, unsealed)
+    except (IdentityError, SealError, TlsError, OSError) as error:
+        sys.stderr.write(f"trimaran: {error}\n")
+        return 1
+    _log.info("node starting", http=config.http, data=str(config.data))
+    if unsealed:
+        _log.warning("no seal key: any program that reaches --raft can pose as a node", remedy=REMEDY)
+    children = _children(config, identity, unsealed, derived_from)
+    return asyncio.run(supervise(children, stop_s=config.request_timeout_ms / 1000 + STOP_SPARE_S))
+
+
+def _check_certificates(config: Config, unsealed: bool = False) -> bytes:
+    """See whether the node's certificates can be used. The one for other nodes is made, unless it was given one.
+
+    Returns `GatewayConfig.derived_from`. Raises `TlsError`, `SealError` and `OSError`.
+    """
+    https(config)
+    files = tls_files(config, unsealed)
+    if files is None:
+        return b""
+    derived_from = b""
+    if config.tls_ca is None:
+        from trimaran.node.certificates import issue_by_secret  # slow to import
+
+        warn_of_readers(str(seal_key(config)))
+        secret = without_seal_key.PUBLIC_SECRET if unsealed else read(seal_key(config))
+        issue_by_secret(Path(files.key).parent, config.node, secret)
+        derived_from = b"" if unsealed else fingerprint(secret)
+    Tls(files, config.node)
+    return derived_from
+
+
+def _check_ports(config: Config) -> None:
+    for flag, address in (("--http", config.http), ("--raft", config.raft)):
+        if address:
+            _check_free(flag, Address.parse(address))
+
+
+def _check_free(flag: str, address: Address) -> None:
+    """Raise `OSError` when somebody listens there: gateways share their address, and so would not notice."""
+    family = socket.AF_INET6 if ":" in address.host else socket.AF_INET
+    with socket.socket(family) as probe:
+        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        try:
+            probe.bind(tuple(address))
+        except OSError as error:
+            raise OSError(f"{flag} {address}: cannot listen there: {error.strerror}") from error
+
+
+def _children(config: Config, identity: Identity, unsealed: bool = False, derived_from: bytes = b"") -> list[Child]:
+    gateway_socket = socket_path(config)
+    shard = ShardConfig(
+        parent=os.getpid(),
+        node=config.node,
+        cluster=identity.cluster,
+        shard=0,
+        directory=str(config.data / "shard-0"),
+        socket=gateway_socket,
+        listen=config.raft,
+        peers=dict(config.members),
+        founders=identity.members,
+        store_bytes_max=config.store_bytes_max,
+        room_reserve_bytes=config.room_reserve_bytes,
+        scrub_interval_ms=config.scrub_interval_ms,
+        scrub_bytes_per_s=config.scrub_bytes_per_s,
+        heartbeat_ms=config.heartbeat_ms,
+        election_min_ms=config.election_min_ms,
+        election_max_ms=config.election_max_ms,
+        log_format=config.log_format,
+        log_level=config.log_level,
+        tls=tls_files(config, unsealed),
+        auto_finish_upgrade=config.auto_finish_upgrade,
+    )
+    gateways = [
+        GatewayConfig(os.getpid(), gateway_socket, config.to_json().decode(), n, unsealed, derived_from)
+        for n in range(config.gateways)
+    ]
+    return [
+        Child("shard-0", worker("trimaran.cluster.shard", msgspec.json.encode(shard).decode())),
+        *(
+            Child(f"gateway-{g.number}", worker("trimaran.node.gateway", msgspec.json.encode(g).decode()))
+            for g in gateways
+        ),
+    ]

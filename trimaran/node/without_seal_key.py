@@ -1,0 +1,43 @@
+"""A cluster that runs without a seal key, which is allowed only while it has no access key.
+
+Nodes without certificates derive theirs from the seal key. Without one they use `PUBLIC_SECRET`, so any program that
+reaches a raft port can pose as a node. On loopback that gives away nothing: while no access key exists, every program
+on the machine may do everything over HTTP as well. Access keys would be worthless, though. So such a node creates
+none, and stops if it finds one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+
+from trimaran.cluster.client.client import Client
+from trimaran.cluster.client.errors import ClusterError
+from trimaran.node.config import Address, Config
+from trimaran.storage.operations.access_keys import AccessKeyList, ListAccessKeys
+
+PUBLIC_SECRET = b"trimaran: this cluster has no seal key"
+TLS_FOLDER = "tls-without-seal-key"
+CHECK_INTERVAL_S = 1.0
+
+
+def is_allowed(config: Config) -> bool:
+    """Whether these settings let a node of a cluster start without a seal key."""
+    if not config.peers or config.seal_key is not None or config.tls_ca is not None:
+        return False
+    addresses = (config.raft, *config.peers.values())
+    return config.tls_insecure or all(Address.parse(address).is_loopback for address in addresses)
+
+
+async def wait_for_access_key(client: Client, timeout_ms: int) -> None:
+    """Return as soon as this node's replica holds an access key."""
+    checked_index = None
+    while True:
+        if checked_index is None or client.access_index() != checked_index:
+            with suppress(ClusterError):
+                outcome = (await client.read_local(ListAccessKeys(), timeout_ms=timeout_ms)).outcome
+                if isinstance(outcome, AccessKeyList):
+                    if outcome.keys:
+                        return
+                    checked_index = outcome.changed_index
+        await asyncio.sleep(CHECK_INTERVAL_S)
