@@ -1,4 +1,4 @@
-"""The house: one package, imports that point down, one door for each library, and no crowded folder."""
+"""Layout rules: one package, imports that point down, one adapter for each library, and no crowded folder."""
 
 import ast
 import re
@@ -13,9 +13,17 @@ from trimaran.cluster.runtime.process import python
 
 ROOT = Path(__file__).parent.parent
 PACKAGES = ("storage", "cluster", "api")
-SOURCES = sorted(path for package in PACKAGES for path in (ROOT / package).rglob("*.py"))
+"""Top-level folders that are installed inside the package `trimaran`."""
+LAYERS = (*PACKAGES, "node", "cli")
+"""The server's packages, lowest first."""
+SOURCES = sorted(
+    path
+    for layer in LAYERS
+    for path in (ROOT / layer if layer in PACKAGES else ROOT / "trimaran" / layer).rglob("*.py")
+)
 OTHERS = sorted(
-    path for folder in ("trimaran", "tests", "benchmarks", "examples") for path in (ROOT / folder).rglob("*.py")
+    {path for folder in ("trimaran", "tests", "benchmarks", "examples") for path in (ROOT / folder).rglob("*.py")}
+    - set(SOURCES)
 )
 LINES_MAX = 800
 FILES_MAX = 25
@@ -36,13 +44,19 @@ def tops(path: Path) -> set[str]:
     return {name.partition(".")[0] for name in imports(path)}
 
 
+def place_of(path: Path) -> tuple[str, ...]:
+    """The parts of the module's name after `trimaran`."""
+    parts = path.relative_to(ROOT).with_suffix("").parts
+    return parts[1:] if parts[0] == "trimaran" else parts
+
+
 def package(path: Path) -> str:
-    return path.relative_to(ROOT).parts[0]
+    return place_of(path)[0]
 
 
 @pytest.mark.parametrize("path", SOURCES, ids=lambda path: str(path.relative_to(ROOT)))
 def test_imports_point_down(path: Path) -> None:
-    above = {f"trimaran.{floor}" for floor in PACKAGES[PACKAGES.index(package(path)) + 1 :]}
+    above = {f"trimaran.{floor}" for floor in LAYERS[LAYERS.index(package(path)) + 1 :]}
     assert not {".".join(name.split(".")[:2]) for name in imports(path)} & above
     assert "tests" not in tops(path)
     assert len(path.read_text().splitlines()) <= LINES_MAX
@@ -60,7 +74,7 @@ def loaded(node: ast.AST) -> Iterator[str]:
 
 
 def test_imports_run_in_no_circle_among_files_or_among_the_folders_of_a_floor() -> None:
-    places = {path: path.relative_to(ROOT).with_suffix("").parts for path in SOURCES}
+    places = {path: place_of(path) for path in SOURCES}
     modules = {".".join(("trimaran", *place)).removesuffix(".__init__"): place for place in places.values()}
     files, folders = defaultdict(set), defaultdict(set)
     for path, place in places.items():
@@ -96,12 +110,12 @@ def test_access_does_not_know_the_apis() -> None:
     assert not [name for name in known if name.startswith(("trimaran.api.aws", "trimaran.api.native"))]
 
 
-def test_http_is_seen_only_in_api() -> None:
-    assert {package(path) for path in SOURCES if "aiohttp" in tops(path)} == {"api"}
+def test_aiohttp_is_imported_only_by_the_api_and_the_cli() -> None:
+    assert {package(path) for path in SOURCES if "aiohttp" in tops(path)} == {"api", "cli"}
 
 
 def test_the_client_does_without_the_node() -> None:
-    floors = {f"trimaran.{package}" for package in PACKAGES}
+    floors = {f"trimaran.{layer}" for layer in LAYERS}
     sources = [path for folder in ("client", "tasks") for path in (ROOT / "trimaran" / folder).glob("*.py")]
     found = {name for path in sources for name in imports(path)}
     assert not {".".join(name.split(".")[:2]) for name in found} & floors

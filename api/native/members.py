@@ -19,7 +19,7 @@ from trimaran.api.http.request import SETTINGS, Wish, answer, read
 from trimaran.api.native.submit import CLIENT
 from trimaran.api.openapi.route import Route
 from trimaran.cluster.raft.membership import ChangeRefusedError
-from trimaran.node.config import NODE_NAME, Address, ConfigError
+from trimaran.api.input.addresses import NODE_NAME, Address, AddressError
 
 _REFUSALS: dict[str, tuple[int, str, str]] = {
     # code: (status, title, remedy)
@@ -60,7 +60,7 @@ async def _address(request: web.Request) -> str:
     wish = await read(request, MemberIn)
     try:
         return str(Address.parse(wish.address))
-    except ConfigError as error:
+    except AddressError as error:
         raise invalid("$.address", str(error), "Send HOST:PORT of the node's raft port.") from None
 
 

@@ -17,7 +17,7 @@ from trimaran.api.http.request import APPLIED_INDEX, JSON, MESSAGE_ID_MAX, MSGPA
 from trimaran.api.openapi.examples import EXAMPLES, Example
 from trimaran.api.openapi.route import CONSISTENCY, Parameter, Route
 from trimaran.api.openapi.schemas import schemas
-from trimaran.node.config import NODE_NAME
+from trimaran.api.input.addresses import NODE_NAME
 from trimaran.storage.limits import CONSUMER_BYTES_MAX
 from trimaran.storage.options import SCHEDULE_NAME
 from trimaran.storage.roles import KEY_ID

@@ -58,7 +58,9 @@ def test_a_defect_that_a_fresh_start_would_hide_is_seen_in_the_log() -> None:
 
 
 def test_every_reason_for_which_a_process_ends_at_once_is_a_defect_but_for_its_disk() -> None:
-    sources = [path.read_text() for package in ("api", "cluster") for path in Path(package).rglob("*.py")]
+    sources = [
+        path.read_text() for package in ("api", "cluster", "trimaran/node") for path in Path(package).rglob("*.py")
+    ]
     reasons = {reason for source in sources for reason in re.findall(r'(?<![\w.])fail\("([^"]+)"', source)}
     assert reasons - NEVER_SAID == {"storage failed"}
 

@@ -6,7 +6,8 @@ from typing import Any
 import pytest
 
 from trimaran.api.input.values import format_size, parse_size
-from trimaran.node.config import FIELDS, Address, Config, ConfigError, load
+from trimaran.api.input.addresses import Address
+from trimaran.node.config import FIELDS, Config, ConfigError, load
 
 
 def test_defaults_make_a_single_node_on_loopback() -> None:

@@ -164,7 +164,7 @@ def test_what_cannot_be_recovered_is_refused_with_a_reason(
     code, _, said = recover(data, capsys, monkeypatch, "--force")
     assert (code, "give its --raft with --address" in said) == (2, True), "nobody has remembered it"
     code, _, said = recover(data, capsys, monkeypatch, "--force", "--address", "nowhere")
-    assert (code, "--address: 'nowhere' is no address" in said) == (2, True)
+    assert (code, "--address: 'nowhere' is not an address" in said) == (2, True)
     empty = tmp_path_factory.mktemp("empty")
     assert recover(empty, capsys, monkeypatch)[0] == 1
     take_directory(empty, "n1", PEERS)

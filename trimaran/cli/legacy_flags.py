@@ -1,6 +1,6 @@
 """Flags of earlier releases, translated to today's before a command line is parsed. Help never shows them.
 
-To rename a flag, add a row to `LEGACY_FLAGS`. Settings of `trimaran serve` are in `trimaran.node.config.LEGACY_SETTINGS`.
+To rename a flag, add a row to `LEGACY_FLAGS`. Renamed node settings are in `trimaran.node.config.LEGACY_SETTINGS`.
 """
 
 from __future__ import annotations

@@ -74,11 +74,11 @@ def recover(
 
 
 def _check_address(text: str) -> None:
-    from trimaran.node.config import Address, ConfigError
+    from trimaran.api.input.addresses import Address, AddressError
 
     try:
         Address.parse(text)
-    except ConfigError as error:
+    except AddressError as error:
         raise UsageError(f"--address: {error}") from error
 
 

@@ -1,4 +1,4 @@
-"""Commands that start nodes. The flags of `serve` are the settings of `trimaran.node.config`, with their descriptions."""
+"""Commands that start nodes. The flags of `serve` are the settings of `trimaran.node.config`."""
 
 from __future__ import annotations
 

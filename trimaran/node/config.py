@@ -8,17 +8,17 @@ and, where two settings contradict each other, names both.
 
 from __future__ import annotations
 
-import ipaddress
 import re
 import tomllib
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from importlib.util import find_spec
 from pathlib import Path
-from typing import Annotated, Any, Literal, NamedTuple, get_args, get_origin
+from typing import Annotated, Any, Literal, get_args, get_origin
 
 import msgspec
 
+from trimaran.api.input.addresses import NODE_NAME, Address, AddressError
 from trimaran.api.input.text import decode_text, split_lines
 from trimaran.api.input.values import GIB, KIB, MIB, parse_bool, parse_by_name, parse_path
 from trimaran.cluster.raft.membership import MEMBERS_MAX
@@ -27,7 +27,6 @@ from trimaran.storage.limits import OPERATION_BYTES_MAX
 ELECTION_HEARTBEATS_MIN = 4
 """Heartbeats an election must wait at least: fewer, and two lost packets depose a healthy leader."""
 
-NODE_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,31}", re.ASCII)
 _URL = re.compile(r"https?://[A-Za-z0-9._:\[\]-]+(/[A-Za-z0-9._~/-]*)?", re.ASCII)
 _ANY_HOST = ("0.0.0.0", "::")
 
@@ -36,36 +35,11 @@ class ConfigError(Exception):
     """The configuration is wrong; the message says what, where it came from and what would be right."""
 
 
-class Address(NamedTuple):
-    """Where to listen or to connect."""
-
-    host: str
-    port: int
-
-    @classmethod
-    def parse(cls, text: str) -> Address:
-        """Read `HOST:PORT` or `[IPV6]:PORT`. Raises `ConfigError`."""
-        host, _, port = text.strip().rpartition(":")
-        if "://" in host:
-            raise ConfigError(f"{text!r} is a URL: write only HOST:PORT, such as 127.0.0.1:7700")
-        if host.startswith("[") and host.endswith("]"):
-            host = host[1:-1]
-        elif ":" in host:
-            raise ConfigError(f"{text!r} is no address: write an IPv6 host in brackets, such as [::1]:7700")
-        if not host or not port.isascii() or not port.isdigit() or not 1 <= int(port) <= 65535:
-            raise ConfigError(f"{text!r} is no address: HOST:PORT is expected, such as 127.0.0.1:7700")
-        return cls(host, int(port))
-
-    @property
-    def is_loopback(self) -> bool:
-        """Whether only this machine can reach it. A name other than localhost is taken for one others can reach."""
-        try:
-            return ipaddress.ip_address(self.host).is_loopback
-        except ValueError:
-            return self.host == "localhost"
-
-    def __str__(self) -> str:
-        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+def _address(text: str) -> Address:
+    try:
+        return Address.parse(text)
+    except AddressError as error:
+        raise ConfigError(str(error)) from None
 
 
 def _setting(description: str, **bounds: Any) -> msgspec.Meta:
@@ -272,7 +246,7 @@ def check(config: Config) -> None:
     """Check what no single field can tell. Raises `ConfigError`."""
     if not NODE_NAME.fullmatch(config.node):
         raise ConfigError(f"--node {config.node!r}: 1 to 32 letters, digits, - and _ are allowed, a letter first")
-    http, raft = Address.parse(config.http), Address.parse(config.raft) if config.raft else None
+    http, raft = _address(config.http), _address(config.raft) if config.raft else None
     if raft is not None and http.port == raft.port:
         raise ConfigError(f"--http {http} and --raft {raft} use the same port: give each its own")
     _check_peers(config, raft)
@@ -311,11 +285,11 @@ def _check_peers(config: Config, raft: Address | None) -> None:
     for name, text in config.peers.items():
         if not NODE_NAME.fullmatch(name):
             raise ConfigError(f"--peers {name!r}: 1 to 32 letters, digits, - and _ are allowed, a letter first")
-        address = Address.parse(text)
+        address = _address(text)
         if address in seen:
             raise ConfigError(f"--peers {seen[address]} and {name} have the same address {address}")
         seen[address] = name
-    own = Address.parse(config.peers[config.node])
+    own = _address(config.peers[config.node])
     # Listening on every interface is fine as long as it is the port that the others will call.
     if raft not in (None, own) and (raft.host not in _ANY_HOST or own.port != raft.port):
         raise ConfigError(f"--raft {raft} is not the address of {config.node} in --peers, {own}")

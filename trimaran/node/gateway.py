@@ -32,7 +32,8 @@ from trimaran.cluster.runtime.process import (
     reuse_memory,
 )
 from trimaran.node import without_seal_key
-from trimaran.node.config import Address, Config
+from trimaran.api.input.addresses import Address
+from trimaran.node.config import Config
 from trimaran.node.self_checks import SelfChecker
 from trimaran.node.serve import GatewayConfig, https, seal_key, tls_files
 

@@ -19,7 +19,8 @@ from trimaran.cluster.runtime.process import configure_logging, worker
 from trimaran.cluster.runtime.supervisor import Child, supervise
 from trimaran.cluster.shard_config import ShardConfig
 from trimaran.node import without_seal_key
-from trimaran.node.config import TLS_FILES, Address, Config
+from trimaran.api.input.addresses import Address
+from trimaran.node.config import TLS_FILES, Config
 from trimaran.storage.base.files import own_folder
 
 STOP_SPARE_S = 2.0

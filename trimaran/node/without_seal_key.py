@@ -13,7 +13,8 @@ from contextlib import suppress
 
 from trimaran.cluster.client.client import Client
 from trimaran.cluster.client.errors import ClusterError
-from trimaran.node.config import Address, Config
+from trimaran.api.input.addresses import Address
+from trimaran.node.config import Config
 from trimaran.storage.operations.access_keys import AccessKeyList, ListAccessKeys
 
 PUBLIC_SECRET = b"trimaran: this cluster has no seal key"

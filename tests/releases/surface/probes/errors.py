@@ -6,7 +6,7 @@ import re
 import sys
 from pathlib import Path
 
-api = importlib.import_module(sys.argv[1].partition("api.")[0] + "api")
+api = importlib.import_module("trimaran.api" if sys.argv[1].startswith("trimaran.") else "api")
 root = Path(api.__file__).parent
 [path] = root.rglob("problem.py")
 problem = importlib.import_module(".".join([api.__name__, *path.relative_to(root).with_suffix("").parts]))
