@@ -19,10 +19,10 @@ from pathlib import Path
 from trimaran.cli.bench.load import run
 from trimaran.cli.loadgen.connection import Connection
 from trimaran.cli.loadgen.load import Plan
+from trimaran.cli.local_cluster import LocalNode
 from trimaran.cli.terminal.client import Client, path_of
 from trimaran.cli.terminal.output import CA_VARIABLE, CommandError, say, say_table
 from trimaran.node.certificates import CA_CERT, NODE_CERT, NODE_KEY, issue, make_authority
-from trimaran.node.local import LocalNode
 
 HTTP_PORT = 18_700
 PATIENCE_S = 60.0

@@ -110,8 +110,8 @@ def test_access_does_not_know_the_apis() -> None:
     assert not [name for name in known if name.startswith(("trimaran.api.aws", "trimaran.api.native"))]
 
 
-def test_aiohttp_is_imported_only_by_the_api_and_the_cli() -> None:
-    assert {package(path) for path in SOURCES if "aiohttp" in tops(path)} == {"api", "cli"}
+def test_aiohttp_is_imported_only_by_the_api_and_the_gateway_process() -> None:
+    assert {package(path) for path in SOURCES if "aiohttp" in tops(path)} == {"api", "node"}
 
 
 def test_the_client_does_without_the_node() -> None:

@@ -16,10 +16,10 @@ from trimaran.api.access.rights import Right
 from trimaran.api.http.fields import said
 from trimaran.api.http.problem import Problem, invalid
 from trimaran.api.http.request import SETTINGS, Wish, answer, read
+from trimaran.api.input.addresses import NODE_NAME, Address, AddressError
 from trimaran.api.native.submit import CLIENT
 from trimaran.api.openapi.route import Route
 from trimaran.cluster.raft.membership import ChangeRefusedError
-from trimaran.api.input.addresses import NODE_NAME, Address, AddressError
 
 _REFUSALS: dict[str, tuple[int, str, str]] = {
     # code: (status, title, remedy)

@@ -14,10 +14,10 @@ from trimaran.api.access.rights import Right
 from trimaran.api.http.fields import QueueName, TopicName
 from trimaran.api.http.problem import ProblemOut
 from trimaran.api.http.request import APPLIED_INDEX, JSON, MESSAGE_ID_MAX, MSGPACK, STALENESS_MS, answer_json
+from trimaran.api.input.addresses import NODE_NAME
 from trimaran.api.openapi.examples import EXAMPLES, Example
 from trimaran.api.openapi.route import CONSISTENCY, Parameter, Route
 from trimaran.api.openapi.schemas import schemas
-from trimaran.api.input.addresses import NODE_NAME
 from trimaran.storage.limits import CONSUMER_BYTES_MAX
 from trimaran.storage.options import SCHEDULE_NAME
 from trimaran.storage.roles import KEY_ID

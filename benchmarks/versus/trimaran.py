@@ -11,7 +11,7 @@ import msgspec
 from benchmarks.versus.servers import Missing
 from trimaran import __version__
 from trimaran.cli.loadgen import connection
-from trimaran.node.local import LocalNode, local_cluster, taken_port, wait_until_ready
+from trimaran.cli.local_cluster import LocalNode, local_cluster, taken_port, wait_until_ready
 
 HTTP_PORT = 18_800
 KIND = "application/msgpack"

@@ -5,8 +5,8 @@ from typing import Any
 
 import pytest
 
-from trimaran.api.input.values import format_size, parse_size
 from trimaran.api.input.addresses import Address
+from trimaran.api.input.values import format_size, parse_size
 from trimaran.node.config import FIELDS, Config, ConfigError, load
 
 

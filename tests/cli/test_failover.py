@@ -11,8 +11,8 @@ from trimaran.cli.loadgen import failover
 from trimaran.cli.loadgen.connection import Answer
 from trimaran.cli.loadgen.failover import Findings, Round, Spread, longest_gap_ms, timeline
 from trimaran.cli.loadgen.failover_load import Ledger, Load
+from trimaran.cli.local_cluster import LocalNode
 from trimaran.cluster.election_log import ELECTION_STEPS
-from trimaran.node.local import LocalNode
 
 
 class Wire:

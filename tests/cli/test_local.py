@@ -16,8 +16,8 @@ from pathlib import Path
 import pytest
 
 from tests.processes.nodes import eventually
+from trimaran.cli.local_cluster import RAFT_PORT_OFFSET
 from trimaran.cluster.runtime.process import python
-from trimaran.node.local import RAFT_PORT_OFFSET
 
 pytestmark = pytest.mark.processes
 

@@ -11,8 +11,8 @@ from tests.api.fake_client import START_MS
 from tests.cli.test_message import node, trimaran
 from trimaran.api.http.times import timestamp
 from trimaran.api.input.values import parse_duration_ms
-from trimaran.cli.legacy_flags import LEGACY_FLAGS, translate
 from trimaran.cli.main import run
+from trimaran.cli.terminal.legacy_flags import LEGACY_FLAGS, translate
 from trimaran.node.config import LEGACY_SETTINGS, ConfigError, flag, load
 
 __all__ = ["node", "trimaran"]

@@ -116,7 +116,7 @@ def test_every_other_command_can_be_imported_on_windows():
     program = """
 from importlib import import_module
 from trimaran.cli.main import COMMANDS
-from trimaran.cli.platforms import NEED_LINUX, NOT_ON_WINDOWS
+from trimaran.cli.terminal.platforms import NEED_LINUX, NOT_ON_WINDOWS
 for commands in COMMANDS.values():
     for name, (where, _) in commands.items():
         if name not in NEED_LINUX + NOT_ON_WINDOWS:

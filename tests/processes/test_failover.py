@@ -17,7 +17,7 @@ from tests.processes.nodes import Cluster, eventually
 from tests.storage.harness import quick_directory
 from trimaran.cli.loadgen import failover
 from trimaran.cli.loadgen.failover import Failover, Findings
-from trimaran.node.local import local_cluster, wait_until_ready
+from trimaran.cli.local_cluster import local_cluster, wait_until_ready
 
 pytestmark = pytest.mark.processes
 

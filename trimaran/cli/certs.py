@@ -86,9 +86,9 @@ def issue(
     ```
     """
     from trimaran.api.access.sealing import SEAL_KEY
+    from trimaran.api.input.addresses import NODE_NAME
     from trimaran.node.certificates import CA_CERT, NODE_CERT, NODE_KEY, find_seal_key, known_hosts, same_seal_key
     from trimaran.node.certificates import issue as make
-    from trimaran.api.input.addresses import NODE_NAME
 
     if not nodes:
         raise UsageError("name the nodes: trimaran certs issue n1 n2 n3")

@@ -15,9 +15,10 @@ from typing import Annotated
 
 from cyclopts import App, CycloptsError, Group, Parameter, UnusedCliTokensError
 
-from trimaran.cli.legacy_flags import translate
-from trimaran.cli.platforms import check_platform
+from trimaran.cli.terminal.legacy_flags import translate
 from trimaran.cli.terminal.output import CA_VARIABLE, CommandError, Exit, UsageError, complain, printable
+from trimaran.cli.terminal.platforms import check_platform
+from trimaran.node.errors import CertificateError
 
 HELP = """A durable, highly available message queue over plain HTTP, replicated on three small machines.
 
@@ -165,6 +166,9 @@ def run(tokens: Sequence[str]) -> int:
     except CommandError as error:
         complain(f"trimaran: {error}")
         return error.code
+    except CertificateError as error:
+        complain(f"trimaran: {error}")
+        return Exit.FAILED
     except ImportError as error:
         missing = error.__cause__ or error  # cyclopts raises its own where a command cannot be imported
         if not isinstance(missing, ModuleNotFoundError) or f"{missing.name}.".startswith("trimaran."):

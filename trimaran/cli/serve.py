@@ -91,7 +91,7 @@ def local(
     trimaran local --nodes 1 --data /tmp/try --http-port 9000
     ```
     """
-    from trimaran.node.local import run_local
+    from trimaran.cli.local_cluster import run_local
 
     if nodes not in (1, 3, 5, 7):
         raise UsageError(f"--nodes {nodes}: a cluster has 1, 3, 5 or 7 nodes, so that a majority survives a loss")

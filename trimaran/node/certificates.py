@@ -34,7 +34,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from trimaran.api.access.sealing import SEAL_KEY, SealError
 from trimaran.api.access.sealing import make as make_seal_key
 from trimaran.api.access.sealing import read as read_seal_key
-from trimaran.cli.terminal.output import CommandError
+from trimaran.node.errors import CertificateError
 from trimaran.storage.base.files import own_folder, write_whole
 
 CA_DAYS = 3650
@@ -52,10 +52,6 @@ _USAGE = (
     *("digital_signature", "content_commitment", "key_encipherment", "data_encipherment", "key_agreement"),
     *("key_cert_sign", "crl_sign", "encipher_only", "decipher_only"),
 )
-
-
-class CertificateError(CommandError):
-    """A certificate cannot be made or renewed; the message says why."""
 
 
 class Described(msgspec.Struct, frozen=True):

@@ -16,6 +16,7 @@ from trimaran.api.admin.metrics import hand_in
 from trimaran.api.app import HttpServer
 from trimaran.api.http.memory_budget import default_bytes
 from trimaran.api.http.request import HttpSettings, prepare
+from trimaran.api.input.addresses import Address
 from trimaran.api.overview.flow_history import FlowHistory
 from trimaran.api.overview.flow_recorder import FlowRecorder
 from trimaran.api.overview.problems import keep_dates
@@ -32,7 +33,6 @@ from trimaran.cluster.runtime.process import (
     reuse_memory,
 )
 from trimaran.node import without_seal_key
-from trimaran.api.input.addresses import Address
 from trimaran.node.config import Config
 from trimaran.node.self_checks import SelfChecker
 from trimaran.node.serve import GatewayConfig, https, seal_key, tls_files

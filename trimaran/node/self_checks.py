@@ -13,9 +13,9 @@ from trimaran.api.access.authentication import KeyRing
 from trimaran.api.access.reset import AccessReset
 from trimaran.api.access.seal_check import check_seal_key
 from trimaran.api.access.sealing import SealError, fingerprint, read
-from trimaran.cli.terminal.output import CommandError
 from trimaran.cluster.client.client import Client
 from trimaran.node.config import Config
+from trimaran.node.errors import CertificateError
 from trimaran.node.serve import TLS_FOLDER
 
 INTERVAL_S = 1.0
@@ -63,7 +63,7 @@ class SelfChecker:
             if seal.sealer().fingerprint != self._derived_from:
                 try:
                     self._derived_from = await asyncio.to_thread(self._derive, seal.path)
-                except CommandError as error:
+                except CertificateError as error:
                     _log.error("cannot derive a certificate from the new seal key", cause=str(error))
 
     def _derive(self, seal_key: Path) -> bytes:

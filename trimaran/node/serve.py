@@ -13,13 +13,13 @@ import structlog
 
 from trimaran.api.access.sealing import REMEDY, SEAL_KEY, SealError, fingerprint, make, read
 from trimaran.api.http.https import Certificate
+from trimaran.api.input.addresses import Address
 from trimaran.cluster.network.tls import Tls, TlsError, TlsFiles, warn_of_readers
 from trimaran.cluster.replica.identity import Identity, IdentityError, take_directory
 from trimaran.cluster.runtime.process import configure_logging, worker
 from trimaran.cluster.runtime.supervisor import Child, supervise
 from trimaran.cluster.shard_config import ShardConfig
 from trimaran.node import without_seal_key
-from trimaran.api.input.addresses import Address
 from trimaran.node.config import TLS_FILES, Config
 from trimaran.storage.base.files import own_folder
 

@@ -11,9 +11,9 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 
+from trimaran.api.input.addresses import Address
 from trimaran.cluster.client.client import Client
 from trimaran.cluster.client.errors import ClusterError
-from trimaran.api.input.addresses import Address
 from trimaran.node.config import Config
 from trimaran.storage.operations.access_keys import AccessKeyList, ListAccessKeys
 

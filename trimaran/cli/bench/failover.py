@@ -11,9 +11,9 @@ import msgspec
 from cyclopts import Parameter, validators
 
 from trimaran.cli.loadgen.failover import Failover, FailoverError, Findings
+from trimaran.cli.local_cluster import local_cluster, taken_port, wait_until_ready
 from trimaran.cli.terminal.files import UserPath
 from trimaran.cli.terminal.output import CommandError, Exit, Json, complain, say, say_json, say_table
-from trimaran.node.local import local_cluster, taken_port, wait_until_ready
 
 NODES = 3
 TARGETS_MS = {False: "p50 200, p95 300", True: "50"}

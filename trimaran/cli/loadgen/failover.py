@@ -24,8 +24,8 @@ import msgspec
 from trimaran.cli.loadgen.connection import Connection
 from trimaran.cli.loadgen.failover_load import EMPTY, QUEUE, Ledger, Load
 from trimaran.cli.loadgen.load import quantiles
+from trimaran.cli.local_cluster import LocalNode
 from trimaran.cluster.election_log import ELECTION_STEPS
-from trimaran.node.local import LocalNode
 
 SETTLE_S = 1.0
 """Load before each kill. A node that has just come back does not vote for the first 0.6 s (`cluster.raft.engine`)."""
