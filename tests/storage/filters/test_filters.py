@@ -18,7 +18,7 @@ from trimaran.storage.filters.fields import attribute_fields, body_fields
 from trimaran.storage.filters.filter import Filter, On
 from trimaran.storage.filters.value_tests import _SMALL_OF, fold
 
-PAGE = (Path(__file__).parents[2] / "docs" / "filters.md").read_text()
+PAGE = (Path(__file__).parents[3] / "docs" / "filters.md").read_text()
 HEADER = re.compile(r"\| filter \| (attributes|body|refused at) \|")
 ROW = re.compile(r"\| `(.+?)` \| (?:`(.+?)`|the filter) \| (.+) \|")
 

@@ -51,7 +51,7 @@ from trimaran.storage.log.giving import encode_given
 from trimaran.storage.log.moving import Move
 
 BYTES_MAX = 64 * 1024 * 1024
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 
 
 def opened(directory: Path, **options: Any) -> DiskStore:

@@ -50,7 +50,7 @@ def test_patterns(pattern: str, fits: list[str], does_not: list[str]) -> None:
 
 
 def test_the_page_is_true() -> None:
-    page = (Path(__file__).parents[2] / "docs" / "filters.md").read_text()
+    page = (Path(__file__).parents[3] / "docs" / "filters.md").read_text()
     rows = re.findall(r"^\| `([^`]+)` \| ((?:`[^`]+` )+)\| ((?:`[^`]+` )*)\|$", page.partition("## Patterns")[2], re.M)
     assert len(rows) == 5
     for pattern, fit, do_not in rows:
