@@ -445,6 +445,11 @@ def usage_key(holder: str) -> bytes:
     return b"U" + holder.encode()
 
 
+def message_overhead_key(holder: str) -> bytes:
+    """Key of the bytes that a quota counts for each message. It is absent for quotas that were set at level 7."""
+    return b"U\xff" + holder.encode()  # no UTF-8 text contains 0xff, so this is never a `usage_key`
+
+
 def access_key(key_id: str) -> bytes:
     """Key of an access key."""
     return ACCESS + key_id.encode()

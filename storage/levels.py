@@ -14,6 +14,7 @@ the same state and the same outcomes, byte for byte. `CONTRIBUTING.md` explains 
         a late ack follows its message into the dead-letter queue (`storage.work.forwards`)
         the queue setting `delete_unused_after_ms` (`storage.work.activity`)
         a session remembers refusals (`storage.machine`)
+        a `stored_bytes` quota counts a fixed overhead for each message (`storage.work.usage`)
 """
 
 from __future__ import annotations

@@ -354,6 +354,10 @@ TIME_ZONE_CHARACTERS_MAX = 64
 QUOTAS_MAX = 100
 """Quotas of a cluster: the name of whatever comes and goes is put to each."""
 
+MESSAGE_OVERHEAD_BYTES = 800
+"""Bytes that a message counts towards a `stored_bytes` quota in addition to its body and properties. The records and
+log framing of a message with a key or a group take about this much."""
+
 ACCESS_KEYS_MAX = 1000
 """Access keys of a cluster: every gateway keeps all of them, and asks for all of them when one has changed."""
 

@@ -17,16 +17,16 @@ from trimaran.storage.work.unit_of_work import UnitOfWork
 def make_room(work: UnitOfWork, queue: Queue, parts: list[Part], sizes: list[int]) -> Refused | None:
     """Make room for the new messages among `parts`, or refuse them."""
     settings = queue.settings
-    if work.shard.quotas:
-        added = sum(sum(sizes[part.first : part.first + part.count]) for part in parts if not part.message_id)
-        refused = usage.refuse_bytes(work, queue.name, queue.owner, work.uncounted_bytes(queue) + added)
-        if refused is not None:
-            return refused
-    if not (settings.messages_max or settings.bytes_max):
+    if not (work.shard.quotas or settings.messages_max or settings.bytes_max):
         return None
     new = [part for part in parts if not part.message_id]
     count = sum(part.count for part in new)
     size = sum(sum(sizes[part.first : part.first + part.count]) for part in new)
+    if work.shard.quotas:
+        uncounted_size, uncounted = work.uncounted_growth(queue)
+        refused = usage.refuse_bytes(work, queue.name, queue.owner, uncounted_size + size, uncounted + count)
+        if refused is not None or not (settings.messages_max or settings.bytes_max):
+            return refused
     for limit, more, what in (
         (settings.messages_max, count, "messages_max"),
         (settings.bytes_max, size, "bytes_max"),

@@ -9,7 +9,7 @@ import msgspec
 
 from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import State
-from trimaran.storage.limits import QUOTAS_MAX
+from trimaran.storage.limits import MESSAGE_OVERHEAD_BYTES, QUOTAS_MAX
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.quotas import DeleteQuota, PutQuota, QuotaOperation, QuotaPut
 from trimaran.storage.operations.refusals import QUOTA_LIMIT, QUOTA_NOT_FOUND, Done, Refused
@@ -17,7 +17,7 @@ from trimaran.storage.records import Quota, Usage
 from trimaran.storage.roles import matches
 from trimaran.storage.rules.access_keys import touch
 from trimaran.storage.work.unit_of_work import UnitOfWork
-from trimaran.storage.work.usage import Kind, is_for_key, put_usage, table, used_by
+from trimaran.storage.work.usage import Kind, is_for_key, message_overhead, put_usage, table, used_by
 
 _NAMED: dict[Kind, tuple[bytes, int]] = {
     "queues": (keys.QUEUE_NAMES, 1),
@@ -45,6 +45,8 @@ def put_quota(work: UnitOfWork, operation: PutQuota) -> Outcome:
         return Refused(QUOTA_LIMIT, QUOTAS_MAX)
     quotas[quota.pattern] = quota
     _put_table(work, quotas)
+    if work.level >= 8:
+        work.state.put(keys.message_overhead_key(quota.pattern), keys.u32(MESSAGE_OVERHEAD_BYTES))
     put_usage(work, quota.pattern, count(work.state, quota))
     return QuotaPut(is_new)
 
@@ -55,6 +57,8 @@ def delete_quota(work: UnitOfWork, pattern: str) -> Outcome:
     if quotas.pop(pattern, None) is None:
         return Refused(QUOTA_NOT_FOUND)
     _put_table(work, quotas)
+    if work.level >= 8:
+        work.state.delete(keys.message_overhead_key(pattern))
     put_usage(work, pattern, count(work.state, Quota(pattern)) if is_for_key(pattern) else Usage())
     return Done()
 
@@ -76,8 +80,9 @@ def count(state: State, quota: Quota) -> Usage:
         for kind, (prefix, start) in _NAMED.items():
             setattr(usage, kind, sum(matches(holder, key[start:].decode()) for key, _ in state.scan(prefix)))
     if quota.stored_bytes:
+        overhead = message_overhead(state, holder)
         for _, record in state.scan(b"n"):
             queue = records.decode_queue(record)
             is_counted = queue.owner == holder if is_for_key(holder) else matches(holder, queue.name)
-            usage.stored_bytes += queue.bytes * is_counted
+            usage.stored_bytes += (queue.bytes + queue.messages * overhead) * is_counted
     return usage

@@ -84,8 +84,8 @@ class UnitOfWork:
         self.histories: dict[bytes, History] = {}
         """Histories that have changed and are not written yet, by their keys."""
         self._queues: dict[str, Queue] = {}
-        self._counted_bytes: dict[str, int] = {}
-        """Bytes of each known queue that were counted for quotas, if there are any."""
+        self._counted_sizes: dict[str, tuple[int, int]] = {}
+        """The bytes and messages of each loaded queue that quota usage already includes. Empty without quotas."""
         self._chunks: dict[tuple[int, int], OpenChunk] = {}
         self._groups: dict[tuple[int, str], OpenGroup] = {}
         self._seal = b""
@@ -143,7 +143,7 @@ class UnitOfWork:
     def forget_decoded(self) -> None:
         """Read records again from here on. Call it after `write_back`."""
         self._queues.clear()
-        self._counted_bytes.clear()
+        self._counted_sizes.clear()
         self.turns.clear()
         self.histories.clear()
         self._chunks.clear()
@@ -211,7 +211,7 @@ class UnitOfWork:
     def _know(self, queue: Queue) -> Queue:
         self._queues[queue.name] = queue
         if self.shard.quotas:
-            self._counted_bytes[queue.name] = queue.bytes
+            self._counted_sizes[queue.name] = queue.bytes, queue.messages
         return queue
 
     def add_queue(self, queue: Queue) -> None:
@@ -228,21 +228,23 @@ class UnitOfWork:
         self.note_ended(queue, 0, queue.next_id)
         del self._queues[queue.name]
         if self.shard.quotas:
-            usage.count_bytes(self, queue.name, queue.owner, -self._counted_bytes.pop(queue.name))
+            size, messages = self._counted_sizes.pop(queue.name)
+            usage.count_bytes(self, queue.name, queue.owner, -size, -messages)
         for key in [key for key in self._groups if key[0] == queue.number]:
             del self._groups[key]
         self.set_timer(self.now_ms, keys.TIMER_QUEUE, keys.u32(queue.number))
 
-    def uncounted_bytes(self, queue: Queue) -> int:
-        """The bytes of a queue that were not counted for quotas yet."""
-        return queue.bytes - self._counted_bytes[queue.name]
+    def uncounted_growth(self, queue: Queue) -> tuple[int, int]:
+        """Return the change in a queue's bytes and messages that quota usage does not include yet."""
+        size, messages = self._counted_sizes[queue.name]
+        return queue.bytes - size, queue.messages - messages
 
     def _count_bytes(self) -> None:
         for name, queue in self._queues.items():
-            more = self.uncounted_bytes(queue)
-            if more:
-                self._counted_bytes[name] = queue.bytes
-                usage.count_bytes(self, name, queue.owner, more)
+            size, messages = self.uncounted_growth(queue)
+            if size or messages:
+                self._counted_sizes[name] = queue.bytes, queue.messages
+                usage.count_bytes(self, name, queue.owner, size, messages)
 
     def schedule_retention(self, queue: Queue, earliest_ms: int = 0) -> None:
         """Set the timer for the oldest chunk not yet swept; none is needed while there is none."""

@@ -94,23 +94,35 @@ def give_back(work: UnitOfWork, kind: Kind, name: str, owner: str) -> None:
 # --- stored bytes -----------------------------------------------------------------------------------------------------
 
 
-def refuse_bytes(work: UnitOfWork, name: str, owner: str, more: int) -> Refused | None:
-    """Refuse bytes beyond a quota: `more` than were counted of a queue. What other queues get by the same entry is not
-    counted yet."""
+def message_overhead(state: State, holder: str) -> int:
+    """Return the bytes that a quota counts for each message in addition to its body and properties.
+
+    The value is stored when the quota is set. A quota from level 7 has none, so finishing an upgrade never puts a
+    tenant over its limit.
+    """
+    found = state.get(keys.message_overhead_key(holder))
+    return 0 if found is None else keys.read_u32(found)
+
+
+def refuse_bytes(work: UnitOfWork, name: str, owner: str, size: int, messages: int) -> Refused | None:
+    """Return a refusal if a queue's growth by `size` bytes and `messages` messages would exceed a quota.
+
+    Messages that the same entry adds to other queues are not counted yet.
+    """
     quotas = table(work.state)
     for holder in _holders(work, name, owner):
         limit = quotas[holder].stored_bytes if holder in quotas else 0
         used = used_by(work.state, holder).stored_bytes if limit else 0
-        if limit and used + more > limit:
+        if limit and used + size + messages * message_overhead(work.state, holder) > limit:
             return Refused(QUOTA_EXCEEDED, limit, detail="stored_bytes", queue=holder, used=used)
     return None
 
 
-def count_bytes(work: UnitOfWork, name: str, owner: str, more: int) -> None:
-    """Count `more` bytes of a queue."""
+def count_bytes(work: UnitOfWork, name: str, owner: str, size: int, messages: int) -> None:
+    """Add a queue's growth by `size` bytes and `messages` messages to the usage of its quotas."""
     quotas = table(work.state)
     for holder in _holders(work, name, owner):
         if holder in quotas and quotas[holder].stored_bytes:
             usage = used_by(work.state, holder)
-            usage.stored_bytes += more
+            usage.stored_bytes += size + messages * message_overhead(work.state, holder)
             put_usage(work, holder, usage)

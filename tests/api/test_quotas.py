@@ -31,15 +31,15 @@ async def tenant() -> AsyncIterator[Gateway]:
 async def test_a_quota_is_set_told_and_deleted(node: Gateway) -> None:
     made = await ask(node, "PUT", "/v1/quotas/job*", {"queues": 1, "stored_bytes": 3})
     assert (made.status, made["limits"]) == (201, {"queues": 1, "stored_bytes": 3})
-    assert (await ask(node, "PUT", "/v1/quotas/job*", {"queues": 1, "stored_bytes": 4})).status == 200
+    assert (await ask(node, "PUT", "/v1/quotas/job*", {"queues": 1, "stored_bytes": 1604})).status == 200
     await send(node, "jobs", "abc")
-    used = {"queues": 1, "topics": 0, "schedules": 0, "parties": 0, "stored_bytes": 3}
-    told = {"pattern": "job*", "limits": {"queues": 1, "stored_bytes": 4}, "used": used}
+    used = {"queues": 1, "topics": 0, "schedules": 0, "parties": 0, "stored_bytes": 803}
+    told = {"pattern": "job*", "limits": {"queues": 1, "stored_bytes": 1604}, "used": used}
     assert (await ask(node, "GET", "/v1/quotas"))["quotas"] == [told]
     full = await send(node, "jobs", "de")
     assert (full.status, full["type"]) == (507, "urn:trimaran:quota-exceeded")
-    assert (full["quota"], full["limit"], full["used"]) == ("job*", 4, 3)
-    assert full["detail"] == "job* has 3 stored bytes, and its quota is 4."
+    assert (full["quota"], full["limit"], full["used"]) == ("job*", 1604, 803)
+    assert full["detail"] == "job* has 803 stored bytes, and its quota is 1604."
     assert "trimaran quotas set" in full["remedy"]
     assert (await ask(node, "PUT", "/v1/queues/jobs2", {}))["detail"] == "job* has 1 queues, and its quota is 1."
     assert (await ask(node, "DELETE", "/v1/quotas/job*")).status == 204

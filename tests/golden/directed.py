@@ -78,7 +78,7 @@ class Writer:
 def scripts() -> list[Script]:
     cases = (_queue_pauses, _limits, _older_timers, _timers_in_steps, _purged_timers, _redrives, _scheduled_publishes)
     cases += (_raises, _migrated_state)
-    cases += (_lifetimes, _topic_repeats, _late_acks, _unused_queues)
+    cases += (_lifetimes, _topic_repeats, _late_acks, _unused_queues, _quota_overhead)
     return [case().script for case in cases]
 
 
@@ -285,6 +285,18 @@ def _late_acks() -> Writer:
     log.do(Receive("dead", 1, 1000, 2), Ack("q", [Claim(1, 1, 3)], notes={2: "done"}))
     log.after(DAY_MS)
     log.do(Ack("q", [Claim(1, 4, 1)]))
+    return log
+
+
+def _quota_overhead() -> Writer:
+    log = Writer("quotas count an overhead for each message")
+    log.queue("q")
+    log.do(quotas.PutQuota(records.Quota("*", stored_bytes=2000)))
+    log.do(RaiseLevel(8))
+    for _ in range(2):
+        log.send("q", 3)
+        log.do(quotas.PutQuota(records.Quota("*", stored_bytes=2000)))
+    log.do(queues.PurgeQueue("q"), quotas.DeleteQuota("*"))
     return log
 
 

@@ -7,17 +7,21 @@ from unittest.mock import patch
 
 import pytest
 
+from tests.storage.harness import at_level
 from tests.storage.test_machine import Shard, claim, shard
+from trimaran.storage.block import encode_block
+from trimaran.storage.database.memory_store import MemoryStore
 from trimaran.storage.limits import QUOTAS_MAX
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.access_keys import AccessKeyList, CreateAccessKey, ListAccessKeys
-from trimaran.storage.operations.entry import Operation
+from trimaran.storage.operations.entry import Operation, encode_item
+from trimaran.storage.operations.levels import RaiseLevel
 from trimaran.storage.operations.parties import DeleteParty, PutParty
 from trimaran.storage.operations.queues import DeleteQueue, PurgeQueue, PutQueue
 from trimaran.storage.operations.quotas import DeleteQuota, ListQuotas, PutQuota, QuotaList, QuotaPut
 from trimaran.storage.operations.refusals import Done, Refused
 from trimaran.storage.operations.schedules import DeleteSchedule, PutSchedule
-from trimaran.storage.operations.send import Sent
+from trimaran.storage.operations.send import Send, Sent
 from trimaran.storage.operations.settle import Ack
 from trimaran.storage.operations.topics import DeleteTopic, PutTopic
 from trimaran.storage.operations.transactions import Transaction
@@ -100,24 +104,50 @@ def test_an_access_key_has_a_quota_of_what_it_made_and_no_more_than_is_left_for_
     assert getattr(used(shard, KEY), kind) == 2
 
 
-def test_stored_bytes_are_counted_wherever_they_come_and_go(shard: Shard) -> None:
+def test_stored_bytes_quota_refuses_a_flood_of_empty_messages(shard: Shard) -> None:
+    shard.do(PutQuota(Quota("*", stored_bytes=2000)))
+    assert shard.send("", "", "") == Refused(refusals.QUOTA_EXCEEDED, 2000, detail="stored_bytes", queue="*", used=0)
+    sends = [encode_item(1, seq, Send("q", 1), encode_block([(b"", b"")])) for seq in (1, 2, 3)]
+    assert [type(outcome) for outcome in shard.entry(*sends)] == [Sent, Sent, Refused]
+    assert used(shard, "*").stored_bytes == 1600
+    shard.do(DeleteQuota("*"))
+    assert not list(shard.store.scan(b"U"))
+
+
+def test_stored_bytes_quota_from_level_7_counts_overhead_only_when_set_again(shard: Shard) -> None:
+    shard.store = MemoryStore()
+    shard.do(queue("q"))
+    shard.do(PutQuota(Quota("*", stored_bytes=10)))
+    shard.send("xxx")
+    shard.do(RaiseLevel(8))
+    assert isinstance(shard.send("xxx"), Sent)
+    assert used(shard, "*").stored_bytes == 6
+    shard.do(PutQuota(Quota("*", stored_bytes=10)))
+    assert used(shard, "*").stored_bytes == 1606
+
+
+@pytest.mark.parametrize(("level", "overhead"), [(7, 0), (8, 800)])
+def test_stored_bytes_quota_follows_sends_acks_purges_and_deletes(shard: Shard, level: int, overhead: int) -> None:
+    limit = 10 + 3 * overhead
+    shard.store = at_level(MemoryStore(), level)
+    shard.do(queue("q"))
     shard.do(queue("shop", KEY))
     shard.send("xxxx", queue="shop")
     for pattern in ("*", "shop", KEY):
-        shard.do(PutQuota(Quota(pattern, stored_bytes=10)))
-        assert used(shard, pattern).stored_bytes == 4
+        shard.do(PutQuota(Quota(pattern, stored_bytes=limit)))
+        assert used(shard, pattern).stored_bytes == 4 + overhead
     shard.send("xxx")
-    assert (used(shard, "*").stored_bytes, used(shard, KEY).stored_bytes) == (7, 4)
-    refused = Refused(refusals.QUOTA_EXCEEDED, 10, detail="stored_bytes", queue="*", used=7)
+    assert (used(shard, "*").stored_bytes, used(shard, KEY).stored_bytes) == (7 + 2 * overhead, 4 + overhead)
+    refused = Refused(refusals.QUOTA_EXCEEDED, limit, detail="stored_bytes", queue="*", used=7 + 2 * overhead)
     assert shard.send("xxxx") == refused
     assert isinstance(shard.send("xxx"), Sent)
     shard.receive(2)
     shard.do(Transaction([Ack("q", [claim(1)]), Ack("q", [claim(9)])]))  # is taken back
-    assert used(shard, "*").stored_bytes == 10
+    assert used(shard, "*").stored_bytes == limit
     shard.do(Ack("q", [claim(1)]))
-    assert used(shard, "*").stored_bytes == 7
+    assert used(shard, "*").stored_bytes == 7 + 2 * overhead
     shard.do(PurgeQueue("shop"))
-    assert (used(shard, "*").stored_bytes, used(shard, KEY).stored_bytes) == (3, 0)
+    assert (used(shard, "*").stored_bytes, used(shard, KEY).stored_bytes) == (3 + overhead, 0)
     shard.do(DeleteQueue("q"))
     assert used(shard, "*").stored_bytes == 0
 
