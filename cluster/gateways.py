@@ -48,7 +48,7 @@ from trimaran.cluster.network.wire import (
 )
 from trimaran.cluster.raft.tuning import TICK_S
 from trimaran.cluster.replica.lifecycle import Lifecycle
-from trimaran.cluster.replica.repair import Patient
+from trimaran.cluster.replica.reset import Patient
 from trimaran.cluster.runtime import garbage_collection
 from trimaran.storage.base.protocols import BackgroundRead, DamageError
 

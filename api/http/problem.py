@@ -15,7 +15,7 @@ from trimaran.api.http.legacy import LEGACY, LEGACY_PROBLEM_TYPES
 from trimaran.api.http.meter import PROBLEM
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.leader.disk_space import STORE_FULL
-from trimaran.cluster.replica.repair import REPLICA_DAMAGED
+from trimaran.cluster.replica.reset import REPLICA_DAMAGED
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.queries.fates import FORGOTTEN, PURGED

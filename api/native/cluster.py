@@ -12,7 +12,7 @@ from trimaran.api.http.fields import Count, said
 from trimaran.api.http.request import SETTINGS, answer
 from trimaran.api.native.submit import CLIENT
 from trimaran.api.openapi.route import Route
-from trimaran.cluster.client.questions import ShardDigest
+from trimaran.cluster.client.control import ShardDigest
 from trimaran.cluster.client.status import Status
 
 

@@ -3,7 +3,7 @@
 What is submitted within one pass of the loop leaves as one frame, and what is alike as one operation
 (`cluster.client.merging`). An operation keeps its id (session, seq) however often it is sent, so that it takes effect
 once. The client tells the leader up to where it has all outcomes, and these are forgotten. `cluster.client.links` finds
-the leader; `cluster.client.questions` asks what is no operation.
+the leader; `cluster.client.control` asks what is no operation.
 
 A refusal promises that the operation has no effect, but it answers only one copy of an operation that was resent:
 
@@ -25,11 +25,11 @@ from typing import Literal, TypeVar
 
 import structlog
 
+from trimaran.cluster.client.control import Questions
 from trimaran.cluster.client.deadlines import Deadlines
 from trimaran.cluster.client.errors import ALONE, ClusterError
 from trimaran.cluster.client.links import Leader
 from trimaran.cluster.client.merging import Merged, Merging, Part
-from trimaran.cluster.client.questions import Questions
 from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.leader.disk_space import STORE_FULL
 from trimaran.cluster.network.tls import Tls, Watched

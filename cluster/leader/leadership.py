@@ -15,11 +15,10 @@ from math import inf
 
 import msgspec
 
+from trimaran.cluster.leader.completion_waiters import Endings, deadline_s
 from trimaran.cluster.leader.costly_requests import CostlyRequests
 from trimaran.cluster.leader.disk_space import RELIEF_S, STORE_FULL, DiskSpace, adds, without_notes
 from trimaran.cluster.leader.dispatcher import Request
-from trimaran.cluster.leader.duties import Duties
-from trimaran.cluster.leader.endings import Endings, deadline_s
 from trimaran.cluster.leader.filter_indexes import Indexing
 from trimaran.cluster.leader.matching import Matching
 from trimaran.cluster.leader.member_changes import Changes
@@ -27,6 +26,7 @@ from trimaran.cluster.leader.outbox import Outbox
 from trimaran.cluster.leader.reads import Reads
 from trimaran.cluster.leader.receives import Receives
 from trimaran.cluster.leader.router import Router
+from trimaran.cluster.leader.scheduled_work import Duties
 from trimaran.cluster.leader.schedules import Occurrences
 from trimaran.cluster.metrics import ReplicaMetrics
 from trimaran.cluster.raft.clock import ClusterClock

@@ -249,7 +249,7 @@ class Digest(msgspec.Struct, array_like=True, frozen=True, tag=20):
 class Ailing(msgspec.Struct, array_like=True, frozen=True, tag=21):
     """Asks whether the sender, whose store is damaged, can be spared. → `Spared` with the same `round`, or silence.
 
-    Whoever spares it must hold everything up to `index` (`cluster.replica.repair`).
+    Whoever spares it must hold everything up to `index` (`cluster.replica.reset`).
     """
 
     urgent: ClassVar[bool] = True
@@ -273,7 +273,7 @@ class Spared(msgspec.Struct, array_like=True, frozen=True, tag=22):
 
 
 class AskPatches(msgspec.Struct, array_like=True, frozen=True, tag=23):
-    """Asks for the bytes of log entries that are damaged at the sender (`cluster.replica.mending`). → `Patches`."""
+    """Asks for the bytes of log entries that are damaged at the sender (`replica.entry_repair`). → `Patches`."""
 
     urgent: ClassVar[bool] = True
     number: int

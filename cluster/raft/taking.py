@@ -13,7 +13,7 @@ come stays, whoever leads or dies. Only a state is of one moment, and of one giv
 One question is under way at a time, for as much as was had lately in a fifth of a second. A giver that does not answer,
 or cannot give, makes way for the next. When all have failed, or this disk has no room, it is tried again after pauses
 that grow; the reason is logged once, and told as `trouble`. A replica that keeps running out of free space asks the
-others whether it may delete its old store (`cluster.replica.repair`).
+others whether it may delete its old store (`cluster.replica.reset`).
 
 A giver may have known of more commits than the next leader does. Its bodies then fit no state that anybody has, and if
 the leader needs this replica to commit more, nobody ever will. So bodies that stay ahead of the leader are given up.

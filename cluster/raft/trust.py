@@ -51,7 +51,7 @@ names the members and itself, and founds nothing as long as one of them remember
 
 A cluster of one is founded by itself at once.
 
-A replica whose store was set aside because it was damaged (`cluster.replica.repair`) is *lost*: it is like an unborn
+A replica whose store was set aside because it was damaged (`cluster.replica.reset`) is *lost*: it is like an unborn
 one that knows that its cluster was founded. So it never founds, and nobody does while it is there. Should all replicas
 lose their stores, they wait for an operator (`cluster.replica.recovery`), and do not begin as an empty cluster.
 

@@ -18,8 +18,8 @@ from trimaran.cluster.network.sockets import REDIAL_S
 from trimaran.cluster.network.wire import HELLO_TIMEOUT_S, VERSION, Connection, Hello
 from trimaran.cluster.raft.engine import Engine
 from trimaran.cluster.replica.identity import founded
-from trimaran.cluster.replica.repair import Absent, Patient
 from trimaran.cluster.replica.replica import Replica
+from trimaran.cluster.replica.reset import Absent, Patient
 
 _log = structlog.get_logger()
 

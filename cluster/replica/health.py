@@ -1,7 +1,7 @@
 """Health: which replicas have damaged stores, and what follows from that.
 
 A damaged replica serves nothing while there are others. It hands over if it leads, campaigns later than all others, and
-asks until they can spare it (`cluster.replica.repair`). Nobody hands over to it. A sound replica answers its question.
+asks until they can spare it (`cluster.replica.reset`). Nobody hands over to it. A sound replica answers its question.
 A replica that has no free space for a snapshot beside its old store asks the same question.
 """
 
@@ -12,7 +12,7 @@ from math import inf
 
 from trimaran.cluster.raft.engine import Engine
 from trimaran.cluster.raft.messages import Ailing, Message, Spared
-from trimaran.cluster.replica.repair import RELUCTANCE_S, Repair
+from trimaran.cluster.replica.reset import RELUCTANCE_S, Repair
 
 TURN_ROUNDS = 20
 """Rounds of asking for which a damaged replica lets each one go first whose name is before its own."""

@@ -1,9 +1,9 @@
 """The lifecycle of a replica: opens its store, again when it has got the state of another one, and repairs damage.
 
-Each kind of damage has its cure, and what that does not cure goes by the rules of `cluster.replica.repair`:
+Each kind of damage has its cure, and what that does not cure goes by the rules of `cluster.replica.reset`:
 
-    log entries                  are mended (`cluster.replica.mending`), beside the replica if it can run
-    the state                    is replaced (`cluster.replica.renewal`), while a stand-in takes the replica's place
+    log entries                  are mended (`cluster.replica.entry_repair`), beside the replica if it can run
+    the state                    is replaced (`cluster.replica.resync`), while a stand-in takes the replica's place
     a state that does not open   is set aside once the replica is spared, which is lost then; the log stays
     whatever is left             the whole store is set aside once the replica is spared
 
@@ -29,9 +29,9 @@ from trimaran.cluster.raft.engine import ReinstalledError
 from trimaran.cluster.raft.membership import Membership
 from trimaran.cluster.raft.messages import AskPatches, Message, Patches, Piece
 from trimaran.cluster.raft.trust import lose
-from trimaran.cluster.replica.mending import Mending, answer
-from trimaran.cluster.replica.renewal import Renewal
-from trimaran.cluster.replica.repair import (
+from trimaran.cluster.replica.entry_repair import Mending, answer
+from trimaran.cluster.replica.replica import Replica
+from trimaran.cluster.replica.reset import (
     REPLICA_DAMAGED,
     Note,
     Patient,
@@ -41,7 +41,7 @@ from trimaran.cluster.replica.repair import (
     write_members,
     write_note,
 )
-from trimaran.cluster.replica.replica import Replica
+from trimaran.cluster.replica.resync import Renewal
 from trimaran.cluster.replica.scrub import Tally
 from trimaran.storage.base.disk import ASIDE, drop_aside, set_aside
 from trimaran.storage.base.protocols import DamageError, StorageFailure

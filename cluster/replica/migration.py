@@ -10,7 +10,7 @@ So each migrated state records that index, and each replica announces it in its 
    That state has the most entries applied by the rules under which clients got their responses. The leader waits up to
    `WAIT_S` for members that are not connected yet.
 2. A replica that was migrated at another index treats its state as damaged. It stops serving, keeps voting, and
-   replaces its state with a snapshot from a healthy replica (`cluster.replica.renewal`).
+   replaces its state with a snapshot from a healthy replica (`cluster.replica.resync`).
 
 Both facts are in the state, so a restart forgets neither, and a replica that starts later learns the decision from the
 log. The migration drops the applied part of the log, so no replica builds a state by replaying the old entries.

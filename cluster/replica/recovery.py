@@ -33,7 +33,7 @@ from trimaran.cluster.raft.journal import Journal
 from trimaran.cluster.raft.membership import Membership, Memberships, configured, encode_membership
 from trimaran.cluster.raft.trust import is_trusted, vouch
 from trimaran.cluster.replica.identity import Identity, read, store_name
-from trimaran.cluster.replica.repair import read_members, read_note, remove_note, write_members
+from trimaran.cluster.replica.reset import read_members, read_note, remove_note, write_members
 from trimaran.storage.base.disk import STORE
 from trimaran.storage.base.protocols import Store
 from trimaran.storage.database.disk_store import DiskStore

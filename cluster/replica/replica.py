@@ -34,7 +34,7 @@ from trimaran.cluster.replica.health import Health
 from trimaran.cluster.replica.levels import Levels
 from trimaran.cluster.replica.migration import MigrationAgreement
 from trimaran.cluster.replica.readiness import not_ready_reason
-from trimaran.cluster.replica.repair import REPLICA_DAMAGED, Repair
+from trimaran.cluster.replica.reset import REPLICA_DAMAGED, Repair
 from trimaran.cluster.replica.scrub import Scrub, ScrubSettings, Tally
 from trimaran.cluster.replica.staleness import Staleness
 from trimaran.storage import machine
@@ -82,7 +82,7 @@ class Replica:
     ) -> None:
         """Build a replica on an open store.
 
-        ailing: what is known to be wrong with the store (`cluster.replica.repair`). tally, metrics: counters of this
+        ailing: what is known to be wrong with the store (`cluster.replica.reset`). tally, metrics: counters of this
         process, which outlive a replica. level_max, auto_finish_upgrade: see `cluster.replica.levels`.
         """
         self.name, self.metrics = name, metrics or ReplicaMetrics()

@@ -10,7 +10,7 @@ A *pass* reads everything once. It begins every `interval_ms`, or when somebody 
 * *The journal*, and the replica's own values: by each replica on its own, at the pass's first mark.
 
 A bad checksum damages the replica that finds it. Of digests, that of a majority of the voters is right: whoever has
-another one knows by itself that it is the one to be repaired (`cluster.replica.repair`). As long as there is no
+another one knows by itself that it is the one to be repaired (`cluster.replica.reset`). As long as there is no
 majority nobody is, and every replica says that they differ.
 
     mark entry     = kind u8 | pass_ms u64 | key            pass_ms: the cluster time at which the pass began

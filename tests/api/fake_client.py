@@ -11,7 +11,7 @@ import msgspec
 from aiohttp import ClientSession, TCPConnector
 from aiohttp.typedefs import Middleware
 
-from tests.cluster.routed import due, routed
+from tests.cluster.routing import due, routed
 from tests.storage.harness import at_level
 from trimaran.api.app import HttpServer
 from trimaran.api.http.memory_budget import Traffic
@@ -19,10 +19,10 @@ from trimaran.api.http.request import HttpSettings
 from trimaran.api.http.server import GuardedServer
 from trimaran.cluster.audit import AuditLog, ChangeRecord
 from trimaran.cluster.client.client import Client
+from trimaran.cluster.client.control import ShardDigest
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.merging import Merging
 from trimaran.cluster.client.problems import Finding
-from trimaran.cluster.client.questions import ShardDigest
 from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.client.status import NodeStatus, ShardStatus, Status
 from trimaran.cluster.leader.dispatcher import Request

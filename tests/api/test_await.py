@@ -10,7 +10,7 @@ import pytest
 
 from tests.processes.nodes import eventually
 from trimaran import Conflict, NotFound, Refused
-from trimaran.cluster.leader.endings import Endings
+from trimaran.cluster.leader.completion_waiters import Endings
 from trimaran.testing import AsyncTestClient, node
 
 JOBS = "/v1/queues/jobs"

@@ -18,7 +18,7 @@ from trimaran.api.http.problem import REFUSALS
 from trimaran.api.openapi.document import document
 from trimaran.api.routes import ROUTES
 from trimaran.cluster.leader.disk_space import STORE_FULL
-from trimaran.cluster.replica.repair import REPLICA_DAMAGED
+from trimaran.cluster.replica.reset import REPLICA_DAMAGED
 from trimaran.storage.operations import refusals
 
 pytestmark = pytest.mark.processes

@@ -13,7 +13,7 @@ from tests.api.fake_client import Gateway
 from trimaran.api.http.problem import REFUSALS
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.leader.disk_space import STORE_FULL
-from trimaran.cluster.replica.repair import REPLICA_DAMAGED
+from trimaran.cluster.replica.reset import REPLICA_DAMAGED
 from trimaran.storage.operations.refusals import CODES, Refused
 
 API = Path(__file__).parents[2] / "api"

@@ -16,7 +16,7 @@ from trimaran.cluster.raft.journal import Journal
 from trimaran.cluster.raft.membership import Membership
 from trimaran.cluster.replica.identity import take_directory
 from trimaran.cluster.replica.recovery import survivor
-from trimaran.cluster.replica.repair import Note, read_members, write_members, write_note
+from trimaran.cluster.replica.reset import Note, read_members, write_members, write_note
 from trimaran.storage.base.disk import lock_directory
 from trimaran.storage.database.disk_store import DiskStore
 from trimaran.storage.operations.entry import encode_entry

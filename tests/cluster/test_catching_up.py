@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.ward import Ward
+from tests.cluster.disk_cluster import Ward
 from tests.storage.harness import quick_directory
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.storage.block import encode_block, messages_in

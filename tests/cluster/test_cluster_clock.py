@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.cluster.trio import START_MS, Trio
+from tests.cluster.memory_cluster import START_MS, Trio
 from trimaran.cluster.raft.clock import BRAKE, LATE_MS, LEAP_MS, SLEW, STAND_S, YOUNG_S, ClusterClock
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.storage.block import encode_block

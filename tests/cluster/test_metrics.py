@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from tests.cluster.trio import Trio
+from tests.cluster.memory_cluster import Trio
 from trimaran.cluster.metrics import LAG_PROBE_S, ProcessMeter, ProcessMetrics
 from trimaran.storage.operations.queues import PutQueue
 from trimaran.storage.settings import QueueSettings

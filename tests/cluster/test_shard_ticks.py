@@ -9,7 +9,7 @@ from unittest.mock import Mock, patch
 import pytest
 
 from tests.api.test_serve import shard as shard_config
-from tests.cluster.ward import Ward
+from tests.cluster.disk_cluster import Ward
 from trimaran.cluster.network.wire import AskLocalRead, LocalReadAnswer
 from trimaran.cluster.raft.tuning import TICK_S
 from trimaran.cluster.shard import Shard

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.ward import Ward
+from tests.cluster.disk_cluster import Ward
 from tests.storage.harness import quick_directory
 from trimaran.cluster.raft import taking
 from trimaran.cluster.raft.messages import Ailing, Spared

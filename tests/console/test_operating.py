@@ -20,7 +20,7 @@ from trimaran.api.overview import flow, problems
 from trimaran.api.overview.flow_history import ALL_QUEUES, series_of
 from trimaran.cluster.client.status import NodeStatus, ShardStatus, Status
 from trimaran.cluster.network.wire import LocalReadAnswer
-from trimaran.cluster.replica.repair import REPLICA_DAMAGED
+from trimaran.cluster.replica.reset import REPLICA_DAMAGED
 from trimaran.storage.operations.queues import ListQueues, QueueList
 from trimaran.storage.operations.refusals import Refused
 

@@ -32,7 +32,7 @@ from trimaran.cluster.raft.messages import Message
 from trimaran.cluster.raft.replication import Follower
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.replica.levels import Levels
-from trimaran.cluster.replica.repair import Repair
+from trimaran.cluster.replica.reset import Repair
 from trimaran.storage import keys
 from trimaran.storage.base.protocols import Logged
 from trimaran.storage.database.memory_store import MemoryStore

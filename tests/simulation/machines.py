@@ -61,8 +61,8 @@ from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.replica import identity
 from trimaran.cluster.replica.levels import UnsupportedLevelError
 from trimaran.cluster.replica.lifecycle import Lifecycle
-from trimaran.cluster.replica.repair import Patient
 from trimaran.cluster.replica.replica import Replica
+from trimaran.cluster.replica.reset import Patient
 from trimaran.cluster.runtime.time_slices import Passes
 from trimaran.cluster.shard import Shard
 from trimaran.cluster.shard_config import ShardConfig

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.cluster.trio import Trio
+from tests.cluster.memory_cluster import Trio
 from tests.storage.test_access import ADMIN
 from trimaran.cluster.leader.disk_space import NEWS_S
 from trimaran.cluster.replica.replica import Replica

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from trimaran.cluster.leader.completion_waiters import Endings
 from trimaran.cluster.leader.dispatcher import Request
-from trimaran.cluster.leader.endings import Endings
 from trimaran.storage.operations.messages import AwaitFate
 
 

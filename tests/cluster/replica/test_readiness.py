@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.cluster.trio import STEP_S, Trio
+from tests.cluster.memory_cluster import STEP_S, Trio
 from trimaran.cluster.raft.engine import ReinstalledError
 from trimaran.cluster.raft.taking import Taking
 from trimaran.cluster.raft.tuning import Tuning

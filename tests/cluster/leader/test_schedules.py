@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.cluster.trio import START_MS, STEP_S, Trio
+from tests.cluster.memory_cluster import START_MS, STEP_S, Trio
 from trimaran.cluster.leader import schedules as occurrences
 from trimaran.cluster.leader.cron import parse_cron, parse_every
 from trimaran.cluster.leader.schedules import last_until

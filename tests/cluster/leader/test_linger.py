@@ -6,7 +6,7 @@ from math import inf
 
 import pytest
 
-from tests.cluster.trio import Trio
+from tests.cluster.memory_cluster import Trio
 from tests.storage.test_access import ADMIN
 from trimaran.storage.block import encode_block
 from trimaran.storage.operations.access_keys import CreateAccessKey

@@ -1,7 +1,7 @@
 """Repair: a replica whose store is damaged sets it aside and gets everything anew, if the others can spare it.
 
-That is the last resort. First it asks for just the damaged entries (`cluster.replica.mending`), or for a state
-(`cluster.replica.renewal`).
+That is the last resort. First it asks for just the damaged entries (`cluster.replica.entry_repair`), or for a state
+(`cluster.replica.resync`).
 
 A replica is *ailing* once it knows that its store is damaged: a checksum was wrong, or its state differs from that of a
 majority (`cluster.replica.scrub`). From then on it serves nothing. If it leads, it only brings another replica up to

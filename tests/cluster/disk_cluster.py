@@ -6,7 +6,7 @@ import threading
 from pathlib import Path
 from typing import cast
 
-from tests.cluster.trio import STEP_S, Trio
+from tests.cluster.memory_cluster import STEP_S, Trio
 from trimaran.cluster.raft.membership import configured
 from trimaran.cluster.raft.messages import BodiesHead, Message, Patches, Piece
 from trimaran.cluster.replica.lifecycle import Change, Lifecycle

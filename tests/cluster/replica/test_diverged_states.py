@@ -4,15 +4,15 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.test_mending import BODIES, check_all_is_at, restart, start
-from tests.cluster.test_repair import is_well
-from tests.cluster.ward import Ward
+from tests.cluster.disk_cluster import Ward
+from tests.cluster.replica.test_entry_repair import BODIES, check_all_is_at, restart, start
+from tests.cluster.replica.test_repair import is_well
 from tests.storage.harness import quick_directory, tick
 from trimaran.cluster.raft.membership import configured
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.replica import migration
 from trimaran.cluster.replica.recovery import Shard, Survivor
-from trimaran.cluster.replica.repair import read_note
+from trimaran.cluster.replica.reset import read_note
 from trimaran.storage import keys, machine, records
 from trimaran.storage.base.disk import ASIDE
 from trimaran.storage.block import encode_block

@@ -5,7 +5,7 @@ not applied, and the same checks hold. Term, vote and entries stay: it forgets n
 runs on the store meanwhile, for it would drop bodies that the coming state needs.
 
 If the two states had diverged, the new one may need bodies that this replica dropped earlier. The state is installed
-all the same, and these entries are then repaired like damaged ones (`cluster.replica.mending`).
+all the same, and these entries are then repaired like damaged ones (`cluster.replica.entry_repair`).
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from math import inf
 from trimaran.cluster.raft.messages import Message, Piece
 from trimaran.cluster.raft.taking import Taking
 from trimaran.cluster.raft.tuning import Tuning
-from trimaran.cluster.replica.repair import Note
+from trimaran.cluster.replica.reset import Note
 from trimaran.storage.database.disk_store import DiskStore
 
 SILENCE_S = 60.0

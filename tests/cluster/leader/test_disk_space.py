@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.cluster.trio import STEP_S, Trio
+from tests.cluster.memory_cluster import STEP_S, Trio
 from trimaran.cluster.leader.disk_space import NEWS_S, RELIEF_S, STORE_FULL, DiskSpace, adds
 from trimaran.storage.block import encode_block
 from trimaran.storage.operations.entry import Keyed, Operation, Outcome

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.cluster.bench import Bench, payload
-from tests.cluster.trio import START_MS, Trio
+from tests.cluster.memory_cluster import START_MS, Trio
 from trimaran.cluster.network.admission import Here, refuse
 from trimaran.cluster.network.wire import VERSION, Hello
 from trimaran.cluster.raft.membership import Membership, configured, encode_membership

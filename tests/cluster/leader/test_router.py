@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 import pytest
 
-from tests.cluster.routed import routed
+from tests.cluster.routing import routed
 from tests.storage.harness import at_level
 from trimaran.cluster.leader.dispatcher import Request
 from trimaran.storage.block import encode_block, messages_in

@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.trio import STEP_S, Trio
-from tests.cluster.ward import Ward
+from tests.cluster.disk_cluster import Ward
+from tests.cluster.memory_cluster import STEP_S, Trio
 from trimaran.cluster.network.wire import AskChange, AskLocalRead
 from trimaran.cluster.replica.levels import UnsupportedLevelError
 from trimaran.storage.database.lmdb_tables import get_format

@@ -6,8 +6,8 @@ from collections import Counter
 
 import pytest
 
-from tests.cluster.test_waiting import WAIT_MS, written
-from tests.cluster.trio import STEP_S, Trio
+from tests.cluster.leader.test_long_polling import WAIT_MS, written
+from tests.cluster.memory_cluster import STEP_S, Trio
 from trimaran.cluster.leader.dispatcher import Dispatcher, Request
 from trimaran.storage import limits
 from trimaran.storage.block import StoredMessage, encode_block

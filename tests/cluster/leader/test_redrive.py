@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from tests.cluster.test_waiting import written
-from tests.cluster.trio import Trio
+from tests.cluster.leader.test_long_polling import written
+from tests.cluster.memory_cluster import Trio
 from trimaran.storage.block import encode_block
 from trimaran.storage.operations.messages import Browse, MessageList
 from trimaran.storage.operations.queues import PutQueue

@@ -10,7 +10,7 @@ import pytest
 
 import trimaran.cluster.leader.reads
 from tests.cluster.bench import Bench
-from tests.cluster.trio import STEP_S, Trio
+from tests.cluster.memory_cluster import STEP_S, Trio
 from trimaran.cluster.network.wire import AskLocalRead
 from trimaran.cluster.raft.messages import Append, Appended, Digest, Message, PreVote
 from trimaran.cluster.raft.tuning import Tuning

@@ -9,7 +9,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from tests.cluster.one_shard import Shard, connected
+from tests.cluster.client.fake_shard import Shard, connected
 from trimaran.cluster.client.client import Client
 from trimaran.cluster.client.errors import ALONE, ClusterError
 from trimaran.cluster.network.wire import (

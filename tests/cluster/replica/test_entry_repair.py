@@ -10,12 +10,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.cluster.test_repair import cut_short, damages, flip, follower, is_well, spoil, state_of
-from tests.cluster.ward import Ward
+from tests.cluster.disk_cluster import Ward
+from tests.cluster.replica.test_repair import cut_short, damages, flip, follower, is_well, spoil, state_of
 from tests.storage.harness import quick_directory
 from trimaran.cluster.raft.tuning import Tuning
-from trimaran.cluster.replica import health, mending
-from trimaran.cluster.replica.repair import Patient, read_note
+from trimaran.cluster.replica import entry_repair, health
+from trimaran.cluster.replica.reset import Patient, read_note
 from trimaran.storage.base.disk import ASIDE, LOG, STORE, set_aside
 from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.block import ROW_BYTES, encode_block, messages_in
@@ -105,7 +105,7 @@ def test_three_replicas_that_are_damaged_in_different_places_all_come_back(ward:
 def test_a_file_that_is_gone_is_mended_in_batches_from_the_one_other_replica(
     ward: Ward, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(mending, "BATCH_BYTES", 3 * BODY_BYTES)
+    monkeypatch.setattr(entry_repair, "BATCH_BYTES", 3 * BODY_BYTES)
     wrong, away = (name for name in ward.names if name != ward.leader)
     ward.stop(wrong, away)
     file_with(ward, wrong, MARKS[0]).unlink()
@@ -159,7 +159,7 @@ def test_two_replicas_that_cannot_run_mend_each_other_without_a_leader(ward: War
 
 
 def test_what_is_damaged_everywhere_has_nothing_set_aside(ward: Ward, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(mending, "PASSES_MAX", 1)
+    monkeypatch.setattr(entry_repair, "PASSES_MAX", 1)
     for name in ward.names:
         flip(ward.path(name), MARKS[0])
     flip(ward.path("a"), MARKS[1])  # this one is mended

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.one_shard import RulesShard, connected
+from tests.cluster.client.fake_shard import RulesShard, connected
 from trimaran.cluster.client.client import Client, _Call
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.merging import (

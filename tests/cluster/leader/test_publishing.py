@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.cluster.trio import STEP_S, Trio
+from tests.cluster.memory_cluster import STEP_S, Trio
 from trimaran.storage.block import encode_block, messages_in
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.entry import Outcome, encode_item

@@ -12,17 +12,17 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from tests.cluster.trio import Trio
-from tests.cluster.ward import Ward
+from tests.cluster.disk_cluster import Ward
+from tests.cluster.memory_cluster import Trio
 from tests.storage.harness import quick_directory
 from trimaran.cluster.metrics import ProcessMetrics
 from trimaran.cluster.network.wire import AskChange, AskLocalRead
 from trimaran.cluster.raft.membership import Membership, configured
 from trimaran.cluster.raft.messages import Ailing, Append, Message, Spared
-from trimaran.cluster.replica import mending, replica, scrub
+from trimaran.cluster.replica import entry_repair, replica, scrub
 from trimaran.cluster.replica.lifecycle import Change, Lifecycle
-from trimaran.cluster.replica.repair import ROUND_S, Note, Patient, Repair, read_note, write_members
 from trimaran.cluster.replica.replica import Replica
+from trimaran.cluster.replica.reset import ROUND_S, Note, Patient, Repair, read_note, write_members
 from trimaran.cluster.replica.scrub import ScrubSettings, Tally
 from trimaran.storage.base.disk import ASIDE, STORE
 from trimaran.storage.base.protocols import DamageError
@@ -59,7 +59,7 @@ def ward(monkeypatch: pytest.MonkeyPatch) -> Iterator[Ward]:
 def incurable(monkeypatch: pytest.MonkeyPatch) -> None:
     """Nobody has the damaged entries, and no state alone helps: what is left is to set the store aside."""
     monkeypatch.setattr(DiskStore, "patch", lambda store, hole: None)
-    monkeypatch.setattr(mending, "PASSES_MAX", 1)
+    monkeypatch.setattr(entry_repair, "PASSES_MAX", 1)
     monkeypatch.setattr(Replica, "may_pause", False)
 
 
@@ -617,7 +617,7 @@ def test_damage_on_a_full_disk_ends_nobody_and_waits_for_room(ward: Ward) -> Non
     wrong = follower(ward)
     flip(ward.path(wrong))
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("trimaran.cluster.replica.repair.write_whole", write)
+        patch.setattr("trimaran.cluster.replica.reset.write_whole", write)
         ward.scrub_now()
         ward.run(3.0)
     assert (damages(ward)[wrong], (ward.path(wrong) / ASIDE).exists()) == ((1, 0), False)

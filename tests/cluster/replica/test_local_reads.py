@@ -7,7 +7,7 @@ from math import inf
 
 import pytest
 
-from tests.cluster.trio import STEP_S, Trio
+from tests.cluster.memory_cluster import STEP_S, Trio
 from trimaran.cluster.network.wire import AskLocalRead, LocalReadAnswer
 from trimaran.cluster.raft.messages import Appended
 from trimaran.cluster.raft.tuning import Tuning

@@ -7,7 +7,7 @@ from unittest.mock import patch
 import pytest
 
 from tests.cluster.bench import Bench
-from tests.cluster.trio import STEP_S, Trio
+from tests.cluster.memory_cluster import STEP_S, Trio
 from trimaran.cluster.leader import reads
 from trimaran.cluster.leader.dispatcher import Dispatcher, Request
 from trimaran.cluster.raft.tuning import Tuning

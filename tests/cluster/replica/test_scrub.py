@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.cluster.trio import STEP_S, Trio
+from tests.cluster.memory_cluster import STEP_S, Trio
 from trimaran.cluster.raft.journal import MARK_KIND
 from trimaran.cluster.raft.messages import Digest, Unfit
 from trimaran.cluster.replica import scrub
