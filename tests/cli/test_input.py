@@ -6,12 +6,14 @@ import json
 from pathlib import Path
 
 import pytest
+from cyclopts import Token
 
 from tests.api.asking import ask
 from tests.cli.test_message import trimaran
 from tests.cli.test_queues import node, settings
 from trimaran.api.access import sealing
 from trimaran.api.input.values import parse_duration_ms, parse_size
+from trimaran.cli import main
 from trimaran.cli.terminal.own_key import key_file, own_key
 from trimaran.client.nodes import Nodes
 from trimaran.node.config import ConfigError, load
@@ -49,6 +51,27 @@ async def test_send_file_gives_the_same_messages(node, queue, trimaran, tmp_path
     (tmp_path / "f").write_bytes(save("\n".join(LINES) + "\n"))
     assert (await trimaran("send", "q", "--file", str(tmp_path / "f")))[0] == 0
     assert await bodies(node) == LINES
+
+
+def path_arguments(app):
+    for argument in app.assemble_argument_collection() if app.default_command else ():
+        if "Path" in str(argument.hint):
+            yield f"{app.name[0]} {argument.name}", argument
+    for name in app:
+        if not name.startswith("-"):
+            yield from path_arguments(app[name])
+
+
+def test_every_path_argument_expands_the_home_directory(monkeypatch):
+    monkeypatch.setenv("HOME", "/home/someone")
+    found, token = dict(path_arguments(main._app(False))), Token(value="~/x")
+    assert "recover --data" in found
+    unexpanded = [
+        name
+        for name, argument in found.items()
+        if not (convert := argument.parameter.converter) or convert(Path, [token]) != Path("/home/someone/x")
+    ]
+    assert not unexpanded
 
 
 async def test_send_file_drops_the_byte_order_marks_of_concatenated_files(node, queue, trimaran, tmp_path, monkeypatch):

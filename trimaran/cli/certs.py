@@ -8,13 +8,14 @@ from typing import Annotated
 import msgspec
 from cyclopts import App, Parameter, validators
 
+from trimaran.cli.terminal.files import UserPath
 from trimaran.cli.terminal.output import Exit, Json, UsageError, complain, say, say_json, say_table
 from trimaran.cluster.network.tls import EXPIRES_SOON_S
 
 DIRECTORY = Path("trimaran-certs")
 _days = validators.Number(gte=1, lte=36_500)
 
-Directory = Annotated[Path, Parameter(name=["--dir"], help="Directory of the authority.")]
+Directory = Annotated[UserPath, Parameter(name=["--dir"], help="Directory of the authority.")]
 
 certs = App(
     name="certs",
@@ -35,10 +36,10 @@ def init(
     directory: Directory = DIRECTORY,
     days: Annotated[int, Parameter(validator=_days, help="How long it is valid.")] = 3650,
     previous: Annotated[
-        Path | None,
+        UserPath | None,
         Parameter(name="--from", help="Directory of the authority that it replaces: keeps seal key and host names."),
     ] = None,
-    seal_key: Annotated[Path | None, Parameter(help="The seal key of an existing cluster, to hand out.")] = None,
+    seal_key: Annotated[UserPath | None, Parameter(help="The seal key of an existing cluster, to hand out.")] = None,
 ) -> int:
     """Make an authority: a key that signs certificates, and the certificate by which nodes believe it.
 
@@ -121,7 +122,7 @@ Each node's --config then says where they are:
 
 @certs.command
 def show(
-    *paths: Annotated[Path, Parameter(help="Files, or directories with files named .crt; trimaran-certs if none.")],
+    *paths: Annotated[UserPath, Parameter(help="Files, or directories with files named .crt; trimaran-certs if none.")],
     json: Json = False,
 ) -> int:
     """Show certificates: their names, who has signed them, and when they expire.

@@ -12,6 +12,7 @@ from typing import Annotated, Any, Literal
 from cyclopts import App, Parameter
 
 from trimaran.cli.terminal.client import Client, path_of
+from trimaran.cli.terminal.files import UserPath
 from trimaran.cli.terminal.output import (
     DEFAULT_URL,
     CommandError,
@@ -124,7 +125,7 @@ def revoke(key: Key, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
 @keys.command
 def reset(
     *,
-    data: Annotated[Path, Parameter(help="The data directory of one node, stopped or running.")],
+    data: Annotated[UserPath, Parameter(help="The data directory of one node, stopped or running.")],
     seal_key_lost: Annotated[
         bool, Parameter(help="All nodes have a new seal key: give the existing access keys new secrets.")
     ] = False,
@@ -176,7 +177,7 @@ def reset(
 
 
 @keys.command(name="seal-key")
-def seal_key(file: Annotated[Path, Parameter(help="The file to make.")], /) -> int:
+def seal_key(file: Annotated[UserPath, Parameter(help="The file to make.")], /) -> int:
     """Make a seal key: the file that encrypts the secrets of access keys. All nodes of a cluster need the same one.
 
     A single node makes its own, and `trimaran certs issue` puts one beside each node's certificate.

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import secrets
 import sys
-from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
 from cyclopts import Parameter
 
 from trimaran.api.http.times import timestamp
+from trimaran.cli.terminal.files import UserPath
 from trimaran.cli.terminal.output import CommandError, Exit, Json, UsageError, complain, say_json, say_table
 
 if TYPE_CHECKING:
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 def recover(
     *,
-    data: Annotated[Path, Parameter(help="The stopped node's data directory.")],
+    data: Annotated[UserPath, Parameter(help="The stopped node's data directory.")],
     force: Annotated[bool, Parameter(help="Make this node a cluster of its own.")] = False,
     confirm: Annotated[
         str | None, Parameter(help="The cluster's name, instead of being asked to type it: that you mean it.")
