@@ -21,7 +21,7 @@ from trimaran.storage.database.lmdb_state import LmdbState
 from trimaran.storage.keys import u64
 from trimaran.storage.log.files import Folder
 from trimaran.storage.log.log import Log
-from trimaran.storage.log.opening import NOTHING
+from trimaran.storage.log.recovery import NOTHING
 
 SIZES = {"1 KiB": (1 << 10, 4_000), "1 MiB": (1 << 20, 200)}
 """Bytes of an entry, and how many ticks."""

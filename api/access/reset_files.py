@@ -10,7 +10,7 @@ from pathlib import Path
 
 import msgspec
 
-from trimaran.storage.base.files import read_own, write_whole
+from trimaran.storage.base.private_files import read_own, write_whole
 
 REQUEST_FILE = "access-reset.json"
 REPLACED_FILE = "replaced-keys.json"

@@ -17,7 +17,7 @@ from pathlib import Path
 import structlog
 
 from trimaran.api.input.text import decode_text
-from trimaran.storage.base.files import write_whole
+from trimaran.storage.base.private_files import write_whole
 
 KEY_BYTES = 32
 SEAL_KEY = "seal.key"

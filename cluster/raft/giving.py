@@ -16,7 +16,7 @@ from typing import NamedTuple
 from trimaran.cluster.raft.messages import Ask, BodiesHead, Message, Piece, StateHead
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.storage.base.protocols import BodiesRead, Copy, CopyError, Store
-from trimaran.storage.database.migrations import format_of
+from trimaran.storage.database.formats import format_of
 from trimaran.storage.levels import read_level
 
 ALIVE_S = 1.0

@@ -200,7 +200,7 @@ class BodiesHead(msgspec.Struct, array_like=True, frozen=True, tag=1):
 class StateHead(msgspec.Struct, array_like=True, frozen=True, tag=2):
     """Tells what a piece is of: a state of `size` bytes, whose last applied entry is `(index, index_term)`.
 
-    `format` is the store's (`storage.database.migrations`).
+    `format` is the store's (`storage.database.formats`).
     """
 
     size: int

@@ -31,7 +31,7 @@ from trimaran.cluster.raft.messages import Ask, BodiesHead, Message, Piece, Stat
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.raft.window import MEASURED_BYTES_MIN, Window
 from trimaran.storage.base.protocols import Bodies, CopyError, Install, Store
-from trimaran.storage.database.migrations import FORMAT_MAX
+from trimaran.storage.database.formats import FORMAT_MAX
 
 RETRY_S = (5.0, 600.0)
 """Pause after something could not be had, from the first time to the last: each is twice the one before."""

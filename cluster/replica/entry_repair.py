@@ -1,7 +1,8 @@
 """Mending: a replica gets the bytes of single damaged log entries from whoever has them.
 
 It goes through the entries in batches, and asks the other replicas for each batch, one after the other. That needs no
-leader and no majority, and a replica that is damaged elsewhere answers like any other (`storage.database.holes`). So an
+leader and no majority, and a replica that is damaged elsewhere answers like any other
+(`storage.database.entry_repair`). So an
 entry is lost only if it is damaged wherever it lies. The replica forgets nothing, and its word counts as before.
 """
 

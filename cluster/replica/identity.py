@@ -30,7 +30,7 @@ from pathlib import Path
 
 import msgspec
 
-from trimaran.storage.base.files import own_folder, read_own, write_whole
+from trimaran.storage.base.private_files import own_folder, read_own, write_whole
 
 FILE = "identity.json"
 

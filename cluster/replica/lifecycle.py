@@ -47,7 +47,7 @@ from trimaran.storage.base.disk import ASIDE, drop_aside, set_aside
 from trimaran.storage.base.protocols import DamageError, StorageFailure
 from trimaran.storage.block import BadChecksumError
 from trimaran.storage.database.disk_store import DiskStore
-from trimaran.storage.log.spares import is_full
+from trimaran.storage.log.preallocation import is_full
 from trimaran.storage.operations.refusals import Refused
 
 DOUBT_S = 60.0

@@ -57,7 +57,7 @@ from trimaran.cluster.raft.membership import Membership
 from trimaran.cluster.raft.messages import Ailing, Message, Spared
 from trimaran.cluster.replica.scrub import Tally
 from trimaran.storage.base.disk import sync_directory
-from trimaran.storage.base.files import write_whole
+from trimaran.storage.base.private_files import write_whole
 from trimaran.storage.levels import LEVEL_MAX
 
 ROUND_S = 1.0

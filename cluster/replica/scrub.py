@@ -34,7 +34,7 @@ from trimaran.cluster.raft.messages import Digest, Message
 from trimaran.storage.base.background import Pace
 from trimaran.storage.base.digests import Span, SpanDigest
 from trimaran.storage.base.protocols import BackgroundRead, DamageError, Store
-from trimaran.storage.database.migrations import FORMAT_MAX, FORMAT_MIN, format_of
+from trimaran.storage.database.formats import FORMAT_MAX, FORMAT_MIN, format_of
 from trimaran.storage.levels import read_level
 
 SPAN_RECORDS = 20_000

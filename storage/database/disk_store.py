@@ -37,11 +37,12 @@ from trimaran.storage.base.disk import (
     sync_directory,
     writes_in_place,
 )
-from trimaran.storage.base.files import own_folder
+from trimaran.storage.base.private_files import own_folder
 from trimaran.storage.base.protocols import Bodies, DamageError, Hole, Logged, Patch, StorageFailure
-from trimaran.storage.database import migrations
-from trimaran.storage.database.holes import LogHoles
-from trimaran.storage.database.lmdb_living import SavedLiving
+from trimaran.storage.database import formats
+from trimaran.storage.database.checkpoint_policy import Saving
+from trimaran.storage.database.entry_repair import LogHoles
+from trimaran.storage.database.lmdb_live_ranges import SavedLiving
 from trimaran.storage.database.lmdb_state import LmdbState, shrink
 from trimaran.storage.database.lmdb_tables import (
     IDENTITY_META,
@@ -51,10 +52,9 @@ from trimaran.storage.database.lmdb_tables import (
     get_meta,
     put_meta,
 )
-from trimaran.storage.database.older_stores import migrate
-from trimaran.storage.database.reading import start_check, start_digest
-from trimaran.storage.database.saving import Saving
-from trimaran.storage.database.state_copies import CopyFile, IncomingState, remove_incoming, start_copy
+from trimaran.storage.database.migration import migrate
+from trimaran.storage.database.scrubbing import start_check, start_digest
+from trimaran.storage.database.snapshots import CopyFile, IncomingState, remove_incoming, start_copy
 from trimaran.storage.log.files import Folder
 from trimaran.storage.log.format import encode_seal
 from trimaran.storage.log.housekeeping import Housekeeping
@@ -149,7 +149,7 @@ class DiskStore:
         self._state = LmdbState(folder / STATE, 2 * self._bytes_max)
         try:
             txn, tables = self._state.transaction, self._state.tables
-            migrations.check(get_format(txn, tables) or migrations.FORMAT_MIN)
+            formats.check(get_format(txn, tables) or formats.FORMAT_MIN)
             owner = (get_meta(txn, tables, IDENTITY_META) or b"").decode()
             check_identity(self._directory, owner, identity)
             saved = self._state.saved

@@ -17,6 +17,7 @@ from pathlib import Path
 from trimaran.storage.base.disk import Resident, UnusableError, free_bytes, sync_directory
 from trimaran.storage.base.protocols import KEY_BYTES_MAX, DamageError
 from trimaran.storage.database.checksums import add_checksum, check_value
+from trimaran.storage.database.formats import format_of
 from trimaran.storage.database.lmdb_tables import (
     FILE,
     INCOMING,
@@ -30,11 +31,10 @@ from trimaran.storage.database.lmdb_tables import (
     put_saved,
     used_bytes,
 )
-from trimaran.storage.database.migrations import format_of
 from trimaran.storage.keys import LEVEL_KEY
 from trimaran.storage.levels import decode_level
-from trimaran.storage.log.opening import Saved
-from trimaran.storage.log.spares import is_full
+from trimaran.storage.log.preallocation import is_full
+from trimaran.storage.log.recovery import Saved
 
 HOT = frozenset(b"mns")
 """First bytes of the keys that nearly every entry reads and writes: of the shard, queues and sessions."""

@@ -18,7 +18,7 @@ import msgspec
 from trimaran.storage.base.protocols import DamageError, StorageFailure
 from trimaran.storage.database.checksums import add_checksum, check_value
 from trimaran.storage.database.lmdb_pages import is_cut_short
-from trimaran.storage.log.opening import Saved
+from trimaran.storage.log.recovery import Saved
 
 FILE = "data.mdb"
 INCOMING = "incoming-"

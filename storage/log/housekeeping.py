@@ -11,10 +11,10 @@ from math import inf
 from time import monotonic
 
 from trimaran.storage.base.background import BackgroundTask, Pace
-from trimaran.storage.log.living import Living
+from trimaran.storage.log.compaction import Move
+from trimaran.storage.log.live_ranges import Living
 from trimaran.storage.log.log import Log
-from trimaran.storage.log.moving import Move
-from trimaran.storage.log.spares import is_full
+from trimaran.storage.log.preallocation import is_full
 
 FILLING = Pace(16 << 20, 0.5)
 """Pace at which spares are written, so that a backlog that grows fast is not written twice."""

@@ -28,7 +28,10 @@ from typing import Concatenate, ParamSpec, TypeVar
 import msgspec
 
 from trimaran.storage.base.protocols import DamageError, Logged, StorageFailure
-from trimaran.storage.log.dropping import Dropping
+from trimaran.storage.log.body_export import Given, Giving
+from trimaran.storage.log.body_import import Taking, write_kept
+from trimaran.storage.log.compaction import Move
+from trimaran.storage.log.file_index import Home, Homes
 from trimaran.storage.log.files import Files
 from trimaran.storage.log.format import (
     FRAMES_PLACE,
@@ -41,14 +44,11 @@ from trimaran.storage.log.format import (
     entry_crc,
     up_to_page,
 )
-from trimaran.storage.log.giving import Given, Giving
-from trimaran.storage.log.homes import Home, Homes
-from trimaran.storage.log.living import Living
-from trimaran.storage.log.moving import Move
-from trimaran.storage.log.opening import NOTHING, Saved, Taken, open_log
+from trimaran.storage.log.live_ranges import Living
+from trimaran.storage.log.preallocation import Spares, is_full
+from trimaran.storage.log.reclaim import Dropping
+from trimaran.storage.log.recovery import NOTHING, Saved, Taken, open_log
 from trimaran.storage.log.segment import Segment, segment_name
-from trimaran.storage.log.spares import Spares, is_full
-from trimaran.storage.log.taking import Taking, write_kept
 
 SEGMENT_BYTES = 32 << 20
 """Size of a segment: so much is given back at once. A larger entry makes its segment longer."""

@@ -13,8 +13,8 @@ from trimaran.cluster.raft.messages import Ask, Message, Piece, Unfit
 from trimaran.cluster.raft.taking import RETRY_S, Taking
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.storage.base.protocols import CopyError
+from trimaran.storage.database.formats import FORMAT_MAX
 from trimaran.storage.database.memory_store import MemoryBodies, MemoryCopy, MemoryInstall, MemoryStore
-from trimaran.storage.database.migrations import FORMAT_MAX
 
 TUNING = Tuning(piece_bytes=50, ask_bytes=200, giving_bytes=100, poll_s=0.01, giver_stall_s=3.0, giver_linger_s=5.0)
 TERM, LAST = 3, 40

@@ -32,7 +32,7 @@ pytestmark = [
 HABITS = Habits(producers=2, consumers=2, queues=("q", "f"), fifo_queues=("f",), pause_s=0.05, work_s=0.02)
 HOLD_SNAPSHOT = """
 import os
-from trimaran.storage.database.state_copies import IncomingState
+from trimaran.storage.database.snapshots import IncomingState
 
 checked = IncomingState.checked.fget
 IncomingState.checked = property(lambda install: not os.path.exists({flag!r}) and checked(install))

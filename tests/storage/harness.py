@@ -13,9 +13,9 @@ from typing import Any, TypeVar
 from trimaran.storage import records
 from trimaran.storage.base.protocols import BackgroundRead, BodiesRead, Copy, Install, Logged, Store
 from trimaran.storage.block import ROW_BYTES
+from trimaran.storage.database.checkpoint_policy import Saving
 from trimaran.storage.database.disk_store import DiskStore
 from trimaran.storage.database.memory_store import MemoryStore
-from trimaran.storage.database.saving import Saving
 from trimaran.storage.keys import LEVEL_KEY, chunk_key, entry_key, read_entry_key, u32
 from trimaran.storage.levels import LEVEL_MAX, LEVEL_MIN
 from trimaran.storage.records import Blocks, Chunk, Segment

@@ -17,7 +17,7 @@ from pathlib import Path
 from trimaran.api.access.sealing import SEAL_KEY, make
 from trimaran.cli.terminal.output import complain, say
 from trimaran.cluster.runtime.process import die_with, python
-from trimaran.storage.base.files import own_folder
+from trimaran.storage.base.private_files import own_folder
 
 RAFT_PORT_OFFSET = 100
 """A node's raft port lies so far above its HTTP port."""

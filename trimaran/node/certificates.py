@@ -35,7 +35,7 @@ from trimaran.api.access.sealing import SEAL_KEY, SealError
 from trimaran.api.access.sealing import make as make_seal_key
 from trimaran.api.access.sealing import read as read_seal_key
 from trimaran.node.errors import CertificateError
-from trimaran.storage.base.files import own_folder, write_whole
+from trimaran.storage.base.private_files import own_folder, write_whole
 
 CA_DAYS = 3650
 """An authority outlives many certificates: to replace it, every node must be visited twice."""

@@ -21,7 +21,7 @@ from trimaran.cluster.runtime.supervisor import Child, supervise
 from trimaran.cluster.shard_config import ShardConfig
 from trimaran.node import without_seal_key
 from trimaran.node.config import TLS_FILES, Config
-from trimaran.storage.base.files import own_folder
+from trimaran.storage.base.private_files import own_folder
 
 STOP_SPARE_S = 2.0
 """How much longer than a request a process may take to stop: for what comes before and after the last answer."""

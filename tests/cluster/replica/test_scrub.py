@@ -14,8 +14,8 @@ from trimaran.cluster.raft.messages import Digest, Unfit
 from trimaran.cluster.replica import scrub
 from trimaran.cluster.replica.scrub import Scrub, ScrubSettings, Tally
 from trimaran.storage.block import encode_block
+from trimaran.storage.database.formats import FORMAT_MAX
 from trimaran.storage.database.memory_store import MemoryStore
-from trimaran.storage.database.migrations import FORMAT_MAX
 from trimaran.storage.operations.queues import PutQueue
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.send import Send

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from trimaran.storage.base.files import UnsafeError, own_folder, read_own, write_whole
+from trimaran.storage.base.private_files import UnsafeError, own_folder, read_own, write_whole
 
 NOBODY = 65_534
 

@@ -10,7 +10,7 @@ import pytest
 from tests.storage.harness import body, keep, let_go, tick
 from trimaran.storage.base.background import FULL
 from trimaran.storage.database.disk_store import DiskStore
-from trimaran.storage.log import housekeeping, moving
+from trimaran.storage.log import compaction, housekeeping
 
 FILES, ENTRIES_IN_A_FILE, BODY_BYTES = 12, 4, 118_000
 ENTRIES = range(1, FILES * ENTRIES_IN_A_FILE + 1)
@@ -63,7 +63,7 @@ def backlog(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Backlog
     monkeypatch.setattr(housekeeping, "MOVE_BYTES_MIN", 0)
     monkeypatch.setattr(housekeeping, "monotonic", lambda: backlog.now_s)
     monkeypatch.setattr(housekeeping, "Pace", lambda *_, **__: FULL)
-    monkeypatch.setattr(moving, "LOOKS_MAX", 3)
+    monkeypatch.setattr(compaction, "LOOKS_MAX", 3)
     backlog.fill()
     assert backlog.settle(0)
     assert backlog.store.moved_bytes == 0

@@ -41,14 +41,14 @@ from trimaran.storage.base.background import FULL, Pause, no_pause
 from trimaran.storage.base.disk import DirectoryInUseError, UnusableError, WrongIdentityError, set_aside
 from trimaran.storage.base.protocols import Bodies, CopyError, StorageFailure
 from trimaran.storage.block import ROW_BYTES
-from trimaran.storage.database import checksums, disk_store, lmdb_living, lmdb_state, lmdb_tables, state_copies
+from trimaran.storage.database import checksums, disk_store, lmdb_live_ranges, lmdb_state, lmdb_tables, snapshots
 from trimaran.storage.database.disk_store import DiskStore
-from trimaran.storage.database.lmdb_living import SavedLiving
+from trimaran.storage.database.formats import FORMAT_MAX, NewerFormatError
+from trimaran.storage.database.lmdb_live_ranges import SavedLiving
 from trimaran.storage.database.lmdb_tables import FORMAT_META, open_tables, put_format
-from trimaran.storage.database.migrations import FORMAT_MAX, NewerFormatError
-from trimaran.storage.log import dropping, housekeeping, log, taking
-from trimaran.storage.log.giving import encode_given
-from trimaran.storage.log.moving import Move
+from trimaran.storage.log import body_import, housekeeping, log, reclaim
+from trimaran.storage.log.body_export import encode_given
+from trimaran.storage.log.compaction import Move
 
 BYTES_MAX = 64 * 1024 * 1024
 ROOT = Path(__file__).parents[3]
@@ -429,7 +429,7 @@ def test_a_crash_at_any_line_of_an_installation_leaves_the_old_store_or_the_new(
     follower, pieces = prepared(tmp_path)
     old = dump(follower)
     directory, found = tmp_path / "follower", tmp_path / "found"
-    code = {module.__file__ for module in (state_copies, lmdb_tables, log, taking)}
+    code = {module.__file__ for module in (snapshots, lmdb_tables, log, body_import)}
     moments: list[Path] = []
     seen: set[bytes] = set()
 
@@ -620,7 +620,7 @@ def patience(monkeypatch: pytest.MonkeyPatch) -> threading.Event:
             assert ticked.wait(30), "no tick went on"
         return int(checksum(data, start))
 
-    for module in (state_copies, checksums):
+    for module in (snapshots, checksums):
         monkeypatch.setattr(module, "crc32", patient)
     return ticked
 
@@ -689,7 +689,7 @@ def test_a_copy_that_could_not_be_made_says_so(store: DiskStore, monkeypatch: py
 def test_a_copy_that_leaves_too_little_room_is_not_made(store: DiskStore, monkeypatch: pytest.MonkeyPatch) -> None:
     with tick(store):
         store.put(b"large", bytes(100_000))
-    monkeypatch.setattr(state_copies, "free_bytes", lambda path: 150_000)
+    monkeypatch.setattr(snapshots, "free_bytes", lambda path: 150_000)
     copy = store.start_copy()
     copy.join()
     with pytest.raises(CopyError, match="leaves too little"):
@@ -843,7 +843,7 @@ def test_what_is_needed_of_entries_is_found_some_chunks_at_a_time(
             for place in range(index % 4):  # chunks of one message each
                 keep(store, index, 1, ROW_BYTES + place, chunk_id=10 * index + place)
         store.save()
-    monkeypatch.setattr(lmdb_living, "_BATCH", 5)
+    monkeypatch.setattr(lmdb_live_ranges, "_BATCH", 5)
     looks, look = list[int](), SavedLiving._entries
 
     def noted(*asked: Any) -> Any:
@@ -886,7 +886,7 @@ def test_all_goes_back_to_the_disk_though_nothing_happens_any_more(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """On a disk that was full nothing would ever happen again: messages are refused for as long as there is no room."""
-    monkeypatch.setattr(dropping, "STEPS_MAX", 2)
+    monkeypatch.setattr(reclaim, "STEPS_MAX", 2)
     monkeypatch.setattr(disk_store, "ROOM_S", 0.001)
     store = opened(tmp_path)
     with tick(store):

@@ -22,7 +22,7 @@ from trimaran.storage.database.lmdb_state import LmdbState
 from trimaran.storage.keys import entry_key
 from trimaran.storage.log.files import Folder, FolderFile
 from trimaran.storage.log.format import PAGE_BYTES
-from trimaran.storage.log.spares import Spares
+from trimaran.storage.log.preallocation import Spares
 
 APPLIED, LAST = 14, 18
 MOVED, LIVING, DEAD, RECENT = 2, 12, 13, 16

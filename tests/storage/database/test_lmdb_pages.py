@@ -13,7 +13,7 @@ import pytest
 from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.database.lmdb_pages import is_cut_short
 from trimaran.storage.database.lmdb_state import LmdbState
-from trimaran.storage.log.opening import NOTHING
+from trimaran.storage.log.recovery import NOTHING
 
 PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 

@@ -23,7 +23,7 @@ from trimaran.storage import machine, records
 from trimaran.storage.base.disk import UnusableError, WrongIdentityError, set_aside
 from trimaran.storage.base.protocols import DamageError, Logged
 from trimaran.storage.block import messages_in
-from trimaran.storage.database import disk_store, older_stores
+from trimaran.storage.database import disk_store, migration
 from trimaran.storage.database.checksums import add_checksum
 from trimaran.storage.database.disk_store import DiskStore
 from trimaran.storage.database.memory_store import MemoryStore
@@ -182,7 +182,7 @@ def test_a_crash_at_any_line_leaves_the_old_store_or_the_new(monkeypatch: pytest
     moments: dict[int, dict[Path, bytes]] = {}
 
     def photograph(frame: FrameType, event: str, _: object) -> Any:
-        if frame.f_code.co_filename != older_stores.__file__:
+        if frame.f_code.co_filename != migration.__file__:
             return None
         files = {path.relative_to(directory): path.read_bytes() for path in directory.rglob("*.*")}
         moments.setdefault(hash(tuple(sorted(files.items()))), files)
@@ -216,7 +216,7 @@ def test_without_room_nothing_is_changed_and_it_says_how_much_it_takes(
     before = (tmp_path / "data.mdb").read_bytes()
     with monkeypatch.context() as patched:
         for free in (1000, 600_000):  # too little for the state, and for the bodies
-            patched.setattr(older_stores, "free_bytes", lambda path, free=free: free)
+            patched.setattr(migration, "free_bytes", lambda path, free=free: free)
             with pytest.raises(UnusableError, match=rf"takes \d+ bytes beside it, and {free} are free: make room"):
                 opened(tmp_path)
             assert (tmp_path / "data.mdb").read_bytes() == before

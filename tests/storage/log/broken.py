@@ -13,16 +13,16 @@ from tests.storage.log import lives
 from tests.storage.log.replica import Replica, State
 from trimaran.storage.base.background import Pause
 from trimaran.storage.base.protocols import StorageFailure
-from trimaran.storage.log import homes, opening, segment, taking
-from trimaran.storage.log.dropping import Dropping
+from trimaran.storage.log import body_import, file_index, recovery, segment
+from trimaran.storage.log.compacted_file import KeptWriter
+from trimaran.storage.log.file_index import Home
 from trimaran.storage.log.format import FRAMES_PLACE, Frame, Head, Span, decode_frame
-from trimaran.storage.log.homes import Home
-from trimaran.storage.log.kept import KeptWriter
-from trimaran.storage.log.living import Living
+from trimaran.storage.log.live_ranges import Living
 from trimaran.storage.log.log import Log
-from trimaran.storage.log.opening import Opened, Taken
+from trimaran.storage.log.preallocation import Spares
+from trimaran.storage.log.reclaim import Dropping
+from trimaran.storage.log.recovery import Opened, Taken
 from trimaran.storage.log.segment import Scan, Segment
-from trimaran.storage.log.spares import Spares
 
 
 class Variant(NamedTuple):
@@ -47,7 +47,7 @@ class Unsynced:
 
 
 _sync, _begin, _finish, _give, _step = Log.sync, Segment.begin, KeptWriter.finish, Spares.give, Dropping.step
-_frames, _settle = segment._frames, opening._settle
+_frames, _settle = segment._frames, recovery._settle
 
 
 def _forget_to_sync(log: Log) -> None:
@@ -133,10 +133,10 @@ BROKEN = {
     "takes-rot-for-a-torn-end": Variant(segment, "_frames", _frames_up_to_the_first_bad_one, lives.damage, 15),
     "takes-a-torn-end-for-whole": Variant(segment, "_damaged", lambda data, frame: {}, lives.crashes),
     "takes-the-middle-for-a-torn-end": Variant(segment, "_frames", _frames_up_to_the_first_bad_payload, lives.damage),
-    "overlooks-a-lost-write": Variant(opening, "scan", _scan_without_gaps, lives.lies),
-    "counts-what-was-taken-without-its-state": Variant(opening, "_settle", _settle_without_a_state, lives.others),
+    "overlooks-a-lost-write": Variant(recovery, "scan", _scan_without_gaps, lives.lies),
+    "counts-what-was-taken-without-its-state": Variant(recovery, "_settle", _settle_without_a_state, lives.others),
     "names-what-was-mended-too-soon": Variant(
-        taking, "KeptWriter", lambda file, number: KeptWriter(Unsynced(file), number), lives.mending
+        body_import, "KeptWriter", lambda file, number: KeptWriter(Unsynced(file), number), lives.mending
     ),
     "believes-the-page-cache": Variant(MemoryFiles, "read_disk", _read_the_page_cache, lives.errors),
     "knows-its-salt": Variant(Replica, "salt", lambda replica: 0, lives.imitation),
@@ -146,9 +146,9 @@ BROKEN = {
     "reuses-what-may-still-have-its-name": Variant(Spares, "give", _give_unsynced, lives.reuse),
     "drops-by-the-open-transaction": Variant(Replica, "living", _open_state, lives.crashes),
     "drops-what-is-being-moved": Variant(Dropping, "step", _drop_what_is_being_moved, lives.crashes),
-    "forgets-what-was-taken": Variant(opening, "_settle", _settle_without_what_was_taken, lives.others),
+    "forgets-what-was-taken": Variant(recovery, "_settle", _settle_without_what_was_taken, lives.others),
     "believes-what-was-replaced": Variant(
-        homes, "_leads_to", lambda one, later: one.end >= later.first, lives.crashes, 19
+        file_index, "_leads_to", lambda one, later: one.end >= later.first, lives.crashes, 19
     ),
 }
 """By name: the rule that is broken."""

@@ -13,8 +13,8 @@ from tests.simulation.files import CrashError, MemoryFiles
 from tests.storage.log.replica import Replica
 from trimaran.storage.base.protocols import DamageError, StorageFailure
 from trimaran.storage.log.format import FRAMES_PLACE, PAGE_BYTES, Seal, encode_frame, entry_crc
+from trimaran.storage.log.preallocation import Spares
 from trimaran.storage.log.segment import UNKNOWN
-from trimaran.storage.log.spares import Spares
 
 LIVES = 8
 

@@ -14,12 +14,12 @@ from time import sleep
 
 from tests.simulation.files import MemoryFiles
 from trimaran.storage.base.background import no_pause
+from trimaran.storage.log.body_export import Given
+from trimaran.storage.log.compaction import Move
 from trimaran.storage.log.files import Files
 from trimaran.storage.log.format import seal_of
-from trimaran.storage.log.giving import Given
 from trimaran.storage.log.log import Log
-from trimaran.storage.log.moving import Move
-from trimaran.storage.log.opening import Saved
+from trimaran.storage.log.recovery import Saved
 
 SEGMENT_BYTES = 96 * 1024
 
@@ -40,7 +40,7 @@ class Model:
 
 @dataclass
 class State:
-    """What applying has made of the entries. Implements `storage.log.living.Living`."""
+    """What applying has made of the entries. Implements `storage.log.live_ranges.Living`."""
 
     index: int = 0
     needed: Needed = field(default_factory=dict)

@@ -11,7 +11,7 @@ from tests.simulation.files import MemoryFiles
 from tests.storage.log.replica import State
 from trimaran.storage.base.background import no_pause
 from trimaran.storage.base.protocols import DamageError, Logged, StorageFailure
-from trimaran.storage.log import kept
+from trimaran.storage.log import compacted_file
 from trimaran.storage.log.files import read
 from trimaran.storage.log.format import FRAMES_PLACE
 from trimaran.storage.log.log import Log
@@ -186,7 +186,7 @@ def test_an_entry_that_was_kept_in_many_parts_has_its_table_read_once(bench: Ben
     ranges = [(offset, 10) for offset in range(0, 100_000, 100)]
     bench.move(State(10, {1: ranges}))
     payload = bench.payload(1, 100_000)
-    with patch.object(kept, "read", wraps=read) as reads:
+    with patch.object(compacted_file, "read", wraps=read) as reads:
         assert all(bench.log.read(1, offset, size) == payload[offset : offset + size] for offset, size in ranges)
     assert 10_000 <= sum(call.args[2] for call in reads.call_args_list) < 30_000
 

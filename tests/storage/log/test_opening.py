@@ -12,7 +12,7 @@ from trimaran.storage.base.background import no_pause
 from trimaran.storage.base.protocols import DamageError, Logged
 from trimaran.storage.log.format import FRAMES_PLACE, PAGE_BYTES, Seal, entry_crc
 from trimaran.storage.log.log import Log
-from trimaran.storage.log.opening import NOTHING, Saved, Taken
+from trimaran.storage.log.recovery import NOTHING, Saved, Taken
 from trimaran.storage.log.segment import UNKNOWN
 
 SEGMENT_BYTES = 64 * 1024

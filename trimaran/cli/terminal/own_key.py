@@ -8,7 +8,7 @@ from pathlib import Path
 
 from trimaran.api.input.text import decode_text
 from trimaran.cli.terminal.output import CommandError, UsageError
-from trimaran.storage.base.files import write_whole
+from trimaran.storage.base.private_files import write_whole
 
 VARIABLE = "TRIMARAN_KEY"
 

@@ -13,11 +13,11 @@ from itertools import count
 
 from trimaran.storage.base.background import FULL, BackgroundTask, Pause
 from trimaran.storage.base.protocols import Bodies, CopyError
+from trimaran.storage.log.body_export import Given, decode_given
+from trimaran.storage.log.compacted_file import TAKEN, Kept, KeptWriter, kept_name, open_kept
 from trimaran.storage.log.files import File, Files
 from trimaran.storage.log.format import KEPT_ROW_BYTES, PAGE_BYTES, Span
-from trimaran.storage.log.giving import Given, decode_given
-from trimaran.storage.log.kept import TAKEN, Kept, KeptWriter, kept_name, open_kept
-from trimaran.storage.log.spares import SPARE, is_full
+from trimaran.storage.log.preallocation import SPARE, is_full
 
 WAITING_MAX = 4
 """Pieces that wait to be written: more would only fill memory."""

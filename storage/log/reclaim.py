@@ -12,8 +12,8 @@ from __future__ import annotations
 from collections.abc import Set
 from itertools import islice
 
-from trimaran.storage.log.homes import Home, Homes
-from trimaran.storage.log.living import Living
+from trimaran.storage.log.file_index import Home, Homes
+from trimaran.storage.log.live_ranges import Living
 
 STEPS_MAX = 64
 """Ranges looked at in one go: each asks the state once."""

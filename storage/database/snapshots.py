@@ -20,9 +20,9 @@ from isal.isal_zlib import crc32
 from trimaran.storage.base.background import FULL, BackgroundTask, Pause, in_steps
 from trimaran.storage.base.disk import UnusableError, free_bytes, sync_directory
 from trimaran.storage.base.protocols import Bodies, CopyError, DamageError, StorageFailure
-from trimaran.storage.database import migrations
+from trimaran.storage.database import formats
 from trimaran.storage.database.checksums import check_value
-from trimaran.storage.database.lmdb_living import SavedLiving
+from trimaran.storage.database.lmdb_live_ranges import SavedLiving
 from trimaran.storage.database.lmdb_state import LmdbState
 from trimaran.storage.database.lmdb_tables import (
     IDENTITY_META,
@@ -39,8 +39,8 @@ from trimaran.storage.database.lmdb_tables import (
     used_bytes,
 )
 from trimaran.storage.keys import ENTRIES, read_entry_key
+from trimaran.storage.log.file_index import Homes
 from trimaran.storage.log.format import decode_seal
-from trimaran.storage.log.homes import Homes
 from trimaran.storage.log.log import Log
 
 _FULL = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EMFILE, errno.ENFILE)
@@ -321,7 +321,7 @@ class IncomingState:
             raise ValueError(f"the state cannot be opened: {error}") from error
         try:
             with copy.env.begin(buffers=True) as txn:
-                migrations.check(get_format(txn, copy))
+                formats.check(get_format(txn, copy))
                 saved = get_saved(txn, copy)
                 if (saved.index, saved.term) != applied:
                     raise ValueError(f"the state has applied {saved.index} of term {saved.term}, not {applied}")

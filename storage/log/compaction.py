@@ -14,11 +14,11 @@ from operator import itemgetter
 
 from trimaran.storage.base.background import Pause, in_steps
 from trimaran.storage.base.protocols import DamageError
+from trimaran.storage.log.compacted_file import Kept, KeptWriter, check_kept, kept_name, open_kept
+from trimaran.storage.log.file_index import Home
 from trimaran.storage.log.files import Files
 from trimaran.storage.log.format import KEPT_ROW_BYTES, PAGE_BYTES, RANGE_BYTES, Span
-from trimaran.storage.log.homes import Home
-from trimaran.storage.log.kept import Kept, KeptWriter, check_kept, kept_name, open_kept
-from trimaran.storage.log.living import Living
+from trimaran.storage.log.live_ranges import Living
 
 ALIVE_MAX = 0.5, 0.8
 """Share of a file that may be alive if it is moved, and if room is short."""

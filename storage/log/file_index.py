@@ -6,8 +6,8 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
 
 from trimaran.storage.base.protocols import DamageError
+from trimaran.storage.log.compacted_file import Kept
 from trimaran.storage.log.format import Seal
-from trimaran.storage.log.kept import Kept
 from trimaran.storage.log.segment import Segment
 
 Home = Segment | Kept

@@ -26,12 +26,12 @@ from itertools import count
 from typing import NamedTuple
 
 from trimaran.storage.base.protocols import DamageError
+from trimaran.storage.log.compacted_file import KEPT, TAKEN, Kept, open_kept
+from trimaran.storage.log.file_index import Homes
 from trimaran.storage.log.files import Files
 from trimaran.storage.log.format import Head, Seal
-from trimaran.storage.log.homes import Homes
-from trimaran.storage.log.kept import KEPT, TAKEN, Kept, open_kept
+from trimaran.storage.log.preallocation import SPARE
 from trimaran.storage.log.segment import LOG, UNKNOWN, Scan, Segment, open_complete, read_head, scan, segment_name
-from trimaran.storage.log.spares import SPARE
 
 _NAME = re.compile(rf"(\d+)\.({LOG}|{KEPT}|{TAKEN}|{SPARE})")
 

@@ -32,10 +32,11 @@ from trimaran.storage.base.disk import (
     free_bytes,
     sync_directory,
 )
-from trimaran.storage.base.files import own_folder
+from trimaran.storage.base.private_files import own_folder
 from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.database.checksums import check_value
-from trimaran.storage.database.lmdb_living import SavedLiving
+from trimaran.storage.database.formats import format_of
+from trimaran.storage.database.lmdb_live_ranges import SavedLiving
 from trimaran.storage.database.lmdb_state import LmdbState
 from trimaran.storage.database.lmdb_tables import (
     FILE,
@@ -48,15 +49,14 @@ from trimaran.storage.database.lmdb_tables import (
     put_meta,
     used_bytes,
 )
-from trimaran.storage.database.migrations import format_of
-from trimaran.storage.database.older_records import convert
+from trimaran.storage.database.migration_records import convert
 from trimaran.storage.keys import LEVEL_KEY, MIGRATION_KEY, read_u64, u32, u64
+from trimaran.storage.log.compacted_file import KeptWriter, kept_name
 from trimaran.storage.log.files import Folder
 from trimaran.storage.log.format import KEPT_ROW_BYTES, RANGE_BYTES, Seal, entry_crc
-from trimaran.storage.log.kept import KeptWriter, kept_name
 from trimaran.storage.log.log import Log
-from trimaran.storage.log.opening import NOTHING, Saved
-from trimaran.storage.log.spares import is_full
+from trimaran.storage.log.preallocation import is_full
+from trimaran.storage.log.recovery import NOTHING, Saved
 from trimaran.storage.records import Migration, decode_dedup, encode
 
 MIGRATING = "migrating"

@@ -14,10 +14,10 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 
 from trimaran.storage.base.protocols import DamageError, Hole, Patch
-from trimaran.storage.database.lmdb_living import SavedLiving
+from trimaran.storage.database.lmdb_live_ranges import SavedLiving
 from trimaran.storage.database.lmdb_state import LmdbState
+from trimaran.storage.log.body_export import Given
 from trimaran.storage.log.format import Span, decode_seal, encode_seal, seal_of
-from trimaran.storage.log.giving import Given
 from trimaran.storage.log.log import Log
 from trimaran.storage.log.segment import UNKNOWN
 

@@ -8,9 +8,9 @@ from trimaran.storage.base.background import BackgroundTask, Pace, Pause, in_ste
 from trimaran.storage.base.digests import Span, SpanDigest, digest_span
 from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.database.checksums import check_value
-from trimaran.storage.database.lmdb_living import SavedLiving
+from trimaran.storage.database.lmdb_live_ranges import SavedLiving
 from trimaran.storage.database.lmdb_tables import Error, Tables, Transaction, failure, get_saved
-from trimaran.storage.log.homes import Home
+from trimaran.storage.log.file_index import Home
 from trimaran.storage.log.log import Log
 
 DAMAGED_MAX = 100_000

@@ -12,9 +12,9 @@ import msgspec
 
 from trimaran.storage.base.background import Pause, in_steps
 from trimaran.storage.base.protocols import Bodies, DamageError
+from trimaran.storage.log.file_index import Home, Homes
 from trimaran.storage.log.format import Part, Seal
-from trimaran.storage.log.homes import Home, Homes
-from trimaran.storage.log.living import Living
+from trimaran.storage.log.live_ranges import Living
 from trimaran.storage.log.segment import Segment
 
 FILES_MAX = 64

@@ -17,7 +17,7 @@ again, and ticks wait for the interpreter."""
 
 
 class SavedLiving:
-    """Implements `storage.log.living.Living`: each look sees the last save. Any thread may use it."""
+    """Implements `storage.log.live_ranges.Living`: each look sees the last save. Any thread may use it."""
 
     def __init__(self, tables: Tables) -> None:
         self._tables = tables

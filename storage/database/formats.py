@@ -1,6 +1,6 @@
 """Store formats: the number by which a release decides whether it may open a store or install a snapshot.
 
-    1, 2    one LMDB file for everything; migrated at the first start (`storage.database.older_stores`)
+    1, 2    one LMDB file for everything; migrated at the first start (`storage.database.migration`)
     3       the log in files, at level 7
     8, …    the same files at that level (`storage.levels`)
 
