@@ -31,12 +31,13 @@ import msgspec
 
 from trimaran.storage import keys
 from trimaran.storage.base.protocols import State
+from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import (
+    AnyOperation,
     Forget,
     Item,
     Keyed,
     Management,
-    Operation,
     Outcome,
     decode_entry,
     decode_outcome,
@@ -53,7 +54,7 @@ from trimaran.storage.operations.queues import QueueOperation
 from trimaran.storage.operations.quotas import QuotaOperation
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.redrive import RedriveOperation, StepRedrive
-from trimaran.storage.operations.refusals import MALFORMED, STALE_OPERATION, TARGETS_CHANGED, Done, Refused
+from trimaran.storage.operations.refusals import MALFORMED, STALE_OPERATION, TARGETS_CHANGED, Refused
 from trimaran.storage.operations.schedules import Occur, ScheduleOperation
 from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.settle import Ack, Extend, Nack
@@ -153,7 +154,7 @@ def _has_effect(outcome: Outcome) -> bool:
 # --- operations -------------------------------------------------------------------------------------------------------
 
 
-def _do(work: UnitOfWork, operation: Operation, bodies: Bodies) -> Outcome:
+def _do(work: UnitOfWork, operation: AnyOperation, bodies: Bodies) -> Outcome:
     if is_query(operation) or not operation.is_valid:
         return Refused(MALFORMED)
     match operation:

@@ -43,6 +43,7 @@ from trimaran.storage.operations.access_keys import AccessKeyList, ListAccessKey
 from trimaran.storage.operations.entry import Keyed, Operation, Outcome
 from trimaran.storage.operations.messages import AwaitFate
 from trimaran.storage.operations.receive import Receive
+from trimaran.storage.operations.refusals import Refused
 
 SERVICE = "trimaran"
 """The service that requests of the native API are signed for."""
@@ -175,7 +176,7 @@ class KeyRing:
 
     async def _fetch_once(self) -> None:
         reply = await self._client.submit(ListAccessKeys(), timeout_ms=self._timeout_ms)
-        assert isinstance(reply.outcome, AccessKeyList)
+        assert not isinstance(reply.outcome, Refused), "this query is never refused"
         if reply.outcome.changed_index > self._known.changed_index:  # else the requests counted so far stay counted
             self._known = self._read(reply.outcome)
             sealed = {key.sealed for key in reply.outcome.keys}

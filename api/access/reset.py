@@ -23,7 +23,7 @@ from trimaran.cluster.client.client import Client
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.network.wire import Notice
 from trimaran.storage.limits import ACCESS_KEYS_MAX
-from trimaran.storage.operations.access_keys import AccessKeyList, CreateAccessKey, ListAccessKeys, RevokeAccessKey
+from trimaran.storage.operations.access_keys import CreateAccessKey, ListAccessKeys, RevokeAccessKey
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.records import AccessKey
 from trimaran.storage.roles import ADMIN, ALL_QUEUES
@@ -145,7 +145,7 @@ class AccessReset:
 
     async def _keys(self) -> dict[str, AccessKey]:
         outcome = (await self._client.submit(ListAccessKeys(), timeout_ms=self._timeout_ms)).outcome
-        assert isinstance(outcome, AccessKeyList)
+        assert not isinstance(outcome, Refused), "this query is never refused"
         return {key.id: key for key in outcome.keys}
 
     async def _submit(self, operation: CreateAccessKey | RevokeAccessKey) -> None:

@@ -16,7 +16,7 @@ import msgspec
 from trimaran.api.access.request_rates import Excess, Throttle
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.operations.access_keys import CreateAccessKey, ListAccessKeys, RevokeAccessKey
-from trimaran.storage.operations.entry import Forget, Keyed, Operation
+from trimaran.storage.operations.entry import AnyOperation, Forget, Keyed, Operation
 from trimaran.storage.operations.filter_indexes import StepIndexing
 from trimaran.storage.operations.levels import RaiseLevel
 from trimaran.storage.operations.messages import (
@@ -132,7 +132,7 @@ class Need(NamedTuple):
     name: str | None = None
 
 
-def needs(operation: Operation) -> Iterator[Need]:
+def needs(operation: AnyOperation) -> Iterator[Need]:
     """The rights that an operation needs. To add an operation: one line here."""
     match operation:
         case Keyed():
@@ -268,10 +268,12 @@ class Grant(NamedTuple):
         """Count an operation; or say why it comes too soon."""
         if self.throttle is None:
             return None
-        return self.throttle.excess(self.owner, frozenset(need.name for need in needs(operation) if need.name))
+        needed = needs(operation)  # type: ignore[arg-type]  # every operation is in the union
+        return self.throttle.excess(self.owner, frozenset(need.name for need in needed if need.name))
 
     def missing(self, operation: Operation) -> Need | None:
         """The first right that an operation needs and the key has not, or None."""
         if self.key is None:
             return None
-        return next((need for need in needs(operation) if not self.allows(need)), None)
+        needed = needs(operation)  # type: ignore[arg-type]  # every operation is in the union
+        return next((need for need in needed if not self.allows(need)), None)

@@ -16,7 +16,7 @@ from trimaran.api.openapi.route import Route
 from trimaran.cluster.client.status import Status
 from trimaran.cluster.network.wire import RESYNC_LEVEL
 from trimaran.storage.levels import LEVEL_MIN
-from trimaran.storage.operations.levels import LEVEL_NUMBER_MAX, CurrentLevel, RaiseLevel
+from trimaran.storage.operations.levels import LEVEL_NUMBER_MAX, RaiseLevel
 from trimaran.storage.operations.refusals import MEMBERS_NOT_READY, UPGRADE_NOT_FINISHED, Refused
 
 RESYNC_VOTERS_MIN = 3
@@ -67,7 +67,6 @@ async def raise_level(request: web.Request) -> web.Response:
     level = client.status().level
     if wanted > level:
         outcome = (await submit(request, RaiseLevel(wanted), keyed=False, as_problem=as_problem)).outcome
-        assert isinstance(outcome, CurrentLevel)
         level = outcome.level
     if wanted < level:
         detail, remedy = f"The cluster is at level {level}.", "To go back, restore copies of the data directories."

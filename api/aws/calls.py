@@ -13,7 +13,8 @@ from trimaran.api.http.problem import quota_detail, upgrade_detail
 from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.leader.disk_space import STORE_FULL
 from trimaran.storage.operations import refusals
-from trimaran.storage.operations.entry import Operation
+from trimaran.storage.operations.command import Returns
+from trimaran.storage.operations.entry import OutcomeT
 from trimaran.storage.operations.refusals import Refused
 
 
@@ -30,7 +31,9 @@ class Once(NamedTuple):
 class Submit(Protocol):
     """Submits an operation to the cluster. Raises `ClusterError`."""
 
-    async def __call__(self, operation: Operation, block: bytes = b"", once: Once | None = None) -> Reply:
+    async def __call__(
+        self, operation: Returns[OutcomeT], block: bytes = b"", once: Once | None = None
+    ) -> Reply[OutcomeT | Refused]:
         """Submit it."""
         ...
 
@@ -52,12 +55,12 @@ class Call:
     pauses: bool = True
     place: Place = HOME
 
-    async def do(self, operation: Operation, block: bytes = b"", once: Once | None = None) -> Reply:
+    async def do(self, operation: Returns[OutcomeT], block: bytes = b"", once: Once | None = None) -> Reply[OutcomeT]:
         """Submit an operation. Raises `AwsError` if it is refused, and `ClusterError`."""
         reply = await self.submit(operation, block, once)
         if isinstance(reply.outcome, Refused):
             raise refused(reply.outcome)
-        return reply
+        return reply  # type: ignore[return-value]  # not a refusal: see above
 
     def once(self, what: str) -> Once | None:
         """Return the name under which a part of this call takes effect once; None if the client gives none."""

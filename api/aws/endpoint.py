@@ -226,7 +226,7 @@ def _submit(request: web.Request, grant: Grant, service: str, action: str) -> Su
     app = request.app
     client, drain, timeout_ms = app[CLIENT], app[DRAIN], app[SETTINGS].request_timeout_ms
 
-    async def submit(operation: Operation, block: bytes = b"", once: Once | None = None) -> Reply:
+    async def submit(operation: Operation, block: bytes = b"", once: Once | None = None) -> Reply[Any]:
         if (changed := changed_by(operation)) is not None:
             request[CHANGE] = Change(grant.owner, f"{service.upper()} {action}", changed)
         operation = admitted(grant, operation, service, action)

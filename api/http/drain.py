@@ -17,6 +17,7 @@ from aiohttp import web
 
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.reply import Reply
+from trimaran.storage.operations.entry import OutcomeT
 from trimaran.storage.operations.messages import AwaitFate
 from trimaran.storage.operations.receive import Receive
 
@@ -40,7 +41,7 @@ class Drain:
         for poll in list(self.polls):
             poll.cancel()
 
-    async def poll(self, operation: _W, submit: Callable[[_W], Awaitable[Reply]]) -> Reply:
+    async def poll(self, operation: _W, submit: Callable[[_W], Awaitable[Reply[OutcomeT]]]) -> Reply[OutcomeT]:
         """Submit what may wait. If the gateway stops meanwhile, it is asked again, and does not wait.
 
         A receive may have taken messages by then. Under a key it gets them so; others are given back. Raises

@@ -31,8 +31,10 @@ from trimaran.cluster.client.client import Client
 from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.runtime.process import Rarely
 from trimaran.storage.block import StoredMessage, messages_in
-from trimaran.storage.operations.entry import Keyed, Operation
+from trimaran.storage.operations.command import Returns
+from trimaran.storage.operations.entry import Keyed, OutcomeT
 from trimaran.storage.operations.receive import Delivery, Received
+from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.properties import decode_properties
 
 SPANS_PER_S_MAX = 1000
@@ -80,15 +82,17 @@ _asked: ContextVar[_Asked] = ContextVar("asked")
 class TracingClient(Client):
     """Notes for the current request's spans what it asks for, by whichever API."""
 
-    async def submit(self, operation: Operation, block: bytes = b"", *, timeout_ms: int) -> Reply:
+    async def submit(
+        self, operation: Returns[OutcomeT], block: bytes = b"", *, timeout_ms: int
+    ) -> Reply[OutcomeT | Refused]:
         """See `Client.submit`."""
         inner = operation.operation if type(operation) is Keyed else operation
         asked, destination = _asked.get(None), getattr(inner, "topic", "") or getattr(inner, "queue", "")
         if asked is None or not destination:
             return await super().submit(operation, block, timeout_ms=timeout_ms)
         asked.destination = destination
-        asked.reply = await super().submit(operation, block, timeout_ms=timeout_ms)
-        return asked.reply
+        asked.reply = reply = await super().submit(operation, block, timeout_ms=timeout_ms)
+        return reply
 
 
 class Spans:

@@ -21,8 +21,6 @@ from trimaran.api.openapi.route import KEY, Route
 from trimaran.storage.limits import ACCESS_NOTE_BYTES_MAX, ACCESS_PATTERN_STARS_MAX, ACCESS_PATTERNS_MAX
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.access_keys import (
-    AccessKeyList,
-    AccessKeyMade,
     CreateAccessKey,
     ListAccessKeys,
     RevokeAccessKey,
@@ -85,7 +83,6 @@ async def create_key(request: web.Request) -> web.Response:
     try:
         sealed = ring.seal(key_id, secret)
         outcome = (await submit(request, CreateAccessKey(key_id, sealed, roles, wish.queues, wish.note))).outcome
-        assert isinstance(outcome, AccessKeyMade)
         # Repeated under its Idempotency-Key, it is another gateway that has chosen the secret.
         secret = ring.unseal(outcome.key)
     except SealError as error:
@@ -117,7 +114,6 @@ async def revoke_key(request: web.Request) -> web.Response:
 
 async def _keys(request: web.Request) -> list[AccessKey]:
     outcome = (await submit(request, ListAccessKeys())).outcome
-    assert isinstance(outcome, AccessKeyList)
     return outcome.keys
 
 

@@ -44,10 +44,6 @@ from trimaran.storage.operations.messages import (
     FindMessages,
     GetHistory,
     GetMessage,
-    MessageFate,
-    MessageHistory,
-    MessageList,
-    Reasons,
 )
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.properties import decode_properties
@@ -121,7 +117,6 @@ async def list_messages(request: web.Request) -> web.Response:
         check_text(key, KEY_BYTES_MAX, "key")
         wanted = FindMessages(name, key, after, limit)
     (page, block), headers = await query(request, wanted)
-    assert isinstance(page, MessageList)
     raw = wants_msgpack(request)
     found = zip(page.messages, messages_in(block, len(page.messages)), strict=True)
     messages = [listed_message(listed, part, raw=raw) for listed, part in found]
@@ -144,7 +139,6 @@ async def get_message(request: web.Request) -> web.Response:
     (page, block), headers = await query(
         request, GetMessage(queue_name(request), _message_id(request)), as_problem=_not_found(request)
     )
-    assert isinstance(page, MessageList)
     (part,) = messages_in(block, 1)
     message = listed_message(page.messages[0], part, raw=wants_msgpack(request))
     if len(block) > AT_ONCE_BYTES and not wants_msgpack(request):
@@ -175,12 +169,11 @@ async def _new_properties(
 ) -> bytes | None:
     """The message's properties with other attributes. What else they say belongs to the body, which never changes."""
     try:
-        outcome, block = await submit(request, GetMessage(queue, message_id))
+        _, block = await submit(request, GetMessage(queue, message_id))
     except Problem as problem:
         if problem.status != 404 or "Idempotency-Key" not in request.headers:
             raise
         return None  # perhaps it is gone since this very request was carried out: the rules remember
-    assert isinstance(outcome, MessageList)
     (part,) = messages_in(block, 1)
     return encode_attributes(decode_properties(part.properties), wish, "$")
 
@@ -196,7 +189,6 @@ async def get_message_history(request: web.Request) -> web.Response:
     message_id = _message_id(request)
     wanted = GetHistory(queue_name(request), message_id)
     (history, _), headers = await query(request, wanted, as_problem=_not_found(request))
-    assert isinstance(history, MessageHistory)
     events = [_event(event, request[GRANT]) for event in history.events]
     out = HistoryOut(message_id, timestamp(history.sent_ms), history.here, events, history.forgotten)
     if history.fate is not None:
@@ -215,7 +207,6 @@ async def await_message(request: web.Request) -> web.Response:
     as_problem = _not_found(request)
     reply = await request.config_dict[DRAIN].poll(wanted, lambda asked: submit(request, asked, as_problem=as_problem))
     found = reply.outcome
-    assert isinstance(found, MessageFate)
     out = EndOut(found.message_id, found.state or "gone", found.reason or UNSET)
     if found.note is not None:
         out.note = found.note
@@ -241,7 +232,6 @@ async def explain_message(request: web.Request) -> web.Response:
     """Why a message is not being delivered now."""
     message_id = _message_id(request)
     (found, _), headers = await query(request, AskWhy(queue_name(request), message_id), as_problem=_not_found(request))
-    assert isinstance(found, Reasons)
     reasons = [
         ReasonOut(reason.code, timestamp(reason.until_ms) if reason.until_ms else UNSET, reason.detail or UNSET)
         for reason in found.reasons

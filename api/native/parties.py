@@ -17,7 +17,7 @@ from trimaran.api.native.message_options import check_text
 from trimaran.api.native.submit import query, submit
 from trimaran.api.openapi.route import CONSISTENCY, KEY, PAGE, Handler, Route, put_answers
 from trimaran.storage.limits import CONSUMER_BYTES_MAX, PARTY_TEXT_BYTES_MAX
-from trimaran.storage.operations.parties import DeleteParty, GetParty, Kind, ListParties, PartyList, PartyPut, PutParty
+from trimaran.storage.operations.parties import DeleteParty, GetParty, Kind, ListParties, PartyList, PutParty
 
 _Text = Annotated[str, text(PARTY_TEXT_BYTES_MAX, least=0)]
 _Waiting = Annotated[Count, said("Of a consumer: how many of its receives wait for messages now.")]
@@ -104,7 +104,6 @@ def _put(kind: Kind) -> Handler:
         for field in ("name", "type"):
             check_text(getattr(wish, field), PARTY_TEXT_BYTES_MAX, f"$.{field}", empty=True)
         outcome = (await submit(request, PutParty(kind, party_id, wish.name or party_id, wish.type))).outcome
-        assert isinstance(outcome, PartyPut)
         return answer(request, PartyPutOut(party_id, outcome.changed), 201 if outcome.created else 200)
 
     return _named(put, f"put_{kind}", f"Register a {kind}")
@@ -114,7 +113,6 @@ def _list(kind: Kind) -> Handler:
     async def list_(request: web.Request) -> web.Response:
         limit = integer(request, "limit", 1000, 1, 1000)
         (found, _), headers = await query(request, ListParties(kind, request.query.get("after", ""), limit))
-        assert isinstance(found, PartyList)
         return answer(request, _MANY[kind](_parties(found, kind)), headers=headers)
 
     return _named(list_, f"list_{kind}s", f"List {kind}s")
@@ -123,7 +121,6 @@ def _list(kind: Kind) -> Handler:
 def _get(kind: Kind) -> Handler:
     async def get(request: web.Request) -> web.Response:
         (found, _), headers = await query(request, GetParty(kind, _id(request, kind)))
-        assert isinstance(found, PartyList)
         return answer(request, _parties(found, kind)[0], headers=headers)
 
     return _named(get, f"get_{kind}", f"A {kind}, and when it was last seen")

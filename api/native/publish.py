@@ -23,9 +23,9 @@ from trimaran.api.openapi.route import CONSISTENCY, KEY, TRACEPARENT, Route, in_
 from trimaran.storage.block import encode_block
 from trimaran.storage.filters.patterns import PatternError, words_of_key
 from trimaran.storage.limits import OPERATION_BYTES_MAX
-from trimaran.storage.operations.publish import Publish, Published, originals_of
+from trimaran.storage.operations.publish import Publish, originals_of
 from trimaran.storage.operations.refusals import Refused
-from trimaran.storage.operations.topics import GetRoutes, MessageRoutes, PreviewPublish, Sample, Verdicts
+from trimaran.storage.operations.topics import GetRoutes, PreviewPublish, Sample
 from trimaran.storage.records import Routed
 
 PREVIEWED_MAX = 10
@@ -133,7 +133,6 @@ async def publish_messages(request: web.Request) -> web.Response:
         raise too_large(OPERATION_BYTES_MAX)
     wanted = Publish(topic, len(batch), keys if any(keys) else [], runs)
     outcome = (await submit(request, wanted, block, as_problem=partial(_problem, place=place))).outcome
-    assert isinstance(outcome, Published)
     at = timestamp(outcome.at_ms)
     messages = [
         RoutedOut(outcome.message_id + position, at, _placed(outcome.routed, position))
@@ -149,7 +148,6 @@ async def _preview(request: web.Request, topic: str, samples: list[Sample]) -> w
         detail = f"a dry run takes at most {PREVIEWED_MAX} messages"
         raise invalid("$.messages", detail, "Try fewer: each answer is explained.", PREVIEWED_MAX)
     found = (await submit(request, PreviewPublish(topic, samples))).outcome
-    assert isinstance(found, Verdicts)
     messages = []
     for verdicts in found.messages:
         subscriptions = [
@@ -165,7 +163,6 @@ async def get_routes(request: web.Request) -> web.Response:
     topic = queue_name(request, "topic")
     message_id = path_number(request, "message_id", "Use the one that the publish got.")
     (found, _), headers = await query(request, GetRoutes(topic, message_id))
-    assert isinstance(found, MessageRoutes)
     queues = [each for one in found.routed for each in _placed([one], one.placed[0].first)]
     return answer(request, RoutedOut(message_id, timestamp(found.at_ms), queues), headers=headers)
 

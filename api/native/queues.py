@@ -19,17 +19,14 @@ from trimaran.api.native.filters import GivenUpOut, given_up
 from trimaran.api.native.submit import query, submit
 from trimaran.api.openapi.route import CONSISTENCY, KEY, PAGE, Route, in_query, put_answers
 from trimaran.storage.filters.filter import On
-from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.filter_indexes import FilterIndexInfo
 from trimaran.storage.operations.queues import (
     DeleteQueue,
     GetQueue,
     ListQueues,
-    Purged,
     PurgeQueue,
     PutQueue,
     QueueInfo,
-    QueueList,
     QueuePut,
 )
 from trimaran.storage.operations.refusals import SETTINGS_CHANGED, Refused
@@ -132,7 +129,6 @@ async def put_queue(request: web.Request) -> web.Response:
     check_settings(name, settings)
     only_new = request.headers.get("If-None-Match") == "*"
     outcome = (await submit(request, PutQueue(name, settings, only_new=only_new))).outcome
-    assert isinstance(outcome, QueuePut)
     return answer(request, _put_out(name, settings, outcome), 201 if outcome.created else 200)
 
 
@@ -143,7 +139,6 @@ async def change_queue(request: web.Request) -> web.Response:
     expected = _given(given.pop("instead_of", SomeSettings()))
     for _ in range(CHANGE_TRIES_MAX):
         info = (await submit(request, GetQueue(name))).outcome
-        assert isinstance(info, QueueInfo)
         settings = msgspec.structs.replace(info.settings, **expected | given)
         check_settings(name, settings)
         # The cluster compares, even if they differ already: it knows a request that is repeated under its key.
@@ -178,8 +173,7 @@ def check_settings(name: str, settings: QueueSettings) -> None:
         raise invalid(f"$.{field}", why, remedy)
 
 
-def _put_out(name: str, settings: QueueSettings, outcome: Outcome) -> QueuePutOut:
-    assert isinstance(outcome, QueuePut)
+def _put_out(name: str, settings: QueueSettings, outcome: QueuePut) -> QueuePutOut:
     out = QueuePutOut(name, _settings(settings), outcome.changed)
     if outcome.dead_letters_stay:
         missing = settings.dead_letter_queue
@@ -192,14 +186,12 @@ async def list_queues(request: web.Request) -> web.Response:
     """List queues in order of name, with settings and counts."""
     limit = integer(request, "limit", 1000, 1, 1000)
     (outcome, _), headers = await query(request, ListQueues(request.query.get("after", ""), limit, oldest=True))
-    assert isinstance(outcome, QueueList)
     return answer(request, QueuesOut([_queue(info) for info in outcome.queues]), headers=headers)
 
 
 async def get_queue(request: web.Request) -> web.Response:
     """One queue, with settings and counts."""
     (outcome, _), headers = await query(request, GetQueue(queue_name(request)))
-    assert isinstance(outcome, QueueInfo)
     return answer(request, _queue(outcome), headers=headers)
 
 
@@ -214,7 +206,6 @@ async def purge_queue(request: web.Request) -> web.Response:
     """Forget all messages of a queue."""
     last_id = integer(request, "last_id", 0, 0, MESSAGE_ID_MAX) if "last_id" in request.query else None
     outcome = (await submit(request, PurgeQueue(queue_name(request), last_id=last_id))).outcome
-    assert isinstance(outcome, Purged)
     return answer(request, PurgedOut(outcome.count))
 
 

@@ -14,7 +14,7 @@ from trimaran.api.http.problem import SERVER, invalid
 from trimaran.api.http.request import Wish, answer, read
 from trimaran.api.native.submit import submit
 from trimaran.api.openapi.route import KEY, Route, put_answers
-from trimaran.storage.operations.quotas import DeleteQuota, ListQuotas, PutQuota, QuotaList, QuotaPut
+from trimaran.storage.operations.quotas import DeleteQuota, ListQuotas, PutQuota
 from trimaran.storage.records import Quota, Usage
 from trimaran.storage.roles import is_pattern
 
@@ -67,7 +67,6 @@ class QuotasOut(msgspec.Struct):
 async def list_quotas(request: web.Request) -> web.Response:
     """All quotas, with what is used of each."""
     outcome = (await submit(request, ListQuotas())).outcome
-    assert isinstance(outcome, QuotaList)
     return answer(request, QuotasOut([_quota(*each) for each in zip(outcome.quotas, outcome.used, strict=True)]))
 
 
@@ -78,7 +77,6 @@ async def put_quota(request: web.Request) -> web.Response:
     if not any(limits.values()):
         raise invalid("$", "a quota without any limit", f"Give one of {', '.join(limits)}, or delete the quota.")
     outcome = (await submit(request, PutQuota(Quota(pattern, **limits)))).outcome
-    assert isinstance(outcome, QuotaPut)
     return answer(request, QuotaPutOut(pattern, wish), 201 if outcome.created else 200)
 
 

@@ -82,11 +82,10 @@ def receive_of(queue: str, wish: ReceiveIn, form: str) -> Receive:
     return Receive(queue, wish.max, lease_ms, new_token(), wait_ms, wish.consumer, wanted, wish.filter_on)
 
 
-async def receive(poll: Callable[[], Awaitable[Reply]], wish: ReceiveIn, hold: Hold, *, raw: bool) -> object:
+async def receive(poll: Callable[[], Awaitable[Reply[Received]]], wish: ReceiveIn, hold: Hold, *, raw: bool) -> object:
     """Poll for messages if there is room for them, and return the answer's document. `raw`: it can carry bytes."""
     check_room(hold)
     outcome, block = await poll()
-    assert isinstance(outcome, Received)
     messages = delivered(outcome, block, raw=raw) if outcome.deliveries else []
     if wish.body_json and not raw:
         await unquote_json(messages)

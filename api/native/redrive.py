@@ -34,14 +34,11 @@ from trimaran.storage.operations import refusals
 from trimaran.storage.operations.redrive import (
     CancelRedrive,
     DeadLetterGroup,
-    DeadLetterGroups,
     GetRedrive,
     GroupDeadLetters,
     ListRedrives,
     PreviewRedrive,
-    RedrivePreview,
     RedriveTask,
-    RedriveTasks,
     StartRedrive,
 )
 from trimaran.storage.operations.refusals import Refused
@@ -255,7 +252,6 @@ async def start_redrive(request: web.Request) -> web.Response:
         raise invalid("$.after", "only a preview goes on somewhere", "Leave it out, or set dry_run.")
     start = StartRedrive(queue, wish.to or "", wanted, rate, last_id=wish.last_id)
     started = (await submit(request, start, as_problem=_problem)).outcome
-    assert isinstance(started, RedriveTask)
     return answer(request, _task(started), 201)
 
 
@@ -265,7 +261,6 @@ async def _preview(request: web.Request, wanted: PreviewRedrive) -> web.Response
     destinations: Counter[str] = Counter()
     for _ in range(LOOKS_MAX):
         found = (await submit(request, wanted)).outcome
-        assert isinstance(found, RedrivePreview)
         looked, held = looked + found.looked, held + found.held
         destinations.update(found.destinations)
         after, complete = found.upto, found.complete
@@ -278,21 +273,18 @@ async def _preview(request: web.Request, wanted: PreviewRedrive) -> web.Response
 async def list_redrives(request: web.Request) -> web.Response:
     """The latest tasks of a queue, the newest first."""
     (found, _), headers = await query(request, ListRedrives(queue_name(request)))
-    assert isinstance(found, RedriveTasks)
     return answer(request, RedrivesOut([_task(task) for task in found.tasks]), headers=headers)
 
 
 async def get_redrive(request: web.Request) -> web.Response:
     """A task: how far it is, or how it ended."""
     (task, _), headers = await query(request, GetRedrive(queue_name(request), _task_number(request)))
-    assert isinstance(task, RedriveTask)
     return answer(request, _task(task), headers=headers)
 
 
 async def cancel_redrive(request: web.Request) -> web.Response:
     """Stop a task where it is."""
     task = (await submit(request, CancelRedrive(queue_name(request), _task_number(request)))).outcome
-    assert isinstance(task, RedriveTask)
     return answer(request, _task(task))
 
 
@@ -301,7 +293,6 @@ async def undo_redrive(request: web.Request) -> web.Response:
     queue, number = queue_name(request), _task_number(request)
     rate = _checked_rate((await read_either(request, UndoIn, UndoIn)).rate)
     task = (await submit(request, StartRedrive(queue, rate=rate, undo=number), as_problem=_problem)).outcome
-    assert isinstance(task, RedriveTask)
     return answer(request, _task(task), 201)
 
 
@@ -313,7 +304,6 @@ async def group_dead_letters(request: web.Request) -> web.Response:
     headers: dict[str, str] = {}
     for _ in range(LOOKS_MAX):
         (found, _), headers = await query(request, GroupDeadLetters(queue, after))
-        assert isinstance(found, DeadLetterGroups)
         for group in found.groups:
             known = groups.get((group.reason, group.queue))
             groups[group.reason, group.queue] = group if known is None else joined(known, group)

@@ -37,9 +37,6 @@ from trimaran.storage.operations.schedules import (
     ListSchedules,
     PauseSchedule,
     PutSchedule,
-    ScheduleInfo,
-    ScheduleList,
-    SchedulePut,
 )
 from trimaran.storage.options import SCHEDULE_NAME, Options, Plan
 from trimaran.storage.records import Schedule
@@ -294,7 +291,6 @@ async def put_schedule(request: web.Request) -> web.Response:
     name = _name(request)
     plan = _plan(await read_either(request, ScheduleIn, PackedScheduleIn))
     put = (await submit(request, PutSchedule(name, plan))).outcome
-    assert isinstance(put, SchedulePut)
     schedule = Schedule(name, plan, 0, 0, next_ms=put.next_ms, after_ms=put.after_ms)
     out = SchedulePutOut(name, put.changed, _times(schedule, NEXT_SHOWN))
     return answer(request, out, 201 if put.created else 200)
@@ -304,7 +300,6 @@ async def list_schedules(request: web.Request) -> web.Response:
     """List schedules in order of name."""
     limit = integer(request, "limit", 100, 1, 1000)
     (found, _), headers = await query(request, ListSchedules(request.query.get("after", ""), limit))
-    assert isinstance(found, ScheduleList)
     raw = wants_msgpack(request)
     schedules = [_schedule(schedule, 1, raw=raw) for schedule in found.schedules]
     page = {"schedules": schedules} if raw else await in_pieces("schedules", schedules)
@@ -314,7 +309,6 @@ async def list_schedules(request: web.Request) -> web.Response:
 async def get_schedule(request: web.Request) -> web.Response:
     """One schedule: what it sends when, and what came of it."""
     (found, _), headers = await query(request, GetSchedule(_name(request)))
-    assert isinstance(found, ScheduleInfo)
     return answer(request, _schedule(found.schedule, NEXT_SHOWN, raw=wants_msgpack(request)), headers=headers)
 
 

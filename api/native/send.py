@@ -86,7 +86,6 @@ async def send(
     if len(block) > OPERATION_BYTES_MAX - ENVELOPE_BYTES:
         raise too_large(OPERATION_BYTES_MAX)
     sent = (await ask(Send(queue, len(batch), runs), block, as_problem=partial(refused, place=place))).outcome
-    assert isinstance(sent, Sent)
     return SentOut(sent_messages(sent))
 
 

@@ -22,7 +22,7 @@ from trimaran.cluster.client.client import Client
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.limits import ENTRY_COST_MAX, NOTE_BYTES_MAX, REASON_BYTES_MAX
 from trimaran.storage.operations.checks import SPANS_MAX, spans_of
-from trimaran.storage.operations.settle import Ack, Claim, Extend, Nack, Settled
+from trimaran.storage.operations.settle import Ack, Claim, Extend, Nack
 
 NACKS_AT_ONCE = 100
 """Messages that one operation nacks: one that moves to a dead-letter queue costs several times as much as an ack."""
@@ -180,7 +180,6 @@ async def settle(
             outcome = (await ask(asked, piece=piece)).outcome
         except ClusterError as error:
             raise ClusterError("unknown" if piece else error.outcome, error.detail) from error
-        assert isinstance(outcome, Settled)
         stale |= not_held(asked.claims, outcome)
     return stale
 

@@ -23,11 +23,12 @@ from trimaran.api.openapi.route import AFTER_ID, KEY, LIMIT, Route
 from trimaran.cluster.client.reply import Reply
 from trimaran.storage.block import encode_block, messages_in
 from trimaran.storage.limits import BATCH_MESSAGES_MAX, OPERATION_BYTES_MAX
-from trimaran.storage.operations.entry import Operation
-from trimaran.storage.operations.messages import Browse, MessageList
+from trimaran.storage.operations.command import Returns
+from trimaran.storage.operations.entry import OutcomeT
+from trimaran.storage.operations.messages import Browse
 from trimaran.storage.operations.queues import PutQueue
-from trimaran.storage.operations.receive import Receive, Received
-from trimaran.storage.operations.send import Send, Sent
+from trimaran.storage.operations.receive import Receive
+from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.settle import Ack
 from trimaran.storage.settings import QueueSettings
 
@@ -84,7 +85,7 @@ class SeedAcked(msgspec.Struct):
     status: Literal["acked", "stale", "invalid"]
 
 
-async def _on_default(request: web.Request, operation: Operation, block: bytes = b"") -> Reply:
+async def _on_default(request: web.Request, operation: Returns[OutcomeT], block: bytes = b"") -> Reply[OutcomeT]:
     try:
         return await submit(request, operation, block)
     except Problem as problem:
@@ -99,14 +100,12 @@ async def send_to_default(request: web.Request) -> web.Response:
     text = (await read(request, SeedMessage)).message
     block = encode_block([(text.encode(), b"")])
     sent = (await _on_default(request, Send(QUEUE, 1), block)).outcome
-    assert isinstance(sent, Sent)
     return answer(request, SeedSent(sent.message_id, timestamp(sent.at_ms)), 201)
 
 
 async def receive_from_default(request: web.Request) -> web.Response:
     """Receive the next available message, or {} if there is none."""
     outcome, block = await _on_default(request, Receive(QUEUE, 1, 0, new_token()))
-    assert isinstance(outcome, Received)
     found = delivered(outcome, block, raw=False)
     if not found:
         return answer(request, {})
@@ -119,7 +118,6 @@ async def list_default(request: web.Request) -> web.Response:
     after = integer(request, "after", 0, 0, MESSAGE_ID_MAX)
     limit = integer(request, "limit", BATCH_MESSAGES_MAX, 1, BATCH_MESSAGES_MAX)
     page, block = await _on_default(request, Browse(QUEUE, after, limit))
-    assert isinstance(page, MessageList)
     found = zip(page.messages, messages_in(block, len(page.messages)), strict=True)
     messages = [
         _seen({"message_id": m.message_id, **decode_part(p, raw=False), "timestamp": timestamp(m.sent_ms)})

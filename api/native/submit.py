@@ -29,7 +29,8 @@ from trimaran.cluster.client.old_idempotency_keys import Digests, choose_digests
 from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.network.wire import LocalReadAnswer
 from trimaran.storage.operations.access_keys import CreateAccessKey
-from trimaran.storage.operations.entry import Keyed, Operation, Query, is_query
+from trimaran.storage.operations.command import Returns
+from trimaran.storage.operations.entry import Keyed, Operation, OutcomeT, is_query
 from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.refusals import Refused
 
@@ -43,12 +44,12 @@ class Submit(Protocol):
 
     def __call__(
         self,
-        operation: Operation,
+        operation: Returns[OutcomeT],
         block: bytes = b"",
         *,
         piece: int = 0,
         as_problem: Callable[[Refused], Problem] = refused,
-    ) -> Awaitable[Reply]:
+    ) -> Awaitable[Reply[OutcomeT]]:
         """Have the cluster carry out an operation."""
 
 
@@ -65,12 +66,12 @@ class Asker:
         self,
         hold: Hold,
         keyed: tuple[KeyScope, str, bytes] | None,
-        operation: Operation,
+        operation: Returns[OutcomeT],
         block: bytes = b"",
         *,
         piece: int = 0,
         as_problem: Callable[[Refused], Problem] = refused,
-    ) -> Awaitable[Reply]:
+    ) -> Awaitable[Reply[OutcomeT]]:
         """Do as `submit` does, for a further request of the same sender.
 
         keyed: the scope of its Idempotency-Key, the key, and its body; None: it has no key.
@@ -88,11 +89,11 @@ class Asker:
     async def carry_out(
         self,
         hold: Hold,
-        operation: Operation,
+        operation: Returns[OutcomeT],
         block: bytes,
         as_problem: Callable[[Refused], Problem],
         old: Digests | None = None,
-    ) -> Reply:
+    ) -> Reply[OutcomeT]:
         """Have the cluster carry out an operation that was admitted. Raises as `submit`.
 
         old: the digests that its Idempotency-Key had before a store migration, while records of those may exist.
@@ -108,18 +109,18 @@ class Asker:
             raise revoked()
         if len(reply.block) > UNCOUNTED_BYTES:
             make_room(hold, reply, self._client, operation)
-        return reply
+        return reply  # type: ignore[return-value]  # not a refusal: see above
 
 
 async def submit(
     request: web.Request,
-    operation: Operation,
+    operation: Returns[OutcomeT],
     block: bytes = b"",
     *,
     keyed: bool = True,
     piece: int = 0,
     as_problem: Callable[[Refused], Problem] = refused,
-) -> Reply:
+) -> Reply[OutcomeT]:
     """Have the cluster carry out an operation. Raises `Problem` for refusals, and `ClusterError`.
 
     keyed: the request's Idempotency-Key, if there is one, stands for this operation. as_problem: makes the problem of a
@@ -172,8 +173,8 @@ def _receive_fingerprint(receive: Receive) -> bytes:
 
 
 async def query(
-    request: web.Request, operation: Query, *, as_problem: Callable[[Refused], Problem] = refused
-) -> tuple[Reply, dict[str, str]]:
+    request: web.Request, operation: Returns[OutcomeT], *, as_problem: Callable[[Refused], Problem] = refused
+) -> tuple[Reply[OutcomeT], dict[str, str]]:
     """Answer a query, and the headers that say how stale the answer may be if ?consistency=local allows that.
 
     Raises `Problem` for refusals, made by `as_problem`, and `ClusterError`.
@@ -192,12 +193,16 @@ async def query(
     return reply, headers
 
 
-async def look_here(request: web.Request, operation: Query, timeout_ms: int | None = None) -> LocalReadAnswer:
+async def look_here(
+    request: web.Request, operation: Returns[OutcomeT], timeout_ms: int | None = None
+) -> LocalReadAnswer[OutcomeT | Refused]:
     """Ask this node's own replica, however stale it is. Raises `Problem` and `ClusterError`."""
     return await look_on(request, admitted(request, operation, here=True), timeout_ms)
 
 
-async def look_on(request: web.Request, operation: Query, timeout_ms: int | None = None) -> LocalReadAnswer:
+async def look_on(
+    request: web.Request, operation: Returns[OutcomeT], timeout_ms: int | None = None
+) -> LocalReadAnswer[OutcomeT | Refused]:
     """Ask it for more, on behalf of a request that was admitted and is counted. Raises `ClusterError`.
 
     What the operation is bound to, `Grant.bound` has said.

@@ -32,10 +32,7 @@ from trimaran.storage.operations.topics import (
     PutSubscription,
     PutTopic,
     SubscriptionInfo,
-    SubscriptionList,
     TopicInfo,
-    TopicList,
-    TopicPut,
 )
 
 _Spare = Annotated[QueueName | None, said("Gets what the queue does not take.")]
@@ -149,7 +146,6 @@ async def put_topic(request: web.Request) -> web.Response:
             raise invalid("$.dedup_scope", "only a fifo topic deduplicates", "Set fifo as well, or leave it out.")
         labels[SCOPE_LABEL] = GROUP_SCOPE if wish.dedup_scope == "group" else ""
     outcome = (await submit(request, PutTopic(topic, wish.fifo, labels))).outcome
-    assert isinstance(outcome, TopicPut)
     return answer(request, TopicPutOut(topic, wish.fifo, outcome.changed), 201 if outcome.created else 200)
 
 
@@ -157,14 +153,12 @@ async def list_topics(request: web.Request) -> web.Response:
     """List topics in order of name."""
     limit = integer(request, "limit", 1000, 1, 1000)
     (found, _), headers = await query(request, ListTopics(request.query.get("after", ""), limit))
-    assert isinstance(found, TopicList)
     return answer(request, TopicsOut([_topic(topic) for topic in found.topics]), headers=headers)
 
 
 async def get_topic(request: web.Request) -> web.Response:
     """One topic."""
     (found, _), headers = await query(request, GetTopic(queue_name(request, "topic")))
-    assert isinstance(found, TopicInfo)
     return answer(request, _topic(found), headers=headers)
 
 
@@ -187,7 +181,6 @@ async def put_subscription(request: web.Request) -> web.Response:
         text = read_filter(media_type(request), wish.filter, wish.filter_on, "$.filter")
     wanted = PutSubscription(topic, name, wish.queue, pattern, text, wish.filter_on, dead_letter_queue=spare or "")
     outcome = (await submit(request, wanted)).outcome
-    assert isinstance(outcome, TopicPut)
     out = SubscriptionPutOut(
         topic=topic,
         subscription=name,
@@ -206,7 +199,6 @@ async def list_subscriptions(request: web.Request) -> web.Response:
     limit = integer(request, "limit", 1000, 1, 1000)
     wanted = ListSubscriptions(queue_name(request, "topic"), request.query.get("after", ""), limit)
     (found, _), headers = await query(request, wanted)
-    assert isinstance(found, SubscriptionList)
     out = SubscriptionsOut([_subscription(subscription) for subscription in found.subscriptions])
     return answer(request, out, headers=headers)
 
@@ -215,7 +207,6 @@ async def get_subscription(request: web.Request) -> web.Response:
     """One subscription."""
     wanted = ListSubscriptions(queue_name(request, "topic"), only=queue_name(request, "subscription"))
     (found, _), headers = await query(request, wanted)
-    assert isinstance(found, SubscriptionList)
     if not found.subscriptions:
         problem = refused(Refused(refusals.SUBSCRIPTION_NOT_FOUND))
         problem.headers = headers

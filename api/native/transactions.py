@@ -36,7 +36,7 @@ from trimaran.storage.operations import refusals
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.send import Send, Sent
 from trimaran.storage.operations.settle import Ack, Claim, Extend, Nack, Settled
-from trimaran.storage.operations.transactions import Committed, Transaction, count_messages
+from trimaran.storage.operations.transactions import Transaction, count_messages
 
 # A transaction is applied in one tick, and a shard's loop may be held for 100 ms. The gateway knows neither the queues'
 # settings nor their chunks, so it assumes the worst. The costs are processor time: see `benchmarks/holds`.
@@ -158,7 +158,6 @@ async def commit_transaction(request: web.Request) -> web.Response:
     _check_limits(steps, sum(map(len, blocks)))
     operation = Transaction([step.operation for step in steps], [len(block) for block in blocks])
     committed = (await submit(request, operation, b"".join(blocks), as_problem=lambda no: _refused(no, steps))).outcome
-    assert isinstance(committed, Committed)
     sent = [outcome for outcome in committed.outcomes if isinstance(outcome, Sent)]
     sent_to = [SendsOut(sending.queue, sent_messages(each)) for sending, each in zip(sends, sent, strict=True)]
     settled = (_receipts(wish.acks), _receipts(wish.nacks), _receipts(wish.extends))

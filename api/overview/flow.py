@@ -16,7 +16,7 @@ from trimaran.api.http.times import timestamp
 from trimaran.api.native.submit import look_here
 from trimaran.api.openapi.route import Route, in_query
 from trimaran.api.overview.flow_history import ALL_QUEUES, TIERS, FlowHistory, Rates, Sample, series_of
-from trimaran.storage.operations.queues import GetQueue, QueueInfo
+from trimaran.storage.operations.queues import GetQueue
 from trimaran.storage.operations.refusals import Refused
 
 HISTORY = web.AppKey("flow_history", FlowHistory)
@@ -59,7 +59,6 @@ async def get_queue_flow(request: web.Request) -> web.Response:
     queue = (await look_here(request, GetQueue(queue_name(request)))).outcome
     if isinstance(queue, Refused):
         raise refused(queue)
-    assert isinstance(queue, QueueInfo)
     return await _answer(request, series_of(queue), choice(request, "span", *SPANS))
 
 

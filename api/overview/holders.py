@@ -13,7 +13,7 @@ from trimaran.api.http.request import answer, queue_name
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.submit import query
 from trimaran.api.openapi.route import CONSISTENCY, Route
-from trimaran.storage.operations.search import HolderList, ListHolders
+from trimaran.storage.operations.search import ListHolders
 
 
 class HolderOut(msgspec.Struct):
@@ -36,7 +36,6 @@ class HoldersOut(msgspec.Struct):
 async def list_holders(request: web.Request) -> web.Response:
     """List the consumers that hold leases on messages of a queue."""
     (found, _), headers = await query(request, ListHolders(queue_name(request)))
-    assert isinstance(found, HolderList)
     holders = [
         HolderOut(each.consumer, each.leased, each.message_id, timestamp(each.since_ms), timestamp(each.until_ms))
         for each in found.holders

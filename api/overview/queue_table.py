@@ -15,8 +15,9 @@ from trimaran.api.native.submit import look_on
 from trimaran.api.overview.flow_history import series_of
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.runtime.time_slices import passes
-from trimaran.storage.operations.entry import Outcome, Query
-from trimaran.storage.operations.queues import ListQueues, QueueInfo, QueueList
+from trimaran.storage.operations.command import Returns
+from trimaran.storage.operations.entry import OutcomeT
+from trimaran.storage.operations.queues import ListQueues, QueueInfo
 from trimaran.storage.operations.refusals import Refused
 
 PAGE = 100
@@ -119,7 +120,7 @@ class QueueTable:
             task.exception()  # those who wait are told; nobody else is
 
 
-async def read_own(request: web.Request, query: Query) -> Outcome:
+async def read_own(request: web.Request, query: Returns[OutcomeT]) -> OutcomeT:
     """Ask this node's replica what it only refuses when it is damaged. Raises `ClusterError` then."""
     found = (await look_on(request, query)).outcome
     if isinstance(found, Refused):
@@ -132,7 +133,6 @@ async def _read_all(request: web.Request, patterns: list[str]) -> Queues:
     while True:
         after = queues.all[-1].queue if queues.all else ""
         found = await read_own(request, ListQueues(after, PAGE, patterns, oldest=True))
-        assert isinstance(found, QueueList)
         if not found.queues:
             return queues
         queues.add(found.queues)

@@ -25,9 +25,9 @@ from trimaran.api.openapi.route import AFTER_ID, Route, in_query
 from trimaran.api.overview.queue_table import Queues, read_own, visible_queues
 from trimaran.api.overview.turns import in_turns
 from trimaran.storage.limits import KEY_BYTES_MAX
-from trimaran.storage.operations.parties import Kind, ListParties, PartyList
+from trimaran.storage.operations.parties import Kind, ListParties
 from trimaran.storage.operations.refusals import Refused
-from trimaran.storage.operations.search import ContentFound, FoundMessage, MessagesFound, SearchContent, SearchMessages
+from trimaran.storage.operations.search import FoundMessage, SearchContent, SearchMessages
 
 FOUND_MAX = 100
 """Of each kind: who finds more searches for something else."""
@@ -84,7 +84,6 @@ async def _search_content(request: web.Request, queue: str, text: str, after: in
         look = (await look_on(request, wanted)).outcome
         if isinstance(look, Refused):
             raise refused(look)
-        assert isinstance(look, ContentFound)
         out.messages += map(_message_out, look.messages[: FOUND_MAX - len(out.messages)])
         if len(out.messages) == FOUND_MAX:
             return msgspec.structs.replace(out, after=out.messages[-1].message_id)
@@ -116,7 +115,6 @@ async def _find_messages(request: web.Request, text: str) -> list[FoundMessage]:
         start: int | None = wanted.start
         while start is not None and len(found) < FOUND_MAX:
             look = await read_own(request, msgspec.structs.replace(wanted, start=start))
-            assert isinstance(look, MessagesFound)
             found += look.messages
             start = look.next_start
     return sorted(found[:FOUND_MAX], key=lambda each: each.queue)
@@ -126,7 +124,6 @@ async def _find_parties(request: web.Request, kind: Kind, part: str) -> list[str
     found, wanted = list[str](), request[GRANT].bound(ListParties(kind))
     while len(found) < FOUND_MAX:
         page = await read_own(request, wanted)
-        assert isinstance(page, PartyList)
         if not page.parties:
             break
         found += [party.id for party in page.parties if part in f"{party.id}\n{party.name}".lower()]

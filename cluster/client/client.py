@@ -21,7 +21,7 @@ import secrets
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Literal, TypeVar
+from typing import Any, Literal, TypeVar
 
 import structlog
 
@@ -37,12 +37,14 @@ from trimaran.cluster.network.wire import CANCEL, CANCEL_PAYLOAD, FRAME_BYTES_MA
 from trimaran.cluster.runtime.time_slices import passes
 from trimaran.storage.levels import LEVEL_MAX
 from trimaran.storage.limits import WAIT_MS_MAX
+from trimaran.storage.operations.command import Returns
 from trimaran.storage.operations.entry import (
     ITEM_HEADER,
     Forget,
     Keyed,
     Operation,
     Outcome,
+    OutcomeT,
     decode_outcome,
     encode_item,
     is_query,
@@ -142,7 +144,9 @@ class Client(Questions):
 
     # --- operations ---------------------------------------------------------------------------------------------------
 
-    async def submit(self, operation: Operation, block: bytes = b"", *, timeout_ms: int) -> Reply:
+    async def submit(
+        self, operation: Returns[OutcomeT], block: bytes = b"", *, timeout_ms: int
+    ) -> Reply[OutcomeT | Refused]:
         """Have `operation` carried out by the leader and return its outcome.
 
         Coalesced with what else is submitted in the same pass of the loop; retried under the same operation id through
@@ -155,7 +159,7 @@ class Client(Questions):
             began_s, part = time.monotonic(), self._merging.add(operation, block)
             waiting = self._deadlines.add(part, timeout_s)
             try:
-                reply = await part.answer
+                reply: Reply[Any] | None = await part.answer
                 if passes.is_late():  # many were answered together
                     await passes.next()
             except (asyncio.CancelledError, ClusterError):
@@ -168,7 +172,7 @@ class Client(Questions):
             timeout_s -= time.monotonic() - began_s
         return await self._submit_alone(operation, block, timeout_s)
 
-    async def _submit_alone(self, operation: Operation, block: bytes, timeout_s: float) -> Reply:
+    async def _submit_alone(self, operation: Operation, block: bytes, timeout_s: float) -> Reply[Any]:
         answer: asyncio.Future[Reply] = asyncio.get_running_loop().create_future()
         call = self._begin(operation, block, answer)
         self._schedule_flush()

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Literal
+from typing import Literal, cast
 
 import msgspec
 
@@ -43,7 +43,9 @@ from trimaran.cluster.network.wire import (
 )
 from trimaran.cluster.raft.membership import ChangeRefusedError
 from trimaran.storage.levels import LEVEL_MIN
-from trimaran.storage.operations.entry import Query
+from trimaran.storage.operations.command import Returns
+from trimaran.storage.operations.entry import OutcomeT, is_query
+from trimaran.storage.operations.refusals import Refused
 
 
 class ShardDigest(msgspec.Struct, frozen=True):
@@ -274,11 +276,12 @@ class Questions:
         silent = [name for name, each in zip(links, found, strict=True) if each is None]
         return sorted(records, key=lambda record: -record.at_ms)[:limit], silent
 
-    async def read_local(self, query: Query, *, timeout_ms: int) -> LocalReadAnswer:
+    async def read_local(self, query: Returns[OutcomeT], *, timeout_ms: int) -> LocalReadAnswer[OutcomeT | Refused]:
         """Answer `query` from what this node's own replica has applied, however stale. Raises `ClusterError`."""
+        assert is_query(query), "only queries can be answered locally"
         answer = await self._ask(lambda number: AskLocalRead(number, query), timeout_ms)
         assert isinstance(answer, LocalReadAnswer)
-        return answer
+        return cast("LocalReadAnswer[OutcomeT | Refused]", answer)
 
     async def _ask(
         self, question: Callable[[int], Ask], timeout_ms: int, connection: Connection | None = None

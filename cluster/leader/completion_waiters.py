@@ -37,8 +37,8 @@ class Endings:
     def park(self, request: Request, message_id: int) -> None:
         """Let a request wait for the end of a message: of this one, though another may have its key by then."""
         assert isinstance(request.operation, AwaitFate)
-        request.operation = msgspec.structs.replace(request.operation, message_id=message_id)
         name, place = (request.session, request.seq), (request.operation.queue, message_id)
+        request.operation = msgspec.structs.replace(request.operation, message_id=message_id)
         self.cancel(*name)  # its gateway asks again when it has lost a connection
         self._places[name] = place
         self._waiting.setdefault(place[0], {}).setdefault(message_id, {})[name] = request

@@ -16,7 +16,7 @@ import asyncio
 import struct
 import time
 from collections.abc import Callable
-from typing import Literal, cast
+from typing import Generic, Literal, cast
 
 import msgspec
 
@@ -25,7 +25,7 @@ from trimaran.cluster.metrics import GatewayMetrics, ShardMetrics
 from trimaran.cluster.network.tls import certified_name, why
 from trimaran.storage.levels import LEVEL_MIN
 from trimaran.storage.limits import OPERATION_BYTES_MAX
-from trimaran.storage.operations.entry import Outcome, Query
+from trimaran.storage.operations.entry import OutcomeT_co, Query
 
 VERSION = 7
 """The version in a hello. It never changes: releases differ by their levels (`storage.levels`). Hellos, reports and
@@ -165,7 +165,7 @@ class AskLocalRead(msgspec.Struct, array_like=True, frozen=True, tag=2):
     query: Query
 
 
-class LocalReadAnswer(msgspec.Struct, array_like=True, frozen=True, tag=2):
+class LocalReadAnswer(msgspec.Struct, Generic[OutcomeT_co], array_like=True, frozen=True, tag=2):
     """The answer to the question of this `number`, from the state as of `applied_index`. See
     `cluster.replica.staleness`.
 
@@ -174,7 +174,7 @@ class LocalReadAnswer(msgspec.Struct, array_like=True, frozen=True, tag=2):
     """
 
     number: int
-    outcome: Outcome
+    outcome: OutcomeT_co
     block: bytes
     applied_index: int
     staleness_ms: int | None

@@ -5,14 +5,15 @@ from __future__ import annotations
 import msgspec
 
 from trimaran.storage.limits import ACCESS_NOTE_BYTES_MAX, ACCESS_PATTERNS_MAX, ACCESS_SEALED_BYTES_MAX, fits
-from trimaran.storage.operations.command import Command
+from trimaran.storage.operations.command import Command, Done, Returns
+from trimaran.storage.operations.tags import operation_tag, outcome_tag
 from trimaran.storage.records import AccessKey, Quota
 from trimaran.storage.roles import ADMIN, ALL_QUEUES, KEY_ID, ROLES, is_pattern
 
 # --- operations -------------------------------------------------------------------------------------------------------
 
 
-class CreateAccessKey(Command, frozen=True, tag=26):
+class CreateAccessKey(Command["AccessKeyMade"], frozen=True, tag=operation_tag):
     """Create an access key. → `AccessKeyMade`. See `storage.records.AccessKey`."""
 
     id: str
@@ -36,7 +37,7 @@ class CreateAccessKey(Command, frozen=True, tag=26):
         )
 
 
-class RevokeAccessKey(Command, frozen=True, tag=27):
+class RevokeAccessKey(Command[Done], frozen=True, tag=operation_tag):
     """Revoke an access key. → `Done`."""
 
     id: str
@@ -45,20 +46,20 @@ class RevokeAccessKey(Command, frozen=True, tag=27):
 # --- queries ----------------------------------------------------------------------------------------------------------
 
 
-class ListAccessKeys(msgspec.Struct, array_like=True, frozen=True, tag=51):
+class ListAccessKeys(Returns["AccessKeyList"], frozen=True, tag=operation_tag):
     """List all access keys, by id. → `AccessKeyList`."""
 
 
 # --- outcomes ---------------------------------------------------------------------------------------------------------
 
 
-class AccessKeyMade(msgspec.Struct, array_like=True, frozen=True, tag=18):
+class AccessKeyMade(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
     """The access key was created. Repeated under its operation's id, it is the one that was made first."""
 
     key: AccessKey
 
 
-class AccessKeyList(msgspec.Struct, array_like=True, frozen=True, tag=51):
+class AccessKeyList(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
     """All access keys, and all quotas."""
 
     keys: list[AccessKey]

@@ -22,14 +22,15 @@ remembered. `block` carries message bodies, see `storage.block`; only what adds 
 from __future__ import annotations
 
 import struct
+import typing
 from collections.abc import Iterable, Iterator
-from typing import TYPE_CHECKING, get_args
+from typing import TYPE_CHECKING, Any, get_args
 
 import msgspec
 
 from trimaran.storage.limits import ACCESS_KEY_ID_MAX, fits
 from trimaran.storage.operations.access_keys import AccessKeyOperation, AccessKeyOutcome, AccessKeyQuery
-from trimaran.storage.operations.command import Command
+from trimaran.storage.operations.command import Command, Done, Returns
 from trimaran.storage.operations.filter_indexes import StepIndexing
 from trimaran.storage.operations.levels import CurrentLevel, RaiseLevel
 from trimaran.storage.operations.messages import MessageOperation, MessageOutcome, MessageQuery
@@ -40,17 +41,18 @@ from trimaran.storage.operations.queues import QueueOperation, QueueOutcome, Que
 from trimaran.storage.operations.quotas import QuotaOperation, QuotaOutcome, QuotaQuery
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.redrive import RedriveOperation, RedriveOutcome, RedriveQuery, StepRedrive
-from trimaran.storage.operations.refusals import Done, Refused
+from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.schedules import Occur, ScheduleOperation, ScheduleOutcome, ScheduleQuery
 from trimaran.storage.operations.search import SearchOutcome, SearchQuery
 from trimaran.storage.operations.send import Send, Sent
 from trimaran.storage.operations.settle import Settled, SettleOperation
+from trimaran.storage.operations.tags import check_unique, operation_tag
 from trimaran.storage.operations.timers import RunTimers, TimersRun
 from trimaran.storage.operations.topics import TopicOperation, TopicOutcome, TopicQuery
 from trimaran.storage.operations.transactions import Committed, Transaction
 
 if TYPE_CHECKING:
-    from typing_extensions import TypeIs
+    from typing_extensions import TypeIs, TypeVar
 
 ITEM_HEADER = struct.Struct("<QQII")
 ENTRY_HEADER = struct.Struct("<BQ")
@@ -60,7 +62,7 @@ ENTRY_KIND = 0
 # --- operations: proposed, logged, applied by every replica -----------------------------------------------------------
 
 
-class Forget(Command, frozen=True, tag=10):
+class Forget(Command[Done], frozen=True, tag=operation_tag):
     """Forget outcomes of the session: it has its answers to every operation with a `seq` below `below`. → `Done`."""
 
     below: int
@@ -82,7 +84,7 @@ Plain = Send | Receive | SettleOperation | Publish | Transaction | Management
 """An operation as clients ask for it, without a key around it."""
 
 
-class Keyed(Command, frozen=True, tag=11):
+class Keyed(Command[Any], frozen=True, tag=operation_tag):
     """Do an operation under the client's own `Idempotency-Key`: it takes effect once."""
 
     key: bytes
@@ -117,7 +119,8 @@ Query = (
     | SearchQuery
     | FindIdempotencyKey
 )
-Operation = Change | Query
+AnyOperation = Change | Query
+"""Every operation and query, as a union for decoding and for exhaustive matching."""
 _QUERIES = frozenset(get_args(Query))
 
 
@@ -152,11 +155,24 @@ Outcome = (
     | IdempotencyKeyFound
 )
 
+Operation = Returns[Outcome]
+"""An operation or query with any outcome."""
+
+OutcomeT = typing.TypeVar("OutcomeT", bound=Outcome)
+
+if TYPE_CHECKING:
+    OutcomeT_co = TypeVar("OutcomeT_co", bound=Outcome, covariant=True, default=Outcome)
+else:  # before Python 3.13, only the type checker's `TypeVar` takes a default
+    OutcomeT_co = typing.TypeVar("OutcomeT_co", bound=Outcome, covariant=True)
+
 
 # --- encoding ---------------------------------------------------------------------------------------------------------
 
+check_unique(get_args(AnyOperation))
+check_unique(get_args(Outcome))
+
 _encoder = msgspec.msgpack.Encoder()
-_operation_decoder: msgspec.msgpack.Decoder[Operation] = msgspec.msgpack.Decoder(Operation)
+_operation_decoder: msgspec.msgpack.Decoder[AnyOperation] = msgspec.msgpack.Decoder(AnyOperation)
 _outcome_decoder: msgspec.msgpack.Decoder[Outcome] = msgspec.msgpack.Decoder(Outcome)
 
 
@@ -165,7 +181,7 @@ class Item(msgspec.Struct, frozen=True):
 
     session: int
     seq: int
-    operation: Operation
+    operation: AnyOperation
     block: memoryview
     offset: int
     """Where its block begins in the entry."""

@@ -6,7 +6,8 @@ from typing import Literal
 
 import msgspec
 
-from trimaran.storage.operations.command import Command
+from trimaran.storage.operations.command import Command, Done
+from trimaran.storage.operations.tags import operation_tag
 from trimaran.storage.records import PartlyIndexed
 
 
@@ -23,7 +24,7 @@ class Matched(msgspec.Struct, array_like=True, frozen=True):
     """By the same: the last message that took too long to match. It counts as not matching."""
 
 
-class StepIndexing(Command, frozen=True, tag=30):
+class StepIndexing(Command[Done], frozen=True, tag=operation_tag):
     """Write down which messages match: the leader's own. → `Done`, and nothing if it is not the queue's next `step`."""
 
     number: int

@@ -11,14 +11,15 @@ from trimaran.storage.limits import (
     PROPERTIES_BYTES_MAX,
     TIME_END_MS,
 )
-from trimaran.storage.operations.command import Command
+from trimaran.storage.operations.command import Command, Done, Returns
 from trimaran.storage.operations.receive import About
+from trimaran.storage.operations.tags import operation_tag, outcome_tag
 from trimaran.storage.records import Event
 
 # --- operations -------------------------------------------------------------------------------------------------------
 
 
-class ChangeMessage(Command, frozen=True, tag=12):
+class ChangeMessage(Command[Done], frozen=True, tag=operation_tag):
     """Change a message that is not leased. → `Done`. -1 and None leave a field as it is."""
 
     queue: str
@@ -45,7 +46,7 @@ class ChangeMessage(Command, frozen=True, tag=12):
         )
 
 
-class CancelMessage(Command, frozen=True, tag=13):
+class CancelMessage(Command[Done], frozen=True, tag=operation_tag):
     """Forget one message, in whatever state. Who holds it finds its receipt stale. → `Done`."""
 
     queue: str
@@ -60,7 +61,7 @@ class CancelMessage(Command, frozen=True, tag=13):
 # --- queries ----------------------------------------------------------------------------------------------------------
 
 
-class Browse(msgspec.Struct, array_like=True, frozen=True, tag=34):
+class Browse(Returns["MessageList"], frozen=True, tag=operation_tag):
     """List messages in any state, without leasing them, by id. → `MessageList`."""
 
     queue: str
@@ -69,14 +70,14 @@ class Browse(msgspec.Struct, array_like=True, frozen=True, tag=34):
     limit: int
 
 
-class GetMessage(msgspec.Struct, array_like=True, frozen=True, tag=35):
+class GetMessage(Returns["MessageList"], frozen=True, tag=operation_tag):
     """Show one message, whatever its state. → `MessageList` of one, or `Refused`."""
 
     queue: str
     message_id: int
 
 
-class FindMessages(msgspec.Struct, array_like=True, frozen=True, tag=36):
+class FindMessages(Returns["MessageList"], frozen=True, tag=operation_tag):
     """List messages that have the producer's own `key`, by id. → `MessageList`."""
 
     queue: str
@@ -86,21 +87,21 @@ class FindMessages(msgspec.Struct, array_like=True, frozen=True, tag=36):
     limit: int
 
 
-class GetHistory(msgspec.Struct, array_like=True, frozen=True, tag=37):
+class GetHistory(Returns["MessageHistory"], frozen=True, tag=operation_tag):
     """Tell what happened to a message, as far as it is kept. → `MessageHistory`."""
 
     queue: str
     message_id: int
 
 
-class AskWhy(msgspec.Struct, array_like=True, frozen=True, tag=38):
+class AskWhy(Returns["Reasons"], frozen=True, tag=operation_tag):
     """Explain why a message is not delivered now. → `Reasons`."""
 
     queue: str
     message_id: int
 
 
-class AwaitFate(msgspec.Struct, array_like=True, frozen=True, tag=56):
+class AwaitFate(Returns["MessageFate"], frozen=True, tag=operation_tag):
     """Tell how a message is once it is done, gone or given up; else as it is after `wait_ms`. → `MessageFate`"""
 
     queue: str
@@ -148,13 +149,13 @@ class Fate(msgspec.Struct, array_like=True, frozen=True):
     """Its state there, as in `MessageInfo`, or how it ended there; "deleted": the queue is no more."""
 
 
-class MessageList(msgspec.Struct, array_like=True, frozen=True, tag=34):
+class MessageList(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
     """Messages in order of id. Their bodies are the block beside."""
 
     messages: list[MessageInfo]
 
 
-class MessageHistory(msgspec.Struct, array_like=True, frozen=True, tag=35):
+class MessageHistory(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
     """Events of one message, the oldest first."""
 
     sent_ms: int
@@ -167,7 +168,7 @@ class MessageHistory(msgspec.Struct, array_like=True, frozen=True, tag=35):
     """The message's fate, if it is not there."""
 
 
-class MessageFate(msgspec.Struct, array_like=True, frozen=True, tag=56):
+class MessageFate(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
     """How a message is, or what became of it, and what its consumer has left with it."""
 
     message_id: int
@@ -195,7 +196,7 @@ class Reason(msgspec.Struct, array_like=True, frozen=True):
     """Who or what holds the message back."""
 
 
-class Reasons(msgspec.Struct, array_like=True, frozen=True, tag=36):
+class Reasons(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
     """All that keeps a message from being delivered now; nothing: it is next in its turn."""
 
     state: str

@@ -4,22 +4,23 @@ from __future__ import annotations
 
 import msgspec
 
-from trimaran.storage.operations.command import Command
+from trimaran.storage.operations.command import Command, Done, Returns
+from trimaran.storage.operations.tags import operation_tag, outcome_tag
 
 
-class AdoptMigration(Command, frozen=True, tag=91):
+class AdoptMigration(Command[Done], frozen=True, tag=operation_tag):
     """Declare valid the state of the replicas that had applied `applied_index` when they were migrated. → `Done`."""
 
     applied_index: int
 
 
-class FindIdempotencyKey(msgspec.Struct, array_like=True, frozen=True, tag=92):
+class FindIdempotencyKey(Returns["IdempotencyKeyFound"], frozen=True, tag=operation_tag):
     """Look up the idempotency record under the digest `key`. → `IdempotencyKeyFound`."""
 
     key: bytes
 
 
-class IdempotencyKeyFound(msgspec.Struct, array_like=True, frozen=True, tag=92):
+class IdempotencyKeyFound(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
     """The fingerprint of the request that is stored under the key; None if there is none."""
 
     fingerprint: bytes | None

@@ -7,13 +7,14 @@ from typing import Literal
 import msgspec
 
 from trimaran.storage.limits import CONSUMER_BYTES_MAX, PARTY_TEXT_BYTES_MAX, fits
-from trimaran.storage.operations.command import Command
+from trimaran.storage.operations.command import Command, Done, Returns
+from trimaran.storage.operations.tags import operation_tag, outcome_tag
 from trimaran.storage.records import Party
 
 Kind = Literal["producer", "consumer"]
 
 
-class PutParty(Command, frozen=True, tag=28):
+class PutParty(Command["PartyPut"], frozen=True, tag=operation_tag):
     """Register a producer or a consumer, or change its name and type. → `PartyPut`."""
 
     kind: Kind
@@ -33,7 +34,7 @@ class PutParty(Command, frozen=True, tag=28):
         )
 
 
-class DeleteParty(Command, frozen=True, tag=29):
+class DeleteParty(Command[Done], frozen=True, tag=operation_tag):
     """Forget a producer or a consumer. What it has sent or holds stays. → `Done`."""
 
     kind: Kind
@@ -45,14 +46,14 @@ class DeleteParty(Command, frozen=True, tag=29):
         return fits(self.id, CONSUMER_BYTES_MAX)
 
 
-class GetParty(msgspec.Struct, array_like=True, frozen=True, tag=54):
+class GetParty(Returns["PartyList"], frozen=True, tag=operation_tag):
     """Show one producer or consumer. → `PartyList` of one, or `Refused`."""
 
     kind: Kind
     id: str
 
 
-class ListParties(msgspec.Struct, array_like=True, frozen=True, tag=55):
+class ListParties(Returns["PartyList"], frozen=True, tag=operation_tag):
     """List producers or consumers by id. → `PartyList`."""
 
     kind: Kind
@@ -66,7 +67,7 @@ class ListParties(msgspec.Struct, array_like=True, frozen=True, tag=55):
 # --- outcomes ---------------------------------------------------------------------------------------------------------
 
 
-class PartyPut(msgspec.Struct, array_like=True, frozen=True, tag=19):
+class PartyPut(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
     """The producer or consumer is registered."""
 
     created: bool
@@ -75,7 +76,7 @@ class PartyPut(msgspec.Struct, array_like=True, frozen=True, tag=19):
     """Its name or type differs from the one before."""
 
 
-class PartyList(msgspec.Struct, array_like=True, frozen=True, tag=54):
+class PartyList(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
     """Producers or consumers in order of id."""
 
     parties: list[Party]

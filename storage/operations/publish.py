@@ -6,6 +6,7 @@ import msgspec
 
 from trimaran.storage.limits import DEDUP_BYTES_MAX, fits
 from trimaran.storage.operations.command import Command
+from trimaran.storage.operations.tags import operation_tag, outcome_tag
 from trimaran.storage.options import Run
 from trimaran.storage.records import Original, Routed
 
@@ -23,7 +24,7 @@ class Target(msgspec.Struct, array_like=True, frozen=True):
     dead_letter_queue: str = ""
 
 
-class Publish(Command, frozen=True, tag=19):
+class Publish(Command["Published"], frozen=True, tag=operation_tag):
     """Send messages to every queue that is to have them, all or none. → `Published`. They are the item's block."""
 
     topic: str
@@ -49,7 +50,7 @@ class Publish(Command, frozen=True, tag=19):
         return all(run.is_valid for run in self.runs) and all(fits(each, DEDUP_BYTES_MAX) for each in self.external_ids)
 
 
-class Published(msgspec.Struct, array_like=True, frozen=True, tag=11):
+class Published(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
     """The messages were published."""
 
     message_id: int
@@ -68,7 +69,7 @@ class Repeat(msgspec.Struct, array_like=True, frozen=True):
     original: Original
 
 
-class PublishedWithRepeats(Published, frozen=True, tag=100):
+class PublishedWithRepeats(Published, frozen=True, tag=outcome_tag):
     """The same, where a fifo topic has recognised repeats. Their own ids stay unused, and `routed` lists the copies of
     their originals as duplicates. From level 8 on."""
 

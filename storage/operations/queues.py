@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import msgspec
 
-from trimaran.storage.operations.command import Command
+from trimaran.storage.operations.command import Command, Done, Returns
 from trimaran.storage.operations.filter_indexes import FilterIndexInfo
+from trimaran.storage.operations.tags import operation_tag, outcome_tag
 from trimaran.storage.records import Counts
 from trimaran.storage.settings import QUEUE_NAME, QueueSettings, contradiction, malformed, out_of_range
 
 # --- operations -------------------------------------------------------------------------------------------------------
 
 
-class PutQueue(Command, frozen=True, tag=1):
+class PutQueue(Command["QueuePut"], frozen=True, tag=operation_tag):
     """Create a queue, or replace its settings. → `QueuePut`."""
 
     queue: str
@@ -38,7 +39,7 @@ class PutQueue(Command, frozen=True, tag=1):
         )
 
 
-class DeleteQueue(Command, frozen=True, tag=2):
+class DeleteQueue(Command[Done], frozen=True, tag=operation_tag):
     """Forget a queue and every message in it. → `Done`."""
 
     queue: str
@@ -48,7 +49,7 @@ class DeleteQueue(Command, frozen=True, tag=2):
     """Refuse unless this is the id of the last message that came in."""
 
 
-class PurgeQueue(Command, frozen=True, tag=3):
+class PurgeQueue(Command["Purged"], frozen=True, tag=operation_tag):
     """Forget every message in a queue, leased ones too. → `Purged`."""
 
     queue: str
@@ -61,13 +62,13 @@ class PurgeQueue(Command, frozen=True, tag=3):
 # --- queries ----------------------------------------------------------------------------------------------------------
 
 
-class GetQueue(msgspec.Struct, array_like=True, frozen=True, tag=32):
+class GetQueue(Returns["QueueInfo"], frozen=True, tag=operation_tag):
     """Show one queue's settings and counts. → `QueueInfo`."""
 
     queue: str
 
 
-class ListQueues(msgspec.Struct, array_like=True, frozen=True, tag=33):
+class ListQueues(Returns["QueueList"], frozen=True, tag=operation_tag):
     """List queues by name; fewer than `limit` when much is to be read for them. → `QueueList`."""
 
     after: str = ""
@@ -82,7 +83,7 @@ class ListQueues(msgspec.Struct, array_like=True, frozen=True, tag=33):
 # --- outcomes ---------------------------------------------------------------------------------------------------------
 
 
-class QueuePut(msgspec.Struct, array_like=True, frozen=True, tag=3):
+class QueuePut(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
     """The queue now has these settings."""
 
     created: bool
@@ -93,13 +94,13 @@ class QueuePut(msgspec.Struct, array_like=True, frozen=True, tag=3):
     """There is no queue yet of the name that its dead-letter queue has."""
 
 
-class Purged(msgspec.Struct, array_like=True, frozen=True, tag=4):
+class Purged(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
     """The messages were forgotten."""
 
     count: int
 
 
-class QueueInfo(msgspec.Struct, array_like=True, frozen=True, tag=32):
+class QueueInfo(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
     """A queue as it is."""
 
     queue: str
@@ -125,7 +126,7 @@ class QueueInfo(msgspec.Struct, array_like=True, frozen=True, tag=32):
     """The id of the last message that came in, sent or moved here. Ids count up from 1."""
 
 
-class QueueList(msgspec.Struct, array_like=True, frozen=True, tag=33):
+class QueueList(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
     """Queues in order of name."""
 
     queues: list[QueueInfo]

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import msgspec
 
-from trimaran.storage.operations.command import Command
+from trimaran.storage.operations.command import Command, Done, Returns
+from trimaran.storage.operations.tags import operation_tag, outcome_tag
 from trimaran.storage.records import Quota, Usage
 from trimaran.storage.roles import is_pattern
 
 
-class PutQuota(Command, frozen=True, tag=70):
+class PutQuota(Command["QuotaPut"], frozen=True, tag=operation_tag):
     """Set a quota, or replace the one of the same pattern. → `QuotaPut`. See `storage.records.Quota`."""
 
     quota: Quota
@@ -20,24 +21,24 @@ class PutQuota(Command, frozen=True, tag=70):
         return is_pattern(self.quota.pattern) and min(msgspec.structs.astuple(self.quota)[1:]) >= 0
 
 
-class DeleteQuota(Command, frozen=True, tag=71):
+class DeleteQuota(Command[Done], frozen=True, tag=operation_tag):
     """Delete a quota. → `Done`."""
 
     pattern: str
 
 
-class ListQuotas(msgspec.Struct, array_like=True, frozen=True, tag=72):
+class ListQuotas(Returns["QuotaList"], frozen=True, tag=operation_tag):
     """List all quotas by pattern, and what is used of each. → `QuotaList`."""
 
 
-class QuotaPut(msgspec.Struct, array_like=True, frozen=True, tag=70):
+class QuotaPut(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
     """The quota holds."""
 
     created: bool
     """There was none of this pattern."""
 
 
-class QuotaList(msgspec.Struct, array_like=True, frozen=True, tag=72):
+class QuotaList(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
     """Quotas, and what is used of each."""
 
     quotas: list[Quota]

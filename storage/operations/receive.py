@@ -16,10 +16,11 @@ from trimaran.storage.limits import (
     fits,
 )
 from trimaran.storage.operations.command import Command
+from trimaran.storage.operations.tags import operation_tag, outcome_tag
 from trimaran.storage.records import Dead
 
 
-class Receive(Command, frozen=True, tag=5):
+class Receive(Command["Received"], frozen=True, tag=operation_tag):
     """Lease ready messages. → `Received`, perhaps with no messages."""
 
     queue: str
@@ -102,7 +103,7 @@ class Delivery(msgspec.Struct, array_like=True, frozen=True):
     """None if all is default."""
 
 
-class Received(msgspec.Struct, array_like=True, frozen=True, tag=6):
+class Received(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
     """Messages are leased. Their bodies are the block beside."""
 
     token: int

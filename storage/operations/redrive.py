@@ -5,14 +5,15 @@ from __future__ import annotations
 import msgspec
 
 from trimaran.storage.limits import FILTER_BYTES_MAX, ID_END
-from trimaran.storage.operations.command import Command
+from trimaran.storage.operations.command import Command, Done, Returns
+from trimaran.storage.operations.tags import operation_tag, outcome_tag
 from trimaran.storage.records import Redrive, RedriveFilter
 from trimaran.storage.settings import QUEUE_NAME, Rate, rate_out_of_range
 
 EVERY_LETTER = RedriveFilter()
 
 
-class StartRedrive(Command, frozen=True, tag=23):
+class StartRedrive(Command["RedriveTask"], frozen=True, tag=operation_tag):
     """Move dead letters of a queue to others. → `RedriveTask`."""
 
     queue: str
@@ -42,7 +43,7 @@ class StartRedrive(Command, frozen=True, tag=23):
         )
 
 
-class CancelRedrive(Command, frozen=True, tag=24):
+class CancelRedrive(Command["RedriveTask"], frozen=True, tag=operation_tag):
     """Stop a task where it is; fine if it has ended. → `RedriveTask`."""
 
     queue: str
@@ -54,7 +55,7 @@ class CancelRedrive(Command, frozen=True, tag=24):
         return 0 <= self.task < ID_END
 
 
-class StepRedrive(Command, frozen=True, tag=25):
+class StepRedrive(Command[Done], frozen=True, tag=operation_tag):
     """Move messages of a task: the leader's own. → `Done`, and nothing if it is not the task's next `step`."""
 
     number: int
@@ -75,20 +76,20 @@ class StepRedrive(Command, frozen=True, tag=25):
     """It cannot go on, and why."""
 
 
-class GetRedrive(msgspec.Struct, array_like=True, frozen=True, tag=47):
+class GetRedrive(Returns["RedriveTask"], frozen=True, tag=operation_tag):
     """Show one task. → `RedriveTask`."""
 
     queue: str
     task: int
 
 
-class ListRedrives(msgspec.Struct, array_like=True, frozen=True, tag=48):
+class ListRedrives(Returns["RedriveTasks"], frozen=True, tag=operation_tag):
     """List the latest tasks of a queue, the newest first. → `RedriveTasks`."""
 
     queue: str
 
 
-class PreviewRedrive(msgspec.Struct, array_like=True, frozen=True, tag=49):
+class PreviewRedrive(Returns["RedrivePreview"], frozen=True, tag=operation_tag):
     """Count what a task would move, as far as one look goes. → `RedrivePreview`."""
 
     queue: str
@@ -99,7 +100,7 @@ class PreviewRedrive(msgspec.Struct, array_like=True, frozen=True, tag=49):
     patterns: list[str] = []
 
 
-class GroupDeadLetters(msgspec.Struct, array_like=True, frozen=True, tag=50):
+class GroupDeadLetters(Returns["DeadLetterGroups"], frozen=True, tag=operation_tag):
     """Count the dead letters by reason and origin, as far as one look goes. → `DeadLetterGroups`."""
 
     queue: str
@@ -107,20 +108,20 @@ class GroupDeadLetters(msgspec.Struct, array_like=True, frozen=True, tag=50):
     """Only ids above this one."""
 
 
-class RedriveTask(msgspec.Struct, array_like=True, frozen=True, tag=16):
+class RedriveTask(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
     """A task of a queue."""
 
     queue: str
     redrive: Redrive
 
 
-class RedriveTasks(msgspec.Struct, array_like=True, frozen=True, tag=48):
+class RedriveTasks(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
     """Tasks of a queue, the newest first."""
 
     tasks: list[RedriveTask]
 
 
-class RedrivePreview(msgspec.Struct, array_like=True, frozen=True, tag=49):
+class RedrivePreview(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
     """Messages that a task would move."""
 
     looked: int
@@ -149,7 +150,7 @@ class DeadLetterGroup(msgspec.Struct, array_like=True, frozen=True):
     """When the last of them was."""
 
 
-class DeadLetterGroups(msgspec.Struct, array_like=True, frozen=True, tag=50):
+class DeadLetterGroups(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
     """Groups of dead letters."""
 
     groups: list[DeadLetterGroup]

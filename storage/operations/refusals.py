@@ -5,13 +5,10 @@ from __future__ import annotations
 import msgspec
 
 from trimaran.storage.operations.messages import Fate
+from trimaran.storage.operations.tags import outcome_tag
 
 
-class Done(msgspec.Struct, array_like=True, frozen=True, tag=2):
-    """The operation has happened, and there is nothing more to say."""
-
-
-class Refused(msgspec.Struct, array_like=True, frozen=True, tag=1):
+class Refused(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
     """A rule said no and nothing changed."""
 
     code: str

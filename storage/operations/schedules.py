@@ -5,13 +5,14 @@ from __future__ import annotations
 import msgspec
 
 from trimaran.storage.limits import ID_END
-from trimaran.storage.operations.command import Command
+from trimaran.storage.operations.command import Command, Done, Returns
 from trimaran.storage.operations.publish import Target
+from trimaran.storage.operations.tags import operation_tag, outcome_tag
 from trimaran.storage.options import SCHEDULE_NAME, Plan
 from trimaran.storage.records import Schedule
 
 
-class PutSchedule(Command, frozen=True, tag=20):
+class PutSchedule(Command["SchedulePut"], frozen=True, tag=operation_tag):
     """Create a schedule, or replace its plan. → `SchedulePut`."""
 
     schedule: str
@@ -25,20 +26,20 @@ class PutSchedule(Command, frozen=True, tag=20):
         return SCHEDULE_NAME.fullmatch(self.schedule) is not None and self.plan.is_valid
 
 
-class DeleteSchedule(Command, frozen=True, tag=21):
+class DeleteSchedule(Command[Done], frozen=True, tag=operation_tag):
     """Forget a schedule. What it has sent stays. → `Done`."""
 
     schedule: str
 
 
-class PauseSchedule(Command, frozen=True, tag=31):
+class PauseSchedule(Command["SchedulePut"], frozen=True, tag=operation_tag):
     """Pause a schedule, or let it go on. → `SchedulePut`."""
 
     schedule: str
     paused: bool
 
 
-class Occur(Command, frozen=True, tag=22):
+class Occur(Command["Occurred"], frozen=True, tag=operation_tag):
     """Send a schedule's message, the item's block: the leader's own, when its time has come. → `Occurred`.
 
     Nothing happens unless the schedule still is in the state that `version` and `due_ms` name: so it happens once,
@@ -68,13 +69,13 @@ class Occur(Command, frozen=True, tag=22):
         return 0 <= self.due_ms < ID_END and -1 <= self.next_ms < ID_END
 
 
-class GetSchedule(msgspec.Struct, array_like=True, frozen=True, tag=44):
+class GetSchedule(Returns["ScheduleInfo"], frozen=True, tag=operation_tag):
     """Show one schedule. → `ScheduleInfo`."""
 
     schedule: str
 
 
-class ListSchedules(msgspec.Struct, array_like=True, frozen=True, tag=45):
+class ListSchedules(Returns["ScheduleList"], frozen=True, tag=operation_tag):
     """List schedules by name; fewer than `limit` when their messages are large. → `ScheduleList`."""
 
     after: str = ""
@@ -87,7 +88,7 @@ class ListSchedules(msgspec.Struct, array_like=True, frozen=True, tag=45):
 # --- outcomes ---------------------------------------------------------------------------------------------------------
 
 
-class SchedulePut(msgspec.Struct, array_like=True, frozen=True, tag=14):
+class SchedulePut(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
     """The schedule now has this plan."""
 
     created: bool
@@ -100,7 +101,7 @@ class SchedulePut(msgspec.Struct, array_like=True, frozen=True, tag=14):
     """The same."""
 
 
-class Occurred(msgspec.Struct, array_like=True, frozen=True, tag=15):
+class Occurred(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
     """A schedule's time has come."""
 
     what: str
@@ -108,13 +109,13 @@ class Occurred(msgspec.Struct, array_like=True, frozen=True, tag=15):
     in the state that was meant."""
 
 
-class ScheduleInfo(msgspec.Struct, array_like=True, frozen=True, tag=44):
+class ScheduleInfo(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
     """A schedule as it is."""
 
     schedule: Schedule
 
 
-class ScheduleList(msgspec.Struct, array_like=True, frozen=True, tag=45):
+class ScheduleList(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
     """Schedules in order of name."""
 
     schedules: list[Schedule]

@@ -6,11 +6,14 @@ from typing import Literal
 
 import msgspec
 
+from trimaran.storage.operations.command import Returns
+from trimaran.storage.operations.tags import operation_tag, outcome_tag
+
 LAST_NUMBER = 2**32 - 1
 """The highest number that a queue can have."""
 
 
-class SearchMessages(msgspec.Struct, array_like=True, frozen=True, tag=80):
+class SearchMessages(Returns["MessagesFound"], frozen=True, tag=operation_tag):
     """Find messages by their id, by the producer's own key, or by who holds them, some queues at a time.
 
     → `MessagesFound`.
@@ -28,7 +31,7 @@ class SearchMessages(msgspec.Struct, array_like=True, frozen=True, tag=80):
     """Only queues whose names one of them matches (`storage.roles.matches`); none: all."""
 
 
-class SearchContent(msgspec.Struct, array_like=True, frozen=True, tag=81):
+class SearchContent(Returns["ContentFound"], frozen=True, tag=operation_tag):
     """Find messages of a queue whose body, key or attributes contain a text, some at a time. → `ContentFound`."""
 
     queue: str
@@ -38,7 +41,7 @@ class SearchContent(msgspec.Struct, array_like=True, frozen=True, tag=81):
     """Only ids above this one."""
 
 
-class ListHolders(msgspec.Struct, array_like=True, frozen=True, tag=82):
+class ListHolders(Returns["HolderList"], frozen=True, tag=operation_tag):
     """List the consumers that hold leases in a queue. → `HolderList`."""
 
     queue: str
@@ -58,7 +61,7 @@ class FoundMessage(msgspec.Struct, array_like=True, frozen=True):
     """Its content around the text."""
 
 
-class MessagesFound(msgspec.Struct, array_like=True, frozen=True, tag=80):
+class MessagesFound(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
     """Messages that were found, and how far was looked."""
 
     messages: list[FoundMessage]
@@ -66,7 +69,7 @@ class MessagesFound(msgspec.Struct, array_like=True, frozen=True, tag=80):
     """Where the next look starts; None: no queue is left."""
 
 
-class ContentFound(msgspec.Struct, array_like=True, frozen=True, tag=81):
+class ContentFound(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
     """Messages that contain the text, and the last id that was looked at."""
 
     messages: list[FoundMessage]
@@ -84,7 +87,7 @@ class Holder(msgspec.Struct, array_like=True):
     until_ms: int
 
 
-class HolderList(msgspec.Struct, array_like=True, frozen=True, tag=82):
+class HolderList(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
     """Consumers, first the one that has held a message longest; and how many leased messages were not counted."""
 
     holders: list[Holder]

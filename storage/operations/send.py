@@ -5,10 +5,11 @@ from __future__ import annotations
 import msgspec
 
 from trimaran.storage.operations.command import Command
+from trimaran.storage.operations.tags import operation_tag, outcome_tag
 from trimaran.storage.options import Run
 
 
-class Send(Command, frozen=True, tag=4):
+class Send(Command["Sent"], frozen=True, tag=operation_tag):
     """Add messages to a queue, all or none. → `Sent`. Their bodies are the item's block."""
 
     queue: str
@@ -36,7 +37,7 @@ class SentRun(msgspec.Struct, array_like=True, frozen=True):
     """When they were sent; of duplicates, as the queue's present dedup window tells it."""
 
 
-class Sent(msgspec.Struct, array_like=True, frozen=True, tag=5):
+class Sent(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
     """The messages were sent."""
 
     message_id: int

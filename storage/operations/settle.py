@@ -13,6 +13,7 @@ from trimaran.storage.limits import (
     fits,
 )
 from trimaran.storage.operations.command import Command
+from trimaran.storage.operations.tags import operation_tag, outcome_tag
 
 
 class Claim(msgspec.Struct, array_like=True, frozen=True):
@@ -32,7 +33,7 @@ def _are_notes(notes: dict[int, str]) -> bool:
     return len(notes) <= BATCH_MESSAGES_MAX and all(fits(note, NOTE_BYTES_MAX) for note in notes.values())
 
 
-class Ack(Command, frozen=True, tag=6):
+class Ack(Command["Settled"], frozen=True, tag=operation_tag):
     """Acknowledge messages that were handled: forget those still held under their claim's token. → `Settled`."""
 
     queue: str
@@ -48,7 +49,7 @@ class Ack(Command, frozen=True, tag=6):
         return _are_valid(self.claims) and _are_notes(self.notes)
 
 
-class Nack(Command, frozen=True, tag=7):
+class Nack(Command["Settled"], frozen=True, tag=operation_tag):
     """Return messages that were not handled. They are ready again, or given up if that was their last attempt. →
     `Settled`."""
 
@@ -70,7 +71,7 @@ class Nack(Command, frozen=True, tag=7):
         return -1 <= self.delay_ms <= HOLD_MS_MAX and fits(self.reason, REASON_BYTES_MAX) and _are_valid(self.claims)
 
 
-class Extend(Command, frozen=True, tag=8):
+class Extend(Command["Settled"], frozen=True, tag=operation_tag):
     """Hold messages longer, or shorter. → `Settled`."""
 
     queue: str
@@ -88,7 +89,7 @@ class Extend(Command, frozen=True, tag=8):
         return 0 <= self.lease_ms <= HOLD_MS_MAX and _are_valid(self.claims) and _are_notes(self.notes)
 
 
-class Settled(msgspec.Struct, array_like=True, frozen=True, tag=7):
+class Settled(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
     """All claimed messages were settled, but for those that are `stale`."""
 
     stale: list[int]

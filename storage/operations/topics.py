@@ -7,7 +7,8 @@ from typing import Literal
 import msgspec
 
 from trimaran.storage.limits import FILTER_BYTES_MAX, ROUTING_CHARACTERS_MAX, fits
-from trimaran.storage.operations.command import Command
+from trimaran.storage.operations.command import Command, Done, Returns
+from trimaran.storage.operations.tags import operation_tag, outcome_tag
 from trimaran.storage.records import Routed
 from trimaran.storage.settings import QUEUE_NAME, TOPIC_NAME
 
@@ -17,7 +18,7 @@ SCOPE_LABEL, GROUP_SCOPE = "FifoThroughputScope", "MessageGroup"
 # --- operations -------------------------------------------------------------------------------------------------------
 
 
-class PutTopic(Command, frozen=True, tag=15):
+class PutTopic(Command["TopicPut"], frozen=True, tag=operation_tag):
     """Create a topic, or change the labels of one. → `TopicPut`."""
 
     topic: str
@@ -35,13 +36,13 @@ class PutTopic(Command, frozen=True, tag=15):
         return TOPIC_NAME.fullmatch(self.topic) is not None
 
 
-class DeleteTopic(Command, frozen=True, tag=16):
+class DeleteTopic(Command[Done], frozen=True, tag=operation_tag):
     """Forget a topic, its subscriptions, and where its messages went. What is in queues stays there. → `Done`."""
 
     topic: str
 
 
-class PutSubscription(Command, frozen=True, tag=17):
+class PutSubscription(Command["TopicPut"], frozen=True, tag=operation_tag):
     """Create a subscription, or replace it. → `TopicPut`. See `storage.records.Subscription`."""
 
     topic: str
@@ -68,7 +69,7 @@ class PutSubscription(Command, frozen=True, tag=17):
         )
 
 
-class DeleteSubscription(Command, frozen=True, tag=18):
+class DeleteSubscription(Command[Done], frozen=True, tag=operation_tag):
     """Forget a subscription. What it took stays in its queue. → `Done`."""
 
     topic: str
@@ -78,13 +79,13 @@ class DeleteSubscription(Command, frozen=True, tag=18):
 # --- queries ----------------------------------------------------------------------------------------------------------
 
 
-class GetTopic(msgspec.Struct, array_like=True, frozen=True, tag=39):
+class GetTopic(Returns["TopicInfo"], frozen=True, tag=operation_tag):
     """Show one topic. → `TopicInfo`."""
 
     topic: str
 
 
-class ListTopics(msgspec.Struct, array_like=True, frozen=True, tag=40):
+class ListTopics(Returns["TopicList"], frozen=True, tag=operation_tag):
     """List topics by name. → `TopicList`."""
 
     after: str = ""
@@ -94,7 +95,7 @@ class ListTopics(msgspec.Struct, array_like=True, frozen=True, tag=40):
     """Only names that one of them matches (`storage.roles.matches`); none: all."""
 
 
-class ListSubscriptions(msgspec.Struct, array_like=True, frozen=True, tag=41):
+class ListSubscriptions(Returns["SubscriptionList"], frozen=True, tag=operation_tag):
     """List a topic's subscriptions by name. → `SubscriptionList`."""
 
     topic: str
@@ -113,14 +114,14 @@ class Sample(msgspec.Struct, array_like=True, frozen=True):
     properties: bytes
 
 
-class PreviewPublish(msgspec.Struct, array_like=True, frozen=True, tag=42):
+class PreviewPublish(Returns["Verdicts"], frozen=True, tag=operation_tag):
     """Try out which subscriptions would take messages published now, and why others would not. → `Verdicts`."""
 
     topic: str
     messages: list[Sample]
 
 
-class GetRoutes(msgspec.Struct, array_like=True, frozen=True, tag=43):
+class GetRoutes(Returns["MessageRoutes"], frozen=True, tag=operation_tag):
     """Find where a message of the topic was routed to. → `MessageRoutes`."""
 
     topic: str
@@ -130,7 +131,7 @@ class GetRoutes(msgspec.Struct, array_like=True, frozen=True, tag=43):
 # --- outcomes ---------------------------------------------------------------------------------------------------------
 
 
-class TopicPut(msgspec.Struct, array_like=True, frozen=True, tag=10):
+class TopicPut(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
     """The topic or subscription is as it was asked for."""
 
     created: bool
@@ -139,7 +140,7 @@ class TopicPut(msgspec.Struct, array_like=True, frozen=True, tag=10):
     """It differs from what was there before."""
 
 
-class TopicInfo(msgspec.Struct, array_like=True, frozen=True, tag=39):
+class TopicInfo(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
     """A topic as it is."""
 
     topic: str
@@ -152,7 +153,7 @@ class TopicInfo(msgspec.Struct, array_like=True, frozen=True, tag=39):
     labels: dict[str, str] = {}
 
 
-class TopicList(msgspec.Struct, array_like=True, frozen=True, tag=40):
+class TopicList(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
     """Topics in order of name."""
 
     topics: list[TopicInfo]
@@ -175,7 +176,7 @@ class SubscriptionInfo(msgspec.Struct, array_like=True, frozen=True):
     dead_letter_queue: str = ""
 
 
-class SubscriptionList(msgspec.Struct, array_like=True, frozen=True, tag=41):
+class SubscriptionList(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
     """Subscriptions in order of name."""
 
     subscriptions: list[SubscriptionInfo]
@@ -190,13 +191,13 @@ class Verdict(msgspec.Struct, array_like=True, frozen=True):
     why: str = ""
 
 
-class Verdicts(msgspec.Struct, array_like=True, frozen=True, tag=42):
+class Verdicts(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
     """For each message the verdicts of all subscriptions, in order of name."""
 
     messages: list[list[Verdict]]
 
 
-class MessageRoutes(msgspec.Struct, array_like=True, frozen=True, tag=43):
+class MessageRoutes(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
     """The queues to which one message was routed."""
 
     at_ms: int

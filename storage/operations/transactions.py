@@ -8,6 +8,7 @@ from trimaran.storage.limits import TRANSACTION_MESSAGES_MAX, TRANSACTION_STEPS_
 from trimaran.storage.operations.command import Command
 from trimaran.storage.operations.send import Send, Sent
 from trimaran.storage.operations.settle import Settled, SettleOperation
+from trimaran.storage.operations.tags import operation_tag, outcome_tag
 
 Step = Send | SettleOperation
 
@@ -17,7 +18,7 @@ def count_messages(step: Step) -> int:
     return step.count if isinstance(step, Send) else sum(claim.count for claim in step.claims)
 
 
-class Transaction(Command, frozen=True, tag=14):
+class Transaction(Command["Committed"], frozen=True, tag=operation_tag):
     """Do all steps or nothing. → `Committed`, or the `Refused` of the first step that cannot be done.
 
     A claim that is stale refuses the whole; `Refused.stale` names the messages.
@@ -37,7 +38,7 @@ class Transaction(Command, frozen=True, tag=14):
         )
 
 
-class Committed(msgspec.Struct, array_like=True, frozen=True, tag=9):
+class Committed(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
     """The transaction has happened."""
 
     outcomes: list[Sent | Settled]

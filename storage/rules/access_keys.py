@@ -13,6 +13,7 @@ from trimaran.storage.limits import (
     ACCESS_KEYS_MAX,
 )
 from trimaran.storage.operations.access_keys import AccessKeyMade, AccessKeyOperation, CreateAccessKey, RevokeAccessKey
+from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.refusals import (
     ACCESS_KEY_EXISTS,
@@ -21,7 +22,6 @@ from trimaran.storage.operations.refusals import (
     FIRST_ADMIN,
     LAST_ADMIN,
     MALFORMED,
-    Done,
     Refused,
 )
 from trimaran.storage.operations.required_level import level_of

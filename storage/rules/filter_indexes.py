@@ -19,10 +19,11 @@ from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import State
 from trimaran.storage.keys import PRESENT
 from trimaran.storage.limits import FILTER_INDEX_WINDOW_MS, FILTER_INDEXES_MAX, ID_END, TAKEABLE_CHUNKS_MAX
+from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.filter_indexes import Matched, StepIndexing
 from trimaran.storage.operations.receive import Receive
-from trimaran.storage.operations.refusals import FILTER_LIMIT, FILTER_NOT_ALLOWED, Done, Refused
+from trimaran.storage.operations.refusals import FILTER_LIMIT, FILTER_NOT_ALLOWED, Refused
 from trimaran.storage.records import ConsumerFilter, FilterIndex, Queue
 from trimaran.storage.work.bitmaps import bits_of, cut, ready_bits
 from trimaran.storage.work.numbers import filter_number

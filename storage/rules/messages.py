@@ -8,6 +8,7 @@ import msgspec
 
 from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.block import ROW_BYTES, table
+from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.messages import CancelMessage, ChangeMessage, MessageOperation
 from trimaran.storage.operations.refusals import (
@@ -15,7 +16,6 @@ from trimaran.storage.operations.refusals import (
     MESSAGE_NOT_FOUND,
     PRIORITY_NOT_ALLOWED,
     QUEUE_NOT_FOUND,
-    Done,
     Refused,
 )
 from trimaran.storage.records import NO_EXTRAS, Chunk, Lifetime, Queue, Segment, Start

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from trimaran.storage import keys
 from trimaran.storage.limits import QUEUE_PAUSE_MS, QUEUES_MAX
+from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.queues import DeleteQueue, Purged, PurgeQueue, PutQueue, QueueOperation, QueuePut
 from trimaran.storage.operations.refusals import (
@@ -18,7 +19,6 @@ from trimaran.storage.operations.refusals import (
     QUEUE_PURGED_LATELY,
     SETTING_FIXED,
     SETTINGS_CHANGED,
-    Done,
     Refused,
 )
 from trimaran.storage.operations.required_level import level_of

@@ -10,9 +10,10 @@ import msgspec
 from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import State
 from trimaran.storage.limits import MESSAGE_OVERHEAD_BYTES, QUOTAS_MAX
+from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.quotas import DeleteQuota, PutQuota, QuotaOperation, QuotaPut
-from trimaran.storage.operations.refusals import QUOTA_LIMIT, QUOTA_NOT_FOUND, Done, Refused
+from trimaran.storage.operations.refusals import QUOTA_LIMIT, QUOTA_NOT_FOUND, Refused
 from trimaran.storage.records import Quota, Usage
 from trimaran.storage.roles import matches
 from trimaran.storage.rules.access_keys import touch

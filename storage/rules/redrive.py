@@ -17,6 +17,7 @@ import msgspec
 from trimaran.storage import keys, records
 from trimaran.storage.keys import PRESENT
 from trimaran.storage.limits import REDRIVE_STEP_MS, REDRIVE_TARGETS_MAX, REDRIVES_MAX
+from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.redrive import (
     EVERY_LETTER,
@@ -36,7 +37,6 @@ from trimaran.storage.operations.refusals import (
     REDRIVE_TO_FULL,
     REDRIVE_TO_KIND,
     REDRIVE_TO_NOT_FOUND,
-    Done,
     Refused,
 )
 from trimaran.storage.records import DEAD, NO_EXTRAS, Chunk, Moved, Queue, Redrive, Segment

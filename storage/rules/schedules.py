@@ -13,9 +13,10 @@ import msgspec
 from trimaran.storage import keys, records
 from trimaran.storage.keys import PRESENT
 from trimaran.storage.limits import SCHEDULES_MAX
+from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.publish import Publish, Published, originals_of
-from trimaran.storage.operations.refusals import SCHEDULE_LIMIT, SCHEDULE_NOT_FOUND, Done, Refused
+from trimaran.storage.operations.refusals import SCHEDULE_LIMIT, SCHEDULE_NOT_FOUND, Refused
 from trimaran.storage.operations.schedules import (
     DeleteSchedule,
     Occur,

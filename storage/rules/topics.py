@@ -10,6 +10,7 @@ from trimaran.storage.limits import (
     TOPIC_LABELS_BYTES_MAX,
     TOPICS_MAX,
 )
+from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.refusals import (
     LABELS_LIMIT,
@@ -21,7 +22,6 @@ from trimaran.storage.operations.refusals import (
     TOPIC_KIND,
     TOPIC_LIMIT,
     TOPIC_NOT_FOUND,
-    Done,
     Refused,
 )
 from trimaran.storage.operations.topics import (

@@ -27,7 +27,7 @@ from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.reply import Reply
 from trimaran.storage.operations import entry
 from trimaran.storage.operations.access_keys import ListAccessKeys, RevokeAccessKey
-from trimaran.storage.operations.entry import Keyed, Operation
+from trimaran.storage.operations.entry import AnyOperation, Keyed, Operation
 from trimaran.storage.operations.messages import AwaitFate
 from trimaran.storage.operations.queues import ListQueues, PutQueue
 from trimaran.storage.operations.schedules import PutSchedule
@@ -246,7 +246,7 @@ def test_a_key_is_shown_without_its_secret() -> None:
 
 def test_every_operation_needs_a_right() -> None:
     """Each kind, made of nothing but its names."""
-    kinds = typing.get_args(Operation)
+    kinds = typing.get_args(AnyOperation)
     assert len(kinds) > 20
     for kind in kinds:
         made = entry._operation_decoder.decode(msgspec.msgpack.encode([kind.__struct_config__.tag, *_blank(kind)]))

@@ -29,6 +29,7 @@ from trimaran.storage import limits
 from trimaran.storage.levels import LEVEL_MIN
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.access_keys import CreateAccessKey, RevokeAccessKey
+from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import Forget, Keyed, Operation, Outcome
 from trimaran.storage.operations.filter_indexes import StepIndexing
 from trimaran.storage.operations.levels import CurrentLevel, RaiseLevel
@@ -39,7 +40,7 @@ from trimaran.storage.operations.queues import DeleteQueue, Purged, PurgeQueue, 
 from trimaran.storage.operations.quotas import DeleteQuota, PutQuota
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.redrive import CancelRedrive, StartRedrive, StepRedrive
-from trimaran.storage.operations.refusals import Done, Refused
+from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.schedules import DeleteSchedule, Occur, PauseSchedule, PutSchedule
 from trimaran.storage.operations.send import Send, Sent, SentRun
 from trimaran.storage.operations.settle import Ack, Claim, Extend, Nack, Settled

@@ -12,10 +12,11 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from trimaran.storage.operations import refusals
+from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.filter_indexes import StepIndexing
 from trimaran.storage.operations.receive import Receive
-from trimaran.storage.operations.refusals import Done, Refused
+from trimaran.storage.operations.refusals import Refused
 
 if TYPE_CHECKING:
     from tests.storage.naive import Message, Naive, Queue

@@ -7,8 +7,9 @@ from typing import TYPE_CHECKING
 
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.access_keys import AccessKeyMade, CreateAccessKey, RevokeAccessKey
+from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import Outcome
-from trimaran.storage.operations.refusals import Done, Refused
+from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.records import AccessKey
 
 if TYPE_CHECKING:

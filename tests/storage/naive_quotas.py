@@ -6,9 +6,10 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from trimaran.storage.operations import refusals
+from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.quotas import DeleteQuota, PutQuota, QuotaPut
-from trimaran.storage.operations.refusals import Done, Refused
+from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.records import Quota
 from trimaran.storage.roles import matches
 from trimaran.storage.work.usage import is_for_key

@@ -14,9 +14,10 @@ from typing import TYPE_CHECKING
 
 from trimaran.storage import limits
 from trimaran.storage.operations import refusals
+from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.redrive import CancelRedrive, RedriveTask, StartRedrive, StepRedrive
-from trimaran.storage.operations.refusals import Done, Refused
+from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.records import DEAD, Redrive, RedriveFilter
 from trimaran.storage.settings import Rate
 

@@ -8,8 +8,9 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from trimaran.storage.operations import refusals
+from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import Outcome
-from trimaran.storage.operations.refusals import Done, Refused
+from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.schedules import (
     DeleteSchedule,
     Occur,

@@ -10,9 +10,10 @@ import msgspec
 
 from trimaran.storage.limits import TOPIC_DEDUP_MS
 from trimaran.storage.operations import refusals
+from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.publish import Publish, Published, PublishedWithRepeats, Repeat
-from trimaran.storage.operations.refusals import Done, Refused
+from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.send import Send, Sent, SentRun
 from trimaran.storage.operations.topics import DeleteSubscription, DeleteTopic, PutSubscription, PutTopic, TopicPut
 from trimaran.storage.options import Options, Run

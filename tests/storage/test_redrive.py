@@ -14,6 +14,7 @@ from trimaran.storage.filters.budget import Budget
 from trimaran.storage.lookup import find_queue
 from trimaran.storage.machine import apply
 from trimaran.storage.operations import refusals
+from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import Operation, Outcome, Query, encode_entry, encode_item
 from trimaran.storage.operations.messages import Browse, GetHistory, MessageHistory, MessageInfo, MessageList
 from trimaran.storage.operations.queues import DeleteQueue, PurgeQueue, PutQueue
@@ -32,7 +33,7 @@ from trimaran.storage.operations.redrive import (
     StartRedrive,
     StepRedrive,
 )
-from trimaran.storage.operations.refusals import Done, Refused
+from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.settle import Ack, Claim, Nack
 from trimaran.storage.options import Options, Run

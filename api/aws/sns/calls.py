@@ -11,7 +11,8 @@ from trimaran.api.aws.sns.checks import invalid
 from trimaran.api.http.problem import quota_detail, upgrade_detail
 from trimaran.cluster.leader.disk_space import STORE_FULL
 from trimaran.storage.operations import refusals
-from trimaran.storage.operations.entry import Operation, Outcome
+from trimaran.storage.operations.command import Returns
+from trimaran.storage.operations.entry import OutcomeT
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.topics import GetTopic, TopicInfo
 
@@ -101,7 +102,7 @@ def refused(refusal: Refused) -> AwsError:
     return invalid(f"the cluster refuses it: {refusal.code}") if told is None else told(refusal)
 
 
-async def do(call: Call, operation: Operation, block: bytes = b"", once: Once | None = None) -> Outcome:
+async def do(call: Call, operation: Returns[OutcomeT], block: bytes = b"", once: Once | None = None) -> OutcomeT:
     """Submit an operation. Raises `AwsError` if it is refused, and `ClusterError`."""
     outcome = (await call.submit(operation, block, once)).outcome
     if isinstance(outcome, Refused):
@@ -111,9 +112,7 @@ async def do(call: Call, operation: Operation, block: bytes = b"", once: Once | 
 
 async def find_topic(call: Call, name: str) -> TopicInfo:
     """Return a topic. Raises `AwsError`."""
-    outcome = await do(call, GetTopic(name))
-    assert isinstance(outcome, TopicInfo)
-    return outcome
+    return await do(call, GetTopic(name))
 
 
 # --- pages ------------------------------------------------------------------------------------------------------------

@@ -26,7 +26,6 @@ from trimaran.api.aws.sns.topic_attributes import CONTENT_DEDUP
 from trimaran.api.aws.sqs.message_format import TRACE, UNNUMBERED
 from trimaran.storage.block import encode_block
 from trimaran.storage.operations import refusals
-from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.publish import Publish as PublishAll
 from trimaran.storage.operations.publish import Published, originals_of
 from trimaran.storage.operations.refusals import Refused
@@ -78,14 +77,13 @@ async def _publish_all(
         outcome = await _submit(call, operation, block, message_ids)
         if isinstance(outcome, Published):
             return dict(zip(waiting, _identities(topic, outcome, message_ids), strict=True)), failures
-        assert isinstance(outcome, Refused)
         if outcome.code != refusals.BODY_TOO_LARGE:
             raise refused(outcome)
         failures[waiting.pop(outcome.position)] = refused(outcome)
     return {}, failures
 
 
-async def _submit(call: Call, operation: PublishAll, block: bytes, message_ids: list[str]) -> Outcome:
+async def _submit(call: Call, operation: PublishAll, block: bytes, message_ids: list[str]) -> Published | Refused:
     """Submit a publish. A FIFO topic gets the messages' ids to return for repeats, unless the cluster is at level 7."""
     once = call.once(f"{operation.topic} {operation.count}")
     if is_fifo(operation.topic):

@@ -36,8 +36,6 @@ from trimaran.storage.operations.topics import (
     ListTopics,
     PutSubscription,
     SubscriptionInfo,
-    SubscriptionList,
-    TopicList,
 )
 
 _SCOPE_NAMES = {on: scope for scope, on in SCOPES.items()}
@@ -75,7 +73,6 @@ async def _check_count(call: Call, topic: str, name: str) -> None:
         check_subscription_count(found.labels, found.subscriptions + 1)
     except AwsError:
         existing = await do(call, ListSubscriptions(topic, only=name))
-        assert isinstance(existing, SubscriptionList)
         if not existing.subscriptions:
             raise
 
@@ -174,7 +171,6 @@ async def set_subscription_attributes(call: Call, wish: shapes.SetSubscriptionAt
 
 async def _find(call: Call, topic: str, name: str) -> SubscriptionInfo:
     outcome = await do(call, ListSubscriptions(topic, only=name))
-    assert isinstance(outcome, SubscriptionList)
     if not outcome.subscriptions:
         raise no_subscription()
     return outcome.subscriptions[0]
@@ -207,7 +203,6 @@ async def list_subscriptions(call: Call, wish: shapes.ListSubscriptions) -> shap
     while True:
         looks -= 1
         outcome = await do(call, ListTopics(topic, SCAN_MAX))
-        assert isinstance(outcome, TopicList)
         if not outcome.topics:
             return _page(call, found, None)
         for info in outcome.topics:
@@ -229,7 +224,6 @@ def _page(call: Call, found: list[SubscriptionInfo], next_token: str | None) -> 
 
 async def _list(call: Call, topic: str, after: str, limit: int) -> list[SubscriptionInfo]:
     outcome = await do(call, ListSubscriptions(topic, after, limit))
-    assert isinstance(outcome, SubscriptionList)
     return outcome.subscriptions
 
 

@@ -25,7 +25,7 @@ from trimaran.api.aws.sns.topic_attributes import (
     has_labels,
     shown,
 )
-from trimaran.storage.operations.topics import DeleteTopic, ListTopics, PutTopic, TopicInfo, TopicList, TopicPut
+from trimaran.storage.operations.topics import DeleteTopic, ListTopics, PutTopic, TopicInfo
 
 
 async def create_topic(call: Call, wish: shapes.CreateTopic) -> shapes.TopicArn:
@@ -33,7 +33,6 @@ async def create_topic(call: Call, wish: shapes.CreateTopic) -> shapes.TopicArn:
     labels = check_topic(wish)
     labels.pop("FifoTopic", None)  # the name has said it
     outcome = await do(call, PutTopic(wish.name, is_fifo(wish.name), labels | _labels(wish.tags or []), when="new"))
-    assert isinstance(outcome, TopicPut)
     if not outcome.created:
         found = await find_topic(call, wish.name)
         if not has_labels(found, labels, call.place):
@@ -56,7 +55,6 @@ async def list_topics(call: Call, wish: shapes.ListTopics) -> shapes.Topics:
     """Topics in order of name, a page at a time."""
     (after,) = read_token(wish.next_token, 1)
     outcome = await do(call, ListTopics(after, PAGE + 1))
-    assert isinstance(outcome, TopicList)
     page = [info.topic for info in outcome.topics[:PAGE]]
     more = len(outcome.topics) > PAGE
     topics = [shapes.Topic(topic_arn=call.place.topic_arn(name)) for name in page]

@@ -14,14 +14,14 @@ from trimaran.api.aws.names import Place, queue_of_arn
 from trimaran.api.aws.sqs import shapes
 from trimaran.api.aws.sqs.queue_attributes import sends_dead_letters
 from trimaran.storage.operations import refusals
-from trimaran.storage.operations.entry import Operation, Outcome
-from trimaran.storage.operations.queues import ListQueues, QueueList
+from trimaran.storage.operations.command import Returns
+from trimaran.storage.operations.entry import OutcomeT
+from trimaran.storage.operations.queues import ListQueues
 from trimaran.storage.operations.redrive import (
     CancelRedrive,
     GetRedrive,
     ListRedrives,
     RedriveTask,
-    RedriveTasks,
     StartRedrive,
 )
 from trimaran.storage.operations.refusals import Refused
@@ -60,7 +60,6 @@ async def start_message_move_task(call: Call, wish: shapes.StartMessageMoveTask)
         raise invalid("Source queue must be configured as a Dead Letter Queue.")
     rate = None if most is None else Rate(most, 1000, max(1, most // 10))
     outcome = await _do(call, StartRedrive(source, to, rate=rate), "SourceArn")
-    assert isinstance(outcome, RedriveTask)
     return shapes.TaskStarted(task_handle=_handle(outcome, call.place.at(wish.source_arn)))
 
 
@@ -68,11 +67,9 @@ async def cancel_message_move_task(call: Call, wish: shapes.CancelMessageMoveTas
     """Stop a task that runs."""
     queue, task = _read_handle(wish.task_handle)
     found = await _do(call, GetRedrive(queue, task), "TaskHandle")
-    assert isinstance(found, RedriveTask)
     if found.redrive.state != RUNNING:
         raise sqs("ResourceNotFoundException", "Task does not exist.")
     outcome = await _do(call, CancelRedrive(queue, task), "TaskHandle")
-    assert isinstance(outcome, RedriveTask)
     return shapes.TaskCancelled(approximate_number_of_messages_moved=outcome.redrive.moved)
 
 
@@ -82,13 +79,12 @@ async def list_message_move_tasks(call: Call, wish: shapes.ListMessageMoveTasks)
     reason = f"Value must be between 1 and {LIST_MAX}, if provided."
     check_range(wish.max_results, "MaxResults", 1, LIST_MAX, reason)
     outcome = await _do(call, ListRedrives(source), "SourceArn")
-    assert isinstance(outcome, RedriveTasks)
     place = call.place.at(wish.source_arn)
     tasks = [_told(task, place) for task in outcome.tasks if not task.redrive.undoes]
     return shapes.MoveTasks(results=tasks[: wish.max_results or 1])
 
 
-async def _do(call: Call, operation: Operation, parameter: str) -> Outcome:
+async def _do(call: Call, operation: Returns[OutcomeT], parameter: str) -> OutcomeT:
     """Submit an operation; if a queue does not exist, the error names the parameter. Raises `AwsError`."""
     try:
         return (await call.do(operation)).outcome
@@ -129,7 +125,6 @@ async def _takes_dead_letters(call: Call, queue: str) -> bool:
     after = ""
     while True:
         outcome = (await call.do(ListQueues(after, _PAGE))).outcome
-        assert isinstance(outcome, QueueList)
         if any(sends_dead_letters(info, queue) for info in outcome.queues):
             return True
         if not outcome.queues:

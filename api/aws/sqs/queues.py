@@ -34,7 +34,6 @@ from trimaran.storage.operations.queues import (
     PurgeQueue,
     PutQueue,
     QueueInfo,
-    QueueList,
 )
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.settings import QueueSettings
@@ -81,9 +80,7 @@ async def _find(call: Call, name: str) -> QueueInfo | None:
 
 
 async def _get(call: Call, name: str) -> QueueInfo:
-    outcome = (await call.do(GetQueue(name))).outcome
-    assert isinstance(outcome, QueueInfo)
-    return outcome
+    return (await call.do(GetQueue(name))).outcome
 
 
 async def _check_target(call: Call, attributes: Mapping[str, str]) -> None:
@@ -224,7 +221,6 @@ async def _list(call: Call, after: str, limit: int) -> list[QueueInfo]:
     queues: list[QueueInfo] = []
     while len(queues) < limit:
         outcome = (await call.do(ListQueues(after, limit - len(queues)))).outcome
-        assert isinstance(outcome, QueueList)
         if not outcome.queues:
             break
         queues += outcome.queues

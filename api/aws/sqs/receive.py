@@ -49,11 +49,9 @@ async def receive_message(call: Call, wish: shapes.ReceiveMessage) -> shapes.Rec
     lease_ms = 0 if visibility_s is None else max(1, visibility_s * _MS)  # to the rules, 0 is the queue's own
     operation = Receive(queue, most or 1, lease_ms, new_token(), -1 if wait_s is None else wait_s * _MS)
     outcome, block = await call.do(operation, once=once)
-    assert isinstance(outcome, Received)
     if once is not None and outcome.until_ms and not outcome.deliveries:
         # The attempt had leased messages, and holds none of them any more. An empty queue has no `until_ms`.
         outcome, block = await call.do(operation, once=call.once(f"{queue} receive"))
-        assert isinstance(outcome, Received)
     messages = await _delivered(queue, outcome, block, choice, call.place.at(wish.queue_url))
     return shapes.Received(messages=messages or None)
 

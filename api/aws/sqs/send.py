@@ -23,7 +23,6 @@ from trimaran.api.aws.sqs.queue_attributes import INTEGERS
 from trimaran.storage.block import encode_block
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.queues import GetQueue
-from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.send import Send, Sent
 from trimaran.storage.options import Options, Run
 
@@ -40,7 +39,6 @@ async def send_message(call: Call, wish: shapes.SendMessage) -> shapes.Sent:
     message = outgoing(wish, call.trace)
     operation = Send(queue, 1, [] if options == _PLAIN else [Run(1, options)], _counted([message]))
     sent = (await call.do(operation, encode_block([message[:2]]), call.once(queue))).outcome
-    assert isinstance(sent, Sent)
     message_id, sent_ms = next(_sent(sent))
     return shapes.Sent(
         message_id=message_uuid(queue, message_id, sent_ms),
@@ -138,7 +136,6 @@ async def _send_all(
         outcome = (await call.submit(operation, block, call.once(f"{queue} {len(waiting)}"))).outcome
         if isinstance(outcome, Sent):
             return dict(zip(waiting, _sent(outcome), strict=True))
-        assert isinstance(outcome, Refused)
         if outcome.code != refusals.BODY_TOO_LARGE:
             raise refused(outcome)
         failures.append(failed(waiting.pop(outcome.position), too_long(outcome.limit, in_batch=True)))

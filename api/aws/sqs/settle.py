@@ -11,7 +11,7 @@ from trimaran.api.aws.sqs import shapes
 from trimaran.api.aws.sqs.batches import check_batch, failed
 from trimaran.api.aws.sqs.queue_attributes import check_visibility
 from trimaran.api.native.receipts import not_held, read_receipt, read_receipts
-from trimaran.storage.operations.entry import Operation
+from trimaran.storage.operations.command import Returns
 from trimaran.storage.operations.messages import Fate, GetMessage
 from trimaran.storage.operations.queues import GetQueue
 from trimaran.storage.operations.refusals import Refused
@@ -103,7 +103,7 @@ async def change_message_visibility_batch(call: Call, wish: shapes.ChangeMessage
     return shapes.ChangedBatch(successful=done or None, failed=failures or None)
 
 
-def _change(queue: str, visibility_s: int) -> Callable[[list[Claim]], Operation]:
+def _change(queue: str, visibility_s: int) -> Callable[[list[Claim]], Returns[Settled]]:
     """A handle is valid until the message is received again: a visibility timeout of 0 has ended at once."""
     if not visibility_s:
         return lambda claims: Nack(queue, claims, 0, late=True)
@@ -152,10 +152,9 @@ def _sort(
     return held, failures
 
 
-async def _settle(call: Call, handles: list[str], operation: Callable[[list[Claim]], Operation]) -> set[str]:
+async def _settle(call: Call, handles: list[str], operation: Callable[[list[Claim]], Returns[Settled]]) -> set[str]:
     """Settle messages; returns the handles that were no longer held."""
     settling = read_receipts(handles)
     outcome = (await call.do(operation(settling.claims))).outcome
-    assert isinstance(outcome, Settled)
     stale = not_held(settling.claims, outcome)
     return {handle for handle, known in zip(handles, settling.known, strict=True) if known in stale}

@@ -29,6 +29,7 @@ from trimaran.cluster.network.wire import (
 from trimaran.storage.database.memory_store import MemoryStore
 from trimaran.storage.levels import LEVEL_MAX
 from trimaran.storage.machine import apply
+from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import (
     ITEM_HEADER,
     Forget,
@@ -42,7 +43,6 @@ from trimaran.storage.operations.entry import (
     encode_outcome,
 )
 from trimaran.storage.operations.receive import Receive, Received
-from trimaran.storage.operations.refusals import Done
 from trimaran.storage.queries.deliveries import Deliverer
 
 Answer = Callable[[Connection, Item], None]

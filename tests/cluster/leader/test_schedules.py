@@ -13,10 +13,10 @@ from trimaran.cluster.leader.cron import parse_cron, parse_every
 from trimaran.cluster.leader.schedules import last_until
 from trimaran.storage.limits import SCHEDULE_LATE_MS
 from trimaran.storage.operations import refusals
+from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.messages import Browse, MessageList
 from trimaran.storage.operations.queues import DeleteQueue, PutQueue
 from trimaran.storage.operations.receive import Receive
-from trimaran.storage.operations.refusals import Done
 from trimaran.storage.operations.schedules import DeleteSchedule, GetSchedule, PutSchedule, ScheduleInfo, SchedulePut
 from trimaran.storage.operations.topics import PutSubscription, PutTopic
 from trimaran.storage.options import Plan
