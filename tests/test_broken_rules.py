@@ -18,7 +18,7 @@ import lmdb
 import pytest
 
 from tests.chaos.broken import BROKEN as CHAOS
-from tests.cluster.bench import Bench
+from tests.cluster.raft.harness import Bench
 from tests.simulation import broken_engines
 from tests.simulation.broken import BROKEN as SIMULATION
 from tests.simulation.broken import Variant

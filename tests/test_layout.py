@@ -97,7 +97,7 @@ def test_the_unit_of_work_knows_no_rules() -> None:
     ("library", "homes"),
     [
         ("lmdb", {"storage/database/lmdb_tables.py"}),
-        ("pysyncobj", {"cluster/raft/core.py"}),
+        ("pysyncobj", {"cluster/raft/pysyncobj_adapter.py"}),
     ],
 )
 def test_a_library_has_one_door(library: str, homes: set[str]) -> None:

@@ -15,7 +15,7 @@ has arrived, and releases what it sends, in this order:
 Between `synced` and the next `begin` it may offer a message to `receive_now` first: most messages between idle replicas
 need no transaction. Then it asks `next_wakeup` anew.
 
-The engine is built in layers, each a class on the one before: Raft's state and rules (`cluster.raft.core`), the log
+The engine is built in layers, each a class on the one before: Raft's state and rules (`cluster.raft.pysyncobj_adapter`), the log
 (`cluster.raft.log`), elections (`cluster.raft.elections`), the leader's part (`cluster.raft.leader`), and here what the
 caller does, and the follower's part.
 """
@@ -28,7 +28,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from math import inf, nextafter
 
-from trimaran.cluster.raft.giving import Giving
+from trimaran.cluster.raft.entry_parts import Gathering
 from trimaran.cluster.raft.handover import Handover
 from trimaran.cluster.raft.journal import ContradictionError, Journal
 from trimaran.cluster.raft.leader import LeaderRole
@@ -54,9 +54,9 @@ from trimaran.cluster.raft.messages import (
     Vote,
     Welcome,
 )
-from trimaran.cluster.raft.parts import Gathering
 from trimaran.cluster.raft.replication import Replication
-from trimaran.cluster.raft.taking import Taking
+from trimaran.cluster.raft.snapshot_receiver import Taking
+from trimaran.cluster.raft.snapshot_sender import Giving
 from trimaran.cluster.raft.trust import Trust
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.storage.base.protocols import Store

@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 
-from trimaran.cluster.raft.core import Core
 from trimaran.cluster.raft.journal import MARK_KIND, ContradictionError, Journal
 from trimaran.cluster.raft.membership import MEMBERSHIP_KIND, Membership, Memberships
+from trimaran.cluster.raft.pysyncobj_adapter import Core
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.storage.operations.entry import ENTRY_KIND
 

@@ -144,7 +144,7 @@ class Reminder(msgspec.Struct, array_like=True, frozen=True, tag=14):
 class Behind(msgspec.Struct, array_like=True, frozen=True, tag=9):
     """Tells a follower that the leader's log does not lead on from its own any more. → `CatchingUp`.
 
-    `givers` have what it lacks (`cluster.raft.taking`), the best first. The indexes are the leader's.
+    `givers` have what it lacks (`cluster.raft.snapshot_receiver`), the best first. The indexes are the leader's.
     """
 
     urgent: ClassVar[bool] = True

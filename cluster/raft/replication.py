@@ -4,7 +4,7 @@ A follower is *probed* until one message has shown where its journal agrees with
 Then it is *streamed* to: many messages under way, bounded in number and bytes. A refusal, a new connection or a long
 silence leads back to probing. Messages and answers arrive in the order they were sent, on one connection at a time.
 An entry too large for one message is sent in parts, so that both sides hear each other however long it takes. Who lacks
-what this log does not hold any more is told who has it (`cluster.raft.taking`).
+what this log does not hold any more is told who has it (`cluster.raft.snapshot_receiver`).
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Renewal: a replica whose state is damaged takes that of a sound one, and keeps its log with the bodies in it.
 
-It asks as a follower does that fell behind (`cluster.raft.taking`), so it gets only the bodies of entries that it has
+It asks as a follower does that fell behind (`cluster.raft.snapshot_receiver`), so it gets only the bodies of entries that it has
 not applied, and the same checks hold. Term, vote and entries stay: it forgets nothing that it has promised. No replica
 runs on the store meanwhile, for it would drop bodies that the coming state needs.
 
@@ -14,7 +14,7 @@ from collections.abc import Callable, Set
 from math import inf
 
 from trimaran.cluster.raft.messages import Message, Piece
-from trimaran.cluster.raft.taking import Taking
+from trimaran.cluster.raft.snapshot_receiver import Taking
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.replica.reset import Note
 from trimaran.storage.database.disk_store import DiskStore

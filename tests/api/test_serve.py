@@ -10,7 +10,7 @@ from unittest.mock import Mock
 import msgspec
 import pytest
 
-from tests.cluster.test_tls import shake_hands
+from tests.cluster.network.test_tls import shake_hands
 from trimaran.api.access.sealing import SealError, make
 from trimaran.cluster.network.tls import Tls
 from trimaran.cluster.network.wire import HEADER, AskChange, ChangeAnswer, Connection, answer_decoder

@@ -14,7 +14,7 @@ from typing import Any
 from tests.chaos.disks import Disk
 from tests.chaos.network import HTTP_PORT, RAFT_PORT, Network
 from tests.chaos.tools import run
-from tests.cluster.certs import Authority
+from tests.cluster.network.certs import Authority
 from tests.processes.nodes import POLL_S, Cluster, Node, eventually
 from tests.releases.checkout import WORKING_TREE, Checkout
 

@@ -16,7 +16,7 @@ import msgspec
 import pytest
 
 from tests.chaos.load import Habits, Load
-from tests.cluster.certs import Authority
+from tests.cluster.network.certs import Authority
 from tests.processes.nodes import LONG_TIMEOUTS, Cluster, Node, eventually
 from trimaran.cli.main import run
 from trimaran.cluster.network.wire import HELLO, HELLO_TIMEOUT_S, PING, VERSION, Hello, frame

@@ -7,8 +7,8 @@ from typing import Any
 import msgspec
 
 from trimaran.cluster.raft.engine import Engine
+from trimaran.cluster.raft.entry_parts import Gathering
 from trimaran.cluster.raft.messages import Append, Appended, Message, Part, Vote, Welcome
-from trimaran.cluster.raft.parts import Gathering
 from trimaran.cluster.raft.replication import Follower
 
 

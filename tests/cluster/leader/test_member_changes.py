@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from tests.cluster.bench import Bench
+from tests.cluster.raft.harness import Bench
 from trimaran.cluster.leader.member_changes import Changes
 from trimaran.cluster.network.wire import AskChange, ChangeAnswer
 from trimaran.cluster.raft.messages import TimeoutNow

@@ -6,7 +6,7 @@ from unittest.mock import patch
 
 import pytest
 
-from tests.cluster.bench import Bench
+from tests.cluster.raft.harness import Bench
 from tests.cluster.memory_cluster import STEP_S, Trio
 from trimaran.cluster.leader import reads
 from trimaran.cluster.leader.dispatcher import Dispatcher, Request

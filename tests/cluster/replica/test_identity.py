@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.cluster.bench import Bench
+from tests.cluster.raft.harness import Bench
 from trimaran.cluster.raft.messages import RequestVote
 from trimaran.cluster.replica.identity import founded
 

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 import trimaran.cluster.leader.reads
-from tests.cluster.bench import Bench
+from tests.cluster.raft.harness import Bench
 from tests.cluster.memory_cluster import STEP_S, Trio
 from trimaran.cluster.network.wire import AskLocalRead
 from trimaran.cluster.raft.messages import Append, Appended, Digest, Message, PreVote

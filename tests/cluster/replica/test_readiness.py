@@ -6,7 +6,7 @@ import pytest
 
 from tests.cluster.memory_cluster import STEP_S, Trio
 from trimaran.cluster.raft.engine import ReinstalledError
-from trimaran.cluster.raft.taking import Taking
+from trimaran.cluster.raft.snapshot_receiver import Taking
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.storage.block import encode_block
 from trimaran.storage.database.memory_store import MemoryStore

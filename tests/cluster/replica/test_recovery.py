@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.cluster.bench import Bench, payload
+from tests.cluster.raft.harness import Bench, payload
 from tests.cluster.memory_cluster import START_MS, Trio
 from trimaran.cluster.network.admission import Here, refuse
 from trimaran.cluster.network.wire import VERSION, Hello

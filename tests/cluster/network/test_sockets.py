@@ -17,7 +17,7 @@ import msgspec
 import pytest
 from structlog.testing import capture_logs
 
-from tests.cluster.certs import Authority
+from tests.cluster.network.certs import Authority
 from trimaran.cluster.network import sockets
 from trimaran.cluster.network.sockets import STRANGERS_MAX, Port, dial
 from trimaran.cluster.network.tls import Tls

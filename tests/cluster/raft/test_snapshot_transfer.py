@@ -7,10 +7,10 @@ from math import inf
 
 import pytest
 
-from trimaran.cluster.raft.giving import ALIVE_S, Giving
 from trimaran.cluster.raft.journal import Journal
 from trimaran.cluster.raft.messages import Ask, Message, Piece, Unfit
-from trimaran.cluster.raft.taking import RETRY_S, Taking
+from trimaran.cluster.raft.snapshot_receiver import RETRY_S, Taking
+from trimaran.cluster.raft.snapshot_sender import ALIVE_S, Giving
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.storage.base.protocols import CopyError
 from trimaran.storage.database.formats import FORMAT_MAX
@@ -193,7 +193,7 @@ def fail_for_damage(pair: Pair, patch: pytest.MonkeyPatch) -> str:
 
 
 def fail_for_format(pair: Pair, patch: pytest.MonkeyPatch) -> str:
-    patch.setattr("trimaran.cluster.raft.giving.format_of", lambda level: FORMAT_MAX + 1)
+    patch.setattr("trimaran.cluster.raft.snapshot_sender.format_of", lambda level: FORMAT_MAX + 1)
     return f"format {FORMAT_MAX + 1}, this release knows formats up to {FORMAT_MAX}"
 
 

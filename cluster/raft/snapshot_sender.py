@@ -1,4 +1,4 @@
-"""Giving: what followers need that fell behind the leader's log (`cluster.raft.taking`), from any replica that has it.
+"""Giving: what followers need that fell behind the leader's log (`cluster.raft.snapshot_receiver`), from any replica that has it.
 
 Bodies are read from the log, and a state from a copy made for the follower that asks: both beside the ticks. What is
 ready leaves in pieces, so much at a time that the replica's own ticks do not suffer. Bodies are named by index, so

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.cluster.bench import Bench
+from tests.cluster.raft.harness import Bench
 from tests.storage.harness import install, whole
 from trimaran.cluster.raft.messages import PreVote, PreVoted, Reminder, RequestVote, TimeoutNow, Vote, Welcome
 from trimaran.cluster.raft.tuning import Tuning

@@ -8,7 +8,7 @@ import pytest
 
 from tests.cluster.disk_cluster import Ward
 from tests.storage.harness import quick_directory
-from trimaran.cluster.raft import taking
+from trimaran.cluster.raft import snapshot_receiver
 from trimaran.cluster.raft.messages import Ailing, Spared
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.replica.health import NO_SPACE
@@ -61,7 +61,7 @@ class SmallDisk(Ward):
 @pytest.fixture
 def ward(monkeypatch):
     """A follower is away while all messages are replaced. It has space for the old or the new ones, not for both."""
-    monkeypatch.setattr(taking, "RETRY_S", (0.5, 1.0))
+    monkeypatch.setattr(snapshot_receiver, "RETRY_S", (0.5, 1.0))
     with quick_directory() as directory:
         ward = SmallDisk(Path(directory))
         ward.tuning = Tuning(keep_s=0.1, cache_bytes=1)

@@ -6,7 +6,7 @@ from math import inf
 
 import pytest
 
-from tests.cluster.bench import Bench
+from tests.cluster.raft.harness import Bench
 from trimaran.cluster.raft.journal import ContradictionError
 from trimaran.cluster.raft.leader import NotLeaderError
 from trimaran.cluster.raft.messages import Append, Appended, Behind, CatchingUp

@@ -11,7 +11,7 @@ import pytest
 from cryptography.hazmat.primitives import serialization
 from structlog.testing import capture_logs
 
-from tests.cluster.certs import Authority
+from tests.cluster.network.certs import Authority
 from trimaran.cluster.network.tls import EXPIRES_SOON_S, REMIND_S, Tls, TlsError, TlsFiles, certified_name
 
 

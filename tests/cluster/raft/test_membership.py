@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.cluster.bench import Bench, payload
+from tests.cluster.raft.harness import Bench, payload
 from tests.simulation.world import Violation, World
 from tests.storage.harness import install, whole
 from trimaran.cluster.raft.engine import Engine

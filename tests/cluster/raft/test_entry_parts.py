@@ -7,7 +7,7 @@ from dataclasses import replace
 import msgspec
 import pytest
 
-from tests.cluster.bench import Bench, payload
+from tests.cluster.raft.harness import Bench, payload
 from trimaran.cluster.raft.messages import Append, Appended, Part
 from trimaran.cluster.raft.tuning import Tuning
 

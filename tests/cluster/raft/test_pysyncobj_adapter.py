@@ -12,8 +12,8 @@ import pysyncobj.syncobj
 import pysyncobj.version
 import pytest
 
-import trimaran.cluster.raft.core
-from tests.cluster.bench import Bench
+import trimaran.cluster.raft.pysyncobj_adapter
+from tests.cluster.raft.harness import Bench
 from trimaran.cluster.raft.engine import REMOVED_META, Engine
 from trimaran.cluster.raft.journal import BrokenInvariantError, Journal
 from trimaran.cluster.raft.trust import lose
@@ -22,7 +22,9 @@ from trimaran.storage.database.memory_store import MemoryStore
 
 
 def import_again() -> None:
-    specification = importlib.util.spec_from_file_location("core_again", Path(trimaran.cluster.raft.core.__file__))
+    specification = importlib.util.spec_from_file_location(
+        "core_again", Path(trimaran.cluster.raft.pysyncobj_adapter.__file__)
+    )
     assert specification is not None
     assert specification.loader is not None
     specification.loader.exec_module(importlib.util.module_from_spec(specification))
