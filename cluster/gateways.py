@@ -1,6 +1,7 @@
 """Serves the gateways that are connected to a shard's process: reports how things are, and answers questions.
 
-Operations are the replica's: it answers them by itself, through `send_outcomes`. Questions (`cluster.network.wire.Ask`)
+Operations are the replica's: it answers them by itself, through `send_outcomes`. Questions
+(`cluster.network.wire.ControlRequest`)
 are about this very replica, leading or not. What reads the store is answered after the next tick.
 """
 
@@ -18,33 +19,33 @@ from trimaran.cluster.audit import AuditLog
 from trimaran.cluster.metrics import GatewayMetrics, ShardMetrics
 from trimaran.cluster.network.peers import Peers
 from trimaran.cluster.network.wire import (
-    ANSWER,
-    ASK,
     CANCEL,
     CANCEL_PAYLOAD,
+    CONTROL_REQUEST,
+    CONTROL_RESPONSE,
     OPERATIONS,
     OUTCOMES,
     REPORT,
-    Answer,
-    Ask,
-    AskAudit,
-    AskChange,
-    AskDigest,
-    AskLocalRead,
-    AskMetrics,
-    AskResync,
-    AskScrub,
-    AuditAnswer,
-    ChangeAnswer,
+    AuditRequest,
+    AuditResponse,
     Connection,
-    DigestAnswer,
-    MetricsAnswer,
+    ControlRequest,
+    ControlResponse,
+    DigestRequest,
+    DigestResponse,
+    LocalReadRequest,
+    MemberChangeRequest,
+    MemberChangeResponse,
+    MetricsRequest,
+    MetricsResponse,
     PublishChecks,
     Report,
-    ResyncAnswer,
-    ScrubAnswer,
+    ResyncRequest,
+    ResyncResponse,
+    ScrubRequest,
+    ScrubResponse,
     SelfChecks,
-    ask_decoder,
+    control_request_decoder,
 )
 from trimaran.cluster.raft.tuning import TICK_S
 from trimaran.cluster.replica.lifecycle import Lifecycle
@@ -68,15 +69,15 @@ def send_outcomes(gateway: object, parts: list[bytes]) -> None:
     gateway.send(OUTCOMES, *parts)
 
 
-def send_change(gateway: object, answer: ChangeAnswer) -> None:
+def send_change(gateway: object, answer: MemberChangeResponse) -> None:
     """Tell a gateway what became of the change of the members that it asked for."""
     assert isinstance(gateway, Connection)
     _log.info("change of the members answered", code=answer.code or "done", detail=answer.detail)
     _answer(gateway, answer)
 
 
-def _answer(gateway: Connection, answer: Answer) -> None:
-    gateway.send(ANSWER, msgspec.msgpack.encode(answer))
+def _answer(gateway: Connection, answer: ControlResponse) -> None:
+    gateway.send(CONTROL_RESPONSE, msgspec.msgpack.encode(answer))
 
 
 class Gateways:
@@ -107,7 +108,7 @@ class Gateways:
         self._connected: set[Connection] = set()
         self._metrics: dict[Connection, tuple[str, GatewayMetrics]] = {}
         """Name of each gateway, and the numbers that it last handed in."""
-        self._local_reads: deque[tuple[Connection, AskLocalRead]] = deque()
+        self._local_reads: deque[tuple[Connection, LocalReadRequest]] = deque()
         self._digests = _Digests(lifecycle, tick_soon)
         self._checks: SelfChecks | None = None
         self._last: Report | None = None
@@ -155,48 +156,48 @@ class Gateways:
                 self._tick_by(replica.requests_due_s)
             else:
                 self._send_report(gateway)
-        elif kind == ASK:
-            self._on_question(gateway, ask_decoder.decode(payload))
+        elif kind == CONTROL_REQUEST:
+            self._on_question(gateway, control_request_decoder.decode(payload))
             self._tick_soon()
         elif kind == CANCEL and len(payload) == CANCEL_PAYLOAD.size:
             self._lifecycle.replica.cancel(*CANCEL_PAYLOAD.unpack(payload))
         else:
             raise ValueError(f"a gateway does not send such frames of kind {kind}")
 
-    def _on_question(self, gateway: Connection, question: Ask) -> None:
+    def _on_question(self, gateway: Connection, question: ControlRequest) -> None:
         match question:
-            case AskLocalRead():
+            case LocalReadRequest():
                 self._local_reads.append((gateway, question))
-            case AskDigest():
+            case DigestRequest():
                 self._digests.ask(gateway, question.number)
-            case AskChange():
+            case MemberChangeRequest():
                 if question.verb == "add" and self._refuse_member is not None:
-                    send_change(gateway, ChangeAnswer(question.number, "no_raft_port", self._refuse_member))
+                    send_change(gateway, MemberChangeResponse(question.number, "no_raft_port", self._refuse_member))
                 elif not self._lifecycle.replica.change(gateway, question):
                     self._send_report(gateway)
-            case AskMetrics():
+            case MetricsRequest():
                 self._metrics[gateway] = (question.name, question.own)
                 shard = self._measure()
                 shard.gateways = len(self._connected)
-                _answer(gateway, MetricsAnswer(question.number, shard, dict(self._metrics.values())))
-            case AskAudit():
+                _answer(gateway, MetricsResponse(question.number, shard, dict(self._metrics.values())))
+            case AuditRequest():
                 named = [msgspec.structs.replace(record, node=self._node) for record in question.records]
                 self._audit.append(named)
-                _answer(gateway, AuditAnswer(question.number, self._audit.latest(question.limit)))
+                _answer(gateway, AuditResponse(question.number, self._audit.latest(question.limit)))
             case PublishChecks():
                 self._checks = question.checks
-            case AskScrub():
+            case ScrubRequest():
                 _answer(gateway, self._begin_scrub(question.number))
-            case AskResync():
+            case ResyncRequest():
                 self._lifecycle.resync(question.source)
-                _answer(gateway, ResyncAnswer(question.number))
+                _answer(gateway, ResyncResponse(question.number))
 
-    def _begin_scrub(self, number: int) -> ScrubAnswer:
+    def _begin_scrub(self, number: int) -> ScrubResponse:
         replica = self._lifecycle.replica
         if isinstance(replica, Patient) or not replica.report().serving:
-            return ScrubAnswer(number, "this replica does not lead")
+            return ScrubResponse(number, "this replica does not lead")
         replica.scrub.ask()
-        return ScrubAnswer(number, None, replica.clock.now_ms())
+        return ScrubResponse(number, None, replica.clock.now_ms())
 
     # --- what they are sent after a tick ------------------------------------------------------------------------------
 
@@ -312,9 +313,9 @@ class _Digests:
             if not self._current.ready:
                 return
             found = self._current.result
-            answer = DigestAnswer(0, found.applied[0], found.digest, found.records)
+            answer = DigestResponse(0, found.applied[0], found.digest, found.records)
         except DamageError as error:
-            answer = DigestAnswer(0, 0, b"", 0, f"this replica is damaged: {error}")
+            answer = DigestResponse(0, 0, b"", 0, f"this replica is damaged: {error}")
             self._digested_for, self._waiting = self._digested_for + self._waiting, []
             if store is not None:
                 self._lifecycle.suspect(error)

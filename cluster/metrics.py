@@ -1,7 +1,7 @@
 """Metrics of a node's processes. They are cheap enough to be taken for every entry and request.
 
 `api.admin.metrics` has their names for operators. A gateway that is asked for the node's metrics asks its own replica
-(`AskMetrics`), and hands in its own numbers with the question. The answer has those of all the node's gateways. So
+(`MetricsRequest`), and hands in its own numbers with the question. The answer has those of all the node's gateways. So
 every gateway can report all of them.
 """
 

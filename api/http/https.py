@@ -10,8 +10,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
-from trimaran.cluster.network.sockets import Door
-from trimaran.cluster.network.tls import TlsError, Watched, show
+from trimaran.cluster.network.sockets import Listener
+from trimaran.cluster.network.tls import TlsError, WatchedCertificates, load_certificate
 
 HANDSHAKES_MAX = 256
 """Clients that shake hands at the same time: each may cost the 256 KiB that TLS is read into, all together 64 MiB. An
@@ -20,7 +20,7 @@ LOST_HOSTS_S = 3600.0
 """How long a warning lasts that a new certificate lacks host names of the one before: that may be intended."""
 
 
-class Certificate(Watched):
+class Certificate(WatchedCertificates):
     """A gateway's certificate for clients. Raises `TlsError` when it cannot be used from the start."""
 
     expired = "clients refuse it"
@@ -38,7 +38,7 @@ class Certificate(Watched):
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.minimum_version = ssl.TLSVersion.TLSv1_2
         context.set_alpn_protocols(["http/1.1"])
-        show(context, cert, key)
+        load_certificate(context, cert, key)
         try:
             first = x509.load_pem_x509_certificates(Path(cert).read_bytes())[0]
         except (OSError, ValueError) as error:  # it is being replaced at this moment, perhaps
@@ -58,13 +58,13 @@ class Certificate(Watched):
         )
         return [*([dropped] if lost else []), *super().warnings()]
 
-    def accepting(self) -> ssl.SSLContext:
+    def server_context(self) -> ssl.SSLContext:
         """For a new connection. Those that exist go on with what they began with."""
         self.refresh()
         return self._context
 
 
-class HttpsPort(Door):
+class HttpsPort(Listener):
     """Hands over connections to `make` once the client has shaken hands.
 
     That may take `handshake_s`; and `unread_s` what is still to be read when a connection is closed.
@@ -77,8 +77,8 @@ class HttpsPort(Door):
         self._make, self._certificate = make, certificate
         self._options = {"ssl_handshake_timeout": handshake_s, "ssl_shutdown_timeout": unread_s}
 
-    async def _meet(self, accepted: socket.socket, address: str) -> None:
+    async def _identify(self, accepted: socket.socket, address: str) -> None:
         with suppress(OSError, TimeoutError):  # whoever speaks no TLS, or believes another authority, goes
             await asyncio.get_running_loop().connect_accepted_socket(
-                self._make, accepted, ssl=self._certificate.accepting(), **self._options
+                self._make, accepted, ssl=self._certificate.server_context(), **self._options
             )

@@ -27,7 +27,7 @@ from trimaran.api.http.request import (
 from trimaran.cluster.client.client import Client
 from trimaran.cluster.client.old_idempotency_keys import Digests, choose_digests
 from trimaran.cluster.client.reply import Reply
-from trimaran.cluster.network.wire import LocalReadAnswer
+from trimaran.cluster.network.wire import LocalReadResponse
 from trimaran.storage.operations.access_keys import CreateAccessKey
 from trimaran.storage.operations.command import Returns
 from trimaran.storage.operations.entry import Keyed, Operation, OutcomeT, is_query
@@ -195,14 +195,14 @@ async def query(
 
 async def look_here(
     request: web.Request, operation: Returns[OutcomeT], timeout_ms: int | None = None
-) -> LocalReadAnswer[OutcomeT | Refused]:
+) -> LocalReadResponse[OutcomeT | Refused]:
     """Ask this node's own replica, however stale it is. Raises `Problem` and `ClusterError`."""
     return await look_on(request, admitted(request, operation, here=True), timeout_ms)
 
 
 async def look_on(
     request: web.Request, operation: Returns[OutcomeT], timeout_ms: int | None = None
-) -> LocalReadAnswer[OutcomeT | Refused]:
+) -> LocalReadResponse[OutcomeT | Refused]:
     """Ask it for more, on behalf of a request that was admitted and is counted. Raises `ClusterError`.
 
     What the operation is bound to, `Grant.bound` has said.

@@ -32,7 +32,7 @@ from trimaran.cluster.client.links import Leader
 from trimaran.cluster.client.merging import Merged, Merging, Part
 from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.leader.disk_space import STORE_FULL
-from trimaran.cluster.network.tls import Tls, Watched
+from trimaran.cluster.network.tls import Tls, WatchedCertificates
 from trimaran.cluster.network.wire import CANCEL, CANCEL_PAYLOAD, FRAME_BYTES_MAX, OPERATIONS, Connection
 from trimaran.cluster.runtime.time_slices import passes
 from trimaran.storage.levels import LEVEL_MAX
@@ -97,7 +97,9 @@ class _Call:
 class Client(Questions):
     """Connects one gateway to a shard."""
 
-    def __init__(self, node: str, own: str, tls: Tls | None = None, certificates: Sequence[Watched] = ()) -> None:
+    def __init__(
+        self, node: str, own: str, tls: Tls | None = None, certificates: Sequence[WatchedCertificates] = ()
+    ) -> None:
         """`node` is this one, `own` the address of its replica: "unix:PATH".
 
         `certificates` are others of this node; `status` warns of them, too.

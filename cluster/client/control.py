@@ -18,27 +18,27 @@ from trimaran.cluster.client.links import Leader, Links
 from trimaran.cluster.client.problems import WRONG_SEAL_KEY, Dates, Finding, Severity, find_problems, find_upgrade_notes
 from trimaran.cluster.client.status import Status, read_status
 from trimaran.cluster.metrics import GatewayMetrics
-from trimaran.cluster.network.tls import Tls, Watched
+from trimaran.cluster.network.tls import Tls, WatchedCertificates
 from trimaran.cluster.network.wire import (
-    ASK,
-    Answer,
-    Ask,
-    AskAudit,
-    AskChange,
-    AskDigest,
-    AskLocalRead,
-    AskMetrics,
-    AskResync,
-    AskScrub,
-    AuditAnswer,
-    ChangeAnswer,
+    CONTROL_REQUEST,
+    AuditRequest,
+    AuditResponse,
     Connection,
-    DigestAnswer,
-    LocalReadAnswer,
-    MetricsAnswer,
+    ControlRequest,
+    ControlResponse,
+    DigestRequest,
+    DigestResponse,
+    LocalReadRequest,
+    LocalReadResponse,
+    MemberChangeRequest,
+    MemberChangeResponse,
+    MetricsRequest,
+    MetricsResponse,
     Notice,
     PublishChecks,
-    ScrubAnswer,
+    ResyncRequest,
+    ScrubRequest,
+    ScrubResponse,
     SelfChecks,
 )
 from trimaran.cluster.raft.membership import ChangeRefusedError
@@ -68,13 +68,13 @@ class _Change:
 class Questions:
     """The part of a gateway's client that asks. `cluster.client.client.Client` is the whole."""
 
-    def __init__(self, node: str, own: str, tls: Tls | None, certificates: Sequence[Watched]) -> None:
+    def __init__(self, node: str, own: str, tls: Tls | None, certificates: Sequence[WatchedCertificates]) -> None:
         """`node` is this one, `own` the address of its replica: "unix:PATH"."""
         self._node = node
         self._certificates = [*([tls] if tls is not None else []), *certificates]
         self._dates = Dates()
         self._seq_asked = 0
-        self._questions: dict[int, asyncio.Future[Answer]] = {}
+        self._questions: dict[int, asyncio.Future[ControlResponse]] = {}
         self._changes: dict[int, _Change] = {}
         self._links = Links(
             node,
@@ -103,7 +103,7 @@ class Questions:
             if not question.done():
                 question.set_exception(_no_shard())
 
-    def _on_answer(self, answer: Answer) -> None:
+    def _on_answer(self, answer: ControlResponse) -> None:
         question = self._questions.get(answer.number)
         if question is not None and not question.done():
             question.set_result(answer)
@@ -170,7 +170,7 @@ class Questions:
         checks = msgspec.structs.replace(checks, notices=[*checks.notices, *self._certificate_notices()])
         own = self._links.own
         if own.connection is not None and (own.report is None or own.report.checks != checks):
-            own.connection.send(ASK, msgspec.msgpack.encode(PublishChecks(0, checks)))
+            own.connection.send(CONTROL_REQUEST, msgspec.msgpack.encode(PublishChecks(0, checks)))
 
     # --- the leader ---------------------------------------------------------------------------------------------------
 
@@ -185,9 +185,11 @@ class Questions:
         self._refuse_if_hopeless()
         self._seq_asked += 1
         number = self._seq_asked
-        answer: asyncio.Future[Answer] = asyncio.get_running_loop().create_future()
+        answer: asyncio.Future[ControlResponse] = asyncio.get_running_loop().create_future()
         self._questions[number] = answer
-        change = self._changes[number] = _Change(msgspec.msgpack.encode(AskChange(number, verb, name, address)))
+        change = self._changes[number] = _Change(
+            msgspec.msgpack.encode(MemberChangeRequest(number, verb, name, address))
+        )
         if self._links.leader is not None:
             self._send_change(change, self._links.leader)
         try:
@@ -198,14 +200,14 @@ class Questions:
             raise ClusterError(outcome, "the cluster did not answer in time") from None
         finally:
             del self._questions[number], self._changes[number]
-        assert isinstance(answered, ChangeAnswer)
+        assert isinstance(answered, MemberChangeResponse)
         if answered.code:
             raise ChangeRefusedError(answered.code, answered.detail)
 
     def _send_change(self, change: _Change, leader: Leader) -> None:
         if change.sent_to != leader:
             change.sent_to = leader
-            leader.connection.send(ASK, change.question)
+            leader.connection.send(CONTROL_REQUEST, change.question)
 
     def access_index(self) -> int | None:
         """The log entry that last made or revoked an access key, as the leader last said; None while none is known."""
@@ -216,8 +218,8 @@ class Questions:
         """Have the leader begin a pass of the scrub, after this cluster time. Raises `ClusterError`."""
         if self._links.leader is None:
             raise ClusterError("not_done", "no leader is known")
-        answer = await self._ask(AskScrub, timeout_ms, self._links.leader.connection)
-        assert isinstance(answer, ScrubAnswer)
+        answer = await self._ask(ScrubRequest, timeout_ms, self._links.leader.connection)
+        assert isinstance(answer, ScrubResponse)
         if answer.trouble is not None:
             raise ClusterError("not_done", answer.trouble)
         return answer.asked_ms
@@ -227,7 +229,7 @@ class Questions:
         connections = [link.connection for name in nodes if (link := self._links.of(name)) and link.connection]
         if len(connections) < len(nodes):
             raise ClusterError("not_done", "a node is unreachable")
-        asks = [self._ask(lambda number: AskResync(number, source), timeout_ms, each) for each in connections]
+        asks = [self._ask(lambda number: ResyncRequest(number, source), timeout_ms, each) for each in connections]
         try:
             await asyncio.gather(*asks)
         except ClusterError as error:
@@ -237,24 +239,24 @@ class Questions:
 
     async def digest(self, *, timeout_ms: int) -> ShardDigest:
         """Return the digest of this node's own replica. Raises `ClusterError`."""
-        answer = await self._ask(AskDigest, timeout_ms)
-        assert isinstance(answer, DigestAnswer)
+        answer = await self._ask(DigestRequest, timeout_ms)
+        assert isinstance(answer, DigestResponse)
         if answer.trouble is not None:
             raise ClusterError("not_done", answer.trouble)
         return ShardDigest(0, answer.applied_index, answer.digest.hex(), answer.records)
 
-    async def metrics(self, name: str, own: GatewayMetrics, *, timeout_ms: int) -> MetricsAnswer:
+    async def metrics(self, name: str, own: GatewayMetrics, *, timeout_ms: int) -> MetricsResponse:
         """Hand in this gateway's numbers, and get those of the node's replica and of all its gateways.
 
         Raises `ClusterError`.
         """
-        answer = await self._ask(lambda number: AskMetrics(number, name, own), timeout_ms)
-        assert isinstance(answer, MetricsAnswer)
+        answer = await self._ask(lambda number: MetricsRequest(number, name, own), timeout_ms)
+        assert isinstance(answer, MetricsResponse)
         return answer
 
     async def note_changes(self, records: list[ChangeRecord], *, timeout_ms: int) -> None:
         """Add records to the audit log of this node. Raises `ClusterError`."""
-        await self._ask(lambda number: AskAudit(number, records, 0), timeout_ms)
+        await self._ask(lambda number: AuditRequest(number, records, 0), timeout_ms)
 
     async def changes(self, limit: int, *, timeout_ms: int) -> tuple[list[ChangeRecord], list[str]]:
         """Return the latest records of all nodes' audit logs, the newest first, and the nodes that did not answer."""
@@ -265,10 +267,10 @@ class Questions:
             if connection is None:
                 return None
             try:
-                answer = await self._ask(lambda number: AskAudit(number, [], limit), timeout_ms, connection)
+                answer = await self._ask(lambda number: AuditRequest(number, [], limit), timeout_ms, connection)
             except ClusterError:
                 return None
-            assert isinstance(answer, AuditAnswer)
+            assert isinstance(answer, AuditResponse)
             return answer.records
 
         found = await asyncio.gather(*(ask(link.connection if link is not None else None) for link in links.values()))
@@ -276,25 +278,25 @@ class Questions:
         silent = [name for name, each in zip(links, found, strict=True) if each is None]
         return sorted(records, key=lambda record: -record.at_ms)[:limit], silent
 
-    async def read_local(self, query: Returns[OutcomeT], *, timeout_ms: int) -> LocalReadAnswer[OutcomeT | Refused]:
+    async def read_local(self, query: Returns[OutcomeT], *, timeout_ms: int) -> LocalReadResponse[OutcomeT | Refused]:
         """Answer `query` from what this node's own replica has applied, however stale. Raises `ClusterError`."""
         assert is_query(query), "only queries can be answered locally"
-        answer = await self._ask(lambda number: AskLocalRead(number, query), timeout_ms)
-        assert isinstance(answer, LocalReadAnswer)
+        answer = await self._ask(lambda number: LocalReadRequest(number, query), timeout_ms)
+        assert isinstance(answer, LocalReadResponse)
         return cast("LocalReadAnswer[OutcomeT | Refused]", answer)
 
     async def _ask(
-        self, question: Callable[[int], Ask], timeout_ms: int, connection: Connection | None = None
-    ) -> Answer:
+        self, question: Callable[[int], ControlRequest], timeout_ms: int, connection: Connection | None = None
+    ) -> ControlResponse:
         """Ask this node's replica, or the one at the other end of `connection`."""
         connection = connection or self._links.own.connection
         if connection is None:
             raise _no_shard()
         self._seq_asked += 1
         number = self._seq_asked
-        answer: asyncio.Future[Answer] = asyncio.get_running_loop().create_future()
+        answer: asyncio.Future[ControlResponse] = asyncio.get_running_loop().create_future()
         self._questions[number] = answer
-        connection.send(ASK, msgspec.msgpack.encode(question(number)))
+        connection.send(CONTROL_REQUEST, msgspec.msgpack.encode(question(number)))
         try:
             async with asyncio.timeout(timeout_ms / 1000):
                 return await answer

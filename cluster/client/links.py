@@ -15,23 +15,23 @@ from typing import NamedTuple
 import msgspec
 import structlog
 
-from trimaran.cluster.network.peers import GIVE_UP_S, SILENCE_S
+from trimaran.cluster.network.peers import DISCONNECT_AFTER_S, SILENCE_S
 from trimaran.cluster.network.sockets import dial, keep_dialling
 from trimaran.cluster.network.tls import Tls
 from trimaran.cluster.network.wire import (
-    ANSWER,
+    CONTROL_RESPONSE,
     HELLO,
     OUTCOMES,
     REFUSED,
     REMOVED,
     REPORT,
     VERSION,
-    Answer,
     Connection,
+    ControlResponse,
     Hello,
     MemberReport,
     Report,
-    answer_decoder,
+    control_response_decoder,
     hello_decoder,
     report_decoder,
 )
@@ -76,7 +76,7 @@ class Links:
         tls: Tls | None,
         *,
         on_outcomes: Callable[[memoryview, Connection], None],
-        on_answer: Callable[[Answer], None],
+        on_answer: Callable[[ControlResponse], None],
         on_leader: Callable[[Leader], None],
         on_own_lost: Callable[[], None],
         on_lonely: Callable[[], None],
@@ -204,8 +204,8 @@ class Links:
                 link.connection = connection
             elif kind == OUTCOMES:
                 self._on_outcomes(payload, connection)
-            elif kind == ANSWER:
-                self._on_answer(answer_decoder.decode(payload))
+            elif kind == CONTROL_RESPONSE:
+                self._on_answer(control_response_decoder.decode(payload))
             elif kind == REPORT:
                 link.report, link.heard_s = report_decoder.decode(payload), time.monotonic()
                 if name == self._node:
@@ -244,10 +244,10 @@ class Links:
         """
         while not lost.is_set():
             silent_s = time.monotonic() - connection.heard_s
-            if silent_s > GIVE_UP_S:
+            if silent_s > DISCONNECT_AFTER_S:
                 _log.warning("shard is silent", peer=name, silent_s=round(silent_s, 1))
                 connection.close()
             with suppress(TimeoutError):
-                async with asyncio.timeout(max(GIVE_UP_S - silent_s, 0.0)):
+                async with asyncio.timeout(max(DISCONNECT_AFTER_S - silent_s, 0.0)):
                     await lost.wait()
             await asyncio.sleep(0)  # after a pause of this process, what has arrived meanwhile is read first

@@ -85,7 +85,7 @@ class DiskSpace:
         """The others that have too little space."""
 
     @property
-    def reluctance_s(self) -> float:
+    def election_delay_s(self) -> float:
         """Delay with which this replica campaigns after others."""
         return 0.0 if self.is_here else RELUCTANCE_S
 

@@ -107,7 +107,7 @@ class Leadership:
         self._due_ms = inf
         self.lingers_until_s = -inf
         """Time until which nothing is proposed, unless the entries under way are applied before (`Tuning.linger_s`)."""
-        self._relief_s = monotonic() + RELIEF_S if engine.is_heir else -inf
+        self._relief_s = monotonic() + RELIEF_S if engine.was_handover_target else -inf
         """Time from which on this replica hands over if its disk is nearly full."""
         self._matching = Matching(monotonic)
         self._router = Router(store, self._matching)
@@ -147,7 +147,7 @@ class Leadership:
         """Hand over to a replica with free disk space if this one has none: messages then wait and are not refused."""
         if now_s < self._relief_s or not self._disk_space.is_scarce(now_s):
             return
-        heir = self._disk_space.heir(self._engine.membership.voters, self._engine.heirs, now_s)
+        heir = self._disk_space.heir(self._engine.membership.voters, self._engine.handover_candidates, now_s)
         if heir is not None:
             self._relief_s = now_s + RELIEF_S
             self._engine.transfer(heir, cause="no_room")

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import deque
 from dataclasses import dataclass
 
-from trimaran.cluster.network.wire import AskChange, ChangeAnswer
+from trimaran.cluster.network.wire import MemberChangeRequest, MemberChangeResponse
 from trimaran.cluster.raft.engine import Engine
 from trimaran.cluster.raft.membership import ChangeRefusedError, Membership
 
@@ -17,7 +17,7 @@ from trimaran.cluster.raft.membership import ChangeRefusedError, Membership
 @dataclass(slots=True, eq=False)
 class _Wish:
     asker: object
-    question: AskChange
+    question: MemberChangeRequest
     index: int = 0
     has_made_way: bool = False
 
@@ -29,7 +29,7 @@ class Changes:
         self._engine = engine
         self._wishes: deque[_Wish] = deque()
 
-    def ask(self, asker: object, question: AskChange) -> None:
+    def ask(self, asker: object, question: MemberChangeRequest) -> None:
         """Take the wish of a gateway."""
         self._wishes.append(_Wish(asker, question))
 
@@ -37,7 +37,7 @@ class Changes:
         """Drop the wishes of a gateway that has gone. What was appended stays."""
         self._wishes = deque(wish for wish in self._wishes if wish.asker is not asker)
 
-    def advance(self) -> list[tuple[object, ChangeAnswer]]:
+    def advance(self) -> list[tuple[object, MemberChangeResponse]]:
         """Do what can be done now, in order. Returns who is to be answer what once this tick is durable."""
         answers = []
         for wish in list(self._wishes):
@@ -47,20 +47,20 @@ class Changes:
                 answers.append((wish.asker, answer))
         return answers
 
-    def _advance(self, wish: _Wish) -> ChangeAnswer | None:
+    def _advance(self, wish: _Wish) -> MemberChangeResponse | None:
         engine, number = self._engine, wish.question.number
         if wish.index:
-            return ChangeAnswer(number) if engine.applied_index >= wish.index else None
+            return MemberChangeResponse(number) if engine.applied_index >= wish.index else None
         try:
             wanted = _wanted(engine.membership, wish.question)
             if wanted == engine.membership:
-                return None if engine.memberships.pending_index else ChangeAnswer(number)
+                return None if engine.memberships.pending_index else MemberChangeResponse(number)
             if engine.name not in wanted.voters:
                 self._make_way(wish)
             elif engine.may_change:
-                wish.index = engine.change(wanted)
+                wish.index = engine.change_membership(wanted)
         except ChangeRefusedError as refused:
-            return ChangeAnswer(number, refused.code, refused.detail)
+            return MemberChangeResponse(number, refused.code, refused.detail)
         return None
 
     def _make_way(self, wish: _Wish) -> None:
@@ -75,7 +75,7 @@ class Changes:
             )
 
 
-def _wanted(membership: Membership, question: AskChange) -> Membership:
+def _wanted(membership: Membership, question: MemberChangeRequest) -> Membership:
     match question.verb:
         case "add":
             return membership.with_learner(question.name, question.address)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 
 from trimaran.cluster.leader.dispatcher import Request
-from trimaran.cluster.network.wire import FRAME_BYTES_MAX, ChangeAnswer
+from trimaran.cluster.network.wire import FRAME_BYTES_MAX, MemberChangeResponse
 from trimaran.cluster.raft.messages import Message
 from trimaran.storage.operations.entry import ITEM_HEADER, Outcome, encode_outcome
 
@@ -21,13 +21,13 @@ class Outbox:
         self,
         post: Callable[[str, Message], None],
         answer: Callable[[object, list[bytes]], None],
-        tell: Callable[[object, ChangeAnswer], None],
+        tell: Callable[[object, MemberChangeResponse], None],
     ) -> None:
         """`post` to replicas, `answer` gateways (by parts of frames), `tell` them what became of a membership."""
         self._post, self._answer, self._tell = post, answer, tell
         self._messages: list[tuple[str, Message]] = []
         self._answers: dict[object, list[tuple[bytes, bytes, bytes]]] = {}
-        self._changes: list[tuple[object, ChangeAnswer]] = []
+        self._changes: list[tuple[object, MemberChangeResponse]] = []
         self.answer_bytes = 0
         """Bytes of the answers that wait."""
 
@@ -48,7 +48,7 @@ class Outbox:
         self._answers.setdefault(request.gateway, []).append((header, outcome, block))
         self.answer_bytes += len(outcome) + len(block)
 
-    def tell(self, answers: Iterable[tuple[object, ChangeAnswer]]) -> None:
+    def tell(self, answers: Iterable[tuple[object, MemberChangeResponse]]) -> None:
         """Answer those who asked for changes of the members."""
         self._changes.extend(answers)
 

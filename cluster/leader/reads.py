@@ -79,4 +79,4 @@ class Reads:
         self.ask_all(waiting)
         if any(request.arrived_s > self._asked_s for request in waiting):
             self._asked_s = self._monotonic()
-            self._engine.confirm()
+            self._engine.confirm_leadership()

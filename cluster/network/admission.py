@@ -28,7 +28,7 @@ class Refusal(NamedTuple):
     removed: bool = False
 
 
-class Here(NamedTuple):
+class LocalView(NamedTuple):
     """The knowledge by which a replica judges a hello.
 
     membership: in force. removed: names whose removal is committed. configured: the nodes in the configuration.
@@ -43,13 +43,13 @@ class Here(NamedTuple):
     membership: Membership
     removed: Collection[str]
     configured: Collection[str]
-    is_led: bool = False
+    has_leader: bool = False
     clusters: Collection[str] = ()
     level: int = LEVEL_MIN
     level_max: int = LEVEL_MAX
 
 
-def refuse(hello: Hello, here: Here) -> Refusal | None:
+def refuse(hello: Hello, here: LocalView) -> Refusal | None:
     """Return why whoever says `hello` is not let in, or None."""
     if hello.version != VERSION:
         return Refusal(
@@ -80,7 +80,7 @@ def refuse(hello: Hello, here: Here) -> Refusal | None:
             return None
     if not is_same:
         return _stranger(hello, here)
-    if here.is_led and hello.name not in here.membership.members:
+    if here.has_leader and hello.name not in here.membership.members:
         return Refusal(f"{hello.name} is not a member of this cluster")
     return None
 
@@ -92,7 +92,7 @@ def _too_old(name: str, level_max: int, level: int) -> Refusal:
     )
 
 
-def _refuse_blank(hello: Hello, here: Here) -> Refusal | None:
+def _refuse_blank(hello: Hello, here: LocalView) -> Refusal | None:
     """Refuse a blank replica that the members do not expect, or expect at another address."""
     expected = here.membership.members.get(hello.name)
     if expected is None:
@@ -109,7 +109,7 @@ def _refuse_blank(hello: Hello, here: Here) -> Refusal | None:
     return None
 
 
-def _stranger(hello: Hello, here: Here) -> Refusal:
+def _stranger(hello: Hello, here: LocalView) -> Refusal:
     if hello.role == "gateway":
         if here.is_blank:
             return Refusal(f"{here.node} is empty, and belongs to no cluster before it finds a leader")

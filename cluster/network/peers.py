@@ -37,7 +37,7 @@ PING_S = 0.125
 come a little more often, so only followers ping each other."""
 SILENCE_S = 0.5
 """A replica not heard for so long does not count as reachable."""
-GIVE_UP_S = 3.0
+DISCONNECT_AFTER_S = 3.0
 """A connection to a replica silent for so long is closed and dialled again: it may lead to nowhere."""
 
 _log = structlog.get_logger()
@@ -265,7 +265,7 @@ class Peers:
             for name, connection in list(self._dialled.items()):
                 if name not in spoken_to:
                     connection.send(PING)
-                if now_s - self._heard_s.get(name, now_s) > GIVE_UP_S:
-                    _log.warning("replica is silent", peer=name, silent_s=GIVE_UP_S)
+                if now_s - self._heard_s.get(name, now_s) > DISCONNECT_AFTER_S:
+                    _log.warning("replica is silent", peer=name, silent_s=DISCONNECT_AFTER_S)
                     self._heard_s[name] = now_s
                     connection.close()

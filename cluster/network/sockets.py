@@ -17,11 +17,11 @@ from typing import Any
 
 import structlog
 
-from trimaran.cluster.network.tls import Tls, why
+from trimaran.cluster.network.tls import Tls, describe_error
 from trimaran.cluster.network.wire import HELLO_TIMEOUT_S, Connection
 from trimaran.cluster.runtime.process import Rarely, forever
 
-STRANGERS_MAX = 64
+UNIDENTIFIED_MAX = 64
 """Strangers at a time: about as many as gateways and replicas dial at once after a start. Each may come to cost the
 buffer of 256 KiB that uvloop reads TLS into, so all together cost 20 MiB at worst."""
 BACKLOG = 1024
@@ -59,14 +59,14 @@ async def dial(connection: Connection, address: str, name: str, tls: Tls | None)
                 await loop.create_connection(
                     lambda: connection,
                     *split_address(address),
-                    ssl=tls.dialling(),
+                    ssl=tls.client_context(),
                     server_hostname=name,
                     ssl_handshake_timeout=HELLO_TIMEOUT_S,
                     ssl_shutdown_timeout=GOODBYE_S,
                 )
     except (OSError, TimeoutError, UnicodeError) as error:
         connection.close()
-        raise ConnectionError(connection.cause or why(error)) from error
+        raise ConnectionError(connection.cause or describe_error(error)) from error
 
 
 async def keep_dialling(
@@ -96,7 +96,7 @@ async def keep_dialling(
                 await sooner.wait()
 
 
-class Door(ABC):
+class Listener(ABC):
     """Accepts connections until closed. There are `strangers_max` at most whom it has not met yet."""
 
     def __init__(self, strangers_max: int) -> None:
@@ -107,7 +107,7 @@ class Door(ABC):
         self._closed = False
 
     @abstractmethod
-    async def _meet(self, accepted: socket.socket, address: str) -> None:
+    async def _identify(self, accepted: socket.socket, address: str) -> None:
         """Wait until the other end is no stranger any more, or is gone. Raises nothing."""
 
     async def listen(self, host: str, port: int, *, shared: bool = False) -> int:
@@ -160,7 +160,7 @@ class Door(ABC):
                 longest = next(iter(self._strangers))
                 del self._strangers[longest]
                 longest.cancel("too many do not say who they are")
-            stranger = asyncio.create_task(self._meet(accepted, str(address[0]) if address else "local"))
+            stranger = asyncio.create_task(self._identify(accepted, str(address[0]) if address else "local"))
             self._strangers[stranger] = None
             stranger.add_done_callback(lambda task: self._strangers.pop(task, None))
 
@@ -171,11 +171,11 @@ async def _end(tasks: Sequence[asyncio.Task[None]]) -> None:
     await asyncio.gather(*tasks, return_exceptions=True)
 
 
-class Port(Door):
+class ShardListener(Listener):
     """The port of a shard: every connection is made by `make`, and met when it has said who it is."""
 
     def __init__(self, make: Callable[[], Connection], tls: Tls | None = None) -> None:
-        super().__init__(STRANGERS_MAX)
+        super().__init__(UNIDENTIFIED_MAX)
         self._make, self._tls = make, tls
         self._refusals = Rarely("connections refused")
 
@@ -195,13 +195,13 @@ class Port(Door):
         """Number of connections that were turned away since the process began."""
         return self._refusals.total
 
-    async def _meet(self, accepted: socket.socket, address: str) -> None:
+    async def _identify(self, accepted: socket.socket, address: str) -> None:
         """Wait until the other end has said who it is, or is gone."""
         connection, cause = self._make(), ""
         loop, options = asyncio.get_running_loop(), dict[str, Any]()
         if self._tls is not None:
             connection.needs_certificate = True
-            options = {"ssl": self._tls.accepting(), "ssl_handshake_timeout": HELLO_TIMEOUT_S}
+            options = {"ssl": self._tls.server_context(), "ssl_handshake_timeout": HELLO_TIMEOUT_S}
             options["ssl_shutdown_timeout"] = GOODBYE_S
         try:
             async with asyncio.timeout(HELLO_TIMEOUT_S):
@@ -210,7 +210,7 @@ class Port(Door):
         except TimeoutError:
             cause = f"it did not say who it is within {HELLO_TIMEOUT_S} s"
         except OSError as error:
-            cause = why(error)
+            cause = describe_error(error)
         except asyncio.CancelledError as error:
             cause = str(error)
             raise

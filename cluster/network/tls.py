@@ -47,12 +47,12 @@ class TlsFiles(msgspec.Struct, frozen=True):
 
 
 class _Loaded(NamedTuple):
-    accepting: ssl.SSLContext
-    dialling: ssl.SSLContext
+    server_context: ssl.SSLContext
+    client_context: ssl.SSLContext
     expires_s: float
 
 
-class Watched(ABC):
+class WatchedCertificates(ABC):
     """Certificate files in use by one process, read again when they change. What does not work is not taken up."""
 
     expired = ""
@@ -110,7 +110,7 @@ class Watched(ABC):
         return self._expires_s <= self._wall_s()
 
     def _check_key(self) -> None:
-        warn_of_readers(self._paths[1])
+        warn_if_world_readable(self._paths[1])
 
     def _remind(self) -> None:
         now_s = self._wall_s()
@@ -133,7 +133,7 @@ class Watched(ABC):
         return tuple(map(one, self._paths))
 
 
-class Tls(Watched):
+class Tls(WatchedCertificates):
     """One node's certificates, in use by one process. Raises `TlsError` when they cannot be used from the start."""
 
     expired = "this node can make no new connections to others"
@@ -146,18 +146,18 @@ class Tls(Watched):
         self._loaded = _load(self._files, self._node)
         return self._loaded.expires_s
 
-    def accepting(self) -> ssl.SSLContext:
+    def server_context(self) -> ssl.SSLContext:
         """Return the context for a connection that another node has dialled."""
         self.refresh()
-        return self._loaded.accepting
+        return self._loaded.server_context
 
-    def dialling(self) -> ssl.SSLContext:
+    def client_context(self) -> ssl.SSLContext:
         """Return the context for a connection that this node dials."""
         self.refresh()
-        return self._loaded.dialling
+        return self._loaded.client_context
 
 
-def warn_of_readers(key: str) -> None:
+def warn_if_world_readable(key: str) -> None:
     """Warn if everybody may read a key that should be secret."""
     with suppress(OSError):
         if os.stat(key).st_mode & 0o004:
@@ -170,7 +170,7 @@ def certified_name(certificate: Mapping[str, Any]) -> str:
     return names[0] if len(names) == 1 else ""
 
 
-def why(error: BaseException) -> str:
+def describe_error(error: BaseException) -> str:
     """Return the reason why a connection failed, in words for an operator."""
     if isinstance(error, ssl.SSLCertVerificationError):
         hint = f"; {UNKNOWN_AUTHORITY}" if error.verify_code in (19, 20) else ""
@@ -181,14 +181,14 @@ def why(error: BaseException) -> str:
 
 
 def _load(files: TlsFiles, node: str) -> _Loaded:
-    accepting, dialling = _context(ssl.PROTOCOL_TLS_SERVER, files), _context(ssl.PROTOCOL_TLS_CLIENT, files)
+    server_context, client_context = _context(ssl.PROTOCOL_TLS_SERVER, files), _context(ssl.PROTOCOL_TLS_CLIENT, files)
     # Whoever comes back with a ticket would not be asked for a certificate again, and might have lost it meanwhile.
-    accepting.num_tickets = 0
-    shown = _rehearse(accepting, dialling, files)
+    server_context.num_tickets = 0
+    shown = _rehearse(server_context, client_context, files)
     name = certified_name(shown)
     if name != node:
         raise TlsError(f"{files.cert} is the certificate of {name or 'nobody'}, but this is node {node}")
-    return _Loaded(accepting, dialling, ssl.cert_time_to_seconds(shown["notAfter"]))
+    return _Loaded(server_context, client_context, ssl.cert_time_to_seconds(shown["notAfter"]))
 
 
 def _context(protocol: int, files: TlsFiles) -> ssl.SSLContext:
@@ -202,11 +202,11 @@ def _context(protocol: int, files: TlsFiles) -> ssl.SSLContext:
         raise TlsError(f"{files.ca} holds no certificate in PEM form") from error
     except OSError as error:
         raise TlsError(f"{files.ca} cannot be read: {error.strerror}") from error
-    show(context, files.cert, files.key)
+    load_certificate(context, files.cert, files.key)
     return context
 
 
-def show(context: ssl.SSLContext, cert: str, key: str) -> None:
+def load_certificate(context: ssl.SSLContext, cert: str, key: str) -> None:
     """Have `context` show the certificate in these files. Raises `TlsError`."""
     for path in (cert, key):
         try:
@@ -225,14 +225,14 @@ def show(context: ssl.SSLContext, cert: str, key: str) -> None:
         raise TlsError(f"{cert} or {key} is not in PEM form") from error
 
 
-def _rehearse(accepting: ssl.SSLContext, dialling: ssl.SSLContext, files: TlsFiles) -> dict[str, Any]:
+def _rehearse(server_context: ssl.SSLContext, client_context: ssl.SSLContext, files: TlsFiles) -> dict[str, Any]:
     """Have the files shake hands with themselves, so that what is wrong shows here and not at the other nodes.
 
     Returns the certificate as `ssl` decodes it.
     """
     there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
-    server = accepting.wrap_bio(there, back, server_side=True)
-    client = dialling.wrap_bio(back, there)
+    server = server_context.wrap_bio(there, back, server_side=True)
+    client = client_context.wrap_bio(back, there)
     try:
         for side in (client, server) * _FLIGHTS:
             with suppress(ssl.SSLWantReadError):

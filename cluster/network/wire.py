@@ -22,7 +22,7 @@ import msgspec
 
 from trimaran.cluster.audit import ChangeRecord
 from trimaran.cluster.metrics import GatewayMetrics, ShardMetrics
-from trimaran.cluster.network.tls import certified_name, why
+from trimaran.cluster.network.tls import certified_name, describe_error
 from trimaran.storage.levels import LEVEL_MIN
 from trimaran.storage.limits import OPERATION_BYTES_MAX
 from trimaran.storage.operations.entry import OutcomeT_co, Query
@@ -39,7 +39,9 @@ HELLO_BYTES_MAX = 4096
 HELLO_TIMEOUT_S = 2.0
 """Time that a new connection may take to say who it is."""
 
-HELLO, REFUSED, RAFT, PING, OPERATIONS, CANCEL, OUTCOMES, REPORT, ASK, ANSWER, REMOVED = range(1, 12)
+HELLO, REFUSED, RAFT, PING, OPERATIONS, CANCEL, OUTCOMES, REPORT, CONTROL_REQUEST, CONTROL_RESPONSE, REMOVED = range(
+    1, 12
+)
 
 HEADER = struct.Struct("<IB")
 CANCEL_PAYLOAD = struct.Struct("<QQ")
@@ -60,7 +62,7 @@ class Hello(msgspec.Struct, frozen=True, tag="trimaran"):
     shard: int
     role: str
     name: str
-    born: bool = False
+    initialized: bool = msgspec.field(default=False, name="born")
     blank: bool = False
     address: str = ""
     data: str = ""
@@ -152,20 +154,20 @@ class Report(msgspec.Struct, array_like=True, frozen=True):
     checks: SelfChecks | None = None
 
 
-class AskDigest(msgspec.Struct, array_like=True, frozen=True, tag=1):
-    """A gateway asks this very replica, leading or not, for the digest of its state. → `DigestAnswer`."""
+class DigestRequest(msgspec.Struct, array_like=True, frozen=True, tag=1):
+    """A gateway asks this very replica, leading or not, for the digest of its state. → `DigestResponse`."""
 
     number: int
 
 
-class AskLocalRead(msgspec.Struct, array_like=True, frozen=True, tag=2):
-    """A gateway asks this very replica what it has applied, however stale that is. → `LocalReadAnswer`."""
+class LocalReadRequest(msgspec.Struct, array_like=True, frozen=True, tag=2):
+    """A gateway asks this very replica what it has applied, however stale that is. → `LocalReadResponse`."""
 
     number: int
     query: Query
 
 
-class LocalReadAnswer(msgspec.Struct, Generic[OutcomeT_co], array_like=True, frozen=True, tag=2):
+class LocalReadResponse(msgspec.Struct, Generic[OutcomeT_co], array_like=True, frozen=True, tag=2):
     """The answer to the question of this `number`, from the state as of `applied_index`. See
     `cluster.replica.staleness`.
 
@@ -180,8 +182,9 @@ class LocalReadAnswer(msgspec.Struct, Generic[OutcomeT_co], array_like=True, fro
     staleness_ms: int | None
 
 
-class AskChange(msgspec.Struct, array_like=True, frozen=True, tag=3):
-    """A gateway asks the leader for another membership. → `ChangeAnswer`, once it is committed; silence elsewhere."""
+class MemberChangeRequest(msgspec.Struct, array_like=True, frozen=True, tag=3):
+    """A gateway asks the leader for another membership. → `MemberChangeResponse`, once it is committed; silence
+    elsewhere."""
 
     number: int
     verb: Literal["add", "remove", "move"]
@@ -189,7 +192,7 @@ class AskChange(msgspec.Struct, array_like=True, frozen=True, tag=3):
     address: str = ""
 
 
-class ChangeAnswer(msgspec.Struct, array_like=True, frozen=True, tag=3):
+class MemberChangeResponse(msgspec.Struct, array_like=True, frozen=True, tag=3):
     """Says that the change is committed, or else why it was refused (`ChangeRefusedError`)."""
 
     number: int
@@ -197,7 +200,7 @@ class ChangeAnswer(msgspec.Struct, array_like=True, frozen=True, tag=3):
     detail: str = ""
 
 
-class DigestAnswer(msgspec.Struct, array_like=True, frozen=True, tag=1):
+class DigestResponse(msgspec.Struct, array_like=True, frozen=True, tag=1):
     """The answer to the question of this `number`: the state's digest as of `applied_index`, or the `trouble`."""
 
     number: int
@@ -207,13 +210,13 @@ class DigestAnswer(msgspec.Struct, array_like=True, frozen=True, tag=1):
     trouble: str | None = None
 
 
-class AskScrub(msgspec.Struct, array_like=True, frozen=True, tag=4):
-    """A gateway asks the leader for a pass of the scrub, as soon as the one under way has ended. → `ScrubAnswer`."""
+class ScrubRequest(msgspec.Struct, array_like=True, frozen=True, tag=4):
+    """A gateway asks the leader for a pass of the scrub, as soon as the one under way has ended. → `ScrubResponse`."""
 
     number: int
 
 
-class ScrubAnswer(msgspec.Struct, array_like=True, frozen=True, tag=4):
+class ScrubResponse(msgspec.Struct, array_like=True, frozen=True, tag=4):
     """The answer to the question of this `number`: a pass begins after `asked_ms`, unless there is `trouble`."""
 
     number: int
@@ -221,15 +224,15 @@ class ScrubAnswer(msgspec.Struct, array_like=True, frozen=True, tag=4):
     asked_ms: int = 0
 
 
-class AskMetrics(msgspec.Struct, array_like=True, frozen=True, tag=5):
-    """The gateway `name` hands in its own numbers, and asks for those of this very replica. → `MetricsAnswer`."""
+class MetricsRequest(msgspec.Struct, array_like=True, frozen=True, tag=5):
+    """The gateway `name` hands in its own numbers, and asks for those of this very replica. → `MetricsResponse`."""
 
     number: int
     name: str
     own: GatewayMetrics
 
 
-class MetricsAnswer(msgspec.Struct, array_like=True, frozen=True, tag=5):
+class MetricsResponse(msgspec.Struct, array_like=True, frozen=True, tag=5):
     """The replica's numbers, and what the node's gateways that are connected last handed in, by name."""
 
     number: int
@@ -237,23 +240,23 @@ class MetricsAnswer(msgspec.Struct, array_like=True, frozen=True, tag=5):
     gateways: dict[str, GatewayMetrics]
 
 
-class AskAudit(msgspec.Struct, array_like=True, frozen=True, tag=6):
-    """A gateway hands in what it was asked to change, and asks for the node's latest records. → `AuditAnswer`."""
+class AuditRequest(msgspec.Struct, array_like=True, frozen=True, tag=6):
+    """A gateway hands in what it was asked to change, and asks for the node's latest records. → `AuditResponse`."""
 
     number: int
     records: list[ChangeRecord]
     limit: int
 
 
-class AuditAnswer(msgspec.Struct, array_like=True, frozen=True, tag=6):
+class AuditResponse(msgspec.Struct, array_like=True, frozen=True, tag=6):
     """The latest records of a node's audit log, the newest first."""
 
     number: int
     records: list[ChangeRecord]
 
 
-class AskResync(msgspec.Struct, array_like=True, frozen=True, tag=7):
-    """A gateway asks this replica to replace its state with a snapshot from `source`. → `ResyncAnswer`.
+class ResyncRequest(msgspec.Struct, array_like=True, frozen=True, tag=7):
+    """A gateway asks this replica to replace its state with a snapshot from `source`. → `ResyncResponse`.
 
     Only for a replica whose `level_max` is at least `RESYNC_LEVEL`; the cluster's level does not matter.
     """
@@ -262,7 +265,7 @@ class AskResync(msgspec.Struct, array_like=True, frozen=True, tag=7):
     source: str
 
 
-class ResyncAnswer(msgspec.Struct, array_like=True, frozen=True, tag=7):
+class ResyncResponse(msgspec.Struct, array_like=True, frozen=True, tag=7):
     """Confirms that the replica has stopped serving from its state, and will replace it."""
 
     number: int
@@ -277,10 +280,27 @@ class PublishChecks(msgspec.Struct, array_like=True, frozen=True, tag=130):
 
 RESYNC_LEVEL = 8
 
-Ask = AskDigest | AskLocalRead | AskChange | AskScrub | AskMetrics | AskAudit | AskResync | PublishChecks
-Answer = DigestAnswer | LocalReadAnswer | ChangeAnswer | ScrubAnswer | MetricsAnswer | AuditAnswer | ResyncAnswer
-ask_decoder: msgspec.msgpack.Decoder[Ask] = msgspec.msgpack.Decoder(Ask)
-answer_decoder: msgspec.msgpack.Decoder[Answer] = msgspec.msgpack.Decoder(Answer)
+ControlRequest = (
+    DigestRequest
+    | LocalReadRequest
+    | MemberChangeRequest
+    | ScrubRequest
+    | MetricsRequest
+    | AuditRequest
+    | ResyncRequest
+    | PublishChecks
+)
+ControlResponse = (
+    DigestResponse
+    | LocalReadResponse
+    | MemberChangeResponse
+    | ScrubResponse
+    | MetricsResponse
+    | AuditResponse
+    | ResyncResponse
+)
+control_request_decoder: msgspec.msgpack.Decoder[ControlRequest] = msgspec.msgpack.Decoder(ControlRequest)
+control_response_decoder: msgspec.msgpack.Decoder[ControlResponse] = msgspec.msgpack.Decoder(ControlResponse)
 hello_decoder = msgspec.json.Decoder(Hello)
 report_decoder = msgspec.msgpack.Decoder(Report)
 
@@ -385,7 +405,7 @@ class Connection(asyncio.Protocol):
         """Part of `asyncio.Protocol`."""
         self.transport = None
         self._buffer.clear()
-        self.cause = self.cause or (why(error) if error is not None else "")
+        self.cause = self.cause or (describe_error(error) if error is not None else "")
         self.decided.set()
         self._on_lost(self)
 

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from math import inf
 
 from trimaran.cluster.raft.log import Log
-from trimaran.cluster.raft.messages import Message, PreVote, PreVoted, RequestVote, Vote
+from trimaran.cluster.raft.messages import Message, PreVote, PreVoteResponse, RequestVote, Vote
 from trimaran.cluster.raft.trust import Trust
 
 
@@ -26,7 +26,7 @@ class Elections(Log):
     _trust: Trust
     _connected: set[str]
     _join_cluster: Callable[[str | None], None]
-    reluctance_s = 0.0
+    election_delay_s = 0.0
     """Delay with which this replica campaigns after others, so that it leads only if nobody else can."""
     _campaigning = False  # PySyncObj's constructor asks for a timeout already
 
@@ -49,7 +49,7 @@ class Elections(Log):
         # What looked torn may have been acknowledged. So whoever still has it gets the first chance.
         self._torn_until_s = -inf
         if waits and was_torn:
-            self._election_deadline_s += self._tuning.torn_s
+            self._election_deadline_s += self._tuning.torn_write_delay_s
             self._torn_until_s = self._election_deadline_s
 
     def _campaigns(self) -> bool:
@@ -90,9 +90,9 @@ class Elections(Log):
         if granted:
             self._granted = None
             self._rest(now_s)
-        self._send(candidate, PreVoted(self.current_term, message.round, granted))
+        self._send(candidate, PreVoteResponse(self.current_term, message.round, granted))
 
-    def _on_pre_voted(self, voter: str, message: PreVoted) -> None:
+    def _on_pre_voted(self, voter: str, message: PreVoteResponse) -> None:
         if message.term > self.current_term and not self.is_leader:
             self._enter_term(message.term)
         elif message.granted and message.round == self._round and self._granted is not None:
@@ -135,13 +135,13 @@ class Elections(Log):
         return self._timeout_s()
 
     def _timeout_s(self) -> float:
-        return self._rng.uniform(self._tuning.election_min_s, self._tuning.election_max_s) + self.reluctance_s
+        return self._rng.uniform(self._tuning.election_min_s, self._tuning.election_max_s) + self.election_delay_s
 
     def _jitter_s(self) -> float:
-        return self._rng.uniform(0.0, self._tuning.jitter_s) + self.reluctance_s
+        return self._rng.uniform(0.0, self._tuning.jitter_s) + self.election_delay_s
 
     def _rest(self, now_s: float) -> None:
-        self._rest_until_s = now_s + self._rng.uniform(1, 2) * self._tuning.retry_s
+        self._rest_until_s = now_s + self._rng.uniform(1, 2) * self._tuning.election_retry_s
 
     def _hurry(self) -> None:
         self._rest_until_s = min(self._rest_until_s, self._monotonic() + self._jitter_s())

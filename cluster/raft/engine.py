@@ -15,7 +15,8 @@ has arrived, and releases what it sends, in this order:
 Between `synced` and the next `begin` it may offer a message to `receive_now` first: most messages between idle replicas
 need no transaction. Then it asks `next_wakeup` anew.
 
-The engine is built in layers, each a class on the one before: Raft's state and rules (`cluster.raft.pysyncobj_adapter`), the log
+The engine is built in layers, each a class on the one before: Raft's state and rules
+(`cluster.raft.pysyncobj_adapter`), the log
 (`cluster.raft.log`), elections (`cluster.raft.elections`), the leader's part (`cluster.raft.leader`), and here what the
 caller does, and the follower's part.
 """
@@ -28,7 +29,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from math import inf, nextafter
 
-from trimaran.cluster.raft.entry_parts import Gathering
+from trimaran.cluster.raft.entry_parts import EntryAssembler
 from trimaran.cluster.raft.handover import Handover
 from trimaran.cluster.raft.journal import ContradictionError, Journal
 from trimaran.cluster.raft.leader import LeaderRole
@@ -37,26 +38,26 @@ from trimaran.cluster.raft.membership import (
     configured,
 )
 from trimaran.cluster.raft.messages import (
-    Append,
-    Appended,
-    Ask,
-    Behind,
-    CatchingUp,
+    AckReminder,
+    Admit,
+    AppendEntries,
+    AppendResponse,
+    EntryPart,
     Message,
-    Part,
-    Piece,
     PreVote,
-    PreVoted,
-    Reminder,
+    PreVoteResponse,
     RequestVote,
+    SnapshotChunk,
+    SnapshotNeeded,
+    SnapshotProgress,
+    SnapshotRejected,
+    SnapshotRequest,
     TimeoutNow,
-    Unfit,
     Vote,
-    Welcome,
 )
 from trimaran.cluster.raft.replication import Replication
-from trimaran.cluster.raft.snapshot_receiver import Taking
-from trimaran.cluster.raft.snapshot_sender import Giving
+from trimaran.cluster.raft.snapshot_receiver import SnapshotReceiver
+from trimaran.cluster.raft.snapshot_sender import SnapshotSender
 from trimaran.cluster.raft.trust import Trust
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.storage.base.protocols import Store
@@ -66,7 +67,7 @@ ADOPTED_META, REMOVED_META, _DATA_META = "cluster", "removed", "data"
 the store's own random number."""
 
 
-class ReinstalledError(Exception):
+class SnapshotInstalledError(Exception):
     """Another replica's state has taken the place of the store's: close it, open it again, and build a new engine."""
 
 
@@ -131,16 +132,19 @@ class Engine(LeaderRole):
         journal = Journal(store, tuning.cache_bytes)
         self._trust = Trust(store, founders.voters.keys() - {name})
         memberships = Memberships(store, journal, journal.applied_index, founders)
-        self.data = (store.meta(_DATA_META) or self._rng.getrandbits(64).to_bytes(8)).hex()
+        self.data_id = (store.meta(_DATA_META) or self._rng.getrandbits(64).to_bytes(8)).hex()
         """A random number made with the store: tells it from another one under the same name
         (`cluster.replica.identity`)."""
-        store.set_meta(_DATA_META, bytes.fromhex(self.data))
+        store.set_meta(_DATA_META, bytes.fromhex(self.data_id))
         store.commit()
         journal.synced()
         self._replication = Replication(journal, tuning, send=send, stamp=stamp)
-        self._handover, self._gathering = Handover(), Gathering()
+        self._handover, self._gathering = Handover(), EntryAssembler()
         self._connected: set[str] = set()
-        self._giving, self._taking = Giving(store, tuning, send), Taking(store, tuning, send, self._connected)
+        self._snapshot_sender, self._snapshot_receiver = (
+            SnapshotSender(store, tuning, send),
+            SnapshotReceiver(store, tuning, send, self._connected),
+        )
         self._is_adopted, self.is_removed = adopted is not None, bool(store.meta(REMOVED_META))
         self._unsaved: dict[str, bytes] = {}
 
@@ -150,9 +154,9 @@ class Engine(LeaderRole):
     # --- what the caller sees -----------------------------------------------------------------------------------------
 
     @property
-    def born(self) -> bool:
+    def initialized(self) -> bool:
         """Whether this replica knows that its cluster was founded. Its connections say so in their hello."""
-        return self._trust.born
+        return self._trust.initialized
 
     @property
     def is_trusted(self) -> bool:
@@ -160,9 +164,9 @@ class Engine(LeaderRole):
         return self._trust.is_trusted
 
     @property
-    def elders(self) -> list[str]:
+    def initialized_peers(self) -> list[str]:
         """Connected replicas that know that the cluster was founded. An empty replica waits for a leader among them."""
-        return sorted(self._trust.elders)
+        return sorted(self._trust.initialized_peers)
 
     @property
     def is_lost(self) -> bool:
@@ -185,19 +189,19 @@ class Engine(LeaderRole):
         return not (self._trust.is_trusted or self._is_adopted or self.last_index > 1)
 
     @property
-    def taking_trouble(self) -> str | None:
+    def snapshot_error(self) -> str | None:
         """The reason why this replica cannot get what the leader's log does not hold any more, or None."""
-        return self._taking.trouble
+        return self._snapshot_receiver.error
 
     @property
     def needs_old_space(self) -> bool:
         """Whether the snapshot that this replica needs does not fit beside its old store."""
-        return self._taking.needs_old_space
+        return self._snapshot_receiver.needs_old_space
 
     @property
     def needs_snapshot(self) -> bool:
         """Whether this replica is behind the start of the leader's log, and is fetching a snapshot."""
-        return self._taking.is_active
+        return self._snapshot_receiver.is_active
 
     def next_wakeup(self) -> float:
         """Monotonic time in seconds at which `tick` must run even if nothing arrives."""
@@ -209,18 +213,18 @@ class Engine(LeaderRole):
             return self._monotonic()
         else:
             wakeup_s = max(self._election_deadline_s, self._rest_until_s)
-        return nextafter(min(wakeup_s, self._giving.next_s, self._taking.next_s), inf)
+        return nextafter(min(wakeup_s, self._snapshot_sender.next_s, self._snapshot_receiver.next_s), inf)
 
     # --- what the caller does -----------------------------------------------------------------------------------------
 
-    def connected(self, node: str, born: bool) -> None:
+    def connected(self, node: str, initialized: bool) -> None:
         """Begin to speak with `node`, over a new connection. Whatever was under way on an earlier one is lost.
 
         It may be a node that this replica's journal knows nothing of yet: a leader of later times, for example.
         """
         self._connected.add(node)
         self._refuted.discard(node)
-        self._trust.connected(node, born)
+        self._trust.connected(node, initialized)
         self._replication.connected(node)
         if self.leader is None:
             self._hurry()
@@ -229,7 +233,7 @@ class Engine(LeaderRole):
         """Stop speaking with `node`: the connection is gone. If it led, an election begins almost at once."""
         self._connected.discard(node)
         self._trust.disconnected(node)
-        self._taking.disconnected(node)
+        self._snapshot_receiver.disconnected(node)
         if self.leader == node:
             self.leader = None
             self._gathering.forget()
@@ -252,13 +256,13 @@ class Engine(LeaderRole):
 
     def _receive(self, node: str, message: Message) -> None:
         match message:
-            case Append():
+            case AppendEntries():
                 self._on_append(node, message)
-            case Appended():
+            case AppendResponse():
                 self._on_appended(node, message)
             case PreVote():
                 self._on_pre_vote(node, message)
-            case PreVoted():
+            case PreVoteResponse():
                 self._on_pre_voted(node, message)
             case RequestVote():
                 self._on_request_vote(node, message)
@@ -266,22 +270,22 @@ class Engine(LeaderRole):
                 self._on_vote(node, message)
             case TimeoutNow() if message.term == self.current_term:
                 self._take_timeout_now(node, message.term)
-            case Welcome() if message.term == self.current_term and self.leader == node and not self._trust.is_trusted:
-                self._trust.welcomed()
+            case Admit() if message.term == self.current_term and self.leader == node and not self._trust.is_trusted:
+                self._trust.admitted()
                 self._set_term(self.current_term, node)
                 self._votes_from_s = self._monotonic() + self._tuning.election_max_s
-            case Reminder() if message.term >= self.current_term and self._trust.is_trusted:
+            case AckReminder() if message.term >= self.current_term and self._trust.is_trusted:
                 self._on_reminder(node, message)
-            case Behind() if message.term >= self.current_term:
+            case SnapshotNeeded() if message.term >= self.current_term:
                 self._on_behind(node, message)
-            case CatchingUp() if message.term == self.current_term and self.is_leader:
+            case SnapshotProgress() if message.term == self.current_term and self.is_leader:
                 self._replication.catching_up(node, message)
-            case Ask():
-                self._giving.asked(node, message, self._monotonic())
-            case Piece():
-                self._taking.take(node, message, self.commit_index, self._monotonic())
-            case Unfit():
-                self._giving.doubted(node)
+            case SnapshotRequest():
+                self._snapshot_sender.asked(node, message, self._monotonic())
+            case SnapshotChunk():
+                self._snapshot_receiver.on_chunk(node, message, self.commit_index, self._monotonic())
+            case SnapshotRejected():
+                self._snapshot_sender.doubted(node)
                 self._doubted()
 
     def receive_now(self, node: str, message: Message) -> bool:
@@ -296,9 +300,9 @@ class Engine(LeaderRole):
         so that what `has_quorum` says does not change.
         """
         match message:
-            case Append():
+            case AppendEntries():
                 is_idle = self._is_mere_heartbeat(node, message)
-            case Appended():
+            case AppendResponse():
                 is_idle = self._is_mere_answer(node, message)
             case _:
                 is_idle = False
@@ -316,11 +320,11 @@ class Engine(LeaderRole):
         self._promote()
         now_s = self._monotonic()
         if self.is_leader:
-            self._taking.enough()
+            self._snapshot_receiver.stop()
         else:
-            self._taking.step(self.current_term, self.commit_index, now_s)
-        refusal = f"the store of {self.name} is damaged" if self.name in self.shunned else ""
-        self._giving.step(self.current_term, refusal, now_s)
+            self._snapshot_receiver.step(self.current_term, self.commit_index, now_s)
+        refusal = f"the store of {self.name} is damaged" if self.name in self.ineligible else ""
+        self._snapshot_sender.step(self.current_term, refusal, now_s)
 
     def commit(self) -> None:
         """Commit and apply what a majority holds, as leader: the part of `tick` for which clients wait."""
@@ -330,27 +334,28 @@ class Engine(LeaderRole):
     def continues_log(self, node: str, message: Message) -> bool:
         """Whether the leader that is followed sends what comes next. That needs `receive`, but no `tick`."""
         return (
-            type(message) is Append
+            type(message) is AppendEntries
             and message.term == self.current_term
             and node == self.leader
             and message.prev_index >= self._journal.last_index
-            and not (self._unsaved or self._taking.is_checking)
+            and not (self._unsaved or self._snapshot_receiver.is_verifying)
         )
 
     def synced(self) -> None:
-        """Count as durable what the store has committed. Raises `ReinstalledError` if another state took its place."""
+        """Count as durable what the store has committed. Raises `SnapshotInstalledError` if another state took its
+        place."""
         self._journal.synced()
-        if self._taking.installed(self.current_term, self.commit_index, self._monotonic()):
-            raise ReinstalledError(f"{self.name} begins again on another replica's state")
+        if self._snapshot_receiver.finish_install(self.current_term, self.commit_index, self._monotonic()):
+            raise SnapshotInstalledError(f"{self.name} begins again on another replica's state")
 
-    def retire(self) -> None:
+    def mark_removed(self) -> None:
         """Never campaign again: members say that this replica was removed."""
         self._unsaved[REMOVED_META] = b"1"
         self.is_removed = True
 
     # --- following ----------------------------------------------------------------------------------------------------
 
-    def _is_mere_heartbeat(self, node: str, message: Append) -> bool:
+    def _is_mere_heartbeat(self, node: str, message: AppendEntries) -> bool:
         """Whether the leader that is followed and heard says only that it leads, of a journal that is durable here."""
         journal = self._journal
         return (
@@ -364,7 +369,7 @@ class Engine(LeaderRole):
             and self._hears_leader(self._monotonic())
         )
 
-    def _on_append(self, node: str, message: Append) -> None:
+    def _on_append(self, node: str, message: AppendEntries) -> None:
         if message.term < self.current_term:
             self._answer(node, message, ok=False)
             return
@@ -380,11 +385,11 @@ class Engine(LeaderRole):
         if message.part is not None:
             verified, part_end = self._take_part(prev + 1, message.part)
         if verified:
-            self._taking.enough()
+            self._snapshot_receiver.stop()
         self._advance_commit(message.commit_index, verified)
         self._answer(node, message, ok=True, match_index=verified, part_end=part_end)
 
-    def _take_part(self, index: int, part: Part) -> tuple[int, int]:
+    def _take_part(self, index: int, part: EntryPart) -> tuple[int, int]:
         """Gather the entry at `index`. Returns up to where this has shown the journal to be the leader's, and how much
         of the entry after that is here."""
         if index > self.last_index or self._differs(index, part.term):
@@ -404,8 +409,8 @@ class Engine(LeaderRole):
                 self._trust.appended()
             index += 1
 
-    def _answer(self, node: str, message: Append, *, ok: bool, match_index: int = 0, part_end: int = 0) -> None:
-        answer = Appended(
+    def _answer(self, node: str, message: AppendEntries, *, ok: bool, match_index: int = 0, part_end: int = 0) -> None:
+        answer = AppendResponse(
             self.current_term,
             ok,
             message.prev_index,
@@ -420,22 +425,22 @@ class Engine(LeaderRole):
         )
         self._send(node, answer)
 
-    def _on_reminder(self, node: str, message: Reminder) -> None:
+    def _on_reminder(self, node: str, message: AckReminder) -> None:
         """Be lost if an acknowledged entry is gone: only the leader of a later term could have taken it back."""
         index, term = message.index, message.index_term
         if index > self.last_index or (term is not None and self._differs(index, term)):
             self._follow(node, message.term)
             self._trust.forgot()
 
-    def _on_behind(self, node: str, message: Behind) -> None:
+    def _on_behind(self, node: str, message: SnapshotNeeded) -> None:
         self._follow(node, message.term)
-        self._taking.behind(message.givers, message.last_index)
-        self._taking.committed(message.commit_index, self._monotonic())
-        taking = self._taking
-        self._send(node, CatchingUp(message.term, self.commit_index + 1, taking.percent, taking.comes_back_after))
+        self._snapshot_receiver.start(message.sources, message.last_index)
+        self._snapshot_receiver.committed(message.commit_index, self._monotonic())
+        taking = self._snapshot_receiver
+        self._send(node, SnapshotProgress(message.term, self.commit_index + 1, taking.percent, taking.resume_after))
 
     def _floors(self) -> list[int]:
-        return super()._floors() + self._giving.floors
+        return super()._floors() + self._snapshot_sender.floors
 
     def _join_cluster(self, node: str | None) -> None:
         """Make a blank replica belong to a cluster, before it follows or elects `node`, or founds one (None)."""

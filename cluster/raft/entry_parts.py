@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from trimaran.cluster.raft.messages import Part
+from trimaran.cluster.raft.messages import EntryPart
 
 
-class Gathering:
+class EntryAssembler:
     """The parts of one entry, at most. An index and a term name an entry, so parts of both belong together."""
 
     def __init__(self) -> None:
@@ -13,7 +13,7 @@ class Gathering:
         self._data: list[bytes] = []
         self._end = 0
 
-    def take(self, index: int, part: Part) -> int:
+    def take(self, index: int, part: EntryPart) -> int:
         """Take a part of the entry at `index`. Returns how many bytes of that entry are here, from its first on.
 
         A first part begins anew. One that does not follow the last is left out: the leader will send all again.

@@ -47,7 +47,7 @@ class Handover:
         """End the attempt."""
         self._attempt = None
 
-    def heir(self, able: Mapping[str, int], last_index: int, now_s: float, avoided: Container[str]) -> str | None:
+    def heir(self, able: Mapping[str, int], last_index: int, now_s: float, last_choice: Container[str]) -> str | None:
         """Return the replica to ask to campaign at once; None: none yet, or one was asked already.
 
         able: replicas that could lead, and up to where each holds the log. avoided: those to ask only if no other one
@@ -60,6 +60,6 @@ class Handover:
             return None
         attempt.is_new = False
         fit = [name for name, index in able.items() if index == last_index and attempt.to in (None, name)]
-        heir = max(fit, key=lambda name: (name not in avoided, name), default=None)
+        heir = max(fit, key=lambda name: (name not in last_choice, name), default=None)
         attempt.is_asked = heir is not None
         return heir

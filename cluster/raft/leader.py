@@ -13,8 +13,8 @@ from trimaran.cluster.raft.elections import Elections
 from trimaran.cluster.raft.handover import Cause, Handover
 from trimaran.cluster.raft.journal import BrokenInvariantError, ContradictionError
 from trimaran.cluster.raft.membership import ChangeRefusedError, Membership, check_majority_left, encode_membership
-from trimaran.cluster.raft.messages import Appended, TimeoutNow, Welcome
-from trimaran.cluster.raft.replication import Follower, Replication
+from trimaran.cluster.raft.messages import Admit, AppendResponse, TimeoutNow
+from trimaran.cluster.raft.replication import Progress, Replication
 
 
 class NotLeaderError(Exception):
@@ -31,9 +31,9 @@ class LeaderRole(Elections):
     """The handovers that this replica has begun since its start, by cause."""
     _echoed_s = -inf
     """The latest time since which enough other voters for a majority have known no other leader."""
-    shunned: frozenset[str] = frozenset()
+    ineligible: frozenset[str] = frozenset()
     """Replicas that must not become leader: their store is damaged."""
-    avoided: frozenset[str] = frozenset()
+    last_choice: frozenset[str] = frozenset()
     """Last choice as leader: their disk is nearly full."""
 
     @property
@@ -42,18 +42,18 @@ class LeaderRole(Elections):
         return self.is_leader and not self._handover.is_under_way
 
     @property
-    def is_heir(self) -> bool:
+    def was_handover_target(self) -> bool:
         """Whether this replica leads because another one has handed over to it."""
         return self.is_leader and self._forced
 
-    def held_index(self, name: str) -> int | None:
+    def match_index(self, name: str) -> int | None:
         """Index up to which `name` is known to hold the log. None if this replica does not lead."""
         if name == self.name and self.is_leader:
             return self.durable_index
         follower = self._replication.followers.get(name)
         return follower.match_index if follower is not None else None
 
-    def copy_percent(self, name: str) -> int | None:
+    def snapshot_percent(self, name: str) -> int | None:
         """Percentage of all that there is that `name` has, while it gets it from others; else None."""
         follower = self._replication.followers.get(name)
         return follower.percent if follower is not None else None
@@ -75,11 +75,14 @@ class LeaderRole(Elections):
 
     def _givers(self, name: str) -> list[str]:
         """Who can give `name` what this log does not hold any more: followers that keep up, and this leader last."""
-        return [*sorted(self.heirs.keys() - {name}, key=lambda heir: (heir in self.avoided, heir)), self.name]
+        return [
+            *sorted(self.handover_candidates.keys() - {name}, key=lambda heir: (heir in self.last_choice, heir)),
+            self.name,
+        ]
 
-    def confirm(self) -> None:
+    def confirm_leadership(self) -> None:
         """Send a heartbeat to everyone with the next `replicate`, so that `confirmed_since` moves on."""
-        self._replication.confirm()
+        self._replication.confirm_leadership()
 
     def confirmed_since(self) -> float:
         """The latest time (monotonic seconds) since which a majority has certainly known no other leader.
@@ -98,7 +101,7 @@ class LeaderRole(Elections):
 
     # --- answers of followers -----------------------------------------------------------------------------------------
 
-    def _on_appended(self, node: str, message: Appended) -> None:
+    def _on_appended(self, node: str, message: AppendResponse) -> None:
         if message.term > self.current_term:
             self._enter_term(message.term)
         if message.term != self.current_term or not self.is_leader:
@@ -130,7 +133,7 @@ class LeaderRole(Elections):
                 self._answered_s[node] = now_s
         self._heard(node, message.wall_ms, message.clock_ms, message.has_space)
 
-    def _is_mere_answer(self, node: str, message: Appended) -> bool:
+    def _is_mere_answer(self, node: str, message: AppendResponse) -> bool:
         """Whether a trusted voter that is heard, and was sent everything, only says how much it has."""
         follower = self._replication.followers.get(node)
         return (
@@ -145,7 +148,7 @@ class LeaderRole(Elections):
             and self._answered_s[node] > self._monotonic() - self._tuning.election_min_s
         )
 
-    def _consider_welcome(self, node: str, follower: Follower) -> None:
+    def _consider_welcome(self, node: str, follower: Progress) -> None:
         """Vouch for `node`, which says that it is not trusted, once it is safe (`cluster.raft.trust`)."""
         if follower.welcome_index is None:
             follower.welcome_index = self.last_index
@@ -154,20 +157,20 @@ class LeaderRole(Elections):
             min(follower.match_index, self.commit_index) >= follower.welcome_index
             and self.confirmed_since() > follower.welcome_s
         ):
-            self._send(node, Welcome(self.current_term))
+            self._send(node, Admit(self.current_term))
 
     # --- the membership -----------------------------------------------------------------------------------------------
 
     @property
     def may_change(self) -> bool:
-        """Whether `change` would take one: see `cluster.raft.membership` for why one waits for the other."""
+        """Whether `change_membership` would take one: see `cluster.raft.membership` for why one waits for the other."""
         return (
             self.may_propose
             and self.commit_index >= self._noop_index
             and self.commit_index >= self._memberships.pending_index
         )
 
-    def change(self, membership: Membership) -> int:
+    def change_membership(self, membership: Membership) -> int:
         """Append a membership that differs from the one in force in one member, and return the entry's index.
 
         It is in force at once. A leader that is to be removed hands over first, so that no replica ever holds the entry
@@ -180,11 +183,11 @@ class LeaderRole(Elections):
             raise BrokenInvariantError(f"from {self.membership} to {membership} is more than one step for {self.name}")
         if not self.may_change:
             raise ChangeRefusedError("change_under_way", "another change of the membership is under way")
-        check_majority_left(self.membership, membership, self.sound)
+        check_majority_left(self.membership, membership, self.healthy_members)
         return self.propose(encode_membership(membership))
 
     @property
-    def sound(self) -> set[str]:
+    def healthy_members(self) -> set[str]:
         """The leader itself, and the trusted followers that are connected and have answered lately."""
         since_s, followers = self._monotonic() - self._tuning.election_min_s, self._replication.followers
         return {self.name} | {name for name in self._connected & followers.keys() if followers[name].echo_s > since_s}
@@ -195,7 +198,7 @@ class LeaderRole(Elections):
             return
         for name in self.membership.learners:
             if name in self._connected and self._replication.followers[name].is_level:
-                self.change(self.membership.with_voter(name))
+                self.change_membership(self.membership.with_voter(name))
                 return
 
     def _reconfigure(self) -> None:
@@ -216,14 +219,14 @@ class LeaderRole(Elections):
     def transfer(self, to: str | None = None, *, cause: Cause = "stop") -> None:
         """Hand over to `to`, or to the first that has everything. If that fails, lead on.
 
-        No proposals are taken while it is tried, for `transfer_s` at most.
+        No proposals are taken while it is tried, for `handover_timeout_s` at most.
         """
         if self.may_propose and self._voting != {self.name}:
-            self._handover.begin(to, self._monotonic() + self._tuning.transfer_s)
+            self._handover.begin(to, self._monotonic() + self._tuning.handover_timeout_s)
             self.handovers[cause] += 1
 
     @property
-    def heirs(self) -> dict[str, int]:
+    def handover_candidates(self) -> dict[str, int]:
         """Followers that could take over at once, since they keep up, and up to where each holds the log."""
         now_s, patience_s, followers = self._monotonic(), self._tuning.election_min_s, self._replication.followers
         return {n: index for n, index in self._able().items() if followers[n].keeps_up(now_s, patience_s)}
@@ -231,13 +234,13 @@ class LeaderRole(Elections):
     def _hand_over(self) -> None:
         if not self._handover.is_under_way:
             return
-        heir = self._handover.heir(self._able(), self.last_index, self._monotonic(), self.avoided)
+        heir = self._handover.heir(self._able(), self.last_index, self._monotonic(), self.last_choice)
         if heir is not None:
             self._send(heir, TimeoutNow(self.current_term))
 
     def _able(self) -> dict[str, int]:
         """Followers that may become leader, and up to where each is known to hold the log."""
-        fit = self._connected & self._voting - self.shunned
+        fit = self._connected & self._voting - self.ineligible
         return {
             name: follower.match_index
             for name, follower in self._replication.followers.items()

@@ -19,7 +19,7 @@ from trimaran.storage.operations.entry import ENTRY_KIND
 class Log(Core):
     """The part of the engine that keeps the log. `cluster.raft.engine.Engine` is the whole."""
 
-    is_short = False
+    is_low_on_space = False
     """Whether room on the disk is so scarce that no log is kept for members that are away."""
 
     def __init__(
@@ -36,7 +36,7 @@ class Log(Core):
         """Begin as a follower, where the journal ends."""
         self._memberships, self._apply, self._marked = memberships, apply, marked
         self._marks = deque([(monotonic(), journal.first_index)])
-        """Where the log ended at some moments of the last seconds (`Tuning.keep_s`)."""
+        """Where the log ended at some moments of the last seconds (`Tuning.log_retention_s`)."""
         super().__init__(name, memberships.latest.voters, journal, monotonic, tuning)
 
     @property
@@ -140,16 +140,16 @@ class Log(Core):
         """Let go of the log that nobody will ask for."""
         journal = self._journal
         index = min([journal.last_index + 1, *self._floors()])
-        if not self.is_short and len(self.membership.members) > 1:
+        if not self.is_low_on_space and len(self.membership.members) > 1:
             index = min(index, self._recent_index(), journal.cached_index)
         journal.keep_from(index)
 
     def _recent_index(self) -> int:
         """Index from which on entries are kept for members that are away for a moment, or are about to lead."""
-        marks, keep_s, now_s = self._marks, self._tuning.keep_s, self._monotonic()
-        if now_s - marks[-1][0] >= keep_s / 8:
+        marks, log_retention_s, now_s = self._marks, self._tuning.log_retention_s, self._monotonic()
+        if now_s - marks[-1][0] >= log_retention_s / 8:
             marks.append((now_s, self.last_index + 1))
-        while len(marks) > 1 and now_s - marks[1][0] >= keep_s:
+        while len(marks) > 1 and now_s - marks[1][0] >= log_retention_s:
             marks.popleft()
         return marks[0][1]
 

@@ -19,7 +19,7 @@ from trimaran.cluster.raft.membership import Membership
 from trimaran.storage.base.protocols import Hole, Patch
 
 
-class Part(msgspec.Struct, array_like=True, frozen=True):
+class EntryPart(msgspec.Struct, array_like=True, frozen=True):
     """`data` of an entry of `size` bytes, from `offset` on. `term` is the entry's."""
 
     term: int
@@ -33,8 +33,8 @@ class Part(msgspec.Struct, array_like=True, frozen=True):
         return self.offset + len(self.data)
 
 
-class Append(msgspec.Struct, array_like=True, frozen=True, tag=1):
-    """The leader's entries after `prev_index`, perhaps none (a heartbeat). → `Appended`.
+class AppendEntries(msgspec.Struct, array_like=True, frozen=True, tag=1):
+    """The leader's entries after `prev_index`, perhaps none (a heartbeat). → `AppendResponse`.
 
     An entry too large for one message comes in parts, as `part` of messages without entries: each is a heartbeat too.
 
@@ -51,11 +51,11 @@ class Append(msgspec.Struct, array_like=True, frozen=True, tag=1):
     commit_index: int
     clock_ms: int
     echo: float
-    part: Part | None = None
+    part: EntryPart | None = None
 
 
-class Appended(msgspec.Struct, array_like=True, frozen=True, tag=2):
-    """The answer to an `Append` with this `prev_index` and `echo`.
+class AppendResponse(msgspec.Struct, array_like=True, frozen=True, tag=2):
+    """The answer to an `AppendEntries` with this `prev_index` and `echo`.
 
     ok: every entry up to `match_index` is durable here and the same as the leader's.
     not ok: the entry before was another one; the leader may go on at `next_index`.
@@ -80,7 +80,7 @@ class Appended(msgspec.Struct, array_like=True, frozen=True, tag=2):
 
 
 class PreVote(msgspec.Struct, array_like=True, frozen=True, tag=3):
-    """Asks: would you vote for me in `term`, which I have not begun? → `PreVoted` with the same `round`."""
+    """Asks: would you vote for me in `term`, which I have not begun? → `PreVoteResponse` with the same `round`."""
 
     urgent: ClassVar[bool] = True
     term: int
@@ -89,7 +89,7 @@ class PreVote(msgspec.Struct, array_like=True, frozen=True, tag=3):
     round: int
 
 
-class PreVoted(msgspec.Struct, array_like=True, frozen=True, tag=4):
+class PreVoteResponse(msgspec.Struct, array_like=True, frozen=True, tag=4):
     """Answers a `PreVote`. `term` is the answerer's own."""
 
     urgent: ClassVar[bool] = True
@@ -122,14 +122,14 @@ class TimeoutNow(msgspec.Struct, array_like=True, frozen=True, tag=7):
     term: int
 
 
-class Welcome(msgspec.Struct, array_like=True, frozen=True, tag=8):
+class Admit(msgspec.Struct, array_like=True, frozen=True, tag=8):
     """Makes the receiver trusted: it holds again all it may have promised before it forgot (`cluster.raft.trust`)."""
 
     urgent: ClassVar[bool] = True
     term: int
 
 
-class Reminder(msgspec.Struct, array_like=True, frozen=True, tag=14):
+class AckReminder(msgspec.Struct, array_like=True, frozen=True, tag=14):
     """Tells a follower, first on a new connection, the last entry that it has acknowledged in this term.
 
     One that lacks it is lost (`cluster.raft.trust`). `index_term` is None if the leader's log has let go of the entry.
@@ -141,21 +141,21 @@ class Reminder(msgspec.Struct, array_like=True, frozen=True, tag=14):
     index_term: int | None
 
 
-class Behind(msgspec.Struct, array_like=True, frozen=True, tag=9):
-    """Tells a follower that the leader's log does not lead on from its own any more. → `CatchingUp`.
+class SnapshotNeeded(msgspec.Struct, array_like=True, frozen=True, tag=9):
+    """Tells a follower that the leader's log does not lead on from its own any more. → `SnapshotProgress`.
 
-    `givers` have what it lacks (`cluster.raft.snapshot_receiver`), the best first. The indexes are the leader's.
+    `sources` have what it lacks (`cluster.raft.snapshot_receiver`), the best first. The indexes are the leader's.
     """
 
     urgent: ClassVar[bool] = True
     term: int
     last_index: int
     commit_index: int
-    givers: list[str]
+    sources: list[str]
 
 
-class CatchingUp(msgspec.Struct, array_like=True, frozen=True, tag=10):
-    """Answers a `Behind`: everything before `next_index` is here and committed.
+class SnapshotProgress(msgspec.Struct, array_like=True, frozen=True, tag=10):
+    """Answers a `SnapshotNeeded`: everything before `next_index` is here and committed.
 
     percent: how much is here of all that there is, by a rough estimate.
     comes_back_after: an entry after which the log will be needed, for a state is on its way. 0: not yet.
@@ -165,11 +165,11 @@ class CatchingUp(msgspec.Struct, array_like=True, frozen=True, tag=10):
     term: int
     next_index: int
     percent: int
-    comes_back_after: int
+    resume_after: int
 
 
-class Ask(msgspec.Struct, array_like=True, frozen=True, tag=11):
-    """Asks for `size` bytes from `offset` on of what the sender lacks. → `Piece`s with the same `number`.
+class SnapshotRequest(msgspec.Struct, array_like=True, frozen=True, tag=11):
+    """Asks for `size` bytes from `offset` on of what the sender lacks. → `SnapshotChunk`s with the same `number`.
 
     That is bodies of the entries after `after`, or, if `of_state`, a state: the one with `after` for its last entry if
     the receiver still has that copy, else any that is as new.
@@ -184,7 +184,7 @@ class Ask(msgspec.Struct, array_like=True, frozen=True, tag=11):
     size: int
 
 
-class BodiesHead(msgspec.Struct, array_like=True, frozen=True, tag=1):
+class BodiesHeader(msgspec.Struct, array_like=True, frozen=True, tag=1):
     """Tells what a piece is of: bodies, in `size` bytes (`storage.base.protocols.Bodies`).
 
     is_end: when they were read, the giver's saved state had no more.
@@ -197,7 +197,7 @@ class BodiesHead(msgspec.Struct, array_like=True, frozen=True, tag=1):
     is_end: bool
 
 
-class StateHead(msgspec.Struct, array_like=True, frozen=True, tag=2):
+class StateHeader(msgspec.Struct, array_like=True, frozen=True, tag=2):
     """Tells what a piece is of: a state of `size` bytes, whose last applied entry is `(index, index_term)`.
 
     `format` is the store's (`storage.database.formats`).
@@ -209,8 +209,8 @@ class StateHead(msgspec.Struct, array_like=True, frozen=True, tag=2):
     format: int
 
 
-class Piece(msgspec.Struct, array_like=True, frozen=True, tag=12):
-    """Carries `data` of what the `Ask` of this number wants, from `offset` on.
+class SnapshotChunk(msgspec.Struct, array_like=True, frozen=True, tag=12):
+    """Carries `data` of what the `SnapshotRequest` of this number wants, from `offset` on.
 
     Without a `head` it says that the sender is still preparing it, or, with a `refusal`, why it cannot be had.
     """
@@ -218,13 +218,13 @@ class Piece(msgspec.Struct, array_like=True, frozen=True, tag=12):
     urgent: ClassVar[bool] = True
     term: int
     number: int
-    head: BodiesHead | StateHead | None = None
+    head: BodiesHeader | StateHeader | None = None
     offset: int = 0
     data: bytes = b""
     refusal: str = ""
 
 
-class Unfit(msgspec.Struct, array_like=True, frozen=True, tag=13):
+class SnapshotRejected(msgspec.Struct, array_like=True, frozen=True, tag=13):
     """Says that a state came whole and is not what it should be: the store that it was made of may be damaged."""
 
     urgent: ClassVar[bool] = True
@@ -246,8 +246,9 @@ class Digest(msgspec.Struct, array_like=True, frozen=True, tag=20):
     digest: bytes
 
 
-class Ailing(msgspec.Struct, array_like=True, frozen=True, tag=21):
-    """Asks whether the sender, whose store is damaged, can be spared. → `Spared` with the same `round`, or silence.
+class ResetRequest(msgspec.Struct, array_like=True, frozen=True, tag=21):
+    """Asks whether the sender, whose store is damaged, can be spared. → `ResetApproved` with the same `round`, or
+    silence.
 
     Whoever spares it must hold everything up to `index` (`cluster.replica.reset`).
     """
@@ -259,7 +260,7 @@ class Ailing(msgspec.Struct, array_like=True, frozen=True, tag=21):
     cause: str
 
 
-class Spared(msgspec.Struct, array_like=True, frozen=True, tag=22):
+class ResetApproved(msgspec.Struct, array_like=True, frozen=True, tag=22):
     """Says that the receiver can be spared: the sender is sound and trusted, and has durably what was asked for.
 
     `membership` is the one that the sender has applied: a replica that cannot read its store may remember members that
@@ -272,25 +273,28 @@ class Spared(msgspec.Struct, array_like=True, frozen=True, tag=22):
     membership: Membership | None = None
 
 
-class AskPatches(msgspec.Struct, array_like=True, frozen=True, tag=23):
-    """Asks for the bytes of log entries that are damaged at the sender (`replica.entry_repair`). → `Patches`."""
+class PatchRequest(msgspec.Struct, array_like=True, frozen=True, tag=23):
+    """Asks for the bytes of log entries that are damaged at the sender (`replica.entry_repair`). →
+    `PatchResponse`."""
 
     urgent: ClassVar[bool] = True
     number: int
     holes: list[Hole]
 
 
-class Patches(msgspec.Struct, array_like=True, frozen=True, tag=24):
-    """Answers the `AskPatches` of this number with what the sender has, perhaps nothing."""
+class PatchResponse(msgspec.Struct, array_like=True, frozen=True, tag=24):
+    """Answers the `PatchRequest` of this number with what the sender has, perhaps nothing."""
 
     urgent: ClassVar[bool] = True
     number: int
     patches: list[Patch]
 
 
-_Consensus = Append | Appended | PreVote | PreVoted | RequestVote | Vote | TimeoutNow | Welcome | Reminder
-_CatchingUp = Behind | CatchingUp | Ask | Piece | Unfit
-Message = _Consensus | _CatchingUp | Digest | Ailing | Spared | AskPatches | Patches
+_Consensus = (
+    AppendEntries | AppendResponse | PreVote | PreVoteResponse | RequestVote | Vote | TimeoutNow | Admit | AckReminder
+)
+_CatchingUp = SnapshotNeeded | SnapshotProgress | SnapshotRequest | SnapshotChunk | SnapshotRejected
+Message = _Consensus | _CatchingUp | Digest | ResetRequest | ResetApproved | PatchRequest | PatchResponse
 
 _encoder = msgspec.msgpack.Encoder()
 _decoder: msgspec.msgpack.Decoder[Message] = msgspec.msgpack.Decoder(Message)

@@ -308,7 +308,7 @@ class Core(_Stock):
         """Apply entries up to the commit index, as many as fit into a tick."""
         raise NotImplementedError
 
-    def confirm(self) -> None:
+    def confirm_leadership(self) -> None:
         """Send a heartbeat to every follower with the next `replicate`."""
         raise NotImplementedError
 
@@ -337,7 +337,7 @@ class Core(_Stock):
     def _SyncObj__sendAppendEntries(self) -> None:
         """Send heartbeats, which are due."""
         self._next_heartbeat_s = self._monotonic() + self._tuning.heartbeat_s
-        self.confirm()
+        self.confirm_leadership()
 
     def _SyncObj__onBecomeLeader(self) -> None:
         self._match_index.clear()

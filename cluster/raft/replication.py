@@ -17,7 +17,14 @@ from math import inf
 import msgspec
 
 from trimaran.cluster.raft.journal import Journal
-from trimaran.cluster.raft.messages import Append, Behind, CatchingUp, Message, Part, Reminder
+from trimaran.cluster.raft.messages import (
+    AckReminder,
+    AppendEntries,
+    EntryPart,
+    Message,
+    SnapshotNeeded,
+    SnapshotProgress,
+)
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.raft.window import MEASURED_BYTES_MIN, Window
 from trimaran.storage.base.protocols import Logged
@@ -35,7 +42,7 @@ class _Sent(msgspec.Struct, gc=False):
 
 
 @dataclass(slots=True)
-class Follower:
+class Progress:
     """One follower as its leader sees it.
 
     Invariant: match_index < next_index. While probing, the message under way follows the entry `next_index - 1`.
@@ -61,7 +68,7 @@ class Follower:
     """Bytes of it that were sent."""
     percent: int | None = None
     """How much it has of what it gets from others, because this log does not go back to where its own ends."""
-    comes_back_after: int = 0
+    resume_after: int = 0
     """It will need the log after this entry, for it is about to get a state. 0: not yet."""
     _race: tuple[int, float] = (0, -inf)
     _taken_s: float = -inf
@@ -136,7 +143,7 @@ class Follower:
     def caught_up(self, next_index: int) -> None:
         """Go on after what it got from others."""
         self._probe(next_index)
-        self.percent, self.comes_back_after = None, 0
+        self.percent, self.resume_after = None, 0
 
     def refused(self, prev_index: int, next_index: int) -> None:
         """Go back: it lacks the entry `prev_index`, and holds everything before `next_index`. Ignores old refusals."""
@@ -170,12 +177,12 @@ class Replication:
         self._journal, self._tuning = journal, tuning
         self._send, self._stamp = send, stamp
         self._term = 0
-        self.followers: dict[str, Follower] = {}
+        self.followers: dict[str, Progress] = {}
 
     def begin(self, term: int, others: Iterable[str]) -> None:
         """Begin to lead `others` in `term`."""
         self._term = term
-        self.followers = {name: Follower(self._journal.last_index + 1) for name in sorted(others)}
+        self.followers = {name: Progress(self._journal.last_index + 1) for name in sorted(others)}
 
     def end(self) -> None:
         """Stop leading."""
@@ -186,7 +193,7 @@ class Replication:
         for name in self.followers.keys() - set(others):
             del self.followers[name]
         for name in others:
-            self.followers.setdefault(name, Follower(self._journal.last_index + 1))
+            self.followers.setdefault(name, Progress(self._journal.last_index + 1))
 
     def connected(self, node: str) -> None:
         """Begin anew with `node`, over a new connection, and remind it of what it has acknowledged."""
@@ -195,21 +202,23 @@ class Replication:
             return
         follower.restart(journal.last_index + 1)
         if index := follower.promised_index:
-            self._send(node, Reminder(self._term, index, journal.term(index) if index >= journal.first_index else None))
+            self._send(
+                node, AckReminder(self._term, index, journal.term(index) if index >= journal.first_index else None)
+            )
 
-    def is_behind(self, follower: Follower) -> bool:
+    def is_behind(self, follower: Progress) -> bool:
         """Whether this log does not hold any more what `follower` lacks."""
         return follower.next_index < self._journal.first_index
 
-    def catching_up(self, node: str, answer: CatchingUp) -> None:
+    def catching_up(self, node: str, answer: SnapshotProgress) -> None:
         """Note how far `node` is with what it gets from others. When it has enough, go on with the entries after it."""
         follower = self.followers.get(node)
         if follower is not None and self.is_behind(follower):
-            follower.percent, follower.comes_back_after = answer.percent, answer.comes_back_after
+            follower.percent, follower.resume_after = answer.percent, answer.resume_after
             if answer.next_index >= self._journal.first_index:
                 follower.caught_up(answer.next_index)
 
-    def confirm(self) -> None:
+    def confirm_leadership(self) -> None:
         """Send a heartbeat to everyone with the next `replicate`."""
         for follower in self.followers.values():
             follower.heartbeat_due = True
@@ -227,12 +236,12 @@ class Replication:
             if not self.is_behind(follower):
                 # NB: where it stands is not known before its first answer, and nothing goes until then.
                 floors.append(follower.match_index + 1)
-            elif follower.comes_back_after:
-                floors.append(follower.comes_back_after + 1)
+            elif follower.resume_after:
+                floors.append(follower.resume_after + 1)
         return floors
 
     def replicate(
-        self, connected: Set[str], givers: Callable[[str], list[str]], commit_index: int, now_s: float
+        self, connected: Set[str], sources: Callable[[str], list[str]], commit_index: int, now_s: float
     ) -> None:
         """Send every follower that is reached what it lacks, as far as its window allows, and heartbeats where due.
 
@@ -241,17 +250,17 @@ class Replication:
         for name, follower in self.followers.items():
             if name not in connected:
                 continue
-            if follower.is_stalled(now_s, self._tuning.resend_s):
+            if follower.is_stalled(now_s, self._tuning.resend_timeout_s):
                 follower.resend()  # perhaps what is gone by now
             if follower.next_index > self._journal.last_index and not follower.heartbeat_due:
                 continue
             if not self.is_behind(follower):
                 self._replicate(name, follower, commit_index, now_s)
             elif follower.heartbeat_due:
-                self._send(name, Behind(self._term, self._journal.last_index, commit_index, givers(name)))
+                self._send(name, SnapshotNeeded(self._term, self._journal.last_index, commit_index, sources(name)))
                 self._append(name, follower, 0, [], commit_index, now_s)
 
-    def _replicate(self, name: str, follower: Follower, commit_index: int, now_s: float) -> None:
+    def _replicate(self, name: str, follower: Progress, commit_index: int, now_s: float) -> None:
         journal, tuning = self._journal, self._tuning
         last_index = journal.last_index
         while follower.next_index <= last_index and follower.has_room(tuning.window_messages, tuning.window_bytes):
@@ -274,10 +283,10 @@ class Replication:
         if follower.heartbeat_due:
             self._append(name, follower, follower.next_index - 1, [], commit_index, now_s)
 
-    def _append_part(self, name: str, follower: Follower, entry: Logged, commit_index: int, now_s: float) -> None:
+    def _append_part(self, name: str, follower: Progress, entry: Logged, commit_index: int, now_s: float) -> None:
         """Send the next part of a large entry."""
         start, size = follower.part_end, len(entry.payload)
-        part = Part(entry.term, size, start, entry.payload[start : start + self._tuning.batch_bytes])
+        part = EntryPart(entry.term, size, start, entry.payload[start : start + self._tuning.batch_bytes])
         self._append(name, follower, entry.index - 1, [], commit_index, now_s, part)
         if part.end < size:
             follower.part_end = part.end
@@ -289,13 +298,15 @@ class Replication:
     def _append(
         self,
         name: str,
-        follower: Follower,
+        follower: Progress,
         prev_index: int,
         entries: list[tuple[int, bytes]],
         commit_index: int,
         now_s: float,
-        part: Part | None = None,
+        part: EntryPart | None = None,
     ) -> None:
         follower.heartbeat_due = False
         prev_term = self._journal.term(prev_index)
-        self._send(name, Append(self._term, prev_index, prev_term, entries, commit_index, self._stamp(), now_s, part))
+        self._send(
+            name, AppendEntries(self._term, prev_index, prev_term, entries, commit_index, self._stamp(), now_s, part)
+        )

@@ -1,6 +1,6 @@
 """Taking: how a follower gets what the leader's log does not hold any more. Bodies come first, and a state last.
 
-    the leader says that this replica is `Behind`, and who can give what it lacks
+    the leader says that this replica is `SnapshotNeeded`, and who can give what it lacks
     → bodies of the entries after the saved state, piece by piece, until the giver has no more
     → the beginning of a copy of the giver's state, which tells its last entry S
     → bodies up to S, and then the rest of the state
@@ -12,7 +12,7 @@ come stays, whoever leads or dies. Only a state is of one moment, and of one giv
 
 One question is under way at a time, for as much as was had lately in a fifth of a second. A giver that does not answer,
 or cannot give, makes way for the next. When all have failed, or this disk has no room, it is tried again after pauses
-that grow; the reason is logged once, and told as `trouble`. A replica that keeps running out of free space asks the
+that grow; the reason is logged once, and told as `error`. A replica that keeps running out of free space asks the
 others whether it may delete its old store (`cluster.replica.reset`).
 
 A giver may have known of more commits than the next leader does. Its bodies then fit no state that anybody has, and if
@@ -27,7 +27,14 @@ from math import inf
 
 import structlog
 
-from trimaran.cluster.raft.messages import Ask, BodiesHead, Message, Piece, StateHead, Unfit
+from trimaran.cluster.raft.messages import (
+    BodiesHeader,
+    Message,
+    SnapshotChunk,
+    SnapshotRejected,
+    SnapshotRequest,
+    StateHeader,
+)
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.raft.window import MEASURED_BYTES_MIN, Window
 from trimaran.storage.base.protocols import Bodies, CopyError, Install, Store
@@ -56,16 +63,16 @@ class _Patience:
     def __init__(self) -> None:
         self._pause_s = RETRY_S[0]
         self.until_s = -inf
-        self.trouble: str | None = None
+        self.error: str | None = None
         self.full_failures = 0
         """The number of the latest failures, in a row, that were for lack of free space."""
 
-    def failed(self, trouble: str, now_s: float, *, is_full: bool) -> None:
+    def failed(self, error: str, now_s: float, *, is_full: bool) -> None:
         """Begin a pause after a failure. The same reason is not logged twice in a row."""
         self.full_failures = self.full_failures + 1 if is_full else 0
-        if trouble != self.trouble:
-            _log.error("what this replica lacks cannot be had", cause=trouble)
-        self.trouble = trouble
+        if error != self.error:
+            _log.error("what this replica lacks cannot be had", cause=error)
+        self.error = error
         self.until_s = now_s + self._pause_s
         self._pause_s = min(2 * self._pause_s, RETRY_S[1])
 
@@ -74,13 +81,13 @@ class _Patience:
 class _Asked:
     """The question under way, and how much of the answer has come."""
 
-    ask: Ask
+    ask: SnapshotRequest
     at_s: float
     heard_s: float
     came: int = 0
 
 
-class Taking:
+class SnapshotReceiver:
     """Asks for what this replica lacks, for as long as the leader says that it is behind."""
 
     def __init__(self, store: Store, tuning: Tuning, send: Callable[[str, Message], None], connected: Set[str]) -> None:
@@ -101,10 +108,10 @@ class Taking:
     def _forget_all(self) -> None:
         self._is_near = self._is_checking = False
         """Whether the giver had no more bodies a moment ago; whether a whole state is being checked."""
-        self._head: BodiesHead | None = None
+        self._head: BodiesHeader | None = None
         self._bodies: list[bytes] = []
         """The bodies on their way, and what they are."""
-        self._state: StateHead | None = None
+        self._state: StateHeader | None = None
         self._state_came = 0
         self._ahead: tuple[int, float] | None = None
         """The leader's commit index, if the bodies need a later state, and since when it has stood there."""
@@ -112,9 +119,9 @@ class Taking:
     # --- what is told of it -------------------------------------------------------------------------------------------
 
     @property
-    def trouble(self) -> str | None:
+    def error(self) -> str | None:
         """The reason why what is lacking cannot be had, or None."""
-        return self._patience.trouble
+        return self._patience.error
 
     @property
     def needs_old_space(self) -> bool:
@@ -127,12 +134,12 @@ class Taking:
         return bool(self._givers)
 
     @property
-    def is_checking(self) -> bool:
+    def is_verifying(self) -> bool:
         """Whether all has come, and is being checked."""
         return self._is_checking
 
     @property
-    def comes_back_after(self) -> int:
+    def resume_after(self) -> int:
         """Entry after which the leader's log will be needed. 0: it cannot be said yet."""
         if self._state is not None:
             return self._state.index
@@ -149,9 +156,9 @@ class Taking:
 
     # --- what happens -------------------------------------------------------------------------------------------------
 
-    def behind(self, givers: list[str], last_index: int) -> None:
-        """Begin, or go on: the leader's log does not help. `givers` can, the best first."""
-        self._givers, self._last_index = givers, last_index
+    def start(self, sources: list[str], last_index: int) -> None:
+        """Begin, or go on: the leader's log does not help. `sources` can, the best first."""
+        self._givers, self._last_index = sources, last_index
 
     def committed(self, commit_index: int, now_s: float) -> None:
         """Hear the leader's commit index, and begin anew if the bodies have been ahead of it for long."""
@@ -160,15 +167,15 @@ class Taking:
             self._ahead = None
         elif self._ahead is None or self._ahead[0] != commit_index:
             self._ahead = (commit_index, now_s)
-        elif now_s - self._ahead[1] > self._tuning.giver_stall_s:
+        elif now_s - self._ahead[1] > self._tuning.snapshot_timeout_s:
             _log.warning("what was taken is newer than the leader's state: it is taken again", leader_has=commit_index)
             install.forget()
             self._asked = None
             self._forget_all()
 
-    def enough(self) -> None:
+    def stop(self) -> None:
         """Stop: the leader's log goes on after this one."""
-        if self._givers or self._patience.trouble is not None:
+        if self._givers or self._patience.error is not None:
             self._givers, self._asked, self._patience = [], None, _Patience()
             self._drop_state()
             self._forget_all()
@@ -188,7 +195,7 @@ class Taking:
             self.next_s = self._patience.until_s
             return
         if self._asked is not None:
-            if now_s - self._asked.heard_s <= self._tuning.giver_stall_s:
+            if now_s - self._asked.heard_s <= self._tuning.snapshot_timeout_s:
                 return
             self._give_up(f"{self._giver} does not answer", now_s)
         if now_s < self._patience.until_s or not self._choose():
@@ -197,7 +204,7 @@ class Taking:
             self._install = self._store.start_install()
         try:
             if self._install.is_busy:
-                self.next_s = now_s + self._tuning.poll_s
+                self.next_s = now_s + self._tuning.snapshot_poll_s
             else:
                 self._ask(self._install, term, commit_index, now_s)
         except CopyError as error:
@@ -217,22 +224,26 @@ class Taking:
         return True
 
     def _ask(self, install: Install, term: int, commit_index: int, now_s: float) -> None:
-        size, upto, state = min(self._window.size, self._tuning.ask_bytes), install.bodies_upto, self._state
+        size, upto, state = (
+            min(self._window.size, self._tuning.snapshot_request_bytes),
+            install.bodies_upto,
+            self._state,
+        )
         if state is None and self._is_near:
-            of_state, offset, size = True, 0, self._tuning.piece_bytes
+            of_state, offset, size = True, 0, self._tuning.snapshot_chunk_bytes
             after = max(upto, install.omitted, commit_index + 1)
         elif state is not None and upto >= state.index:
             of_state, after, offset = True, state.index, self._state_came
         else:
             of_state, after, offset = False, upto, sum(map(len, self._bodies)) if self._head is not None else 0
         self._number += 1
-        ask = Ask(term, self._number, of_state, after, offset, size)
+        ask = SnapshotRequest(term, self._number, of_state, after, offset, size)
         self._asked = _Asked(ask, now_s, now_s)
         self._send(self._giver, ask)
 
     # --- what comes ---------------------------------------------------------------------------------------------------
 
-    def take(self, node: str, piece: Piece, commit_index: int, now_s: float) -> None:
+    def on_chunk(self, node: str, piece: SnapshotChunk, commit_index: int, now_s: float) -> None:
         """Take a piece of the answer to the present question."""
         asked = self._asked
         if asked is None or node != self._giver or piece.number != asked.ask.number:
@@ -250,7 +261,7 @@ class Taking:
             if asked.came >= MEASURED_BYTES_MIN:
                 self._window.answered(asked.came, asked.came, now_s - asked.at_s)
         try:
-            if isinstance(piece.head, BodiesHead):
+            if isinstance(piece.head, BodiesHeader):
                 self._take_bodies(piece.head, piece)
             else:
                 self._take_state(piece.head, piece)
@@ -261,7 +272,7 @@ class Taking:
         if self._is_whole:
             self._check(piece.term, now_s)
 
-    def _take_bodies(self, head: BodiesHead, piece: Piece) -> None:
+    def _take_bodies(self, head: BodiesHeader, piece: SnapshotChunk) -> None:
         if piece.offset == 0:
             self._head, self._bodies = head, []
         if head != self._head:  # the giver has read them anew, and they are others by now
@@ -279,7 +290,7 @@ class Taking:
         if self._state is not None and self._state.index < self._install.omitted:
             self._drop_state()  # it needs what was left out
 
-    def _take_state(self, head: StateHead, piece: Piece) -> None:
+    def _take_state(self, head: StateHeader, piece: SnapshotChunk) -> None:
         if head != self._state:
             self._drop_state()
             if piece.offset:
@@ -319,7 +330,7 @@ class Taking:
         else:
             self._is_checking, self._asked = True, None
 
-    def installed(self, term: int, commit_index: int, now_s: float) -> bool:
+    def finish_install(self, term: int, commit_index: int, now_s: float) -> bool:
         """See whether all is checked, and put it in the place of this store's state. Returns whether that is done now.
 
         Call this between transactions.
@@ -330,7 +341,7 @@ class Taking:
         assert self._state is not None
         try:
             if not self._install.checked:
-                self.next_s = now_s + self._tuning.poll_s
+                self.next_s = now_s + self._tuning.snapshot_poll_s
                 return False
         except CopyError as error:
             self._fail(f"{error}. {NO_ROOM_REMEDY}", now_s, is_full=True)
@@ -349,7 +360,7 @@ class Taking:
     def _doubt(self, cause: str, term: int, now_s: float) -> None:
         """Tell that a whole state is not what it should be: the giver reads its store, and the leader compares all."""
         for node in sorted({self._giver, self._givers[-1]}):
-            self._send(node, Unfit(term))
+            self._send(node, SnapshotRejected(term))
         self._give_up(cause, now_s)
 
     def _give_up(self, cause: str, now_s: float) -> None:

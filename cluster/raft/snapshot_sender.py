@@ -1,4 +1,5 @@
-"""Giving: what followers need that fell behind the leader's log (`cluster.raft.snapshot_receiver`), from any replica that has it.
+"""Giving: what followers need that fell behind the leader's log (`cluster.raft.snapshot_receiver`), from any
+replica that has it.
 
 Bodies are read from the log, and a state from a copy made for the follower that asks: both beside the ticks. What is
 ready leaves in pieces, so much at a time that the replica's own ticks do not suffer. Bodies are named by index, so
@@ -13,7 +14,7 @@ from dataclasses import dataclass, field
 from math import inf
 from typing import NamedTuple
 
-from trimaran.cluster.raft.messages import Ask, BodiesHead, Message, Piece, StateHead
+from trimaran.cluster.raft.messages import BodiesHeader, Message, SnapshotChunk, SnapshotRequest, StateHeader
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.storage.base.protocols import BodiesRead, Copy, CopyError, Store
 from trimaran.storage.database.formats import format_of
@@ -35,7 +36,7 @@ class _Taker:
     """One follower that asks."""
 
     used_s: float
-    asked: Ask | None = None
+    asked: SnapshotRequest | None = None
     given: int = 0
     """Offset up to which it has been answered."""
     told_s: float = -inf
@@ -59,7 +60,7 @@ class _Taker:
             self.readings.pop(after).read.close()
 
 
-class Giving:
+class SnapshotSender:
     """Answers one question of each follower at a time."""
 
     def __init__(self, store: Store, tuning: Tuning, send: Callable[[str, Message], None]) -> None:
@@ -74,7 +75,7 @@ class Giving:
         """Entries from which on the log must be kept."""
         return [taker.after + 1 for taker in self._takers.values() if taker.is_near]
 
-    def asked(self, node: str, ask: Ask, now_s: float) -> None:
+    def asked(self, node: str, ask: SnapshotRequest, now_s: float) -> None:
         """Take a question of `node`, in the place of the one before."""
         taker = self._takers.setdefault(node, _Taker(now_s))
         taker.asked, taker.given, taker.used_s, taker.told_s = ask, ask.offset, now_s, now_s
@@ -97,7 +98,7 @@ class Giving:
         self.next_s = inf
         for node, taker in list(self._takers.items()):
             if taker.asked is None:
-                ends_s = taker.used_s + self._tuning.giver_linger_s
+                ends_s = taker.used_s + self._tuning.snapshot_linger_s
                 if now_s < ends_s:
                     self.next_s = min(self.next_s, ends_s)
                     continue
@@ -111,24 +112,24 @@ class Giving:
                     raise CopyError(refusal)
                 self._answer(node, taker, taker.asked, term, now_s)
             except CopyError as error:
-                self._send(node, Piece(term, taker.asked.number, refusal=str(error)))
+                self._send(node, SnapshotChunk(term, taker.asked.number, refusal=str(error)))
                 taker.asked = None
                 taker.drop_copy()
-            self.next_s = self._rests_until_s = now_s + self._tuning.poll_s
+            self.next_s = self._rests_until_s = now_s + self._tuning.snapshot_poll_s
 
-    def _answer(self, node: str, taker: _Taker, ask: Ask, term: int, now_s: float) -> None:
+    def _answer(self, node: str, taker: _Taker, ask: SnapshotRequest, term: int, now_s: float) -> None:
         found = self._state(taker, ask) if ask.of_state else self._bodies(taker, ask)
         if found is None:
             if now_s - taker.told_s >= ALIVE_S:
                 taker.told_s = now_s
-                self._send(node, Piece(term, ask.number))
+                self._send(node, SnapshotChunk(term, ask.number))
             return
         (head, read), ask = found, taker.asked or ask
         end = min(ask.offset + ask.size, head.size)
-        pause_at = taker.given + self._tuning.giving_bytes
+        pause_at = taker.given + self._tuning.snapshot_tick_bytes
         while True:
-            data = read(taker.given, min(self._tuning.piece_bytes, end - taker.given))
-            self._send(node, Piece(term, ask.number, head, taker.given, data))
+            data = read(taker.given, min(self._tuning.snapshot_chunk_bytes, end - taker.given))
+            self._send(node, SnapshotChunk(term, ask.number, head, taker.given, data))
             taker.given += len(data)
             if taker.given >= end:
                 taker.asked = None
@@ -136,7 +137,7 @@ class Giving:
             if taker.given >= pause_at:
                 return
 
-    def _bodies(self, taker: _Taker, ask: Ask) -> tuple[BodiesHead, Callable[[int, int], bytes]] | None:
+    def _bodies(self, taker: _Taker, ask: SnapshotRequest) -> tuple[BodiesHeader, Callable[[int, int], bytes]] | None:
         """The bodies after an entry, once they are read. The next ones are read meanwhile."""
         if taker.copy is not None and taker.copy.ready and ask.after >= taker.copy.applied[0]:
             taker.drop_copy()  # it was not wanted after all
@@ -153,12 +154,12 @@ class Giving:
         if not is_end and upto not in taker.readings:
             taker.drop_readings(but=after)
             self._read(taker, upto, ask.size)
-        return BodiesHead(len(data), after, upto, saved, is_end), lambda offset, size: data[offset : offset + size]
+        return BodiesHeader(len(data), after, upto, saved, is_end), lambda offset, size: data[offset : offset + size]
 
     def _read(self, taker: _Taker, after: int, size: int) -> None:
         taker.readings[after] = _Reading(self._store.start_bodies(after, size), self._store.saved_index)
 
-    def _state(self, taker: _Taker, ask: Ask) -> tuple[StateHead, Callable[[int, int], bytes]] | None:
+    def _state(self, taker: _Taker, ask: SnapshotRequest) -> tuple[StateHeader, Callable[[int, int], bytes]] | None:
         """A copy of the state, once it is made."""
         if taker.copy is None:
             if self._store.saved_index < ask.after:
@@ -173,6 +174,6 @@ class Giving:
             taker.drop_copy()
             return None
         if ask.offset and index != ask.after:  # it had a part of another copy, which is gone
-            taker.asked = ask = Ask(ask.term, ask.number, ask.of_state, index, 0, ask.size)
+            taker.asked = ask = SnapshotRequest(ask.term, ask.number, ask.of_state, index, 0, ask.size)
             taker.given = 0
-        return StateHead(taker.copy.size, index, index_term, taker.format), taker.copy.read
+        return StateHeader(taker.copy.size, index, index_term, taker.format), taker.copy.read

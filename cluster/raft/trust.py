@@ -72,7 +72,7 @@ _BORN = b"1"
 _LOST = b"2"
 
 
-def lose(store: Store) -> None:
+def mark_lost(store: Store) -> None:
     """Mark a new store as lost: a damaged one was set aside for it. Needs its open transaction."""
     store.set_meta("born", _LOST)
 
@@ -82,7 +82,7 @@ def is_trusted(store: Store) -> bool:
     return store.meta("born") in (_FOUNDER, _BORN)
 
 
-def vouch(store: Store) -> None:
+def mark_initialized(store: Store) -> None:
     """Mark the replica of this store as born, because an operator says so. Needs its open transaction."""
     store.set_meta("born", _BORN)
 
@@ -99,7 +99,7 @@ class Trust:
         self._others = others
         self._value = store.meta("born")
         self._unborn_peers: set[str] = set()
-        self.elders: set[str] = set()
+        self.initialized_peers: set[str] = set()
         """Connected peers that know that the cluster was founded."""
         # Entries of a leader, or a peer that has some: the cluster was founded long ago.
         self._is_founded = store.last_index > 1 or self.is_lost
@@ -107,7 +107,7 @@ class Trust:
             self.appended()  # by a state that was taken from another replica
 
     @property
-    def born(self) -> bool:
+    def initialized(self) -> bool:
         """Whether this replica knows that the cluster was founded. It tells its peers when it connects."""
         return self._value in (_BORN, _LOST)
 
@@ -127,16 +127,16 @@ class Trust:
             return True
         return not self._is_founded and self._others <= self._unborn_peers
 
-    def connected(self, node: str, born: bool) -> None:
+    def connected(self, node: str, initialized: bool) -> None:
         """Note what a peer says when it connects: whether it was born."""
-        self._is_founded |= born
+        self._is_founded |= initialized
         self.disconnected(node)
-        (self.elders if born else self._unborn_peers).add(node)
+        (self.initialized_peers if initialized else self._unborn_peers).add(node)
 
     def disconnected(self, node: str) -> None:
         """Forget a peer that is not connected any more."""
         self._unborn_peers.discard(node)
-        self.elders.discard(node)
+        self.initialized_peers.discard(node)
 
     def promise(self) -> None:
         """Remember that this replica votes: an unborn one becomes a founder."""
@@ -154,7 +154,7 @@ class Trust:
         self._is_founded = True
         self._set(_LOST)
 
-    def welcomed(self) -> None:
+    def admitted(self) -> None:
         """Be born: the leader vouches for this replica."""
         self._set(_BORN)
 

@@ -27,28 +27,28 @@ class Tuning:
     jitter_s: float = 0.05
     """Followers that lost their connection to the leader campaign at a random moment within this time."""
 
-    torn_s: float = 0.5
+    torn_write_delay_s: float = 0.5
     """Head start that a replica gives to others when it has dropped a torn write: one of them may still have it."""
 
-    retry_s: float = 0.15
+    election_retry_s: float = 0.15
     """A campaign that was not won is tried again after one to two times this: several round trips and fsyncs."""
 
     @property
     def candidacy_s(self) -> float:
         """No campaign lasts longer: votes that arrive later elect nobody."""
-        return 2 * self.retry_s
+        return 2 * self.election_retry_s
 
-    transfer_s: float = 1.0
+    handover_timeout_s: float = 1.0
     """A leader that hands over holds proposals back for so long at most, then goes on leading."""
 
-    resend_s: float = 3.0
+    resend_timeout_s: float = 3.0
     """Entries not acknowledged for so long are sent again, on a connection that is supposed to lose nothing."""
 
     linger_s: float = TICK_S
     """Longest time that requests wait for the entry under way, so that they share the next one. An entry costs each
     replica a tick and a sync, however little is in it."""
 
-    put_off_s: float = 0.01
+    defer_s: float = 0.01
     """Time for which short ticks put off all but entries and timers: reports, and at followers the applying."""
 
     batch_bytes: int = 128 * 1024
@@ -77,24 +77,25 @@ class Tuning:
     cache_bytes: int = 16 * MIB
     """Payload of the journal's last entries kept in memory, so that followers close behind cost no reads."""
 
-    keep_s: float = 10.0
+    log_retention_s: float = 10.0
     """Log kept for members that are away for a moment: one that was away for longer gets a state."""
 
-    piece_bytes: int = 128 * 1024
+    snapshot_chunk_bytes: int = 128 * 1024
     """Bytes in one piece of what a follower lacks: as few as in one message with entries, for the same reason."""
 
-    ask_bytes: int = 4 * MIB
+    snapshot_request_bytes: int = 4 * MIB
     """Bytes asked for at once. On slow links it is less."""
 
-    giving_bytes: int = MIB
+    snapshot_tick_bytes: int = MIB
     """Bytes given to one follower in one tick: some 3 ms of work."""
 
-    poll_s: float = 0.005
-    """Pause between two looks at what is done beside the ticks for a follower that catches up. With `giving_bytes` it
+    snapshot_poll_s: float = 0.005
+    """Pause between two looks at what is done beside the ticks for a follower that catches up. With
+    `snapshot_tick_bytes` it
     bounds the pace."""
 
-    giver_stall_s: float = 10.0
+    snapshot_timeout_s: float = 10.0
     """A replica that gives no sign of life for so long while it is asked for something is not asked any more."""
 
-    giver_linger_s: float = 10.0
+    snapshot_linger_s: float = 10.0
     """Time for which a state is kept for a follower that asks for nothing: it may come back for the rest."""

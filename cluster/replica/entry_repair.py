@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Set
 from math import inf
 
-from trimaran.cluster.raft.messages import AskPatches, Message, Patches
+from trimaran.cluster.raft.messages import Message, PatchRequest, PatchResponse
 from trimaran.storage.base.protocols import Hole, Holes, Patch
 from trimaran.storage.log.format import decode_seal
 
@@ -31,10 +31,10 @@ PASSES_MAX = 10
 and learn that nobody needs the entries any more."""
 
 
-def answer(holes: Holes | None, question: AskPatches) -> Patches:
+def answer(holes: Holes | None, question: PatchRequest) -> PatchResponse:
     """Read what this replica has of the entries that another one asks for. `holes`: None without a store."""
     patches = [] if holes is None else [holes.patch(hole) for hole in question.holes]
-    return Patches(question.number, [patch for patch in patches if patch is not None])
+    return PatchResponse(question.number, [patch for patch in patches if patch is not None])
 
 
 class Mending:
@@ -61,7 +61,7 @@ class Mending:
 
     def take(self, node: str, message: Message, now_s: float) -> None:
         """Take an answer."""
-        if type(message) is Patches:
+        if type(message) is PatchResponse:
             self._mend([patch for patch in message.patches if patch.entry in self.entries])
             if message.number == self._number:
                 self.next_s = now_s
@@ -81,7 +81,7 @@ class Mending:
         self._unasked = [node for node in self._unasked if node in self._reached]
         self._number += 1
         if self._batch and self._unasked:
-            self._post(self._unasked.pop(), AskPatches(self._number, self._batch))
+            self._post(self._unasked.pop(), PatchRequest(self._number, self._batch))
             self.next_s = now_s + ANSWER_S
         else:
             self._batch = []

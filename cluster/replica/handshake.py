@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 import msgspec
 import structlog
 
-from trimaran.cluster.network.admission import Here, Refusal, refuse
+from trimaran.cluster.network.admission import LocalView, Refusal, refuse
 from trimaran.cluster.network.peers import Peers
 from trimaran.cluster.network.sockets import REDIAL_S
 from trimaran.cluster.network.wire import HELLO_TIMEOUT_S, VERSION, Connection, Hello
@@ -61,10 +61,10 @@ class Reception:
             self._shard,
             "replica",
             self._node,
-            engine.born,
+            engine.initialized,
             engine.is_blank,
             self._configured[self._node],
-            engine.data,
+            engine.data_id,
             report.level,
             report.level_max,
             replica.migrated_index,
@@ -121,7 +121,7 @@ class Reception:
         applied = engine.memberships.applied
         removed = applied.removed if applied is not None else ()
         configured = [self._met[name] for name in self._configured.keys() & self._met.keys()]
-        here = Here(
+        here = LocalView(
             self._node,
             self._shard,
             engine.is_blank,
@@ -165,4 +165,4 @@ class Reception:
         others = {name: data for name, data in self._peers().data().items() if name in self._configured}
         founders = (hello for hello in self._met.values() if others.get(hello.name) == hello.data)
         settled = [hello.cluster for hello in founders if not hello.blank]
-        return settled[0] if settled else founded(others | {self._node: self._engine().data})
+        return settled[0] if settled else founded(others | {self._node: self._engine().data_id})

@@ -11,7 +11,7 @@ from collections.abc import Callable, Set
 from math import inf
 
 from trimaran.cluster.raft.engine import Engine
-from trimaran.cluster.raft.messages import Ailing, Message, Spared
+from trimaran.cluster.raft.messages import Message, ResetApproved, ResetRequest
 from trimaran.cluster.replica.reset import RELUCTANCE_S, Repair
 
 TURN_ROUNDS = 20
@@ -70,7 +70,7 @@ class Health:
         return self._repair is not None and len(self._engine.membership.voters) > 1
 
     @property
-    def reluctance_s(self) -> float:
+    def election_delay_s(self) -> float:
         """Delay with which this replica campaigns after others."""
         return RELUCTANCE_S if self.is_unfit else 0.0
 
@@ -96,16 +96,16 @@ class Health:
         if self.is_unfit:
             self._engine.transfer(cause="damage")
 
-    def asked(self, node: str, message: Ailing) -> None:
+    def asked(self, node: str, message: ResetRequest) -> None:
         """Answer a damaged replica that asks whether it can be spared."""
         self._hear_of(node, message.cause)
         engine = self._engine
         is_sound = (self._repair or self.space_request) is None and engine.is_trusted and engine.leader is not None
         # Before an entry of the present term is here, the end of this journal may be one that nobody committed.
         if is_sound and engine.has_applied_own_term and engine.durable_index >= message.index:
-            self._post(node, Spared(engine.current_term, message.round, engine.memberships.known[0]))
+            self._post(node, ResetApproved(engine.current_term, message.round, engine.memberships.known[0]))
 
-    def spared(self, node: str, message: Spared) -> None:
+    def spared(self, node: str, message: ResetApproved) -> None:
         """Count an answer: another replica can spare this one."""
         if (request := self._repair or self.space_request) is not None:
             request.heard(node, message)
@@ -139,4 +139,4 @@ class Health:
             return
         known = {name: known for name, known in self.known.items() if name != node}
         self.known = known | ({} if cause is None else {node: cause})
-        self._engine.shunned = frozenset(self.known)
+        self._engine.ineligible = frozenset(self.known)

@@ -24,11 +24,11 @@ from pathlib import Path
 import structlog
 
 from trimaran.cluster.metrics import ProcessMetrics, ReplicaMetrics, ShardMetrics
-from trimaran.cluster.network.wire import AskLocalRead, LocalReadAnswer
-from trimaran.cluster.raft.engine import ReinstalledError
+from trimaran.cluster.network.wire import LocalReadRequest, LocalReadResponse
+from trimaran.cluster.raft.engine import SnapshotInstalledError
 from trimaran.cluster.raft.membership import Membership
-from trimaran.cluster.raft.messages import AskPatches, Message, Patches, Piece
-from trimaran.cluster.raft.trust import lose
+from trimaran.cluster.raft.messages import Message, PatchRequest, PatchResponse, SnapshotChunk
+from trimaran.cluster.raft.trust import mark_lost
 from trimaran.cluster.replica.entry_repair import Mending, answer
 from trimaran.cluster.replica.replica import Replica
 from trimaran.cluster.replica.reset import (
@@ -146,7 +146,7 @@ class Lifecycle:
             event = "the log has lost entries" if store.is_lost else "the state is gone"
             _log.critical(event, remedy="the others vouch for this replica when it has all again")
         store.begin()
-        lose(store)
+        mark_lost(store)
         store.commit(store.committed_index)
         if is_new and store.damage is None:
             self._drop_note()
@@ -206,7 +206,7 @@ class Lifecycle:
     def deliver(self, node: str, message: Message) -> None:
         """Handle a message of another replica in the next tick."""
         kind = type(message)
-        if kind is AskPatches or kind is Patches or (kind is Piece and isinstance(self._cure, Renewal)):
+        if kind is PatchRequest or kind is PatchResponse or (kind is SnapshotChunk and isinstance(self._cure, Renewal)):
             self._inbox.append((node, message))
         else:
             self.replica.deliver(node, message)
@@ -237,7 +237,7 @@ class Lifecycle:
                 self._read_inbox()
             if not (self._make_space() if self._note is None else self._treat(self._note)):
                 return Change.NONE
-        except ReinstalledError:
+        except SnapshotInstalledError:
             # The others count a replica that has asked to be spared as damaged until it reconnects.
             has_asked = isinstance(self.replica, Replica) and self.replica.space_request is not None
             self.replica = self._open()
@@ -251,7 +251,7 @@ class Lifecycle:
     def _read_inbox(self) -> None:
         inbox, self._inbox = self._inbox, []
         for node, message in inbox:
-            if type(message) is AskPatches:
+            if type(message) is PatchRequest:
                 self._post(node, answer(self.store, message))
             elif self._cure is not None:
                 self._cure.take(node, message, self._monotonic())
@@ -425,14 +425,14 @@ class Lifecycle:
 
     # --- between ticks ------------------------------------------------------------------------------------------------
 
-    def read_local(self, question: AskLocalRead) -> LocalReadAnswer:
+    def read_local(self, question: LocalReadRequest) -> LocalReadResponse:
         """Answer a query from what the replica has applied, unless it is damaged."""
         if isinstance(self.replica, Replica):
             try:
                 return self.replica.read_local(question)
             except (BadChecksumError, DamageError) as error:
                 self.suspect(error)
-        return LocalReadAnswer(question.number, Refused(REPLICA_DAMAGED), b"", 0, None)
+        return LocalReadResponse(question.number, Refused(REPLICA_DAMAGED), b"", 0, None)
 
     @property
     def damaged_entries(self) -> int:

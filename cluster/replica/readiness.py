@@ -15,13 +15,14 @@ def not_ready_reason(engine: Engine, damage: str | None, staleness: Staleness, *
         return f"{engine.name} was removed from the cluster: stop it"
     if damage is not None:
         return f"this replica is damaged, and waits for the others to repair it: {damage}"
-    if engine.leader is not None and engine.taking_trouble is not None:
-        return engine.taking_trouble
+    if engine.leader is not None and engine.snapshot_error is not None:
+        return engine.snapshot_error
     if engine.is_lost:
         return "this replica was damaged, and gets everything anew from the others"
-    if engine.leader is None and not engine.is_trusted and engine.elders:
+    if engine.leader is None and not engine.is_trusted and engine.initialized_peers:
         return (
-            f"{engine.name} is empty, and waits for a leader of the cluster of {', '.join(engine.elders)}: start "
+            f"{engine.name} "
+            f"is empty, and waits for a leader of the cluster of {', '.join(engine.initialized_peers)}: start "
             "more of its nodes, or, if its data are of an earlier life, stop all and empty its data directory"
         )
     if engine.leader is None:

@@ -31,7 +31,7 @@ import msgspec
 from trimaran.cluster.raft.engine import ADOPTED_META, REMOVED_META
 from trimaran.cluster.raft.journal import Journal
 from trimaran.cluster.raft.membership import Membership, Memberships, configured, encode_membership
-from trimaran.cluster.raft.trust import is_trusted, vouch
+from trimaran.cluster.raft.trust import is_trusted, mark_initialized
 from trimaran.cluster.replica.identity import Identity, read, store_name
 from trimaran.cluster.replica.reset import read_members, read_note, remove_note, write_members
 from trimaran.storage.base.disk import STORE
@@ -98,7 +98,7 @@ def recover(store: Store, founders: Membership, node: str, address: str, cluster
     journal = Journal(store, _CACHE_BYTES)
     journal.append(journal.last_index + 1, found.term + 1, encode_membership(alone))
     journal.set_hard(found.term + 1, None)
-    vouch(store)
+    mark_initialized(store)
     store.set_meta(REMOVED_META, b"")
     store.commit()
     return alone

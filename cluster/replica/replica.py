@@ -25,10 +25,17 @@ from trimaran.cluster.leader.dispatcher import Request
 from trimaran.cluster.leader.leadership import Leadership
 from trimaran.cluster.leader.outbox import Outbox
 from trimaran.cluster.metrics import PeerMetrics, ProcessMetrics, ReplicaMetrics, ShardMetrics
-from trimaran.cluster.network.wire import AskChange, AskLocalRead, ChangeAnswer, LocalReadAnswer, MemberReport, Report
+from trimaran.cluster.network.wire import (
+    LocalReadRequest,
+    LocalReadResponse,
+    MemberChangeRequest,
+    MemberChangeResponse,
+    MemberReport,
+    Report,
+)
 from trimaran.cluster.raft.clock import ClusterClock
 from trimaran.cluster.raft.engine import Engine
-from trimaran.cluster.raft.messages import Ailing, Append, Digest, Message, Spared
+from trimaran.cluster.raft.messages import AppendEntries, Digest, Message, ResetApproved, ResetRequest
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.replica.health import Health
 from trimaran.cluster.replica.levels import Levels
@@ -72,7 +79,7 @@ class Replica:
         cluster: str = "",
         belong: Callable[[str | None], str] | None = None,
         contradicted: Callable[[str, str], None] | None = None,
-        tell: Callable[[object, ChangeAnswer], None] = lambda asker, answer: None,
+        tell: Callable[[object, MemberChangeResponse], None] = lambda asker, answer: None,
         scrub: ScrubSettings = NO_SCRUB,
         tally: Tally | None = None,
         ailing: str | None = None,
@@ -136,14 +143,16 @@ class Replica:
 
     # --- what arrives -------------------------------------------------------------------------------------------------
 
-    def connected(self, node: str, born: bool, level_max: int = LEVEL_MAX, migrated_index: int | None = None) -> None:
+    def connected(
+        self, node: str, initialized: bool, level_max: int = LEVEL_MAX, migrated_index: int | None = None
+    ) -> None:
         """Begin to speak with another replica in the next tick. The arguments are from its hello."""
 
         def gain() -> None:
             self._connected.add(node)
             self._levels.announced(node, level_max)
             self._migration.announced(node, migrated_index)
-            self.engine.connected(node, born)
+            self.engine.connected(node, initialized)
             self.scrub.connected(node)
 
         self._inbox.append(gain)
@@ -162,7 +171,7 @@ class Replica:
 
     def retire(self) -> None:
         """Remember that this replica was removed: a member says so."""
-        self.engine.retire()
+        self.engine.mark_removed()
 
     def damaged(self, cause: str) -> None:
         """Stop serving from this state, and ask the others for a repair."""
@@ -196,10 +205,10 @@ class Replica:
                 case Digest():
                     self.scrub.heard(node, message, self._monotonic())
                     return
-                case Ailing():
+                case ResetRequest():
                     self._health.asked(node, message)
                     return
-                case Spared():
+                case ResetApproved():
                     self._health.spared(node, message)
                     return
             self.engine.receive(node, message)
@@ -210,7 +219,7 @@ class Replica:
 
     def _learn(self, node: str, message: Message) -> None:
         """Learn from the leader what is committed."""
-        if type(message) is Append and message.term == self.engine.current_term and node == self.engine.leader:
+        if type(message) is AppendEntries and message.term == self.engine.current_term and node == self.engine.leader:
             self._staleness.committed(message.commit_index, self._monotonic())
 
     def request(self, gateway: object, items: memoryview) -> bool:
@@ -236,22 +245,22 @@ class Replica:
         """Monotonic time at which the requests that were taken need a tick."""
         return -inf if self._leadership is None else self._leadership.lingers_until_s
 
-    def read_local(self, question: AskLocalRead) -> LocalReadAnswer:
+    def read_local(self, question: LocalReadRequest) -> LocalReadResponse:
         """Answer a query from what is applied here, whether this replica leads or not: cheap, and perhaps stale."""
         refusal = Refused(REPLICA_DAMAGED) if self._health.cause is not None else self._levels.check(question.query)
         if refusal is not None:
-            return LocalReadAnswer(question.number, refusal, b"", 0, None)
+            return LocalReadResponse(question.number, refusal, b"", 0, None)
         outcome, block = answer(self._store, question.query)
         since_s = self._staleness.since_s
         staleness_ms = None if since_s == -inf else max(0, round(1000 * (self._monotonic() - since_s)))
-        return LocalReadAnswer(question.number, outcome, block, self.engine.applied_index, staleness_ms)
+        return LocalReadResponse(question.number, outcome, block, self.engine.applied_index, staleness_ms)
 
     def cancel(self, session: int, seq: int) -> None:
         """Drop a receive for which its gateway does not wait any more."""
         if self._leadership is not None:
             self._leadership.cancel(session, seq)
 
-    def change(self, gateway: object, question: AskChange) -> bool:
+    def change(self, gateway: object, question: MemberChangeRequest) -> bool:
         """Take a change of the members. Returns False, and drops it, if this replica does not lead."""
         if self._leadership is None:
             return False
@@ -293,7 +302,7 @@ class Replica:
         self._commit()
         self.scrub.committed(self.clock.now_ms(), now_s)
         self._health.after_tick(now_s, self.scrub.damage)
-        engine.reluctance_s = max(self._health.reluctance_s, self._disk_space.reluctance_s)
+        engine.election_delay_s = max(self._health.election_delay_s, self._disk_space.election_delay_s)
 
     def short_tick(self) -> float:
         """Do only what clients wait for, or nothing if more has happened. Returns when a whole tick is due.
@@ -304,7 +313,7 @@ class Replica:
         engine, leadership, now_s = self.engine, self._leadership, self._monotonic()
         if len(self._inbox) != self._appends or self._health.cause is not None or self._outbox.has_outcomes:
             return now_s
-        due_s = now_s + self._tuning.put_off_s
+        due_s = now_s + self._tuning.defer_s
         if leadership is None:
             if not self._inbox or engine.commit_index - engine.applied_index >= self._tuning.apply_entries // 2:
                 return now_s
@@ -427,7 +436,7 @@ class Replica:
         self._steered_s = now_s
         room_bytes = self._store.room_bytes()
         self._disk_space.measured(room_bytes, now_s)
-        self.engine.is_short = room_bytes < 2 * self._disk_space.reserve_bytes
+        self.engine.is_low_on_space = room_bytes < 2 * self._disk_space.reserve_bytes
         if self.engine.is_leader:
             self.clock.hear(self.name, self._wall_ms())
             last_ms = self.engine.last_clock_ms() or clock_ms(self._store)
@@ -439,7 +448,7 @@ class Replica:
             # Nothing is stamped before a majority has confirmed, so this hears how far a majority has come.
             self.clock.catch_up(clock_ms)
         self._disk_space.heard(node, has_space, self._monotonic())
-        self.engine.avoided = self._disk_space.crowded
+        self.engine.last_choice = self._disk_space.crowded
 
     def _doubt(self) -> None:
         """Read the whole store again now, so that nobody gets a copy of a damaged one."""
@@ -449,9 +458,9 @@ class Replica:
     # --- what the caller sees -----------------------------------------------------------------------------------------
 
     @property
-    def born(self) -> bool:
+    def initialized(self) -> bool:
         """Whether this replica knows that its cluster was founded. Its connections say so in their hello."""
-        return self.engine.born
+        return self.engine.initialized
 
     @property
     def migrated_index(self) -> int | None:
@@ -520,7 +529,7 @@ class Replica:
             process,
             self.metrics,
             {
-                name: PeerMetrics(name in connected, engine.held_index(name), engine.copy_percent(name))
+                name: PeerMetrics(name in connected, engine.match_index(name), engine.snapshot_percent(name))
                 for name in members
                 if name != self.name
             },
@@ -532,14 +541,16 @@ class Replica:
             given_up=given_up_count(self._store),
             clock_ms=clock_ms(self._store),
             waiting_receives=len(self._leadership.receives.lines) if self._leadership is not None else 0,
-            taking_trouble=engine.taking_trouble is not None,
+            taking_trouble=engine.snapshot_error is not None,
         )
 
     def members(self) -> list[MemberReport]:
         """Return the members in force, for the report."""
         engine, membership = self.engine, self.engine.membership
         return [
-            MemberReport(name, address, name in membership.voters, engine.held_index(name), engine.copy_percent(name))
+            MemberReport(
+                name, address, name in membership.voters, engine.match_index(name), engine.snapshot_percent(name)
+            )
             for name, address in membership.members.items()
         ]
 

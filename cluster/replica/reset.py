@@ -52,9 +52,9 @@ import msgspec
 
 from trimaran import __version__
 from trimaran.cluster.metrics import PeerMetrics, ProcessMetrics, ReplicaMetrics, ShardMetrics
-from trimaran.cluster.network.wire import AskChange, MemberReport, Report
+from trimaran.cluster.network.wire import MemberChangeRequest, MemberReport, Report
 from trimaran.cluster.raft.membership import Membership
-from trimaran.cluster.raft.messages import Ailing, Message, Spared
+from trimaran.cluster.raft.messages import Message, ResetApproved, ResetRequest
 from trimaran.cluster.replica.scrub import Tally
 from trimaran.storage.base.disk import sync_directory
 from trimaran.storage.base.private_files import write_whole
@@ -145,9 +145,9 @@ class Repair:
             self.next_s = now_s + ROUND_S
             self.round += 1
             self._sparing = set()
-            self._tell(Ailing(self._term(), self.round, self._index(), self.cause))
+            self._tell(ResetRequest(self._term(), self.round, self._index(), self.cause))
 
-    def heard(self, node: str, answer: Spared) -> None:
+    def heard(self, node: str, answer: ResetApproved) -> None:
         """Count `node` among those that can spare this replica, if it answers the present round."""
         if answer.round == self.round:
             self._sparing.add(node)
@@ -163,8 +163,8 @@ class Absent:
     """Stands in for the engine of a store that cannot be used. It only knows who the members are."""
 
     is_leader = is_blank = False
-    born = True  # its cluster was founded, or there would be nothing that is damaged
-    data = ""
+    initialized = True  # its cluster was founded, or there would be nothing that is damaged
+    data_id = ""
 
     class _Memberships(NamedTuple):
         applied: Membership
@@ -201,7 +201,7 @@ class Patient:
     ) -> None:
         self.name, self._cause, self._tally = name, cause, tally
         self.engine = Absent(membership)
-        self.born = self.engine.born
+        self.initialized = self.engine.initialized
         self.reached: set[str] = set()
         """The replicas that can be asked now."""
         self._post, self._monotonic = post, monotonic
@@ -226,13 +226,15 @@ class Patient:
 
     def deliver(self, node: str, message: Message) -> None:
         """Take an answer to the question, and nothing else. It also tells which members have come or gone."""
-        if type(message) is Spared:
+        if type(message) is ResetApproved:
             theirs, known = message.membership, self.engine.membership
             if theirs is not None and theirs.cluster == known.cluster and theirs.age > known.age:
                 self.engine.learn(theirs)
             self._repair.heard(node, message)
 
-    def connected(self, node: str, born: bool, level_max: int = LEVEL_MAX, migrated_index: int | None = None) -> None:
+    def connected(
+        self, node: str, initialized: bool, level_max: int = LEVEL_MAX, migrated_index: int | None = None
+    ) -> None:
         """Note that another replica can be asked."""
         self.reached.add(node)
 
@@ -249,7 +251,7 @@ class Patient:
         """Refuse operations."""
         return False
 
-    def change(self, asker: object, question: AskChange) -> bool:
+    def change(self, asker: object, question: MemberChangeRequest) -> bool:
         """Refuse changes of the membership."""
         return False
 

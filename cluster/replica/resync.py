@@ -1,6 +1,7 @@
 """Renewal: a replica whose state is damaged takes that of a sound one, and keeps its log with the bodies in it.
 
-It asks as a follower does that fell behind (`cluster.raft.snapshot_receiver`), so it gets only the bodies of entries that it has
+It asks as a follower does that fell behind (`cluster.raft.snapshot_receiver`), so it gets only the bodies of
+entries that it has
 not applied, and the same checks hold. Term, vote and entries stay: it forgets nothing that it has promised. No replica
 runs on the store meanwhile, for it would drop bodies that the coming state needs.
 
@@ -13,8 +14,8 @@ from __future__ import annotations
 from collections.abc import Callable, Set
 from math import inf
 
-from trimaran.cluster.raft.messages import Message, Piece
-from trimaran.cluster.raft.snapshot_receiver import Taking
+from trimaran.cluster.raft.messages import Message, SnapshotChunk
+from trimaran.cluster.raft.snapshot_receiver import SnapshotReceiver
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.replica.reset import Note
 from trimaran.storage.database.disk_store import DiskStore
@@ -42,7 +43,7 @@ class Renewal:
             self._install.allows_missing_bodies = True
         self._reached: set[str] = set()
         self._since_s: dict[str, float] = {}
-        self._taking = Taking(store, Tuning(), post, self._reached)
+        self._taking = SnapshotReceiver(store, Tuning(), post, self._reached)
         self._heard_s, self._rests_until_s = now_s, -inf
         self._has_begun = self.has_failed = False
 
@@ -58,30 +59,30 @@ class Renewal:
 
     def take(self, node: str, message: Message, now_s: float) -> None:
         """Take an answer."""
-        if type(message) is Piece:
+        if type(message) is SnapshotChunk:
             if message.head is not None:
                 self._has_begun, self._heard_s = True, now_s
-            self._taking.take(node, message, 0, now_s)
+            self._taking.on_chunk(node, message, 0, now_s)
 
     def step(self, reached: Set[str], now_s: float) -> bool:
         """Ask for the next piece, if it is time. Returns whether the store has its new state."""
         if self._source:
             reached = reached & {self._source}
         self._since_s = {node: self._since_s.get(node, now_s) for node in reached}
-        taking, givers = self._taking, sorted(node for node in reached if now_s - self._since_s[node] >= SETTLE_S)
+        taking, sources = self._taking, sorted(node for node in reached if now_s - self._since_s[node] >= SETTLE_S)
         for node in self._reached - reached:
             taking.disconnected(node)
         self._reached.clear()
-        self._reached.update(givers)
-        if taking.trouble is not None and not self._has_begun:
-            taking.enough()
+        self._reached.update(sources)
+        if taking.error is not None and not self._has_begun:
+            taking.stop()
             self._rests_until_s = now_s + REST_S
-        is_asking = bool(givers) and now_s >= self._rests_until_s
+        is_asking = bool(sources) and now_s >= self._rests_until_s
         if is_asking:
-            turn = self._turn % len(givers)
-            taking.behind(givers[turn:] + givers[:turn], self._store.last_index)
-        if not is_asking or taking.is_checking:
+            turn = self._turn % len(sources)
+            taking.start(sources[turn:] + sources[:turn], self._store.last_index)
+        if not is_asking or taking.is_verifying:
             self._heard_s = now_s
-        self.has_failed = taking.trouble is not None or now_s - self._heard_s > SILENCE_S
+        self.has_failed = taking.error is not None or now_s - self._heard_s > SILENCE_S
         taking.step(0, 0, now_s)
-        return taking.installed(0, 0, now_s)
+        return taking.finish_install(0, 0, now_s)

@@ -27,7 +27,7 @@ from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.client.status import NodeStatus, ShardStatus, Status
 from trimaran.cluster.leader.dispatcher import Request
 from trimaran.cluster.metrics import GatewayMetrics, PeerMetrics, ProcessMetrics, ReplicaMetrics, ShardMetrics
-from trimaran.cluster.network.wire import LocalReadAnswer, MetricsAnswer, ScrubReport
+from trimaran.cluster.network.wire import LocalReadResponse, MetricsResponse, ScrubReport
 from trimaran.storage.database.memory_store import MemoryStore
 from trimaran.storage.filters.budget import Budget
 from trimaran.storage.filters.indexer import Indexer
@@ -119,9 +119,9 @@ class FakeClient(Client):
         queue = find_queue(self.store, receive.queue)
         return receive.wait_ms if receive.wait_ms >= 0 or queue is None else queue.settings.wait_ms
 
-    async def read_local(self, query: Query, *, timeout_ms: int) -> LocalReadAnswer:
+    async def read_local(self, query: Query, *, timeout_ms: int) -> LocalReadResponse:
         outcome, block = answer(self.store, query)
-        return LocalReadAnswer(1, outcome, block, self.store.last_index, self.staleness_ms)
+        return LocalReadResponse(1, outcome, block, self.store.last_index, self.staleness_ms)
 
     def _apply(self, operation: Operation, block: bytes = b"") -> Reply:
         index = self.store.last_index + 1
@@ -184,7 +184,7 @@ class FakeClient(Client):
             raise self.fails_with
         self.changed.append((verb, name, address))
 
-    async def metrics(self, name: str, own: GatewayMetrics, *, timeout_ms: int) -> MetricsAnswer:
+    async def metrics(self, name: str, own: GatewayMetrics, *, timeout_ms: int) -> MetricsResponse:
         self.handed_in.append(own)
         if self.fails_with is not None:
             raise self.fails_with
@@ -199,7 +199,7 @@ class FakeClient(Client):
             given_up=given_up_count(self.store),
             clock_ms=self.now_ms,
         )
-        return MetricsAnswer(1, shard, self.others | {name: own})
+        return MetricsResponse(1, shard, self.others | {name: own})
 
     async def note_changes(self, records: list[ChangeRecord], *, timeout_ms: int) -> None:
         self.audit.append(msgspec.structs.replace(record, node="n1") for record in records)

@@ -122,7 +122,7 @@ async def test_others_are_told_nothing(place: Place) -> None:
         writer.write(b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n")
         assert b"alive" not in await asyncio.wait_for(reader.read(), PATIENCE_S)
         writer.close()
-    assert place.certificate.accepting().minimum_version == ssl.TLSVersion.TLSv1_2
+    assert place.certificate.server_context().minimum_version == ssl.TLSVersion.TLSv1_2
 
 
 async def test_a_certificate_is_replaced_and_no_request_is_lost(place: Place) -> None:

@@ -13,7 +13,13 @@ import pytest
 from tests.cluster.network.test_tls import shake_hands
 from trimaran.api.access.sealing import SealError, make
 from trimaran.cluster.network.tls import Tls
-from trimaran.cluster.network.wire import HEADER, AskChange, ChangeAnswer, Connection, answer_decoder
+from trimaran.cluster.network.wire import (
+    HEADER,
+    Connection,
+    MemberChangeRequest,
+    MemberChangeResponse,
+    control_response_decoder,
+)
 from trimaran.cluster.replica.identity import take_directory
 from trimaran.cluster.shard import Shard
 from trimaran.cluster.shard_config import ShardConfig
@@ -52,9 +58,9 @@ async def test_who_wants_to_join_a_node_without_such_a_port_is_told_what_to_do(t
     lone = Shard(shard(load({"data": str(tmp_path)})))
     gateway = Connection(lambda *_: None, lambda _: None)
     gateway.transport = sent = Mock()
-    lone._gateways._on_question(gateway, AskChange(1, "add", "n2", "127.0.0.1:7801"))
-    told = answer_decoder.decode(sent.write.call_args.args[0][HEADER.size :])
-    assert isinstance(told, ChangeAnswer)
+    lone._gateways._on_question(gateway, MemberChangeRequest(1, "add", "n2", "127.0.0.1:7801"))
+    told = control_response_decoder.decode(sent.write.call_args.args[0][HEADER.size :])
+    assert isinstance(told, MemberChangeResponse)
     assert (told.code, "start it with --raft" in told.detail) == ("no_raft_port", True)
     lone._closed = True
     lone._lifecycle.close()
@@ -66,11 +72,11 @@ def test_nodes_know_one_another_by_their_seal_key(tmp_path: Path) -> None:
     make(other)
     n1, n2 = certified(tmp_path, "n1", key), certified(tmp_path, "n2", key)
     stranger = certified(tmp_path / "other", "n2", other)
-    assert shake_hands(n1.accepting(), n2.dialling())[:2] == ("n2", "n1")
+    assert shake_hands(n1.server_context(), n2.client_context())[:2] == ("n2", "n1")
     assert n1.warnings() == [], "it never expires"
-    for accepting, dialling in ((n1, stranger), (stranger, n1)):
+    for server_context, client_context in ((n1, stranger), (stranger, n1)):
         with pytest.raises(ssl.SSLCertVerificationError):
-            shake_hands(accepting.accepting(), dialling.dialling())
+            shake_hands(server_context.server_context(), client_context.client_context())
 
 
 def test_a_node_with_remote_peers_does_not_start_without_any_secret(tmp_path: Path) -> None:

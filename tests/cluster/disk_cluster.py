@@ -8,7 +8,7 @@ from typing import cast
 
 from tests.cluster.memory_cluster import STEP_S, Trio
 from trimaran.cluster.raft.membership import configured
-from trimaran.cluster.raft.messages import BodiesHead, Message, Patches, Piece
+from trimaran.cluster.raft.messages import BodiesHeader, Message, PatchResponse, SnapshotChunk
 from trimaran.cluster.replica.lifecycle import Change, Lifecycle
 from trimaran.cluster.replica.replica import Replica
 from trimaran.cluster.replica.scrub import ScrubSettings
@@ -65,9 +65,9 @@ class Ward(Trio):
             self.introduce(other, to=name)
 
     def _arrive(self, source: str, target: str, message: Message) -> None:
-        if isinstance(message, Patches):
+        if isinstance(message, PatchResponse):
             self.given_bytes += sum(len(data) for patch in message.patches for _, data in patch.parts)
-        elif isinstance(message, Piece) and isinstance(message.head, BodiesHead):
+        elif isinstance(message, SnapshotChunk) and isinstance(message.head, BodiesHeader):
             self.given_bytes += len(message.data)
         if not self.replicas[target].receive_now(source, message):
             self.lifecycles[target].deliver(source, message)

@@ -50,7 +50,7 @@ class Trio:
     def introduce(self, name: str, *, to: str) -> None:
         """Give replica `to` the contents of the hello of `name`."""
         replica = self.replicas[name]
-        self.replicas[to].connected(name, replica.born, replica.report().level_max, replica.migrated_index)
+        self.replicas[to].connected(name, replica.initialized, replica.report().level_max, replica.migrated_index)
 
     def _build(self, name: str) -> Replica:
         return self._replica(name, self.stores[name])

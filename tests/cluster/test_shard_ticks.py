@@ -10,7 +10,7 @@ import pytest
 
 from tests.api.test_serve import shard as shard_config
 from tests.cluster.disk_cluster import Ward
-from trimaran.cluster.network.wire import AskLocalRead, LocalReadAnswer
+from trimaran.cluster.network.wire import LocalReadRequest, LocalReadResponse
 from trimaran.cluster.raft.tuning import TICK_S
 from trimaran.cluster.shard import Shard
 from trimaran.node.config import load
@@ -85,12 +85,12 @@ def test_damage_in_a_slow_short_tick_is_dealt_with_before_anything_arrives(ward:
 def test_local_reads_that_a_tick_has_left_are_answered_in_the_next(ward: Ward, shard: Shard) -> None:
     gateway, read = Mock(), shard._lifecycle.read_local
 
-    def slowly(question: AskLocalRead) -> LocalReadAnswer:
+    def slowly(question: LocalReadRequest) -> LocalReadResponse:
         ward.now_s += 1.1 * TICK_S
         return read(question)
 
     for number in (1, 2):
-        shard._gateways._on_question(gateway, AskLocalRead(number, GetQueue("jobs")))
+        shard._gateways._on_question(gateway, LocalReadRequest(number, GetQueue("jobs")))
     shard._tick_soon()
     with (
         patch.object(shard._lifecycle, "read_local", slowly),

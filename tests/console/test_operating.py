@@ -19,7 +19,7 @@ from trimaran.api.console.visit import PLACE
 from trimaran.api.overview import flow, problems
 from trimaran.api.overview.flow_history import ALL_QUEUES, series_of
 from trimaran.cluster.client.status import NodeStatus, ShardStatus, Status
-from trimaran.cluster.network.wire import LocalReadAnswer
+from trimaran.cluster.network.wire import LocalReadResponse
 from trimaran.cluster.replica.reset import REPLICA_DAMAGED
 from trimaran.storage.operations.queues import ListQueues, QueueList
 from trimaran.storage.operations.refusals import Refused
@@ -72,8 +72,8 @@ async def test_pages_open_without_the_history(recorded: Recorded) -> None:
 
 
 async def test_pages_open_on_a_damaged_replica(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def damaged(*_: object, **__: object) -> LocalReadAnswer:
-        return LocalReadAnswer(1, Refused(REPLICA_DAMAGED), b"", 0, None)
+    async def damaged(*_: object, **__: object) -> LocalReadResponse:
+        return LocalReadResponse(1, Refused(REPLICA_DAMAGED), b"", 0, None)
 
     async with visited() as visitor:
         monkeypatch.setattr(visitor.node.client, "read_local", damaged)

@@ -98,8 +98,8 @@ STORED = {
 WIRE = {
     "wire: hello": wire.Hello,
     "wire: report": wire.Report,
-    "wire: question": wire.Ask,
-    "wire: answer": wire.Answer,
+    "wire: question": wire.ControlRequest,
+    "wire: answer": wire.ControlResponse,
     "wire: raft message": raft_messages.Message,
     "wire: snapshot bodies": Given,
 }
@@ -117,8 +117,8 @@ FRAME_KINDS = {
     "cancel": wire.CANCEL,
     "outcomes": wire.OUTCOMES,
     "report": wire.REPORT,
-    "question": wire.ASK,
-    "answer": wire.ANSWER,
+    "question": wire.CONTROL_REQUEST,
+    "answer": wire.CONTROL_RESPONSE,
     "removed": wire.REMOVED,
 }
 LAYOUTS = {

@@ -15,7 +15,7 @@ import msgspec
 import pytest
 
 from tests.processes.nodes import Cluster, eventually
-from trimaran.cluster.network.sockets import STRANGERS_MAX
+from trimaran.cluster.network.sockets import UNIDENTIFIED_MAX
 from trimaran.cluster.network.wire import HELLO, VERSION, Hello, frame
 
 pytestmark = pytest.mark.processes
@@ -210,7 +210,7 @@ async def send_garbage(cluster: Cluster) -> None:
             writer.close()
 
     # Fewer than there may be at a time: else one more ends another, which then is not told why.
-    rounds = STRANGERS_MAX // len(garbage)
+    rounds = UNIDENTIFIED_MAX // len(garbage)
     answers = await asyncio.gather(*(is_cut(sent) for _ in range(rounds) for sent in garbage.values()))
     for name, answer in zip(list(garbage) * rounds, answers, strict=True):
         assert not answer, (name, "the port speaks TLS only")

@@ -29,7 +29,7 @@ from trimaran.cluster.network.peers import Peers
 from trimaran.cluster.raft.clock import ClusterClock
 from trimaran.cluster.raft.engine import Engine
 from trimaran.cluster.raft.messages import Message
-from trimaran.cluster.raft.replication import Follower
+from trimaran.cluster.raft.replication import Progress
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.replica.levels import Levels
 from trimaran.cluster.replica.reset import Repair
@@ -155,7 +155,7 @@ def _accept_beside(peers: Peers, node: str, connection: Any) -> None:
     _accepted(peers, node, connection)
 
 
-def _refused_by_one(follower: Follower, prev_index: int, next_index: int) -> None:
+def _refused_by_one(follower: Progress, prev_index: int, next_index: int) -> None:
     """A refusal moves back by one entry, whichever message it answers."""
     follower._probe(max(1, follower.next_index - 1))
     follower.probing = False
@@ -255,7 +255,7 @@ BROKEN: dict[str, Variant] = {
     "spares-itself": Variant(patches={Repair: {"is_spared": True}}),
     "gives-no-patches": Variant(patches={DiskStore: {"patch": lambda self, hole: None}}),
     "compacts-too-much": Variant(engine=engines.CompactsWhatIsNotSaved),
-    "walks-back-by-one": Variant(patches={Follower: {"refused": _refused_by_one}}),
+    "walks-back-by-one": Variant(patches={Progress: {"refused": _refused_by_one}}),
     "asks-nobody-before": Variant(engine=engines.AsksNobodyBefore),
     "answers-alone": Variant(engine=engines.AnswersAlone),
     "answers-too-soon": Variant(engine=engines.AnswersTooSoon),

@@ -7,9 +7,9 @@ from typing import Any
 import msgspec
 
 from trimaran.cluster.raft.engine import Engine
-from trimaran.cluster.raft.entry_parts import Gathering
-from trimaran.cluster.raft.messages import Append, Appended, Message, Part, Vote, Welcome
-from trimaran.cluster.raft.replication import Follower
+from trimaran.cluster.raft.entry_parts import EntryAssembler
+from trimaran.cluster.raft.messages import Admit, AppendEntries, AppendResponse, EntryPart, Message, Vote
+from trimaran.cluster.raft.replication import Progress
 
 
 class Truncates(Engine):
@@ -25,7 +25,7 @@ class TrustsOldAnswers(Engine):
     """Counts acknowledgements of other terms."""
 
     def receive(self, node: str, message: Message) -> None:
-        if isinstance(message, Appended) and message.term < self.current_term:
+        if isinstance(message, AppendResponse) and message.term < self.current_term:
             message = msgspec.structs.replace(message, term=self.current_term)
         super().receive(node, message)
 
@@ -44,7 +44,7 @@ class ForgetsThatItForgot(Engine):
         super().__init__(*args, **kwargs)
         self._trust.may_vote = lambda: True
 
-    def _answer(self, peer: Any, message: Append, **kwargs: Any) -> None:
+    def _answer(self, peer: Any, message: AppendEntries, **kwargs: Any) -> None:
         known = self._trust._value
         self._trust._value = known or b"0"
         super()._answer(peer, message, **kwargs)
@@ -112,8 +112,8 @@ class CountsVotesTwice(Engine):
 class WelcomesAtOnce(Engine):
     """A leader vouches for whoever has forgotten everything."""
 
-    def _consider_welcome(self, peer: Any, follower: Follower) -> None:
-        self._send(peer, Welcome(self.current_term))
+    def _consider_welcome(self, peer: Any, follower: Progress) -> None:
+        self._send(peer, Admit(self.current_term))
 
 
 class AsksNobodyBefore(Engine):
@@ -124,7 +124,7 @@ class AsksNobodyBefore(Engine):
         return super()._campaigns()
 
 
-class _Hoard(Gathering):
+class _Hoard(EntryAssembler):
     """Keeps the parts of each index until they are whole, whatever term and connection they are of."""
 
     def __init__(self, *, in_order: bool) -> None:
@@ -132,7 +132,7 @@ class _Hoard(Gathering):
         self._kept: dict[int, bytes] = {}
         self._in_order = in_order
 
-    def take(self, index: int, part: Part) -> int:
+    def take(self, index: int, part: EntryPart) -> int:
         self._index, kept = index, self._kept.get(index, b"")
         if part.offset == len(kept) or not self._in_order:
             kept = self._kept[index] = kept + part.data

@@ -21,12 +21,12 @@ TIGHT = Tuning(
     apply_entries=5,
     apply_bytes=200,
     cache_bytes=100,
-    keep_s=0.5,
-    piece_bytes=300,
-    ask_bytes=700,
-    giving_bytes=500,
-    giver_stall_s=2.0,
-    giver_linger_s=1.0,
+    log_retention_s=0.5,
+    snapshot_chunk_bytes=300,
+    snapshot_request_bytes=700,
+    snapshot_tick_bytes=500,
+    snapshot_timeout_s=2.0,
+    snapshot_linger_s=1.0,
 )
 
 
@@ -208,7 +208,7 @@ class Chaos:
             self.world.start()  # a crash that was under way when peace began
             return False
         last_index = max(engine.last_index for engine in engines if engine)
-        return all(engine and engine.born and engine.applied_index == last_index for engine in engines)
+        return all(engine and engine.initialized and engine.applied_index == last_index for engine in engines)
 
 
 def failure_of(seed: int, *, engine_class: type[Engine] = Engine, release_early: bool = False) -> str | None:

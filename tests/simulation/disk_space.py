@@ -33,7 +33,9 @@ class DiskSpaces:
             self._since_s.pop(replica, None)
             return
         followers = engine._replication.followers
-        fit = {name for name in engine.heirs if followers[name]._race[1] - followers[name].echo_s < QUICK_S}
+        fit = {
+            name for name in engine.handover_candidates if followers[name]._race[1] - followers[name].echo_s < QUICK_S
+        }
         roomy = sorted(name for name in (replica.name, *fit) if has_room(name))
         if 2 * len(roomy) <= len(voters):
             self._since_s.pop(replica, None)

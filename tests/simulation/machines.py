@@ -101,20 +101,25 @@ _TIGHT = Tuning(
     apply_entries=5,
     apply_bytes=2000,
     cache_bytes=500,
-    keep_s=2.0,
-    piece_bytes=700,
-    ask_bytes=2000,
-    giving_bytes=1400,
-    poll_s=0.02,
-    giver_stall_s=2.0,
-    giver_linger_s=1.0,
+    log_retention_s=2.0,
+    snapshot_chunk_bytes=700,
+    snapshot_request_bytes=2000,
+    snapshot_tick_bytes=1400,
+    snapshot_poll_s=0.02,
+    snapshot_timeout_s=2.0,
+    snapshot_linger_s=1.0,
 )
 TUNINGS = {
     "plain": Tuning(),
     "tight": _TIGHT,
-    "far": replace(_TIGHT, window_messages=12, window_bytes=8000, ask_bytes=8000, giver_linger_s=3.0),
+    "far": replace(_TIGHT, window_messages=12, window_bytes=8000, snapshot_request_bytes=8000, snapshot_linger_s=3.0),
     "brief": replace(
-        _TIGHT, piece_bytes=1 << 20, ask_bytes=1 << 22, giving_bytes=1 << 20, window_messages=64, window_bytes=1 << 20
+        _TIGHT,
+        snapshot_chunk_bytes=1 << 20,
+        snapshot_request_bytes=1 << 22,
+        snapshot_tick_bytes=1 << 20,
+        window_messages=64,
+        window_bytes=1 << 20,
     ),
 }
 

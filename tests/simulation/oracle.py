@@ -404,10 +404,12 @@ class Watched(Replica):
         """The highest level of each replica, by its last hello."""
         self._lost: set[str] = set()
 
-    def connected(self, node: str, born: bool, level_max: int = LEVEL_MAX, migrated_index: int | None = None) -> None:
+    def connected(
+        self, node: str, initialized: bool, level_max: int = LEVEL_MAX, migrated_index: int | None = None
+    ) -> None:
         self._announced[node] = level_max
         self._lost.discard(node)
-        super().connected(node, born, level_max, migrated_index)
+        super().connected(node, initialized, level_max, migrated_index)
 
     def disconnected(self, node: str) -> None:
         self._lost.add(node)

@@ -194,7 +194,7 @@ class Run:
     def _is_level(self) -> bool:
         machines = self.world.machines.values()
         replicas = [machine.replica for machine in machines]
-        if not all(replica is not None and replica.engine.born for replica in replicas):
+        if not all(replica is not None and replica.engine.initialized for replica in replicas):
             return False
         engines = [replica.engine for replica in replicas if replica is not None]
         last_index = max(engine.last_index for engine in engines)
@@ -242,7 +242,7 @@ class Run:
                 f"{machine.name}: term {engine.current_term}, "
                 f"{'leads' if engine.is_leader else f'follows {engine.leader}'}, "
                 f"applied {engine.applied_index} of {engine.commit_index} of {engine.last_index}"
-                + ("" if engine.born else ", unborn")
+                + ("" if engine.initialized else ", unborn")
             )
         return "; ".join(told)
 

@@ -122,7 +122,7 @@ def laggard(world: World, leader: Machine, follower: Machine, others: list[str],
 
     By then what the follower had said has come, of entries that were sent again meanwhile.
     """
-    way, late_s = (follower.name, leader.name), Tuning().resend_s + event.value
+    way, late_s = (follower.name, leader.name), Tuning().resend_timeout_s + event.value
     ways = between([leader.name], others)
 
     def slow(seconds: float) -> None:
@@ -221,7 +221,7 @@ def belated(world: World, leader: Machine, follower: Machine, others: list[str],
 
     For what it says then comes before it has read the copy.
     """
-    way, late_s, copy_s = (follower.name, leader.name), Tuning().resend_s + event.value, follower.disk.copy_s
+    way, late_s, copy_s = (follower.name, leader.name), Tuning().resend_timeout_s + event.value, follower.disk.copy_s
     follower.disk.copy_s = 3.0
     world.clockwork.later(15.0, setattr, follower.disk, "copy_s", copy_s)
 

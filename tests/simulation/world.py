@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from math import inf
 from typing import Any
 
-from trimaran.cluster.raft.engine import Engine, ReinstalledError
+from trimaran.cluster.raft.engine import Engine, SnapshotInstalledError
 from trimaran.cluster.raft.messages import Message, decode_message, encode_message
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.storage.database.memory_store import MemoryStore
@@ -147,7 +147,8 @@ class World:
             f"{n.name}: down"
             if n.engine is None
             else f"{n.name}: term {n.engine.current_term} leads {n.engine.is_leader} follows {n.engine.leader} applied "
-            f"{n.engine.applied_index} commit {n.engine.commit_index} last {n.engine.last_index} born {n.engine.born}"
+            f"{n.engine.applied_index} commit {n.engine.commit_index} last {n.engine.last_index} "
+            f"born {n.engine.initialized}"
             for n in self.nodes.values()
         )
 
@@ -281,7 +282,7 @@ class World:
             self._acknowledge(node, engine)
             try:
                 engine.synced()
-            except ReinstalledError:
+            except SnapshotInstalledError:
                 self.counts["installs"] += 1
                 self.crash(node.name)
                 self.start(node.name)
@@ -365,7 +366,7 @@ class World:
         node = self.nodes[name]
         if node.engine is not None and node.engine.is_leader:
             node.reads.append(Read(self.now_s, node.engine.commit_index, self.must_see))
-            node.engine.confirm()
+            node.engine.confirm_leadership()
             self._wake(node, 0.0)
 
     def engine(self, name: str) -> Engine:
@@ -388,7 +389,7 @@ class World:
         epoch = self.epochs[pair] = self._link_number
         for node, other in (both, both[::-1]):
             assert other.engine is not None
-            self._notify(node, other.name, epoch, connected=True, born=other.engine.born)
+            self._notify(node, other.name, epoch, connected=True, initialized=other.engine.initialized)
 
     def cut(self, a: str, b: str) -> None:
         """Break the connection; each end notices in its own time. They connect again by themselves."""
@@ -400,14 +401,14 @@ class World:
                 self._notify(self.nodes[end], other, None, connected=False)
         self.at(self.rng.uniform(0.01, 0.3), lambda: self.link(a, b))
 
-    def _notify(self, node: Node, peer: str, epoch: int | None, *, connected: bool, born: bool = False) -> None:
+    def _notify(self, node: Node, peer: str, epoch: int | None, *, connected: bool, initialized: bool = False) -> None:
         incarnation = node.incarnation
 
         def arrive() -> None:
             if node.incarnation != incarnation or self.epochs.get(frozenset((node.name, peer))) not in (epoch, None):
                 return
             if connected:
-                node.notices.append(lambda engine: engine.connected(peer, born=born))
+                node.notices.append(lambda engine: engine.connected(peer, initialized=initialized))
             else:
                 node.notices.append(lambda engine: engine.disconnected(peer))
             self._wake(node, 0.0)

@@ -14,7 +14,7 @@ import structlog
 from trimaran.api.access.sealing import REMEDY, SEAL_KEY, SealError, fingerprint, make, read
 from trimaran.api.http.https import Certificate
 from trimaran.api.input.addresses import Address
-from trimaran.cluster.network.tls import Tls, TlsError, TlsFiles, warn_of_readers
+from trimaran.cluster.network.tls import Tls, TlsError, TlsFiles, warn_if_world_readable
 from trimaran.cluster.replica.identity import Identity, IdentityError, take_directory
 from trimaran.cluster.runtime.process import configure_logging, worker
 from trimaran.cluster.runtime.supervisor import Child, supervise
@@ -125,7 +125,7 @@ def _check_certificates(config: Config, unsealed: bool = False) -> bytes:
     if config.tls_ca is None:
         from trimaran.node.certificates import issue_by_secret  # slow to import
 
-        warn_of_readers(str(seal_key(config)))
+        warn_if_world_readable(str(seal_key(config)))
         secret = without_seal_key.PUBLIC_SECRET if unsealed else read(seal_key(config))
         issue_by_secret(Path(files.key).parent, config.node, secret)
         derived_from = b"" if unsealed else fingerprint(secret)

@@ -22,19 +22,19 @@ from trimaran.cluster.client.client import Client as Gateway
 from trimaran.cluster.client.links import Leader
 from trimaran.cluster.metrics import ProcessMetrics
 from trimaran.cluster.network.wire import (
-    ASK,
     CANCEL,
     CANCEL_PAYLOAD,
+    CONTROL_REQUEST,
     OPERATIONS,
-    Answer,
-    AskAudit,
-    AskLocalRead,
-    AskMetrics,
-    AuditAnswer,
+    AuditRequest,
+    AuditResponse,
     Connection,
-    DigestAnswer,
-    MetricsAnswer,
-    ask_decoder,
+    ControlResponse,
+    DigestResponse,
+    LocalReadRequest,
+    MetricsRequest,
+    MetricsResponse,
+    control_request_decoder,
 )
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.replica.replica import Replica
@@ -96,22 +96,22 @@ class _Shard(Gateway):
             self._replica.request(self, payload)
         elif kind == CANCEL:
             self._replica.cancel(*CANCEL_PAYLOAD.unpack(payload))
-        elif kind == ASK:
+        elif kind == CONTROL_REQUEST:
             self._on_answer(self._answer(payload))
         self._wake_in(0)
 
-    def _answer(self, payload: memoryview) -> Answer:
-        match question := ask_decoder.decode(payload):
-            case AskLocalRead():
+    def _answer(self, payload: memoryview) -> ControlResponse:
+        match question := control_request_decoder.decode(payload):
+            case LocalReadRequest():
                 return self._replica.read_local(question)
-            case AskMetrics():
+            case MetricsRequest():
                 shard = self._replica.measure(ProcessMetrics(), ())
-                return MetricsAnswer(question.number, shard, {question.name: question.own})
-            case AskAudit():
+                return MetricsResponse(question.number, shard, {question.name: question.own})
+            case AuditRequest():
                 self._audit.append(msgspec.structs.replace(record, node=NAME) for record in question.records)
-                return AuditAnswer(question.number, self._audit.latest(question.limit))
+                return AuditResponse(question.number, self._audit.latest(question.limit))
             case _:
-                return DigestAnswer(question.number, 0, b"", 0, "a cluster for tests has none")
+                return DigestResponse(question.number, 0, b"", 0, "a cluster for tests has none")
 
     def _now_s(self) -> float:
         return time.monotonic() + self._ahead_s

@@ -11,19 +11,19 @@ import msgspec
 from tests.storage.harness import at_level
 from trimaran.cluster.client.client import Client
 from trimaran.cluster.network.wire import (
-    ANSWER,
-    ASK,
+    CONTROL_REQUEST,
+    CONTROL_RESPONSE,
     HELLO,
     OPERATIONS,
     OUTCOMES,
     REPORT,
     VERSION,
-    Ask,
     Connection,
+    ControlRequest,
     Hello,
-    LocalReadAnswer,
+    LocalReadResponse,
     Report,
-    ask_decoder,
+    control_request_decoder,
     hello_decoder,
 )
 from trimaran.storage.database.memory_store import MemoryStore
@@ -45,7 +45,7 @@ from trimaran.storage.operations.entry import (
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.queries.deliveries import Deliverer
 
-Answer = Callable[[Connection, Item], None]
+ControlResponse = Callable[[Connection, Item], None]
 
 
 class Shard:
@@ -53,8 +53,8 @@ class Shard:
 
     def __init__(self) -> None:
         self.seen: list[tuple[int, int]] = []
-        self.on_operation: Answer = self.done
-        self.on_question: Callable[[Connection, Ask], None] = self.tell
+        self.on_operation: ControlResponse = self.done
+        self.on_question: Callable[[Connection, ControlRequest], None] = self.tell
         self.term = 1
         self.level_max = LEVEL_MAX
 
@@ -72,8 +72,8 @@ class Shard:
                 if not isinstance(item.operation, Forget):
                     self.seen.append((item.session, item.seq))
                     self.on_operation(connection, item)
-        elif kind == ASK:
-            self.on_question(connection, ask_decoder.decode(payload))
+        elif kind == CONTROL_REQUEST:
+            self.on_question(connection, control_request_decoder.decode(payload))
 
     def report(self, connection: Connection) -> None:
         report = Report("n1", "n1", self.term, 1, 1, True, True, None, level_max=self.level_max)
@@ -83,8 +83,10 @@ class Shard:
         outcome = encode_outcome(Done())
         connection.send(OUTCOMES, ITEM_HEADER.pack(item.session, item.seq, len(outcome), 0), outcome)
 
-    def tell(self, connection: Connection, question: Ask) -> None:
-        connection.send(ANSWER, msgspec.msgpack.encode(LocalReadAnswer(question.number, Done(), b"x", 7, None)))
+    def tell(self, connection: Connection, question: ControlRequest) -> None:
+        connection.send(
+            CONTROL_RESPONSE, msgspec.msgpack.encode(LocalReadResponse(question.number, Done(), b"x", 7, None))
+        )
 
     def lose(self, connection: Connection, item: Item) -> None:
         self.on_operation = self.done

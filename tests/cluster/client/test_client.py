@@ -76,7 +76,7 @@ async def test_a_follower_without_a_majority_does_not_wait_for_its_silent_leader
     """The others are stopped, or cut off: no goodbye comes, and the leader's last report says that it serves."""
     monkeypatch.setattr("trimaran.cluster.client.links.NO_QUORUM_S", 0.01)
     monkeypatch.setattr("trimaran.cluster.client.links.SILENCE_S", 0.01)
-    monkeypatch.setattr("trimaran.cluster.client.links.GIVE_UP_S", 60.0)
+    monkeypatch.setattr("trimaran.cluster.client.links.DISCONNECT_AFTER_S", 60.0)
     members = [MemberReport("n1", f"unix:{tmp_path / 's'}", True), MemberReport("n2", "", True)]
     own, gateways = Shard(), list[Connection]()
 
@@ -104,7 +104,7 @@ async def test_a_silent_connection_is_dialled_again(
     shard: Shard, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """As when a machine loses its power: no goodbye comes, and its next life does not know the connection."""
-    monkeypatch.setattr("trimaran.cluster.client.links.GIVE_UP_S", 0.1)
+    monkeypatch.setattr("trimaran.cluster.client.links.DISCONNECT_AFTER_S", 0.1)
 
     def fall_silent(connection: Connection, item: Item) -> None:
         shard.on_operation = shard.done

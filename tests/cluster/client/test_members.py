@@ -13,20 +13,20 @@ from structlog.testing import capture_logs
 from trimaran.cluster.client.client import Client
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.network.wire import (
-    ANSWER,
-    ASK,
+    CONTROL_REQUEST,
+    CONTROL_RESPONSE,
     HELLO,
     REFUSED,
     REMOVED,
     REPORT,
     VERSION,
-    AskChange,
-    ChangeAnswer,
     Connection,
     Hello,
+    MemberChangeRequest,
+    MemberChangeResponse,
     MemberReport,
     Report,
-    ask_decoder,
+    control_request_decoder,
     hello_decoder,
 )
 from trimaran.cluster.raft.membership import ChangeRefusedError
@@ -40,10 +40,10 @@ class Member:
         self.name, self.address = name, ""
         self.gateways: list[Connection] = []
         self.hellos: list[Hello] = []
-        self.asked: list[AskChange] = []
+        self.asked: list[MemberChangeRequest] = []
         self.answers = True
         self.refuses: tuple[int, str] | None = None
-        self.told = ChangeAnswer(0)
+        self.told = MemberChangeResponse(0)
         self.report = Report(name, None, 0, 1, 1, False, True, None, "c")
         self.changed = asyncio.Condition()
 
@@ -69,13 +69,13 @@ class Member:
             connection.send(HELLO, msgspec.json.encode(Hello(VERSION, "c", 0, "replica", self.name, True)))
             self.gateways.append(connection)
             self.say()
-        elif kind == ASK:
-            question = ask_decoder.decode(payload)
-            assert isinstance(question, AskChange)
+        elif kind == CONTROL_REQUEST:
+            question = control_request_decoder.decode(payload)
+            assert isinstance(question, MemberChangeRequest)
             self.asked.append(question)
             if self.answers:
                 told = msgspec.structs.replace(self.told, number=question.number)
-                connection.send(ANSWER, msgspec.msgpack.encode(told))
+                connection.send(CONTROL_RESPONSE, msgspec.msgpack.encode(told))
         self.notify()
 
     def on_lost(self, connection: Connection) -> None:
@@ -168,7 +168,7 @@ async def test_a_change_is_asked_of_the_leader_and_of_the_next_one_again(members
 
 async def test_a_refusal_is_raised(members: list[Member], client: Client) -> None:
     one = members[0]
-    one.told = ChangeAnswer(0, "last_voter", "n1 is the only voter")
+    one.told = MemberChangeResponse(0, "last_voter", "n1 is the only voter")
     one.say(one, leads=1)
     with pytest.raises(ChangeRefusedError, match="the only voter") as refused:
         await client.change("remove", "n1", timeout_ms=5000)

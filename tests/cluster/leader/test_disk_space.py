@@ -199,7 +199,7 @@ def test_a_hand_over_that_came_to_nothing_is_not_tried_again_at_once() -> None:
     leader, (deaf, other) = trio.leader, followers(trio)
     engine = trio.replicas[leader].engine
     for name in (deaf, other):
-        trio.replicas[name].engine.retire()  # it never campaigns
+        trio.replicas[name].engine.mark_removed()  # it never campaigns
     trio.fill(leader)
     trio.run(RELIEF_S - 0.5)
     assert engine.handovers == {"no_room": 1}

@@ -6,7 +6,7 @@ from unittest.mock import patch
 
 import pytest
 
-from tests.cluster.raft.harness import Bench
+from tests.cluster.raft.harness import EngineHarness
 from tests.cluster.memory_cluster import STEP_S, Trio
 from trimaran.cluster.leader import reads
 from trimaran.cluster.leader.dispatcher import Dispatcher, Request
@@ -242,9 +242,9 @@ def test_large_sends_that_make_room_have_an_entry_each(trio: Trio) -> None:
 
 def test_a_tick_whose_time_is_over_before_it_has_applied_anything_applies_one_entry() -> None:
     """A busy machine may keep a process waiting between any two looks at the clock."""
-    bench = Bench(tuning=Tuning(apply_s=-1.0))
-    bench.connect("b", "c")
-    bench.tick(("b", bench.append((1, 0), (1, "x"), (1, "y"), term=1, commit=3)))
-    assert bench.applied == [(2, 1, "x")]
-    bench.tick()
-    assert bench.applied == [(2, 1, "x"), (3, 1, "y")]
+    harness = EngineHarness(tuning=Tuning(apply_s=-1.0))
+    harness.connect("b", "c")
+    harness.tick(("b", harness.append((1, 0), (1, "x"), (1, "y"), term=1, commit=3)))
+    assert harness.applied == [(2, 1, "x")]
+    harness.tick()
+    assert harness.applied == [(2, 1, "x"), (3, 1, "y")]

@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from trimaran.cluster.network.admission import Here, refuse
+from trimaran.cluster.network.admission import LocalView, refuse
 from trimaran.cluster.network.wire import VERSION, Hello
 from trimaran.cluster.raft.membership import Membership
 
@@ -19,8 +19,8 @@ def hello(name: str, **other: Any) -> Hello:
     return Hello(**fields)
 
 
-def here(*, is_blank: bool = False, membership: Membership = MEMBERS, is_led: bool = False) -> Here:
-    return Here("n1", 0, is_blank, membership, membership.removed, ("n1", "n2", "n3"), is_led)
+def here(*, is_blank: bool = False, membership: Membership = MEMBERS, has_leader: bool = False) -> LocalView:
+    return LocalView("n1", 0, is_blank, membership, membership.removed, ("n1", "n2", "n3"), has_leader)
 
 
 LET_IN = {
@@ -57,7 +57,7 @@ def test_who_belongs_is_let_in(who: str) -> None:
 
 
 def test_whoever_knows_a_leader_lets_in_members_only() -> None:
-    let_in = {who for who, said in LET_IN.items() if refuse(said, here(is_led=True)) is None}
+    let_in = {who for who, said in LET_IN.items() if refuse(said, here(has_leader=True)) is None}
     assert LET_IN.keys() - let_in == {"a gateway of a node that is not known here yet", "a member of later times"}
 
 

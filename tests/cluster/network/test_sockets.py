@@ -19,7 +19,7 @@ from structlog.testing import capture_logs
 
 from tests.cluster.network.certs import Authority
 from trimaran.cluster.network import sockets
-from trimaran.cluster.network.sockets import STRANGERS_MAX, Port, dial
+from trimaran.cluster.network.sockets import UNIDENTIFIED_MAX, ShardListener, dial
 from trimaran.cluster.network.tls import Tls
 from trimaran.cluster.network.wire import HELLO, PING, VERSION, Connection, Hello, frame, hello_decoder
 from trimaran.cluster.runtime.process import Rarely
@@ -51,7 +51,7 @@ class Host:
     """A port that greets whoever says a hello. `parsed`: what got as far as a frame; `met`: who was let in."""
 
     def __init__(self, tls: Tls | None) -> None:
-        self.port_ = Port(self._make, tls)
+        self.port_ = ShardListener(self._make, tls)
         self.parsed: list[tuple[int, bytes]] = []
         self.met: dict[str, Connection] = {}
         self.lost: list[Connection] = []
@@ -308,10 +308,10 @@ async def test_a_crowd_of_silent_ones_does_not_keep_a_member_out(
     async with host(authority.tls("n1") if encrypted else None) as (served, port):
         crowd = []
         try:
-            for number in range(STRANGERS_MAX + 100):
+            for number in range(UNIDENTIFIED_MAX + 100):
                 crowd.append(socket.create_connection(("127.0.0.1", port)))
                 await until(lambda number=number: served.made > number)
-                assert len(served.port_._strangers) <= STRANGERS_MAX
+                assert len(served.port_._strangers) <= UNIDENTIFIED_MAX
             member = await come_in(port, "n2", authority.tls("n2") if encrypted else None)
             assert list(served.met) == ["n2"]
             member.close()

@@ -31,10 +31,10 @@ def log() -> Iterator[list[dict[str, object]]]:
         yield lines  # type: ignore[misc]
 
 
-def shake_hands(accepting: ssl.SSLContext, dialling: ssl.SSLContext) -> tuple[str, str, str]:
+def shake_hands(server_context: ssl.SSLContext, client_context: ssl.SSLContext) -> tuple[str, str, str]:
     """What each end learns of the other, and the serial number of the accepting one. Raises `ssl.SSLError`."""
     there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
-    server, client = accepting.wrap_bio(there, back, server_side=True), dialling.wrap_bio(back, there)
+    server, client = server_context.wrap_bio(there, back, server_side=True), client_context.wrap_bio(back, there)
     for side in (client, server) * 3:
         try:
             side.do_handshake()
@@ -54,26 +54,26 @@ def copy(source: str, target: str) -> None:
 
 def test_both_ends_learn_the_others_name(authority: Authority) -> None:
     n1, n2 = authority.tls("n1"), authority.tls("n2")
-    assert shake_hands(n1.accepting(), n2.dialling())[:2] == ("n2", "n1")
+    assert shake_hands(n1.server_context(), n2.client_context())[:2] == ("n2", "n1")
 
 
 @pytest.mark.parametrize("trouble", ["of another authority", "of an older TLS", "without a certificate"])
 def test_a_stranger_does_not_get_through(authority: Authority, other: Authority, trouble: str) -> None:
-    n1, stranger = authority.tls("n1"), other.tls("n2").dialling()
+    n1, stranger = authority.tls("n1"), other.tls("n2").client_context()
     stranger.load_verify_locations(authority.files("n3").ca)
     if trouble == "of an older TLS":
-        stranger = authority.tls("n2").dialling()
+        stranger = authority.tls("n2").client_context()
         stranger.maximum_version = stranger.minimum_version = ssl.TLSVersion.TLSv1_2
     elif trouble == "without a certificate":
         stranger = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         stranger.check_hostname = False
         stranger.load_verify_locations(authority.files("n3").ca)
     with pytest.raises(ssl.SSLError):
-        shake_hands(n1.accepting(), stranger)
+        shake_hands(n1.server_context(), stranger)
 
 
 def test_nobody_comes_back_with_a_ticket_instead_of_a_certificate(authority: Authority) -> None:
-    assert authority.tls("n1").accepting().num_tickets == 0
+    assert authority.tls("n1").server_context().num_tickets == 0
 
 
 def _broken(authority: Authority, other: Authority, trouble: str) -> TlsFiles:
@@ -135,17 +135,17 @@ def test_what_does_not_work_later_is_told_once_and_changes_nothing(
 ) -> None:
     files = authority.files("n1")
     n1, n2 = Tls(files, "n1"), authority.tls("n2")
-    serial = shake_hands(n1.accepting(), n2.dialling())[2]
+    serial = shake_hands(n1.server_context(), n2.client_context())[2]
     broken = _broken(authority, other, trouble)
     for source, target in zip((broken.ca, broken.cert, broken.key), (files.ca, files.cert, files.key), strict=True):
         if os.path.exists(source) and source != target:
             copy(source, target)
     for _ in range(3):
-        assert shake_hands(n1.accepting(), n2.dialling())[2] == serial
+        assert shake_hands(n1.server_context(), n2.client_context())[2] == serial
     told = [line for line in log if line["log_level"] == "error"]
     assert [line["event"] for line in told] == ["new certificates cannot be used, the old ones stay in use"]
     authority.files("n1")
-    assert shake_hands(n1.accepting(), n2.dialling())[2] != serial, "good ones are taken up again"
+    assert shake_hands(n1.server_context(), n2.client_context())[2] != serial, "good ones are taken up again"
 
 
 def test_files_replaced_one_by_one_are_taken_up_when_they_fit(
@@ -156,12 +156,12 @@ def test_files_replaced_one_by_one_are_taken_up_when_they_fit(
     for source, target in ((files.ca, spare.ca), (files.cert, spare.cert), (files.key, spare.key)):
         copy(source, target)
     n1, n2 = Tls(spare, "n1"), authority.tls("n2")
-    serial = shake_hands(n1.accepting(), n2.dialling())[2]
+    serial = shake_hands(n1.server_context(), n2.client_context())[2]
     authority.files("n1")
     copy(files.cert, spare.cert)
-    assert shake_hands(n1.accepting(), n2.dialling())[2] == serial
+    assert shake_hands(n1.server_context(), n2.client_context())[2] == serial
     copy(files.key, spare.key)
-    assert shake_hands(n1.accepting(), n2.dialling())[2] != serial
+    assert shake_hands(n1.server_context(), n2.client_context())[2] != serial
     assert [line["log_level"] for line in log] == ["error", "info"]
 
 
@@ -175,7 +175,9 @@ def test_an_authority_is_replaced_step_by_step(authority: Authority, other: Auth
 
     def everybody_talks() -> bool:
         pairs = (("n1", "n2"), ("n2", "n1"))
-        return all(shake_hands(nodes[a][0].accepting(), nodes[b][0].dialling())[:2] == (b, a) for a, b in pairs)
+        return all(
+            shake_hands(nodes[a][0].server_context(), nodes[b][0].client_context())[:2] == (b, a) for a, b in pairs
+        )
 
     for _, files in nodes.values():  # first, everybody believes both
         Path(files.ca).write_bytes(bundle)
@@ -189,7 +191,7 @@ def test_an_authority_is_replaced_step_by_step(authority: Authority, other: Auth
         copy(new.ca, files.ca)
         assert everybody_talks()
     with pytest.raises(ssl.SSLError):
-        shake_hands(nodes["n1"][0].accepting(), authority.tls("n2").dialling())
+        shake_hands(nodes["n1"][0].server_context(), authority.tls("n2").client_context())
 
 
 def test_the_end_is_told_of_once_a_day_from_a_month_before(authority: Authority, log: list[dict[str, object]]) -> None:

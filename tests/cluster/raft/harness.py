@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from typing import TypeVar
 
 from trimaran.cluster.raft.engine import Engine
-from trimaran.cluster.raft.messages import Append, Appended, Message, PreVote, PreVoted, Vote
+from trimaran.cluster.raft.messages import AppendEntries, AppendResponse, Message, PreVote, PreVoteResponse, Vote
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.storage.database.memory_store import MemoryStore
 from trimaran.storage.operations.entry import ENTRY_KIND
@@ -19,7 +19,7 @@ def payload(text: str) -> bytes:
     return bytes((ENTRY_KIND,)) + text.encode()
 
 
-class Bench:
+class EngineHarness:
     """Engine "a" of a, b and c, unless told otherwise; what it sends is kept in `sent` as (node, message)."""
 
     def __init__(
@@ -49,10 +49,10 @@ class Bench:
             heard=lambda node, wall_ms, clock_ms, has_space: self.heard.append((node, wall_ms, clock_ms, has_space)),
         )
 
-    def connect(self, *nodes: str, born: bool = False) -> None:
+    def connect(self, *nodes: str, initialized: bool = False) -> None:
         self.store.begin()
         for node in nodes:
-            self.engine.connected(node, born)
+            self.engine.connected(node, initialized)
         self.store.commit()
 
     def disconnect(self, *nodes: str) -> None:
@@ -96,16 +96,18 @@ class Bench:
         self.wait(2.0)
         self.tick()
         question = self.got(PreVote)[0]
-        self.tick(*((n, PreVoted(question.term - 1, question.round, True)) for n in peers))
+        self.tick(*((n, PreVoteResponse(question.term - 1, question.round, True)) for n in peers))
         self.tick(*((n, Vote(self.engine.current_term)) for n in peers))
         assert self.engine.is_leader
 
-    def ack(self, index: int, *, term: int | None = None, trusted: bool = True, echo: float | None = None) -> Appended:
+    def ack(
+        self, index: int, *, term: int | None = None, trusted: bool = True, echo: float | None = None
+    ) -> AppendResponse:
         term = self.engine.current_term if term is None else term
-        return Appended(term, True, index, index, 0, self.now_s if echo is None else echo, 0, True, trusted)
+        return AppendResponse(term, True, index, index, 0, self.now_s if echo is None else echo, 0, True, trusted)
 
-    def append(self, prev: tuple[int, int], *entries: tuple[int, str], term: int, commit: int = 1) -> Append:
-        return Append(term, *prev, [(t, payload(text)) for t, text in entries], commit, 0, 0.0)
+    def append(self, prev: tuple[int, int], *entries: tuple[int, str], term: int, commit: int = 1) -> AppendEntries:
+        return AppendEntries(term, *prev, [(t, payload(text)) for t, text in entries], commit, 0, 0.0)
 
     def log(self) -> list[tuple[int, str]]:
         """(term, text) of every entry after the first."""

@@ -82,7 +82,7 @@ class MembershipChaos:
             return False
         last = max(engine.last_index for engine in engines if engine)
         return all(
-            engine and engine.born and engine.applied_index == last and not engine.membership.learners
+            engine and engine.initialized and engine.applied_index == last and not engine.membership.learners
             for engine in engines
         )
 
@@ -132,12 +132,12 @@ class MembershipChaos:
             if remove == engine.name:
                 engine.transfer()
             elif add:
-                engine.change(engine.membership.with_learner(add, add))
+                engine.change_membership(engine.membership.with_learner(add, add))
                 self.changes += 1
                 if add in self.unused:
                     self.unused.remove(add)
             else:
-                engine.change(engine.membership.without(remove))
+                engine.change_membership(engine.membership.without(remove))
                 self.changes += 1
                 # Somebody switches it off, now or later; until then it asks for votes.
                 self.world.at(self.rng.uniform(0.0, 10.0), lambda: self._switch_off(remove))
@@ -186,7 +186,7 @@ class MembershipChaos:
             return node.store.crashed().meta("born") is not None
 
         engines = [node.engine for node in self.world.nodes.values() if node.engine is not None]
-        known = [membership for engine in engines for membership in engine.memberships.known if engine.born]
+        known = [membership for engine in engines for membership in engine.memberships.known if engine.initialized]
         members = {name for membership in known for name in membership.members}
         enough = all(len(membership.voters) >= 3 for membership in known)
         if enough and a in members and all(remembers(self.world.nodes[name]) for name in members):

@@ -6,66 +6,66 @@ import msgspec
 import pytest
 
 from trimaran.cluster.raft.messages import (
-    Append,
-    Appended,
-    Ask,
-    AskPatches,
-    Behind,
-    BodiesHead,
-    CatchingUp,
-    Part,
-    Patches,
-    Piece,
+    AckReminder,
+    Admit,
+    AppendEntries,
+    AppendResponse,
+    BodiesHeader,
+    EntryPart,
+    PatchRequest,
+    PatchResponse,
     PreVote,
-    PreVoted,
-    Reminder,
+    PreVoteResponse,
     RequestVote,
-    StateHead,
+    SnapshotChunk,
+    SnapshotNeeded,
+    SnapshotProgress,
+    SnapshotRejected,
+    SnapshotRequest,
+    StateHeader,
     TimeoutNow,
-    Unfit,
     Vote,
-    Welcome,
     decode_message,
     encode_message,
 )
 from trimaran.storage.base.protocols import Hole, Patch
 
 URGENT = [
-    Append(3, 7, 2, [(3, b"\0payload"), (3, b"\1")], 6, 1_700_000_000_000, 12.5),
-    Append(3, 7, 2, [], 6, 1_700_000_000_000, 12.5, Part(2, 100, 50, b"part")),
+    AppendEntries(3, 7, 2, [(3, b"\0payload"), (3, b"\1")], 6, 1_700_000_000_000, 12.5),
+    AppendEntries(3, 7, 2, [], 6, 1_700_000_000_000, 12.5, EntryPart(2, 100, 50, b"part")),
     PreVote(4, 9, 3, 17),
-    PreVoted(3, 17, True),
+    PreVoteResponse(3, 17, True),
     TimeoutNow(3),
-    Welcome(3),
-    Reminder(3, 70, 2),
-    Behind(3, 900, 890, ["b", "a"]),
-    Ask(3, 17, True, 70, 0, 1000),
-    Piece(3, 17, BodiesHead(1000, 70, 90, 0, True), 300, b"data"),
-    Piece(3, 17, StateHead(1000, 70, 2, 4), 300, b"data"),
-    Piece(3, 17, refusal="there is no room"),
-    Unfit(3),
-    AskPatches(5, [Hole(70, b"seal", [(12, 4)])]),
-    Patches(5, [Patch(70, b"seal", [(12, b"data")])]),
+    Admit(3),
+    AckReminder(3, 70, 2),
+    SnapshotNeeded(3, 900, 890, ["b", "a"]),
+    SnapshotRequest(3, 17, True, 70, 0, 1000),
+    SnapshotChunk(3, 17, BodiesHeader(1000, 70, 90, 0, True), 300, b"data"),
+    SnapshotChunk(3, 17, StateHeader(1000, 70, 2, 4), 300, b"data"),
+    SnapshotChunk(3, 17, refusal="there is no room"),
+    SnapshotRejected(3),
+    PatchRequest(5, [Hole(70, b"seal", [(12, 4)])]),
+    PatchResponse(5, [Patch(70, b"seal", [(12, b"data")])]),
 ]
 HELD = [
-    Appended(3, True, 7, 9, 8, 12.5, 1_700_000_000_000, False, True),
+    AppendResponse(3, True, 7, 9, 8, 12.5, 1_700_000_000_000, False, True),
     RequestVote(4, 9, 3, True),
     Vote(4),
-    CatchingUp(3, 70, 50, 0),
+    SnapshotProgress(3, 70, 50, 0),
 ]
 
 
 @pytest.mark.parametrize("message", URGENT + HELD, ids=lambda message: type(message).__name__)
-def test_every_message_survives_the_wire(message: Append) -> None:
+def test_every_message_survives_the_wire(message: AppendEntries) -> None:
     assert decode_message(encode_message(message)) == message
 
 
 def test_promises_are_held_back_and_nothing_else() -> None:
     assert [type(message).__name__ for message in URGENT + HELD if not message.urgent] == [
-        "Appended",
+        "AppendResponse",
         "RequestVote",
         "Vote",
-        "CatchingUp",
+        "SnapshotProgress",
     ]
 
 

@@ -13,10 +13,10 @@ import pysyncobj.version
 import pytest
 
 import trimaran.cluster.raft.pysyncobj_adapter
-from tests.cluster.raft.harness import Bench
+from tests.cluster.raft.harness import EngineHarness
 from trimaran.cluster.raft.engine import REMOVED_META, Engine
 from trimaran.cluster.raft.journal import BrokenInvariantError, Journal
-from trimaran.cluster.raft.trust import lose
+from trimaran.cluster.raft.trust import mark_lost
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.storage.database.memory_store import MemoryStore
 
@@ -43,23 +43,23 @@ def test_a_missing_name_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_an_engine_opens_nothing_and_starts_nothing() -> None:
-    Bench()
+    EngineHarness()
     before = len(os.listdir("/proc/self/fd")), threading.active_count()
-    benches = [Bench() for _ in range(10)]
-    for bench in benches:
-        bench.tick()
+    harnesses = [EngineHarness() for _ in range(10)]
+    for harness in harnesses:
+        harness.tick()
     assert (len(os.listdir("/proc/self/fd")), threading.active_count()) == before
 
 
 def compacted() -> MemoryStore:
     """Of a leader whose journal does not begin with the first entry any more."""
-    bench = Bench("a", tuning=Tuning(keep_s=0.0))
-    bench.wait(2.0)
-    bench.tick()
+    harness = EngineHarness("a", tuning=Tuning(log_retention_s=0.0))
+    harness.wait(2.0)
+    harness.tick()
     for number in range(5):
-        bench.tick(propose=(str(number),))
-    assert bench.store.first_index > 1
-    return bench.store
+        harness.tick(propose=(str(number),))
+    assert harness.store.first_index > 1
+    return harness.store
 
 
 def marked(mark: Callable[[MemoryStore], None]) -> MemoryStore:
@@ -73,7 +73,7 @@ def marked(mark: Callable[[MemoryStore], None]) -> MemoryStore:
 STORES: dict[str, Callable[[], MemoryStore]] = {
     "new": MemoryStore,
     "compacted": compacted,
-    "lost": lambda: marked(lose),
+    "lost": lambda: marked(mark_lost),
     "removed": lambda: marked(lambda store: store.set_meta(REMOVED_META, b"1")),
 }
 
@@ -97,13 +97,13 @@ def test_every_property_can_be_read_while_the_engine_is_built(
 
     store = make()
     monkeypatch.setattr(Engine, "__dir__", names, raising=False)
-    Bench("a", store)
+    EngineHarness("a", store)
     assert failures, "the stock constructor asks for no names any more"
     assert failures == [{}] * len(failures), "make them methods, or give them what they need before the constructor"
 
 
 def test_each_engine_reads_its_own_clock() -> None:
-    early, late = Bench("a"), Bench("a")
+    early, late = EngineHarness("a"), EngineHarness("a")
     late.wait(5.0)
     late.tick()
     early.tick()

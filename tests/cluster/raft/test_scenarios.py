@@ -9,7 +9,15 @@ import pytest
 
 from tests.simulation.world import World
 from trimaran.cluster.raft.leader import NotLeaderError
-from trimaran.cluster.raft.messages import Append, Appended, Ask, PreVote, RequestVote, TimeoutNow, Unfit
+from trimaran.cluster.raft.messages import (
+    AppendEntries,
+    AppendResponse,
+    PreVote,
+    RequestVote,
+    SnapshotRejected,
+    SnapshotRequest,
+    TimeoutNow,
+)
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.storage.database.memory_store import MemoryCopy
 
@@ -18,7 +26,7 @@ def grown(names: str = "abc", seed: int = 1, tuning: Tuning | None = None) -> tu
     """A world whose replicas are all born and level, its leader and its followers."""
     world = World(names, seed, tuning)
     world.start()
-    world.run_until(lambda: all(node.engine is not None and node.engine.born for node in world.nodes.values()))
+    world.run_until(lambda: all(node.engine is not None and node.engine.initialized for node in world.nodes.values()))
     assert world.leader is not None
     leader = world.leader.name
     commit(world, leader, 1)
@@ -131,7 +139,9 @@ def test_three_hundred_entries_that_differ_are_resolved_in_one_refusal() -> None
     world.sent_log.clear()
     world.heal()
     world.run_until(lambda: world.engine(leader).last_index == world.engine(successor).last_index)
-    refusals = [m for _, source, _, m in world.sent_log if isinstance(m, Appended) and source == leader and not m.ok]
+    refusals = [
+        m for _, source, _, m in world.sent_log if isinstance(m, AppendResponse) and source == leader and not m.ok
+    ]
     assert len([m for m in refusals if m.term == world.engine(successor).current_term]) <= 3
     world.run(1.0)
     world.check_all_caught_up()
@@ -214,7 +224,9 @@ def test_a_founding_survives_a_crash_at_any_moment() -> None:
         world.crash("a")
         world.run(0.05)
         world.start("a")
-        world.run_until(lambda world=world: all(node.engine and node.engine.born for node in world.nodes.values()))
+        world.run_until(
+            lambda world=world: all(node.engine and node.engine.initialized for node in world.nodes.values())
+        )
 
 
 def test_a_wiped_replica_does_not_count_until_it_knows_everything_again() -> None:
@@ -226,9 +238,9 @@ def test_a_wiped_replica_does_not_count_until_it_knows_everything_again() -> Non
     label = world.propose(leader, 3)
     world.run(3.0)
     assert label not in world.acknowledged, "there is no majority that remembers"
-    assert not world.engine(wiped).born
+    assert not world.engine(wiped).initialized
     world.start(dead)
-    world.run_until(lambda: world.engine(wiped).born)
+    world.run_until(lambda: world.engine(wiped).initialized)
     assert world.leader is not None
     world.crash(dead)
     commit(world, world.leader.name, 4)
@@ -245,7 +257,7 @@ def test_a_wiped_replica_cannot_elect_one_that_lacks_what_it_had_acknowledged() 
     world.run(5.0)
     assert world.leader is None
     world.start(leader)
-    world.run_until(lambda: all(world.engine(name).born for name in world.nodes))
+    world.run_until(lambda: all(world.engine(name).initialized for name in world.nodes))
     world.run(0.5)
     world.check_all_caught_up()
 
@@ -259,7 +271,7 @@ def test_a_wiped_replica_is_not_born_by_the_first_entries_of_the_term() -> None:
     world.wipe(wiped)
     crowded = world.nodes[leader]
     world.lost = lambda source, target, message: (
-        target == wiped and isinstance(message, Append) and bool(message.entries) and message.prev_index > 5
+        target == wiped and isinstance(message, AppendEntries) and bool(message.entries) and message.prev_index > 5
     )
     world.start(wiped)
     world.run(0.5)
@@ -273,7 +285,13 @@ def test_a_wiped_replica_is_not_born_by_the_first_entries_of_the_term() -> None:
 # --- a follower that is behind the leader's log ----------------------------------------------------------------------
 
 SHORT = Tuning(
-    keep_s=0.5, cache_bytes=50, piece_bytes=200, ask_bytes=1000, giving_bytes=600, giver_stall_s=1.0, giver_linger_s=2.0
+    log_retention_s=0.5,
+    cache_bytes=50,
+    snapshot_chunk_bytes=200,
+    snapshot_request_bytes=1000,
+    snapshot_tick_bytes=600,
+    snapshot_timeout_s=1.0,
+    snapshot_linger_s=2.0,
 )
 
 
@@ -308,7 +326,9 @@ def finish(world: World, behind: str, within_s: float = 10.0) -> None:
 
 def asked(world: World, name: str) -> dict[str, int]:
     """How many questions each replica got from `name`."""
-    return Counter(target for _, source, target, m in world.sent_log if source == name and isinstance(m, Ask))
+    return Counter(
+        target for _, source, target, m in world.sent_log if source == name and isinstance(m, SnapshotRequest)
+    )
 
 
 def test_it_gets_what_it_lacks_from_another_follower_while_the_leader_serves() -> None:
@@ -338,7 +358,7 @@ def test_another_one_goes_on_when_the_giver_dies() -> None:
     world.crash(giver)
     finish_without(world, behind)
     assert asked(world, behind).keys() == {min({*others} - {giver})}
-    assert min(m.after for _, _, _, m in world.sent_log if isinstance(m, Ask)) >= upto
+    assert min(m.after for _, _, _, m in world.sent_log if isinstance(m, SnapshotRequest)) >= upto
     assert world.engine(leader).is_leader
 
 
@@ -370,7 +390,7 @@ def test_it_may_die_at_any_moment_and_keeps_what_has_come(moment_s: float) -> No
     world.sent_log.clear()
     world.start(behind)
     finish(world, behind)
-    assert all(m.after >= upto for _, _, _, m in world.sent_log if isinstance(m, Ask))
+    assert all(m.after >= upto for _, _, _, m in world.sent_log if isinstance(m, SnapshotRequest))
 
 
 def test_another_leader_changes_nothing() -> None:
@@ -413,9 +433,11 @@ def test_a_damaged_state_acknowledges_nothing_and_another_one_is_had(monkeypatch
     monkeypatch.setattr(MemoryCopy, "read", damage_once)
     applied = world.engine(behind).applied_index
     world.run_until(lambda: world.counts["installs"] == 1)
-    assert {target for _, source, target, m in world.sent_log if isinstance(m, Unfit)} == {other, leader}
+    assert {target for _, source, target, m in world.sent_log if isinstance(m, SnapshotRejected)} == {other, leader}
     assert asked(world, behind).keys() == {other, leader}, "it was had from somebody else"
-    matches = [m.match_index for _, source, _, m in world.sent_log if source == behind and isinstance(m, Appended)]
+    matches = [
+        m.match_index for _, source, _, m in world.sent_log if source == behind and isinstance(m, AppendResponse)
+    ]
     assert max(matches, default=0) <= applied
     finish(world, behind)
 
@@ -425,7 +447,7 @@ def test_what_would_be_sent_again_may_be_gone_by_then() -> None:
     world.block(mute, leader)
     for label in range(100, 150):
         commit(world, leader, label)
-    world.run(world.tuning.resend_s + 1.0)
+    world.run(world.tuning.resend_timeout_s + 1.0)
     world.unblock(mute, leader)
     world.run_until(lambda: world.engine(mute).applied_index == world.engine(leader).applied_index)
     world.run(0.2)
@@ -434,7 +456,7 @@ def test_what_would_be_sent_again_may_be_gone_by_then() -> None:
 
 def test_a_giver_keeps_its_log_for_the_state_that_it_gives_and_no_longer() -> None:
     world, leader, behind, (giver,) = left_behind()
-    giving = world.engine(giver)._giving
+    giving = world.engine(giver)._snapshot_sender
     world.run_until(lambda: bool(giving.floors))
     for label in range(200, 250):
         world.propose(leader, label)
@@ -442,6 +464,6 @@ def test_a_giver_keeps_its_log_for_the_state_that_it_gives_and_no_longer() -> No
     (floor,) = giving.floors
     assert world.nodes[giver].store.first_index <= floor < world.engine(giver).last_index - 20
     finish(world, behind)
-    world.run(2 * SHORT.giver_linger_s)
+    world.run(2 * SHORT.snapshot_linger_s)
     assert giving.floors == []
     assert world.engine(giver).next_wakeup() > world.now_s

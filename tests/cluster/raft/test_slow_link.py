@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from trimaran.cluster.raft.replication import Follower
+from trimaran.cluster.raft.replication import Progress
 
 PATIENCE_S = 3.0
 MESSAGE_BYTES = 128 * 1024
 
 
 def test_nothing_is_sent_again_as_long_as_answers_come() -> None:
-    follower = Follower(2)
+    follower = Progress(2)
     follower.accepted(1, 0, 0.0)
     for index in range(2, 12):
         follower.sent(index, 0, 1000, 0.0)
@@ -30,7 +30,7 @@ def taken_in_10_s(bytes_per_s: float, sync_s: float = 0.0) -> tuple[float, int]:
 
     It answers a message `sync_s` after its link has carried it.
     """
-    follower, now_s, free_s, taken, most = Follower(2, match_index=1, probing=False), 0.0, 0.0, 0, 0
+    follower, now_s, free_s, taken, most = Progress(2, match_index=1, probing=False), 0.0, 0.0, 0, 0
     link: list[tuple[float, int]] = []
     while now_s < 10.0:
         while follower.has_room(1000, 1 << 30):

@@ -18,7 +18,13 @@ from trimaran.storage.operations.send import Send, Sent
 from trimaran.storage.operations.settle import Ack, Claim, Settled
 from trimaran.storage.settings import QueueSettings
 
-SHORT = Tuning(keep_s=1.0, cache_bytes=1000, piece_bytes=16 * 1024, ask_bytes=64 * 1024, giving_bytes=32 * 1024)
+SHORT = Tuning(
+    log_retention_s=1.0,
+    cache_bytes=1000,
+    snapshot_chunk_bytes=16 * 1024,
+    snapshot_request_bytes=64 * 1024,
+    snapshot_tick_bytes=32 * 1024,
+)
 BODY_BYTES = 5000
 
 
@@ -116,7 +122,7 @@ def test_two_go_on_though_one_has_bodies_of_which_the_other_does_not_know_that_t
     ward.stop(heir)
     save()
     ward.start(taker)
-    ward.run_until(lambda: ward.replicas[taker].engine._taking._is_near)
+    ward.run_until(lambda: ward.replicas[taker].engine._snapshot_receiver._is_near)
     assert ward.replicas[taker].engine.applied_index < ward.replicas[giver].engine.applied_index
     ward.stop(giver)
     ward.start(heir)

@@ -8,15 +8,22 @@ from math import inf
 import pytest
 
 from trimaran.cluster.raft.journal import Journal
-from trimaran.cluster.raft.messages import Ask, Message, Piece, Unfit
-from trimaran.cluster.raft.snapshot_receiver import RETRY_S, Taking
-from trimaran.cluster.raft.snapshot_sender import ALIVE_S, Giving
+from trimaran.cluster.raft.messages import Message, SnapshotChunk, SnapshotRejected, SnapshotRequest
+from trimaran.cluster.raft.snapshot_receiver import RETRY_S, SnapshotReceiver
+from trimaran.cluster.raft.snapshot_sender import ALIVE_S, SnapshotSender
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.storage.base.protocols import CopyError
 from trimaran.storage.database.formats import FORMAT_MAX
 from trimaran.storage.database.memory_store import MemoryBodies, MemoryCopy, MemoryInstall, MemoryStore
 
-TUNING = Tuning(piece_bytes=50, ask_bytes=200, giving_bytes=100, poll_s=0.01, giver_stall_s=3.0, giver_linger_s=5.0)
+TUNING = Tuning(
+    snapshot_chunk_bytes=50,
+    snapshot_request_bytes=200,
+    snapshot_tick_bytes=100,
+    snapshot_poll_s=0.01,
+    snapshot_timeout_s=3.0,
+    snapshot_linger_s=5.0,
+)
 TERM, LAST = 3, 40
 
 
@@ -29,39 +36,39 @@ class Pair:
         self.stores = {name: filled(LAST) for name in "bc"}
         self.connected = {"b", "c"}
         self.sent: list[tuple[str, Message]] = []
-        self.taking = Taking(
+        self.taking = SnapshotReceiver(
             self.store, TUNING, lambda node, message: self.sent.append((node, message)), self.connected
         )
         self.giving = {name: self._giving(name) for name in "bc"}
         self.refusals = dict.fromkeys("bc", "")
-        self.asked: list[tuple[float, str, Ask]] = []
+        self.asked: list[tuple[float, str, SnapshotRequest]] = []
         self.doubted: list[str] = []
-        self.taking.behind(["b", "c"], LAST)
+        self.taking.start(["b", "c"], LAST)
 
-    def _giving(self, name: str) -> Giving:
+    def _giving(self, name: str) -> SnapshotSender:
         def send(node: str, message: Message) -> None:
-            assert isinstance(message, Piece)
-            assert len(message.data) <= TUNING.piece_bytes
+            assert isinstance(message, SnapshotChunk)
+            assert len(message.data) <= TUNING.snapshot_chunk_bytes
             if name in self.connected:
-                self.taking.take(name, message, 1, self.now_s)
+                self.taking.on_chunk(name, message, 1, self.now_s)
 
-        return Giving(self.stores[name], TUNING, send)
+        return SnapshotSender(self.stores[name], TUNING, send)
 
     def step(self) -> bool:
         """Returns whether another replica's state has taken the place of the store's."""
         self.now_s += 0.01
         self.taking.step(TERM, 1, self.now_s)
         for node, message in self.sent:
-            if isinstance(message, Ask):
+            if isinstance(message, SnapshotRequest):
                 self.asked.append((self.now_s, node, message))
                 self.giving[node].asked("a", message, self.now_s)
-            elif isinstance(message, Unfit):
+            elif isinstance(message, SnapshotRejected):
                 self.doubted.append(node)
                 self.giving[node].doubted("a")
         self.sent.clear()
         for name in "bc":
             self.giving[name].step(TERM, self.refusals[name], self.now_s)
-        return self.taking.installed(TERM, 1, self.now_s)
+        return self.taking.finish_install(TERM, 1, self.now_s)
 
     def run(self, seconds: float) -> bool:
         return any(self.step() for _ in range(round(100 * seconds)))
@@ -86,7 +93,7 @@ def test_bodies_come_first_and_the_state_last() -> None:
     kinds = [ask.of_state for _, _, ask in pair.asked]
     assert kinds == sorted(kinds)
     assert {node for _, node, _ in pair.asked} == {"b"}
-    assert pair.taking.trouble is None
+    assert pair.taking.error is None
 
 
 @pytest.mark.parametrize(
@@ -96,11 +103,11 @@ def test_bodies_come_first_and_the_state_last() -> None:
 )
 def test_bodies_are_given_up_only_if_they_stay_ahead_of_the_leader(commit_indexes: list[int], is_kept: bool) -> None:
     pair = Pair()
-    while not pair.taking.comes_back_after:
+    while not pair.taking.resume_after:
         pair.step()
     for commit_index in commit_indexes:
         pair.taking.committed(commit_index, pair.now_s)
-        pair.now_s += 0.6 * TUNING.giver_stall_s
+        pair.now_s += 0.6 * TUNING.snapshot_timeout_s
     assert pair.store.start_install().bodies_upto == (LAST if is_kept else 1)
     assert pair.run(5.0)
 
@@ -109,7 +116,7 @@ def test_what_is_given_in_one_tick_is_bounded() -> None:
     pair = Pair()
     given: list[Message] = []
     pair.giving["b"]._send = lambda node, message: given.append(message)
-    pair.giving["b"].asked("a", Ask(TERM, 1, False, 1, 0, 400), 200.0)
+    pair.giving["b"].asked("a", SnapshotRequest(TERM, 1, False, 1, 0, 400), 200.0)
     pair.giving["b"].step(TERM, "", 200.0)
     assert len(given) == 2
     pair.giving["b"].step(TERM, "", 200.0)
@@ -130,10 +137,10 @@ class Endless:
 def test_a_copy_that_takes_long_is_waited_for(monkeypatch: pytest.MonkeyPatch) -> None:
     pair = Pair()
     monkeypatch.setattr(pair.stores["b"], "start_copy", Endless)
-    pair.run(10 * TUNING.giver_stall_s)
+    pair.run(10 * TUNING.snapshot_timeout_s)
     assert {node for _, node, _ in pair.asked} == {"b"}, "it gives signs of life"
-    assert pair.taking.trouble is None
-    assert TUNING.giver_stall_s > 2 * ALIVE_S
+    assert pair.taking.error is None
+    assert TUNING.snapshot_timeout_s > 2 * ALIVE_S
 
 
 def test_a_state_that_is_half_there_goes_on_after_a_lost_connection(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -168,7 +175,7 @@ def test_who_cannot_give_makes_way_for_another() -> None:
     pair.refusals["b"] = "there is no room for a copy"
     assert pair.run(2.0)
     assert [node for _, node, _ in pair.asked][:2] == ["b", "c"]
-    assert pair.taking.trouble is None
+    assert pair.taking.error is None
 
 
 def fail_for_room(pair: Pair, patch: pytest.MonkeyPatch) -> str:
@@ -205,7 +212,7 @@ def test_what_cannot_be_had_is_asked_for_ever_more_seldom(fail: object) -> None:
         trouble = fail(pair, patch)
         while len(tries) < 10:
             assert not pair.run(0.5)
-            assert trouble in str(pair.taking.trouble)
+            assert trouble in str(pair.taking.error)
             tries.append(pair.now_s)
             pair.now_s = pair.taking.next_s
         pauses = [round(later - earlier, 3) for earlier, later in pairwise(tries)]
@@ -228,9 +235,9 @@ def test_trouble_is_over_when_the_log_was_enough() -> None:
     pair = Pair()
     pair.refusals = {"b": "b is full", "c": "c is full"}
     pair.run(1.0)
-    assert pair.taking.trouble is not None
-    pair.taking.enough()
-    assert pair.taking.trouble is None
+    assert pair.taking.error is not None
+    pair.taking.stop()
+    assert pair.taking.error is None
     pair.asked.clear()
     pair.run(20.0)
     assert pair.asked == []
@@ -242,7 +249,7 @@ def test_what_came_while_the_log_went_on_is_not_installed() -> None:
         patch.setattr(MemoryInstall, "checked", False)
         pair.run(2.0)
         assert pair.taking._is_checking
-        pair.taking.enough()
+        pair.taking.stop()
     assert not pair.run(2.0)
     assert pair.store.last_index == 1
 
@@ -279,5 +286,5 @@ def test_a_giver_lets_go_of_what_nobody_asks_for_any_more(monkeypatch: pytest.Mo
         now_s = giving.next_s
         giving.step(TERM, "", now_s)
     assert len(closed) == 1
-    assert now_s == pytest.approx(pair.now_s + TUNING.giver_linger_s, abs=0.5)
+    assert now_s == pytest.approx(pair.now_s + TUNING.snapshot_linger_s, abs=0.5)
     assert giving.floors == []

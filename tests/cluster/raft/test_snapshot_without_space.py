@@ -9,7 +9,7 @@ import pytest
 from tests.cluster.disk_cluster import Ward
 from tests.storage.harness import quick_directory
 from trimaran.cluster.raft import snapshot_receiver
-from trimaran.cluster.raft.messages import Ailing, Spared
+from trimaran.cluster.raft.messages import ResetApproved, ResetRequest
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.replica.health import NO_SPACE
 from trimaran.storage.base.disk import ASIDE
@@ -40,7 +40,7 @@ class SmallDisk(Ward):
         return Store(self.path(name), bytes_max=256 * MIB, identity=name)
 
     def _arrive(self, source, target, message):
-        if not (isinstance(message, Spared) and source in self.silent):
+        if not (isinstance(message, ResetApproved) and source in self.silent):
             super()._arrive(source, target, message)
 
     def fill_queue(self, name):
@@ -64,7 +64,7 @@ def ward(monkeypatch):
     monkeypatch.setattr(snapshot_receiver, "RETRY_S", (0.5, 1.0))
     with quick_directory() as directory:
         ward = SmallDisk(Path(directory))
-        ward.tuning = Tuning(keep_s=0.1, cache_bytes=1)
+        ward.tuning = Tuning(log_retention_s=0.1, cache_bytes=1)
         ward.start()
         ward.run_until(lambda: any(replica.report().serving for replica in ward.replicas.values()))
         ward.fill_queue("old")
@@ -103,7 +103,7 @@ def test_follower_without_space_keeps_its_store_and_spares_no_other_until_a_majo
     assert "deletes its outdated messages" in ward.replicas[ward.small].report().trouble
 
     ward._mail.clear()
-    ward.replicas[ward.small]._health.asked(other, Ailing(0, 1, 0, "damaged"))
+    ward.replicas[ward.small]._health.asked(other, ResetRequest(0, 1, 0, "damaged"))
     assert not ward._mail
 
     ward.silent = set()

@@ -30,7 +30,7 @@ def ward():
     """Three stopped replicas with the queue q, whose messages lie in an older log file."""
     with quick_directory() as directory:
         ward = Ward(Path(directory))
-        ward.tuning = Tuning(keep_s=0.1, cache_bytes=0)
+        ward.tuning = Tuning(log_retention_s=0.1, cache_bytes=0)
         start(ward)
         ward.do(PutQueue("q", QueueSettings()))
         restart(ward)
@@ -148,7 +148,7 @@ def test_migration_reports_old_idempotency_keys_only_while_they_may_exist(ward):
 def test_resync_copies_the_chosen_state_with_bodies_that_the_others_have_dropped(ward):
     diverge(ward, "a", DeleteQueue("q"), RunTimers(100))
     diverge(ward, "b", DeleteQueue("q"), RunTimers(100), PutQueue("only-on-b", QueueSettings()))
-    ward.tuning = Tuning(keep_s=0.1, cache_bytes=0)
+    ward.tuning = Tuning(log_retention_s=0.1, cache_bytes=0)
     ward.start()
     for _ in range(3):
         ward.run(1.0)

@@ -36,7 +36,7 @@ def ward() -> Iterator[Ward]:
     """Three replicas whose messages lie in an older file, and are not replicated any more."""
     with quick_directory() as directory:
         ward = Ward(Path(directory))
-        ward.tuning = Tuning(keep_s=0.1, cache_bytes=0)
+        ward.tuning = Tuning(log_retention_s=0.1, cache_bytes=0)
         start(ward)
         ward.do(PutQueue("q", QueueSettings()))
         restart(ward)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.cluster.raft.harness import Bench
+from tests.cluster.raft.harness import EngineHarness
 from trimaran.cluster.raft.messages import RequestVote
 from trimaran.cluster.replica.identity import founded
 
@@ -22,14 +22,14 @@ class Asked:
 
 def test_a_blank_replica_belongs_to_whom_it_follows_first_through_a_crash() -> None:
     asked = Asked()
-    bench = Bench(belong=asked)
-    bench.connect("b", "c", born=True)
-    bench.tick()
-    assert bench.engine.is_blank, "being connected binds it to nobody"
-    bench.tick(("b", bench.append(START, (1, "x"), term=1)))
-    bench.tick(("c", bench.append((2, 1), (2, "y"), term=2)))
-    again = Bench(store=bench.store.crashed(), belong=asked)
-    again.connect("b", "c", born=True)
+    harness = EngineHarness(belong=asked)
+    harness.connect("b", "c", initialized=True)
+    harness.tick()
+    assert harness.engine.is_blank, "being connected binds it to nobody"
+    harness.tick(("b", harness.append(START, (1, "x"), term=1)))
+    harness.tick(("c", harness.append((2, 1), (2, "y"), term=2)))
+    again = EngineHarness(store=harness.store.crashed(), belong=asked)
+    again.connect("b", "c", initialized=True)
     again.tick(("c", again.append((3, 2), term=2)))
     assert again.engine.membership.cluster == "of b"
     assert asked.nodes == ["b"]
@@ -37,20 +37,20 @@ def test_a_blank_replica_belongs_to_whom_it_follows_first_through_a_crash() -> N
 
 def test_in_a_founding_it_belongs_to_whom_it_votes_for_or_founds_one() -> None:
     asked = Asked()
-    voter = Bench(belong=asked)
+    voter = EngineHarness(belong=asked)
     voter.connect("b", "c")
     voter.tick(("b", RequestVote(1, 1, 0, forced=False)))
-    Bench(belong=asked).elect()
+    EngineHarness(belong=asked).elect()
     assert asked.nodes == ["b", None]
 
 
 def test_who_holds_something_keeps_the_identity_that_it_was_founded_with() -> None:
     """As stores of earlier releases do, that were never told one."""
-    asked, old = Asked(), Bench()
+    asked, old = Asked(), EngineHarness()
     old.lead()
-    bench = Bench(store=old.store.crashed(), belong=asked)
-    bench.lead()
-    assert (bench.engine.membership.cluster, asked.nodes) == ("", [])
+    harness = EngineHarness(store=old.store.crashed(), belong=asked)
+    harness.lead()
+    assert (harness.engine.membership.cluster, asked.nodes) == ("", [])
 
 
 def test_founders_come_to_the_same_identity_and_other_disks_to_another() -> None:

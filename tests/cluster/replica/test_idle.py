@@ -9,10 +9,10 @@ import msgspec
 import pytest
 
 import trimaran.cluster.leader.reads
-from tests.cluster.raft.harness import Bench
+from tests.cluster.raft.harness import EngineHarness
 from tests.cluster.memory_cluster import STEP_S, Trio
-from trimaran.cluster.network.wire import AskLocalRead
-from trimaran.cluster.raft.messages import Append, Appended, Digest, Message, PreVote
+from trimaran.cluster.network.wire import LocalReadRequest
+from trimaran.cluster.raft.messages import AppendEntries, AppendResponse, Digest, Message, PreVote
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.replica.scrub import ScrubSettings
 from trimaran.storage.block import encode_block
@@ -26,190 +26,190 @@ from trimaran.storage.settings import QueueSettings
 HEARTBEAT_S, SILENCE_S = Tuning().heartbeat_s, Tuning().election_min_s
 
 
-def but(message: Append | Appended, **changes: object) -> Message:
+def but(message: AppendEntries | AppendResponse, **changes: object) -> Message:
     return msgspec.structs.replace(message, **changes)
 
 
 # --- who follows ------------------------------------------------------------------------------------------------------
 
 
-def following() -> Bench:
+def following() -> EngineHarness:
     """An engine that follows b in term 1, and has applied its entry 2."""
-    bench = Bench()
-    bench.connect("b", "c")
-    bench.tick(("b", bench.append((1, 0), (1, "x"), term=1, commit=2)))
-    bench.tick()
-    assert (bench.engine.leader, bench.engine.applied_index, bench.engine.durable_index) == ("b", 2, 2)
-    bench.sent.clear()
-    return bench
+    harness = EngineHarness()
+    harness.connect("b", "c")
+    harness.tick(("b", harness.append((1, 0), (1, "x"), term=1, commit=2)))
+    harness.tick()
+    assert (harness.engine.leader, harness.engine.applied_index, harness.engine.durable_index) == ("b", 2, 2)
+    harness.sent.clear()
+    return harness
 
 
-def heartbeat(bench: Bench) -> Append:
-    return bench.append((2, 1), term=1, commit=2)
+def heartbeat(harness: EngineHarness) -> AppendEntries:
+    return harness.append((2, 1), term=1, commit=2)
 
 
 def test_a_heartbeat_is_answered_between_ticks_and_puts_the_election_off() -> None:
-    bench = following()
+    harness = following()
     for _ in range(100):
-        bench.wait(HEARTBEAT_S)
-        assert bench.engine.receive_now("b", heartbeat(bench))
-        assert bench.engine.next_wakeup() >= bench.now_s + SILENCE_S
-    answers = bench.got(Appended, "b")
+        harness.wait(HEARTBEAT_S)
+        assert harness.engine.receive_now("b", heartbeat(harness))
+        assert harness.engine.next_wakeup() >= harness.now_s + SILENCE_S
+    answers = harness.got(AppendResponse, "b")
     assert len(answers) == 100
     assert all((answer.ok, answer.term, answer.match_index) == (True, 1, 2) for answer in answers)
 
 
 def test_a_heartbeat_that_commits_something_has_a_tick_apply_it() -> None:
-    bench = following()
-    bench.tick(("b", bench.append((2, 1), (1, "y"), term=1, commit=2)))
-    assert bench.engine.receive_now("b", bench.append((3, 1), term=1, commit=3))
-    assert bench.engine.next_wakeup() <= bench.now_s
-    bench.tick()
-    assert bench.applied[-1] == (3, 1, "y")
-    assert bench.engine.next_wakeup() > bench.now_s
+    harness = following()
+    harness.tick(("b", harness.append((2, 1), (1, "y"), term=1, commit=2)))
+    assert harness.engine.receive_now("b", harness.append((3, 1), term=1, commit=3))
+    assert harness.engine.next_wakeup() <= harness.now_s
+    harness.tick()
+    assert harness.applied[-1] == (3, 1, "y")
+    assert harness.engine.next_wakeup() > harness.now_s
 
 
-def forget_the_leader(bench: Bench) -> None:
-    bench.engine.disconnected("b")
-    bench.connect("b")
+def forget_the_leader(harness: EngineHarness) -> None:
+    harness.engine.disconnected("b")
+    harness.connect("b")
 
 
-NOT_TO_A_FOLLOWER: dict[str, tuple[Callable[[Bench], object], str, Callable[[Append], Message]]] = {
-    "of another": (lambda bench: None, "c", lambda beat: beat),
+NOT_TO_A_FOLLOWER: dict[str, tuple[Callable[[EngineHarness], object], str, Callable[[AppendEntries], Message]]] = {
+    "of another": (lambda harness: None, "c", lambda beat: beat),
     "of a leader to follow first": (forget_the_leader, "b", lambda beat: beat),
-    "of a later term": (lambda bench: None, "b", lambda beat: but(beat, term=2)),
-    "of an earlier term": (lambda bench: None, "b", lambda beat: but(beat, term=0)),
-    "with an entry": (lambda bench: None, "b", lambda beat: but(beat, entries=[(1, b"\x01")])),
-    "of a journal that goes on": (lambda bench: None, "b", lambda beat: but(beat, prev_index=3)),
-    "of a journal that ends before": (lambda bench: None, "b", lambda beat: but(beat, prev_index=1, prev_term=1)),
-    "of another journal": (lambda bench: None, "b", lambda beat: but(beat, prev_term=0)),
-    "after long silence": (lambda bench: bench.wait(SILENCE_S), "b", lambda beat: beat),
-    "beside what is to be saved": (lambda bench: bench.engine.retire(), "b", lambda beat: beat),
-    "of another kind": (lambda bench: None, "b", lambda beat: PreVote(2, 2, 1, 1)),
+    "of a later term": (lambda harness: None, "b", lambda beat: but(beat, term=2)),
+    "of an earlier term": (lambda harness: None, "b", lambda beat: but(beat, term=0)),
+    "with an entry": (lambda harness: None, "b", lambda beat: but(beat, entries=[(1, b"\x01")])),
+    "of a journal that goes on": (lambda harness: None, "b", lambda beat: but(beat, prev_index=3)),
+    "of a journal that ends before": (lambda harness: None, "b", lambda beat: but(beat, prev_index=1, prev_term=1)),
+    "of another journal": (lambda harness: None, "b", lambda beat: but(beat, prev_term=0)),
+    "after long silence": (lambda harness: harness.wait(SILENCE_S), "b", lambda beat: beat),
+    "beside what is to be saved": (lambda harness: harness.engine.mark_removed(), "b", lambda beat: beat),
+    "of another kind": (lambda harness: None, "b", lambda beat: PreVote(2, 2, 1, 1)),
 }
 
 
 @pytest.mark.parametrize(("prepare", "node", "change"), NOT_TO_A_FOLLOWER.values(), ids=NOT_TO_A_FOLLOWER)
 def test_a_follower_leaves_all_else_to_the_tick(
-    prepare: Callable[[Bench], object], node: str, change: Callable[[Append], Message]
+    prepare: Callable[[EngineHarness], object], node: str, change: Callable[[AppendEntries], Message]
 ) -> None:
-    bench = following()
-    prepare(bench)
-    bench.sent.clear()
-    assert not bench.engine.receive_now(node, change(heartbeat(bench)))
-    assert bench.sent == []
+    harness = following()
+    prepare(harness)
+    harness.sent.clear()
+    assert not harness.engine.receive_now(node, change(heartbeat(harness)))
+    assert harness.sent == []
 
 
 def test_an_answer_that_comes_late_is_nothing_to_a_follower() -> None:
-    bench = following()
-    assert not bench.engine.receive_now("b", bench.ack(2))
+    harness = following()
+    assert not harness.engine.receive_now("b", harness.ack(2))
 
 
 def test_a_heartbeat_has_nothing_read_from_the_store(monkeypatch: pytest.MonkeyPatch) -> None:
     """Whoever reads may meet damage, which is dealt with in ticks."""
-    bench = Bench(store=following().store.crashed())  # nothing of its journal is in memory
-    bench.connect("b", "c")
-    bench.tick(("b", heartbeat(bench)))
+    harness = EngineHarness(store=following().store.crashed())  # nothing of its journal is in memory
+    harness.connect("b", "c")
+    harness.tick(("b", heartbeat(harness)))
     monkeypatch.setattr(MemoryStore, "logged", lambda store, index: pytest.fail(f"entry {index} is read"))
-    assert bench.engine.receive_now("b", heartbeat(bench))
+    assert harness.engine.receive_now("b", heartbeat(harness))
 
 
 def test_nothing_is_acknowledged_between_ticks_that_is_not_durable() -> None:
-    bench = following()
-    bench.tick(("b", bench.append((2, 1), (1, "y"), term=1, commit=2)), sync=False)
-    assert not bench.engine.receive_now("b", bench.append((3, 1), term=1, commit=2))
-    bench.engine.synced()
-    assert bench.engine.receive_now("b", bench.append((3, 1), term=1, commit=2))
+    harness = following()
+    harness.tick(("b", harness.append((2, 1), (1, "y"), term=1, commit=2)), sync=False)
+    assert not harness.engine.receive_now("b", harness.append((3, 1), term=1, commit=2))
+    harness.engine.synced()
+    assert harness.engine.receive_now("b", harness.append((3, 1), term=1, commit=2))
 
 
 # --- who leads --------------------------------------------------------------------------------------------------------
 
 
-def leading(members: str = "abc", tuning: Tuning | None = None) -> Bench:
-    bench = Bench(members, tuning=tuning)
-    bench.lead()
-    bench.sent.clear()
-    return bench
+def leading(members: str = "abc", tuning: Tuning | None = None) -> EngineHarness:
+    harness = EngineHarness(members, tuning=tuning)
+    harness.lead()
+    harness.sent.clear()
+    return harness
 
 
 def test_an_answer_is_taken_between_ticks_and_confirms_the_leader() -> None:
-    bench = leading()
+    harness = leading()
     for _ in range(100):
-        bench.wait(HEARTBEAT_S)
-        assert bench.engine.receive_now("b", bench.ack(bench.engine.last_index))
-        assert bench.engine.confirmed_since() == bench.now_s
-        assert bench.engine.has_quorum
-    assert bench.heard[-1][0] == "b"
-    assert bench.sent == []
-    bench.tick()
-    assert bench.engine.is_leader
+        harness.wait(HEARTBEAT_S)
+        assert harness.engine.receive_now("b", harness.ack(harness.engine.last_index))
+        assert harness.engine.confirmed_since() == harness.now_s
+        assert harness.engine.has_quorum
+    assert harness.heard[-1][0] == "b"
+    assert harness.sent == []
+    harness.tick()
+    assert harness.engine.is_leader
 
 
 def test_an_answer_that_completes_a_majority_has_a_tick_commit() -> None:
-    bench = leading("abcde")
-    bench.tick(propose=("x",))
-    index = bench.engine.last_index
-    assert bench.engine.receive_now("b", bench.ack(index))
-    assert bench.engine.next_wakeup() > bench.now_s, "two of five"
-    assert bench.engine.receive_now("c", bench.ack(index))
-    assert bench.engine.next_wakeup() <= bench.now_s
-    bench.tick()
-    assert bench.engine.applied_index == index
-    assert bench.engine.receive_now("d", bench.ack(index))
-    assert bench.engine.next_wakeup() > bench.now_s, "it is committed already"
-    assert bench.engine.held_index("d") == index
+    harness = leading("abcde")
+    harness.tick(propose=("x",))
+    index = harness.engine.last_index
+    assert harness.engine.receive_now("b", harness.ack(index))
+    assert harness.engine.next_wakeup() > harness.now_s, "two of five"
+    assert harness.engine.receive_now("c", harness.ack(index))
+    assert harness.engine.next_wakeup() <= harness.now_s
+    harness.tick()
+    assert harness.engine.applied_index == index
+    assert harness.engine.receive_now("d", harness.ack(index))
+    assert harness.engine.next_wakeup() > harness.now_s, "it is committed already"
+    assert harness.engine.match_index("d") == index
 
 
-def add_a_learner(bench: Bench) -> None:
-    bench.connect("d")
-    bench.store.begin()
-    index = bench.engine.change(bench.engine.membership.with_learner("d", "d:1"))
-    bench.store.commit()
-    bench.engine.synced()
-    bench.tick(("b", bench.ack(index)), ("c", bench.ack(index)))
-    assert bench.engine.receive_now("b", bench.ack(index))
+def add_a_learner(harness: EngineHarness) -> None:
+    harness.connect("d")
+    harness.store.begin()
+    index = harness.engine.change_membership(harness.engine.membership.with_learner("d", "d:1"))
+    harness.store.commit()
+    harness.engine.synced()
+    harness.tick(("b", harness.ack(index)), ("c", harness.ack(index)))
+    assert harness.engine.receive_now("b", harness.ack(index))
 
 
-def send_more_than_fits(bench: Bench) -> None:
-    bench.tick(propose=("x",))
-    bench.tick(propose=("y",))
-    bench.wait(HEARTBEAT_S)
+def send_more_than_fits(harness: EngineHarness) -> None:
+    harness.tick(propose=("x",))
+    harness.tick(propose=("y",))
+    harness.wait(HEARTBEAT_S)
 
 
-NOT_TO_A_LEADER: dict[str, tuple[Callable[[Bench], object], str, Callable[[Appended], Message]]] = {
-    "of a stranger": (lambda bench: bench.connect("x"), "x", lambda answer: answer),
+NOT_TO_A_LEADER: dict[str, tuple[Callable[[EngineHarness], object], str, Callable[[AppendResponse], Message]]] = {
+    "of a stranger": (lambda harness: harness.connect("x"), "x", lambda answer: answer),
     "of a learner": (add_a_learner, "d", lambda answer: answer),
-    "of a later term": (lambda bench: None, "b", lambda answer: but(answer, term=answer.term + 1)),
-    "of an earlier term": (lambda bench: None, "b", lambda answer: but(answer, term=answer.term - 1)),
-    "that refuses": (lambda bench: None, "b", lambda answer: but(answer, ok=False)),
-    "of one whose word does not count": (lambda bench: None, "b", lambda answer: but(answer, trusted=False)),
-    "about more than there is": (lambda bench: None, "b", lambda answer: but(answer, match_index=9)),
+    "of a later term": (lambda harness: None, "b", lambda answer: but(answer, term=answer.term + 1)),
+    "of an earlier term": (lambda harness: None, "b", lambda answer: but(answer, term=answer.term - 1)),
+    "that refuses": (lambda harness: None, "b", lambda answer: but(answer, ok=False)),
+    "of one whose word does not count": (lambda harness: None, "b", lambda answer: but(answer, trusted=False)),
+    "about more than there is": (lambda harness: None, "b", lambda answer: but(answer, match_index=9)),
     "of one who lacks more": (send_more_than_fits, "b", lambda answer: answer),
-    "while handing over": (lambda bench: bench.engine.transfer("c"), "b", lambda answer: answer),
-    "after long silence": (lambda bench: bench.wait(SILENCE_S), "b", lambda answer: answer),
+    "while handing over": (lambda harness: harness.engine.transfer("c"), "b", lambda answer: answer),
+    "after long silence": (lambda harness: harness.wait(SILENCE_S), "b", lambda answer: answer),
 }
 
 
 @pytest.mark.parametrize(("prepare", "node", "change"), NOT_TO_A_LEADER.values(), ids=NOT_TO_A_LEADER)
 def test_a_leader_leaves_all_else_to_the_tick(
-    prepare: Callable[[Bench], object], node: str, change: Callable[[Appended], Message]
+    prepare: Callable[[EngineHarness], object], node: str, change: Callable[[AppendResponse], Message]
 ) -> None:
-    bench = leading(tuning=Tuning(window_messages=1))
-    answer = bench.ack(bench.engine.last_index)
-    prepare(bench)
-    heard = len(bench.heard)
-    assert not bench.engine.receive_now(node, change(answer))
-    assert len(bench.heard) == heard
+    harness = leading(tuning=Tuning(window_messages=1))
+    answer = harness.ack(harness.engine.last_index)
+    prepare(harness)
+    heard = len(harness.heard)
+    assert not harness.engine.receive_now(node, change(answer))
+    assert len(harness.heard) == heard
 
 
 def test_the_answers_that_make_a_leader_serve_have_a_tick() -> None:
     """Without them it serves nobody, and whoever waits for it is told when it does."""
-    bench = leading("ab")
-    forgetful, remembers = bench.ack(bench.engine.last_index, trusted=False), bench.ack(bench.engine.last_index)
-    bench.tick(("b", forgetful))
-    assert not bench.engine.receive_now("b", remembers)
-    bench.tick(("b", remembers))
-    assert bench.engine.receive_now("b", remembers)
+    harness = leading("ab")
+    forgetful, remembers = harness.ack(harness.engine.last_index, trusted=False), harness.ack(harness.engine.last_index)
+    harness.tick(("b", forgetful))
+    assert not harness.engine.receive_now("b", remembers)
+    harness.tick(("b", remembers))
+    assert harness.engine.receive_now("b", remembers)
 
 
 # --- whole replicas ---------------------------------------------------------------------------------------------------
@@ -233,7 +233,9 @@ class Lazy(Trio):
             self.ticks[name] += 1
             before = len(self._mail)
             super()._tick(name)
-            self.beats += any(type(mail[2]) is Append and not mail[2].entries for mail in list(self._mail)[before:])
+            self.beats += any(
+                type(mail[2]) is AppendEntries and not mail[2].entries for mail in list(self._mail)[before:]
+            )
 
     def _deliver(self) -> None:
         waiting = {name: len(replica._inbox) for name, replica in self.replicas.items()}
@@ -305,18 +307,22 @@ def test_who_has_nothing_to_do_knows_how_fresh_it_is() -> None:
     trio.do(PutQueue("q", QueueSettings()))
     trio.run(5.0)
     for name in trio.names:
-        told = trio.replicas[name].read_local(AskLocalRead(9, GetQueue("q")))
+        told = trio.replicas[name].read_local(LocalReadRequest(9, GetQueue("q")))
         assert told.staleness_ms is not None
         assert told.staleness_ms <= 1000 * (HEARTBEAT_S + STEP_S)
 
 
-def idle(trio: Trio) -> tuple[str, str, Append]:
+def idle(trio: Trio) -> tuple[str, str, AppendEntries]:
     """A leader, its follower, and a heartbeat that the follower would take between two ticks."""
     leader = trio.leader
     engine = trio.replicas[leader].engine
     follower = min(set(trio.names) - {leader})
     last_index = engine.last_index
-    return leader, follower, Append(engine.current_term, last_index, engine.current_term, [], last_index, 0, trio.now_s)
+    return (
+        leader,
+        follower,
+        AppendEntries(engine.current_term, last_index, engine.current_term, [], last_index, 0, trio.now_s),
+    )
 
 
 @pytest.mark.parametrize("earlier", ["a message", "a connection"])
@@ -330,7 +336,7 @@ def test_what_waits_for_a_tick_is_not_overtaken(earlier: str) -> None:
         follower.deliver(leader, Digest(1, 1, 1, 0, b""))
     else:
         (other,) = set(trio.names) - {leader, name}
-        follower.connected(other, born=True)
+        follower.connected(other, initialized=True)
     assert not follower.receive_now(leader, beat)
     follower.tick()
     assert follower.receive_now(leader, beat)

@@ -6,7 +6,7 @@ import pytest
 
 from tests.cluster.disk_cluster import Ward
 from tests.cluster.memory_cluster import STEP_S, Trio
-from trimaran.cluster.network.wire import AskChange, AskLocalRead
+from trimaran.cluster.network.wire import LocalReadRequest, MemberChangeRequest
 from trimaran.cluster.replica.levels import UnsupportedLevelError
 from trimaran.storage.database.lmdb_tables import get_format
 from trimaran.storage.levels import LEVEL_MAX, read_level
@@ -94,7 +94,7 @@ def test_raise_level_names_the_members_that_are_old_or_disconnected():
 def test_raise_level_waits_for_learners_too():
     trio = started_on_old_release()
     install(trio, 8, *trio.names)
-    trio.replicas[trio.leader].change("gateway", AskChange(1, "add", "d", "d:1"))
+    trio.replicas[trio.leader].change("gateway", MemberChangeRequest(1, "add", "d", "d:1"))
     trio.run(0.5)
     assert trio.do(RaiseLevel(8)) == Refused(MEMBERS_NOT_READY, 8, detail="d")
 
@@ -113,7 +113,7 @@ def test_level_gate_refuses_operations_and_queries_until_the_raise():
     leader, refusal = trio.replicas[trio.leader], Refused(UPGRADE_NOT_FINISHED, 8)
     last_index = leader.engine.last_index
     assert trio.do(AdoptMigration(1)) == trio.do(LEVEL_8_QUERY) == refusal
-    assert leader.read_local(AskLocalRead(1, LEVEL_8_QUERY)).outcome == refusal
+    assert leader.read_local(LocalReadRequest(1, LEVEL_8_QUERY)).outcome == refusal
     assert leader.engine.last_index == last_index
     trio.do(RaiseLevel(8))
     assert trio.do(LEVEL_8_QUERY) == IdempotencyKeyFound(None)

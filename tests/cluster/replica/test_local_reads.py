@@ -8,8 +8,8 @@ from math import inf
 import pytest
 
 from tests.cluster.memory_cluster import STEP_S, Trio
-from trimaran.cluster.network.wire import AskLocalRead, LocalReadAnswer
-from trimaran.cluster.raft.messages import Appended
+from trimaran.cluster.network.wire import LocalReadRequest, LocalReadResponse
+from trimaran.cluster.raft.messages import AppendResponse
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.replica.staleness import Staleness
 from trimaran.storage.block import encode_block
@@ -23,11 +23,11 @@ FRESH_MS = 1000 * (Tuning().heartbeat_s + STEP_S)
 """The oldest that the last heartbeat can be."""
 
 
-def look(trio: Trio, name: str) -> LocalReadAnswer:
-    return trio.replicas[name].read_local(AskLocalRead(9, GetQueue("q")))
+def look(trio: Trio, name: str) -> LocalReadResponse:
+    return trio.replicas[name].read_local(LocalReadRequest(9, GetQueue("q")))
 
 
-def ready(told: LocalReadAnswer) -> int:
+def ready(told: LocalReadResponse) -> int:
     assert isinstance(told.outcome, QueueInfo)
     return told.outcome.ready
 
@@ -118,7 +118,9 @@ class Deaf(Trio):
     deaf = ""
 
     def _deliver(self) -> None:
-        self._mail = deque(mail for mail in self._mail if mail[1] != self.deaf or not isinstance(mail[2], Appended))
+        self._mail = deque(
+            mail for mail in self._mail if mail[1] != self.deaf or not isinstance(mail[2], AppendResponse)
+        )
         super()._deliver()
 
 
@@ -133,7 +135,7 @@ def test_the_word_of_a_leader_that_does_not_know_yet_what_was_committed_makes_no
         assert trio.replicas[name].engine.commit_index == known[name], "they have it, and do not know that it counts"
     trio.crash(leader)
     trio.deaf = follower
-    trio.replicas[other].engine.reluctance_s = 10.0
+    trio.replicas[other].engine.election_delay_s = 10.0
     trio.run(0.5)
     assert trio.replicas[other].engine.leader == follower
     told = look(trio, other)
@@ -167,7 +169,7 @@ def test_after_a_restart_without_a_leader_the_staleness_is_unknown() -> None:
 
 def test_a_queue_that_is_not_there_yet_is_refused() -> None:
     trio, _leader, (follower, _other) = started()
-    told = trio.replicas[follower].read_local(AskLocalRead(1, GetQueue("missing")))
+    told = trio.replicas[follower].read_local(LocalReadRequest(1, GetQueue("missing")))
     assert isinstance(told.outcome, Refused)
 
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from tests.cluster.memory_cluster import STEP_S, Trio
-from trimaran.cluster.raft.engine import ReinstalledError
-from trimaran.cluster.raft.snapshot_receiver import Taking
+from trimaran.cluster.raft.engine import SnapshotInstalledError
+from trimaran.cluster.raft.snapshot_receiver import SnapshotReceiver
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.storage.block import encode_block
 from trimaran.storage.database.memory_store import MemoryStore
@@ -41,7 +41,7 @@ def test_a_wiped_replica_is_not_fit_before_its_word_counts() -> None:
 def test_a_wiped_replica_says_why_it_cannot_get_what_it_lacks(monkeypatch: pytest.MonkeyPatch) -> None:
     trio, wiped = with_one_wiped()
     replica = trio.replicas[wiped]
-    monkeypatch.setattr(Taking, "trouble", "there is no room")
+    monkeypatch.setattr(SnapshotReceiver, "trouble", "there is no room")
     for _ in range(300):
         if replica.engine.leader is not None:
             break
@@ -51,7 +51,7 @@ def test_a_wiped_replica_says_why_it_cannot_get_what_it_lacks(monkeypatch: pytes
 
 
 @pytest.mark.parametrize(
-    "tuning", [Tuning(apply_entries=2), Tuning(keep_s=0.1, cache_bytes=0)], ids=["log", "snapshot"]
+    "tuning", [Tuning(apply_entries=2), Tuning(log_retention_s=0.1, cache_bytes=0)], ids=["log", "snapshot"]
 )
 def test_readiness_fails_until_a_restarted_replica_has_caught_up(tuning: Tuning) -> None:
     trio = Trio()
@@ -70,7 +70,7 @@ def test_readiness_fails_until_a_restarted_replica_has_caught_up(tuning: Tuning)
         for name in trio.names:
             try:
                 trio.replicas[name].tick()
-            except ReinstalledError:
+            except SnapshotInstalledError:
                 trio.crash(name)
                 trio.start(name)
         trio._deliver()

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from tests.cluster.raft.harness import Bench, payload
+from tests.cluster.raft.harness import EngineHarness, payload
 from tests.cluster.memory_cluster import START_MS, Trio
-from trimaran.cluster.network.admission import Here, refuse
+from trimaran.cluster.network.admission import LocalView, refuse
 from trimaran.cluster.network.wire import VERSION, Hello
 from trimaran.cluster.raft.membership import Membership, configured, encode_membership
-from trimaran.cluster.raft.messages import Append, RequestVote
-from trimaran.cluster.raft.trust import lose
+from trimaran.cluster.raft.messages import AppendEntries, RequestVote
+from trimaran.cluster.raft.trust import mark_lost
 from trimaran.cluster.replica.recovery import NothingFoundError, look, recover
 from trimaran.storage.database.memory_store import MemoryStore
 from trimaran.storage.operations.queues import PutQueue
@@ -23,48 +23,50 @@ TEXTS = ["x-------", "y-------", "z-------"]
 """Of entries that a bench takes for real ones: their stamp is what begins them."""
 
 
-def survivor(*, born: bool = True, commit: int = 2, entries: list[tuple[int, bytes]] | None = None) -> MemoryStore:
+def survivor(
+    *, initialized: bool = True, commit: int = 2, entries: list[tuple[int, bytes]] | None = None
+) -> MemoryStore:
     """Replica a, that holds three entries of term 4, of which it has applied some."""
-    bench = Bench("abc")
-    bench.connect("b", "c", born=True)
-    bench.tick(("b", Append(4, 1, 0, entries or [(4, payload(text)) for text in TEXTS], commit, 0, 0.0)))
-    if born:
-        bench.store.begin()
-        bench.engine._trust.welcomed()
-        bench.store.commit()
-    return bench.store.crashed()
+    harness = EngineHarness("abc")
+    harness.connect("b", "c", initialized=True)
+    harness.tick(("b", AppendEntries(4, 1, 0, entries or [(4, payload(text)) for text in TEXTS], commit, 0, 0.0)))
+    if initialized:
+        harness.store.begin()
+        harness.engine._trust.admitted()
+        harness.store.commit()
+    return harness.store.crashed()
 
 
-def start(store: MemoryStore, members: str = "abc") -> Bench:
+def start(store: MemoryStore, members: str = "abc") -> EngineHarness:
     """Start it again; it is configured as it was."""
-    bench = Bench(members, store=store.crashed())
-    bench.wait(0.1)
+    harness = EngineHarness(members, store=store.crashed())
+    harness.wait(0.1)
     for _ in range(4):
-        bench.tick()
-        bench.wait(0.01)
-    return bench
+        harness.tick()
+        harness.wait(0.01)
+    return harness
 
 
 def test_a_survivor_without_its_majority_never_leads() -> None:
-    bench = start(survivor())
-    bench.wait(100.0)
-    bench.tick()
-    assert not bench.engine.is_leader
+    harness = start(survivor())
+    harness.wait(100.0)
+    harness.tick()
+    assert not harness.engine.is_leader
 
 
 @pytest.mark.parametrize("born", [True, False], ids=["whole", "once wiped, and never welcomed"])
-def test_recovered_it_leads_alone_and_has_all_it_had(born: bool) -> None:
-    store = survivor(born=born)
+def test_recovered_it_leads_alone_and_has_all_it_had(initialized: bool) -> None:
+    store = survivor(initialized=initialized)
     assert recover(store, FOUNDERS, "a", "A", "new") == ALONE
-    bench = start(store)
-    assert bench.engine.is_leader
-    assert [text for _, _, text in bench.applied] == TEXTS[1:], "also what was not known to be committed"
-    assert bench.engine.membership == bench.engine.memberships.applied == ALONE
-    assert bench.engine.current_term > 4
-    entries = map(bench.store.logged, range(1, bench.store.last_index + 1))
+    harness = start(store)
+    assert harness.engine.is_leader
+    assert [text for _, _, text in harness.applied] == TEXTS[1:], "also what was not known to be committed"
+    assert harness.engine.membership == harness.engine.memberships.applied == ALONE
+    assert harness.engine.current_term > 4
+    entries = map(harness.store.logged, range(1, harness.store.last_index + 1))
     terms = [entry.term for entry in entries if entry is not None]
     assert terms == sorted(terms), "as in every journal"
-    again = start(bench.store)
+    again = start(harness.store)
     assert again.engine.membership == ALONE
 
 
@@ -73,16 +75,16 @@ def test_a_change_that_was_under_way_is_overruled() -> None:
     store = survivor(commit=1, entries=[(4, encode_membership(under_way))])
     assert look(store, FOUNDERS).membership == under_way
     recover(store, FOUNDERS, "a", "A", "new")
-    bench = start(store)
-    assert bench.engine.is_leader
-    assert bench.engine.memberships.applied == Membership("new", {"a": "A"}, {}, ("b", "c", "d"))
+    harness = start(store)
+    assert harness.engine.is_leader
+    assert harness.engine.memberships.applied == Membership("new", {"a": "A"}, {}, ("b", "c", "d"))
 
 
 def test_those_who_were_lost_are_strangers_and_their_names_are_gone() -> None:
     store = survivor()
     recover(store, FOUNDERS, "a", "A", "new")
     engine = start(store).engine
-    here = Here("a", 0, engine.is_blank, engine.membership, engine.membership.removed, ("a", "b", "c"))
+    here = LocalView("a", 0, engine.is_blank, engine.membership, engine.membership.removed, ("a", "b", "c"))
     came_back = refuse(Hello(VERSION, "old", 0, "replica", "b", True, False, "B", "1"), here)
     emptied = refuse(Hello(VERSION, "old", 0, "replica", "c", False, True, "C", "2"), here)
     assert came_back is not None
@@ -95,19 +97,21 @@ def test_those_who_were_lost_are_strangers_and_their_names_are_gone() -> None:
 def test_what_the_lost_ones_still_say_counts_for_nothing() -> None:
     store = survivor()
     recover(store, FOUNDERS, "a", "A", "new")
-    bench = start(store)
-    last_index = bench.engine.last_index
-    bench.tick(("b", Append(99, 4, 4, [(99, payload("theirs"))], 5, 0, 0.0)), ("c", RequestVote(99, 99, 99, True)))
-    assert (bench.engine.last_index, bench.engine.is_leader) == (last_index, True)
+    harness = start(store)
+    last_index = harness.engine.last_index
+    harness.tick(
+        ("b", AppendEntries(99, 4, 4, [(99, payload("theirs"))], 5, 0, 0.0)), ("c", RequestVote(99, 99, 99, True))
+    )
+    assert (harness.engine.last_index, harness.engine.is_leader) == (last_index, True)
 
 
 def test_a_removed_node_can_be_recovered_too() -> None:
-    bench = Bench("abc")
-    bench.connect("b", "c", born=True)
-    bench.tick(("b", bench.append((1, 0), (1, "x"), term=1, commit=2)))
-    bench.engine.retire()
-    bench.tick()
-    store = bench.store.crashed()
+    harness = EngineHarness("abc")
+    harness.connect("b", "c", initialized=True)
+    harness.tick(("b", harness.append((1, 0), (1, "x"), term=1, commit=2)))
+    harness.engine.mark_removed()
+    harness.tick()
+    store = harness.store.crashed()
     assert look(store, FOUNDERS).is_removed
     recover(store, FOUNDERS, "a", "A", "new")
     again = start(store)
@@ -116,7 +120,7 @@ def test_a_removed_node_can_be_recovered_too() -> None:
 
 
 def test_looking_changes_nothing_and_tells_what_is_there() -> None:
-    store = survivor(born=False)
+    store = survivor(initialized=False)
     found = look(store, FOUNDERS)
     assert (found.term, found.last_term, found.last_index, found.applied_index) == (4, 4, 4, 2)
     assert (found.is_whole, found.is_removed) == (False, False)
@@ -124,7 +128,7 @@ def test_looking_changes_nothing_and_tells_what_is_there() -> None:
 
 
 def test_an_empty_store_is_no_survivor() -> None:
-    empty = Bench("abc").store.crashed()
+    empty = EngineHarness("abc").store.crashed()
     with pytest.raises(NothingFoundError):
         recover(empty, FOUNDERS, "a", "A", "new")
     with pytest.raises(NothingFoundError):
@@ -134,7 +138,7 @@ def test_an_empty_store_is_no_survivor() -> None:
 def test_a_store_that_was_set_aside_is_told_to_be_incomplete_and_recovered_counts() -> None:
     store = survivor()
     store.begin()
-    lose(store)
+    mark_lost(store)
     store.commit()
     assert not look(store, FOUNDERS).is_whole
     recover(store, FOUNDERS, "a", "A", "new")
@@ -142,10 +146,10 @@ def test_a_store_that_was_set_aside_is_told_to_be_incomplete_and_recovered_count
 
 
 def test_the_name_of_a_cluster_that_was_joined_is_what_is_told() -> None:
-    bench = Bench("abc", belong=lambda node: f"joined {node}")
-    bench.connect("b", "c", born=True)
-    bench.tick(("b", Append(4, 1, 0, [(4, payload(TEXTS[0]))], 2, 0, 0.0)))
-    assert look(bench.store.crashed(), FOUNDERS).membership.cluster == "joined b"
+    harness = EngineHarness("abc", belong=lambda node: f"joined {node}")
+    harness.connect("b", "c", initialized=True)
+    harness.tick(("b", AppendEntries(4, 1, 0, [(4, payload(TEXTS[0]))], 2, 0, 0.0)))
+    assert look(harness.store.crashed(), FOUNDERS).membership.cluster == "joined b"
 
 
 def test_one_never_took_part_and_another_lost_its_disk() -> None:

@@ -16,9 +16,9 @@ from tests.cluster.disk_cluster import Ward
 from tests.cluster.memory_cluster import Trio
 from tests.storage.harness import quick_directory
 from trimaran.cluster.metrics import ProcessMetrics
-from trimaran.cluster.network.wire import AskChange, AskLocalRead
+from trimaran.cluster.network.wire import LocalReadRequest, MemberChangeRequest
 from trimaran.cluster.raft.membership import Membership, configured
-from trimaran.cluster.raft.messages import Ailing, Append, Message, Spared
+from trimaran.cluster.raft.messages import AppendEntries, Message, ResetApproved, ResetRequest
 from trimaran.cluster.replica import entry_repair, replica, scrub
 from trimaran.cluster.replica.lifecycle import Change, Lifecycle
 from trimaran.cluster.replica.replica import Replica
@@ -236,7 +236,7 @@ def test_a_store_that_cannot_be_opened_is_repaired_though_a_member_has_gone_mean
     ward.run_until(lambda: len(ward.digests()) == 1)
     ward.stop(wrong)
     state_of(ward.path(wrong)).write_bytes(b"nonsense" * 10_000)
-    assert ward.replicas[ward.leader].change("gateway", AskChange(1, "remove", gone))
+    assert ward.replicas[ward.leader].change("gateway", MemberChangeRequest(1, "remove", gone))
     ward.run_until(lambda: gone not in ward.replicas[ward.leader].engine.memberships.known[0].voters)
     ward.stop(gone)
     ward.start(wrong)
@@ -260,7 +260,7 @@ def test_a_replica_whose_store_was_set_aside_knows_who_belongs_to_its_cluster(
     if not is_readable:
         ward.stop(wrong)
         state_of(ward.path(wrong)).write_bytes(b"nonsense" * 10_000)
-    assert ward.replicas[ward.leader].change("gateway", AskChange(1, "remove", gone))
+    assert ward.replicas[ward.leader].change("gateway", MemberChangeRequest(1, "remove", gone))
     ward.run_until(lambda: gone not in ward.replicas[ward.leader].engine.memberships.known[0].voters)
     ward.run(1.0)
     ward.stop(gone)
@@ -320,9 +320,9 @@ def test_who_cannot_read_a_store_hears_only_of_later_members_of_its_cluster() ->
     assert four.age < four.without("d").age, "a learner that goes"
     patient = Patient("c", "a test", known, Tally(), post=lambda node, message: None, monotonic=lambda: 0.0)
     for told in (None, three, four, msgspec.structs.replace(later, cluster="another")):
-        patient.deliver("b", Spared(1, 1, told))
+        patient.deliver("b", ResetApproved(1, 1, told))
         assert patient.engine.membership == known
-    patient.deliver("b", Spared(1, 1, later))
+    patient.deliver("b", ResetApproved(1, 1, later))
     assert patient.engine.membership == later
     assert patient.engine.memberships.version == 1, "the shard connects to whom it names"
 
@@ -449,7 +449,7 @@ def test_an_ailing_replica_knows_it_after_a_restart_and_answers_no_reads(ward: W
     ward.stop(wrong)
     ward.start(wrong)
     assert ward.replicas[wrong].ailing is not None
-    look = ward.lifecycles[wrong].read_local(AskLocalRead(1, GetQueue("q")))
+    look = ward.lifecycles[wrong].read_local(LocalReadRequest(1, GetQueue("q")))
     assert isinstance(look.outcome, Refused), "nor answers what it has applied"
     ward.start(away)
     ward.run_until(lambda: is_well(ward))
@@ -663,9 +663,9 @@ def test_who_spares_another_is_sound_and_holds_all_that_the_other_had_committed(
 
     def is_spared(index: int) -> bool:
         told.clear()
-        replica.deliver("a", Ailing(1, 5, index, "damaged"))
+        replica.deliver("a", ResetRequest(1, 5, index, "damaged"))
         replica.tick()
-        return any(isinstance(message, Spared) and message.round == 5 for _, message in told)
+        return any(isinstance(message, ResetApproved) and message.round == 5 for _, message in told)
 
     assert is_spared(replica.engine.durable_index)
     assert not is_spared(replica.engine.durable_index + 1)
@@ -702,12 +702,12 @@ def test_entries_that_another_leader_never_committed_are_not_taken_for_those_tha
     told: list[Message] = []
     behind._health._post = lambda node, message: told.append(message)
     behind.deliver(
-        trio.leader, Append(new.current_term, new.last_index, new.current_term, [], new.commit_index, 0, 0.0)
+        trio.leader, AppendEntries(new.current_term, new.last_index, new.current_term, [], new.commit_index, 0, 0.0)
     )
-    behind.deliver(ailing, Ailing(new.current_term, 1, index, "damaged"))
+    behind.deliver(ailing, ResetRequest(new.current_term, 1, index, "damaged"))
     behind.tick()
     assert behind.engine.leader == trio.leader
-    assert not any(isinstance(message, Spared) for message in told)
+    assert not any(isinstance(message, ResetApproved) for message in told)
 
 
 @pytest.mark.parametrize("wrong", [0, 1])
@@ -748,24 +748,24 @@ def test_only_answers_of_the_present_round_count() -> None:
     repair = Repair("a", "damaged", voters=lambda: "abcde", tell=asked.append)
     repair.step(0.0)
     for node in "abc":
-        repair.heard(node, Spared(1, 1))
+        repair.heard(node, ResetApproved(1, 1))
     assert not repair.is_spared, "its own word does not count"
     repair.step(ROUND_S)
     for node in "de":
-        repair.heard(node, Spared(1, 2))
-        repair.heard(node, Spared(1, 2))
-    repair.heard("b", Spared(1, 1))
+        repair.heard(node, ResetApproved(1, 2))
+        repair.heard(node, ResetApproved(1, 2))
+    repair.heard("b", ResetApproved(1, 1))
     assert not repair.is_spared, "this was said too long ago"
-    repair.heard("b", Spared(1, 2))
+    repair.heard("b", ResetApproved(1, 2))
     assert repair.is_spared
-    assert [message.round for message in asked if isinstance(message, Ailing)] == [1, 2]
+    assert [message.round for message in asked if isinstance(message, ResetRequest)] == [1, 2]
 
 
 @pytest.mark.parametrize("finds_it", ["before anything", "set aside"])
 def test_whom_to_ask_is_known_even_if_the_store_cannot_be_opened(ward: Ward, finds_it: str) -> None:
     """The configuration may be older than the record."""
     wrong = follower(ward)
-    ward.replicas[ward.leader].change("gateway", AskChange(1, "add", "d", "d:1"))
+    ward.replicas[ward.leader].change("gateway", MemberChangeRequest(1, "add", "d", "d:1"))
     record = configured({"a": "", "b": "", "c": ""}, "c").with_learner("d", "d:1")
     ward.run_until(lambda: ward.replicas[wrong].engine.memberships.applied == record)
     ward.stop(wrong)

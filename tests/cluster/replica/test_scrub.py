@@ -10,7 +10,7 @@ import pytest
 
 from tests.cluster.memory_cluster import STEP_S, Trio
 from trimaran.cluster.raft.journal import MARK_KIND
-from trimaran.cluster.raft.messages import Digest, Unfit
+from trimaran.cluster.raft.messages import Digest, SnapshotRejected
 from trimaran.cluster.replica import scrub
 from trimaran.cluster.replica.scrub import Scrub, ScrubSettings, Tally
 from trimaran.storage.block import encode_block
@@ -115,7 +115,7 @@ def test_a_leader_whose_copy_is_no_good_for_a_follower_reads_everything_again() 
     leader = trio.replicas[trio.leader]
     follower = next(name for name in trio.names if name != trio.leader)
     read_bytes = leader.scrub.tally.bytes
-    leader.deliver(follower, Unfit(leader.engine.current_term))
+    leader.deliver(follower, SnapshotRejected(leader.engine.current_term))
     trio.run(2.0)
     assert passes(trio) == {1}
     assert leader.scrub.tally.bytes > read_bytes

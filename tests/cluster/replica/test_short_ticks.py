@@ -46,7 +46,7 @@ def short_round(trio: Trio) -> float:
 
 def test_a_send_is_answered_and_on_all_disks_without_a_whole_tick(trio: Trio) -> None:
     seq = trio.ask(Send("jobs", 1), BLOCK)
-    assert short_round(trio) == pytest.approx(trio.tuning.put_off_s)
+    assert short_round(trio) == pytest.approx(trio.tuning.defer_s)
     assert isinstance(trio.answer(seq), Sent)
     index = trio.replicas[trio.leader].engine.applied_index
     assert [store.crashed().last_index for store in trio.stores.values()] == [index] * 3
