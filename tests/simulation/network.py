@@ -272,9 +272,7 @@ class Network:
         """Power is back. The machine knows nothing of its old connections, and says so to whoever uses them."""
         self.dark.discard(machine)
         for end in self.in_vain.pop(machine, {}):
-            self.clockwork.later(
-                self.chance(end.way), end.lose, ConnectionResetError(104, "Connection reset by peer")
-            )
+            self.clockwork.later(self.chance(end.way), end.lose, ConnectionResetError(104, "Connection reset by peer"))
 
     def sent_in_vain(self, end: End) -> None:
         """Something was sent on a connection that is no more: told as soon as the other machine can be heard."""
@@ -282,9 +280,7 @@ class Network:
         if there in self.dark:
             self.in_vain.setdefault(there, {})[end] = None
         elif (here, there) not in self.blocked and (there, here) not in self.blocked:
-            self.clockwork.later(
-                self.delay_s(end.way), end.lose, ConnectionResetError(104, "Connection reset by peer")
-            )
+            self.clockwork.later(self.delay_s(end.way), end.lose, ConnectionResetError(104, "Connection reset by peer"))
 
 
 class Socket:

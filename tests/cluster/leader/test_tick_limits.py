@@ -6,8 +6,8 @@ from unittest.mock import patch
 
 import pytest
 
-from tests.cluster.raft.harness import EngineHarness
 from tests.cluster.memory_cluster import STEP_S, Trio
+from tests.cluster.raft.harness import EngineHarness
 from trimaran.cluster.leader import reads
 from trimaran.cluster.leader.dispatcher import Dispatcher, Request
 from trimaran.cluster.raft.tuning import Tuning

@@ -9,8 +9,8 @@ import msgspec
 import pytest
 
 import trimaran.cluster.leader.reads
-from tests.cluster.raft.harness import EngineHarness
 from tests.cluster.memory_cluster import STEP_S, Trio
+from tests.cluster.raft.harness import EngineHarness
 from trimaran.cluster.network.wire import LocalReadRequest
 from trimaran.cluster.raft.messages import AppendEntries, AppendResponse, Digest, Message, PreVote
 from trimaran.cluster.raft.tuning import Tuning

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from tests.cluster.raft.harness import EngineHarness, payload
 from tests.cluster.memory_cluster import START_MS, Trio
+from tests.cluster.raft.harness import EngineHarness, payload
 from trimaran.cluster.network.admission import LocalView, refuse
 from trimaran.cluster.network.wire import VERSION, Hello
 from trimaran.cluster.raft.membership import Membership, configured, encode_membership
