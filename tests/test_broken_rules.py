@@ -18,7 +18,7 @@ import lmdb
 import pytest
 
 from tests.chaos.broken import BROKEN as CHAOS
-from tests.cluster.raft.harness import Bench
+from tests.cluster.raft.harness import EngineHarness
 from tests.simulation import broken_engines
 from tests.simulation.broken import BROKEN as SIMULATION
 from tests.simulation.broken import Variant
@@ -73,7 +73,7 @@ def test_what_a_broken_engine_reads_or_sets_of_itself_is_there(kind: type) -> No
     tree = ast.parse(textwrap.dedent(inspect.getsource(kind)))
     own = {f"self.{name}" for name, value in vars(kind).items() if isinstance(value, bool)}
     chains = {ast.unparse(node) for node in ast.walk(tree) if isinstance(node, ast.Attribute)} - own
-    engine = Bench().engine
+    engine = EngineHarness().engine
     assert [chain for chain in sorted(chains) if chain.startswith("self.") and not has(engine, chain)] == []
 
 
