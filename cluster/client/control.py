@@ -283,7 +283,7 @@ class Questions:
         assert is_query(query), "only queries can be answered locally"
         answer = await self._ask(lambda number: LocalReadRequest(number, query), timeout_ms)
         assert isinstance(answer, LocalReadResponse)
-        return cast("LocalReadAnswer[OutcomeT | Refused]", answer)
+        return cast("LocalReadResponse[OutcomeT | Refused]", answer)
 
     async def _ask(
         self, question: Callable[[int], ControlRequest], timeout_ms: int, connection: Connection | None = None
