@@ -20,7 +20,7 @@ from trimaran.cli.terminal.output import say_table
 from trimaran.storage.database.lmdb_state import LmdbState
 from trimaran.storage.keys import u64
 from trimaran.storage.log.files import Folder
-from trimaran.storage.log.log import Log
+from trimaran.storage.log.log import DiskLog
 from trimaran.storage.log.recovery import NOTHING
 
 SIZES = {"1 KiB": (1 << 10, 4_000), "1 MiB": (1 << 20, 200)}
@@ -29,7 +29,7 @@ SIZES = {"1 KiB": (1 << 10, 4_000), "1 MiB": (1 << 20, 200)}
 
 def in_segments(folder: Path) -> Callable[[int, bytes], None]:
     """A tick of the log, whose spares are ready, as they are but in the first seconds of a life."""
-    log = Log(Folder(folder), spares=8)
+    log = DiskLog(Folder(folder), spares=8)
     log.spares.fill(lambda _: None)
 
     def tick(index: int, payload: bytes) -> None:

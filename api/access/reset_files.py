@@ -10,7 +10,7 @@ from pathlib import Path
 
 import msgspec
 
-from trimaran.storage.base.private_files import read_own, write_whole
+from trimaran.storage.base.private_files import read_private_file, write_atomically
 
 REQUEST_FILE = "access-reset.json"
 REPLACED_FILE = "replaced-keys.json"
@@ -51,22 +51,22 @@ class ReplacedKeys(msgspec.Struct, frozen=True):
 
 def write_request(data: Path, request: ResetRequest) -> None:
     """Leave a request in a data directory, in place of any pending one. Raises `OSError`."""
-    write_whole(data / REQUEST_FILE, msgspec.json.encode(request))
+    write_atomically(data / REQUEST_FILE, msgspec.json.encode(request))
 
 
 def read_request(data: Path) -> ResetRequest | None:
     """Read the pending request, if there is one. Raises `OSError` and `msgspec.MsgspecError`."""
     try:
-        return msgspec.json.decode(read_own(data / REQUEST_FILE), type=ResetRequest)
+        return msgspec.json.decode(read_private_file(data / REQUEST_FILE), type=ResetRequest)
     except FileNotFoundError:
         return None
 
 
 def write_replaced(data: Path, replaced: ReplacedKeys) -> None:
     """Write the new secrets for the operator, unless that file exists. Raises `OSError`."""
-    write_whole(data / REPLACED_FILE, msgspec.json.format(msgspec.json.encode(replaced)) + b"\n", replace=False)
+    write_atomically(data / REPLACED_FILE, msgspec.json.format(msgspec.json.encode(replaced)) + b"\n", replace=False)
 
 
 def read_replaced(data: Path) -> ReplacedKeys:
     """Read the new secrets. Raises `OSError` and `msgspec.MsgspecError`."""
-    return msgspec.json.decode(read_own(data / REPLACED_FILE), type=ReplacedKeys)
+    return msgspec.json.decode(read_private_file(data / REPLACED_FILE), type=ReplacedKeys)

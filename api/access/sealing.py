@@ -17,7 +17,7 @@ from pathlib import Path
 import structlog
 
 from trimaran.api.input.text import decode_text
-from trimaran.storage.base.private_files import write_whole
+from trimaran.storage.base.private_files import write_atomically
 
 KEY_BYTES = 32
 SEAL_KEY = "seal.key"
@@ -130,4 +130,4 @@ def make(path: Path) -> bool:
 
     Returns whether it was made.
     """
-    return write_whole(path, base64.b64encode(secrets.token_bytes(KEY_BYTES)) + b"\n", replace=False)
+    return write_atomically(path, base64.b64encode(secrets.token_bytes(KEY_BYTES)) + b"\n", replace=False)

@@ -12,14 +12,14 @@ from trimaran.api.http.problem import invalid
 from trimaran.api.http.request import MSGPACK
 from trimaran.storage.filters.compiler import compile_filter
 from trimaran.storage.filters.conditions import FilterError
-from trimaran.storage.filters.filter import On
+from trimaran.storage.filters.filter import FilterScope
 from trimaran.storage.limits import CONSUMER_FILTER_BYTES_MAX, FILTER_STEPS_MAX
 
 FilterIn = Annotated[msgspec.Raw, said("Only what it matches: see docs/filters.md.", type=["object", "null"])]
 """A filter in a request: JSON within JSON, or within msgpack."""
 
 
-def read_consumer_filter(form: str, given: msgspec.Raw | UnsetType, on: On) -> str:
+def read_consumer_filter(form: str, given: msgspec.Raw | UnsetType, on: FilterScope) -> str:
     """The filter of a receive; empty: none. Those that differ in white space alone are one. Raises `Problem`."""
     if given is UNSET or bytes(given) in (b"null", b"\xc0"):
         return ""
@@ -40,7 +40,7 @@ def _refuse_extension(code: int, _: memoryview) -> Any:
     raise TypeError(f"there is an extension of the type {code}")
 
 
-def read_filter(form: str, given: msgspec.Raw, on: On, field: str) -> str:
+def read_filter(form: str, given: msgspec.Raw, on: FilterScope, field: str) -> str:
     """The filter's JSON, checked. `form`: the request's media type. Raises `Problem`, which says where the fault is."""
     raw = bytes(given)
     if form == MSGPACK:

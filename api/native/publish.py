@@ -21,7 +21,7 @@ from trimaran.api.native.submit import ENVELOPE_BYTES, query, submit
 from trimaran.api.native.tracing import carry, trace_of
 from trimaran.api.openapi.route import CONSISTENCY, KEY, TRACEPARENT, Route, in_query
 from trimaran.storage.block import encode_block
-from trimaran.storage.filters.patterns import PatternError, words_of_key
+from trimaran.storage.filters.patterns import PatternError, split_routing_key
 from trimaran.storage.limits import OPERATION_BYTES_MAX
 from trimaran.storage.operations.publish import Publish, originals_of
 from trimaran.storage.operations.refusals import Refused
@@ -182,7 +182,7 @@ async def _publications(request: web.Request) -> tuple[_Publications, str]:
 
 def _routing_key(text: str, field: str) -> str:
     try:
-        words_of_key(text)
+        split_routing_key(text)
     except PatternError as error:
         raise invalid(field, str(error), "docs/topics.md says what a key may be.", error.limit) from None
     return text

@@ -18,7 +18,7 @@ from trimaran.api.http.times import timestamp
 from trimaran.api.native.filters import GivenUpOut, given_up
 from trimaran.api.native.submit import query, submit
 from trimaran.api.openapi.route import CONSISTENCY, KEY, PAGE, Route, in_query, put_answers
-from trimaran.storage.filters.filter import On
+from trimaran.storage.filters.filter import FilterScope
 from trimaran.storage.operations.filter_indexes import FilterIndexInfo
 from trimaran.storage.operations.queues import (
     DeleteQueue,
@@ -55,7 +55,7 @@ class QueueFilterOut(msgspec.Struct, kw_only=True):
     """A filter that consumers of the queue use."""
 
     filter: dict[str, Any]
-    filter_on: On
+    filter_on: FilterScope
     last_used: Time
     unindexed: Annotated[Count, said("So many ids, at most, are still to be put to it.")]
     unsifted: Annotated[Count, LEGACY]

@@ -27,7 +27,7 @@ from trimaran.api.native.submit import submit
 from trimaran.api.openapi.route import KEY, Route
 from trimaran.cluster.client.reply import Reply
 from trimaran.storage.block import messages_in
-from trimaran.storage.filters.filter import On
+from trimaran.storage.filters.filter import FilterScope
 from trimaran.storage.limits import BATCH_MESSAGES_MAX, CONSUMER_BYTES_MAX, WAIT_MS_MAX
 from trimaran.storage.operations.receive import Receive, Received
 
@@ -42,7 +42,7 @@ class ReceiveIn(Wish):
     lease_ms: Lease | UnsetType = UNSET
     consumer: Consumer = ""
     filter: FilterIn | UnsetType = UNSET
-    filter_on: On = "attributes"
+    filter_on: FilterScope = "attributes"
     body_json: Annotated[bool, said("Bodies that are JSON come as values, in `body_json`. Not in msgpack.")] = False
 
 

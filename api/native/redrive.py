@@ -29,7 +29,7 @@ from trimaran.api.http.times import timestamp
 from trimaran.api.native.filters import read_filter
 from trimaran.api.native.submit import query, submit
 from trimaran.api.openapi.route import AFTER_ID, CONSISTENCY, KEY, Route, in_query
-from trimaran.storage.filters.filter import On
+from trimaran.storage.filters.filter import FilterScope
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.redrive import (
     CancelRedrive,
@@ -51,7 +51,7 @@ LOOKS_MAX = 100
 GROUPS_MAX = 1000
 """Groups in one answer, but for those of the last look."""
 
-_FILTERS_ON: dict[str, On] = {"dead": "attributes", "attributes": "attributes", "body": "body"}
+_FILTERS_ON: dict[str, FilterScope] = {"dead": "attributes", "attributes": "attributes", "body": "body"}
 
 
 _Filter = Annotated[msgspec.Raw, said(type="object")]

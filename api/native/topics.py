@@ -17,8 +17,8 @@ from trimaran.api.http.times import timestamp
 from trimaran.api.native.filters import FilterIn, read_filter
 from trimaran.api.native.submit import query, submit
 from trimaran.api.openapi.route import CONSISTENCY, KEY, PAGE, Route, put_answers
-from trimaran.storage.filters.filter import On
-from trimaran.storage.filters.patterns import PatternError, words_of_pattern
+from trimaran.storage.filters.filter import FilterScope
+from trimaran.storage.filters.patterns import PatternError, split_pattern
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.topics import (
@@ -52,7 +52,7 @@ class SubscriptionIn(Wish):
     queue: QueueName
     pattern: RoutingKey = "#"
     filter: FilterIn | UnsetType = UNSET
-    filter_on: On = "attributes"
+    filter_on: FilterScope = "attributes"
     dead_letter_queue: _Spare = None
 
 
@@ -87,7 +87,7 @@ class _Subscribed(msgspec.Struct, kw_only=True):
     queue: str
     pattern: RoutingKey
     filter: dict[str, Any] | None
-    filter_on: On
+    filter_on: FilterScope
     dead_letter_queue: _Spare
 
 
@@ -112,7 +112,7 @@ class SubscriptionsOut(msgspec.Struct):
 
 def _pattern(text: str) -> str:
     try:
-        words_of_pattern(text)
+        split_pattern(text)
     except PatternError as error:
         raise invalid("$.pattern", str(error), "docs/topics.md has the language.", error.limit) from None
     return text

@@ -75,7 +75,7 @@ def test_store_does_not_keep_read_pages_resident(tmp_path: Path, monkeypatch: py
     for number in range(48):
         with tick(store):
             assert store.get(b"%d" % number) == bytes(MIB)
-            store.save()
+            store.request_checkpoint()
         highest = max(highest, memory("self", "RssFile", "RssShmem") - before)
     store.close()
     assert highest < 16 * MIB

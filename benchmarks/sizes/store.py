@@ -92,7 +92,7 @@ async def run(gib: float = 4.0) -> None:
                 await asyncio.sleep(0)  # so that Ctrl-C is heard
             _drain(full, "drained")
             _measure({"empty": empty, f"{gib} GiB, half drained": full})
-            say(f"{full.used_bytes / GIB:.1f} GiB of files, {full.moved_bytes / GIB:.1f} moved")
+            say(f"{full.used_bytes / GIB:.1f} GiB of files, {full.compacted_bytes / GIB:.1f} moved")
         began_s, before_s = time.perf_counter(), time.thread_time()
         with opened("full"):
             say(f"opened again in {time.perf_counter() - began_s:.2f} s, CPU {time.thread_time() - before_s:.2f} s")

@@ -7,7 +7,7 @@ import msgspec
 from trimaran.cluster.leader.dispatcher import Request
 from trimaran.cluster.leader.matching import Matching
 from trimaran.storage.base.protocols import State
-from trimaran.storage.filters.budget import Pieces
+from trimaran.storage.filters.budget import Resumable
 from trimaran.storage.filters.indexer import Indexer
 from trimaran.storage.lookup import find_queue
 from trimaran.storage.operations.entry import Keyed, encode_item
@@ -42,7 +42,7 @@ class Indexing:
         if self.is_due and not self._matching.has_line(_LINE):
             self._matching.add(_LINE, self._look())
 
-    def _look(self) -> Pieces[None]:
+    def _look(self) -> Resumable[None]:
         self._found = self._indexer.next(self._matching.budget)
         return
         yield

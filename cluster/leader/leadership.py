@@ -33,7 +33,7 @@ from trimaran.cluster.raft.clock import ClusterClock
 from trimaran.cluster.raft.engine import Engine
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.storage.base.protocols import Store
-from trimaran.storage.filters.budget import Pieces
+from trimaran.storage.filters.budget import Resumable
 from trimaran.storage.filters.subscriptions import MatchingTooLongError
 from trimaran.storage.limits import ENTRY_BYTES_MAX, ENTRY_COST_MAX, PUBLISH_STEPS_MAX
 from trimaran.storage.lookup import find_queue, spread
@@ -356,7 +356,7 @@ class Leadership:
             self._outbox.reply(request, self._indexing.nothing(request))
         return True
 
-    def _look(self, request: Request, query: PreviewPublish | PreviewRedrive) -> Pieces[None]:
+    def _look(self, request: Request, query: PreviewPublish | PreviewRedrive) -> Resumable[None]:
         """Answer a query that puts messages to filters, when it is its turn."""
         budget = self._matching.budget
         if isinstance(query, PreviewPublish):

@@ -12,7 +12,7 @@ from collections import Counter, deque
 from collections.abc import Callable
 from typing import NamedTuple, TypeVar
 
-from trimaran.storage.filters.budget import Budget, Pieces
+from trimaran.storage.filters.budget import Budget, Resumable
 from trimaran.storage.filters.subscriptions import MatchingTooLongError
 from trimaran.storage.limits import MATCHING_STEPS_MAX
 
@@ -31,7 +31,7 @@ Asked = tuple[int, int]
 
 
 class _Work(NamedTuple):
-    pieces: Pieces[None]
+    pieces: Resumable[None]
     asked: Asked | None
 
 
@@ -58,7 +58,7 @@ class Matching:
         """Whether anything waits in a line."""
         return line in self._new or line in self._waiting
 
-    def add(self, line: str, pieces: Pieces[None], asked: Asked | None = None) -> None:
+    def add(self, line: str, pieces: Resumable[None], asked: Asked | None = None) -> None:
         """Have something done, behind what waits in the same line."""
         waiting = self._waiting.get(line) or self._new.setdefault(line, deque())
         waiting.append(_Work(pieces, asked))
@@ -76,7 +76,7 @@ class Matching:
                     if not lines[line]:
                         del lines[line]
 
-    def in_time(self, pieces: Pieces[T], arrived_s: float) -> Pieces[T]:
+    def in_time(self, pieces: Resumable[T], arrived_s: float) -> Resumable[T]:
         """Do the same work, but raise `MatchingTooLongError` when the request that arrived then takes too long."""
         while True:
             try:

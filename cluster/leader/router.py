@@ -14,8 +14,13 @@ from trimaran.cluster.leader.dispatcher import Request
 from trimaran.cluster.leader.matching import Matching
 from trimaran.storage.base.protocols import State
 from trimaran.storage.block import BadChecksumError, is_whole, join, messages_between
-from trimaran.storage.filters.budget import Pieces
-from trimaran.storage.filters.subscriptions import MatchingTooLongError, Table, find_topic, table_of
+from trimaran.storage.filters.budget import Resumable
+from trimaran.storage.filters.subscriptions import (
+    MatchingTooLongError,
+    SubscriptionTable,
+    compile_subscriptions,
+    find_topic,
+)
 from trimaran.storage.limits import PUBLISH_STEPS_MAX
 from trimaran.storage.operations.entry import Keyed, block_of, encode_item
 from trimaran.storage.operations.publish import Publish
@@ -30,7 +35,7 @@ class Router:
 
     def __init__(self, state: State, matching: Matching) -> None:
         self._state, self._matching = state, matching
-        self._tables: dict[int, Table] = {}
+        self._tables: dict[int, SubscriptionTable] = {}
         """Subscriptions by number of the topic; the topic asked about last is last."""
         self._bytes = 0
         self.routed: deque[tuple[Request, Refused | None]] = deque()
@@ -45,7 +50,7 @@ class Router:
         self._matching.add(f"publish {publish.topic}", self._route(request, publish), (request.session, request.seq))
         return True
 
-    def _route(self, request: Request, publish: Publish) -> Pieces[None]:
+    def _route(self, request: Request, publish: Publish) -> Resumable[None]:
         sent = block_of(request.raw)
         try:
             found = yield from self._matching.in_time(self._look(publish, sent), request.arrived_s)
@@ -61,7 +66,7 @@ class Router:
         raw = encode_item(request.session, request.seq, operation, block)
         self.routed.append((msgspec.structs.replace(request, operation=operation, raw=raw, origin=request), None))
 
-    def with_targets(self, publish: Publish, block: memoryview) -> Pieces[Publish | Refused]:
+    def with_targets(self, publish: Publish, block: memoryview) -> Resumable[Publish | Refused]:
         """The publish with which subscriptions want which of its messages."""
         try:
             found = yield from self._look(publish, block)
@@ -71,7 +76,7 @@ class Router:
             return Refused(MALFORMED)
         return found
 
-    def _look(self, publish: Publish, block: memoryview) -> Pieces[Publish]:
+    def _look(self, publish: Publish, block: memoryview) -> Resumable[Publish]:
         is_sound = len(publish.routing_keys) in (0, publish.count)
         if not (is_sound and is_whole(block, publish.count * (1 + publish.enveloped))):
             raise BadChecksumError
@@ -81,7 +86,7 @@ class Router:
         targets = yield from table.targets(publish, block, self._matching.budget)
         return msgspec.structs.replace(publish, targets=targets, version=table.version)
 
-    def _table(self, name: str) -> Pieces[Table | None]:
+    def _table(self, name: str) -> Resumable[SubscriptionTable | None]:
         """The subscriptions of a topic, as new as the asking for them at least."""
         topic = find_topic(self._state, name)
         if topic is None:
@@ -89,7 +94,7 @@ class Router:
         table = self._tables.pop(topic.number, None)
         if table is None or table.version != topic.version:
             self._bytes -= 0 if table is None else table.bytes
-            table = yield from table_of(self._state, topic, self._matching.budget, table)
+            table = yield from compile_subscriptions(self._state, topic, self._matching.budget, table)
             self._bytes += table.bytes
             while self._tables and self._bytes > TABLES_BYTES_MAX:
                 self._bytes -= self._tables.pop(next(iter(self._tables))).bytes

@@ -14,7 +14,7 @@ from trimaran.cluster.leader.filter_indexes import Indexing
 from trimaran.cluster.leader.matching import Matching
 from trimaran.cluster.leader.schedules import Occurrences
 from trimaran.storage.base.protocols import State
-from trimaran.storage.filters.budget import Pieces
+from trimaran.storage.filters.budget import Resumable
 from trimaran.storage.limits import TIMER_STEPS_MAX
 from trimaran.storage.operations.entry import Operation, encode_item
 from trimaran.storage.operations.filter_indexes import StepIndexing
@@ -72,7 +72,7 @@ class Duties:
         if due_ms is not None and due_ms <= now_ms and not self._matching.has_line(_LINE):
             self._matching.add(_LINE, self._look(now_ms))
 
-    def _look(self, now_ms: int) -> Pieces[None]:
+    def _look(self, now_ms: int) -> Resumable[None]:
         self._step = redrive.next_step(self._state, now_ms, self._matching.budget)
         return
         yield

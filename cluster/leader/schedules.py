@@ -18,7 +18,7 @@ from trimaran.cluster.leader.matching import Matching
 from trimaran.cluster.leader.router import Router
 from trimaran.storage.base.protocols import State
 from trimaran.storage.block import encode_block
-from trimaran.storage.filters.budget import Pieces
+from trimaran.storage.filters.budget import Resumable
 from trimaran.storage.limits import SCHEDULE_CATCH_UP_MAX, SCHEDULE_LATE_MS
 from trimaran.storage.operations.entry import encode_item
 from trimaran.storage.operations.refusals import Refused
@@ -81,7 +81,7 @@ class Occurrences:
         self._is_under_way = bool(items)
         return items
 
-    def _route(self, schedule: Schedule, operation: Occur, block: bytes) -> Pieces[None]:
+    def _route(self, schedule: Schedule, operation: Occur, block: bytes) -> Resumable[None]:
         """Find out where a message goes, as for every publish."""
         publish = publish_of(schedule, operation.occurrence_ms)
         found = yield from self._router.with_targets(publish, memoryview(block))

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import struct
 
-from trimaran.storage.base.protocols import Logged, Store
+from trimaran.storage.base.protocols import LogEntry, Store
 from trimaran.storage.operations.entry import ENTRY_HEADER, ENTRY_KIND
 
 NO_OP = 1
@@ -43,7 +43,7 @@ class Journal:
         """Read what is there. An empty store gets the entry every replica begins with. Needs a transaction."""
         self._store = store
         self._cache_bytes_max = cache_bytes
-        self._cache: dict[int, Logged] = {}
+        self._cache: dict[int, LogEntry] = {}
         self._cached_bytes = 0
         self._asked = (0, 0)
         """The last index whose term was asked for, and that term: each part of a large entry names the one before."""
@@ -71,9 +71,9 @@ class Journal:
         """Index of the first entry that can still be replicated."""
         return self._store.first_index
 
-    def entry(self, index: int) -> Logged:
+    def entry(self, index: int) -> LogEntry:
         """The entry at `index`. Raises `BrokenInvariantError` when it is not in the contiguous journal."""
-        found = self._cache.get(index) or self._store.logged(index)
+        found = self._cache.get(index) or self._store.get_entry(index)
         if found is None:
             raise BrokenInvariantError(f"entry {index} is needed but not in the journal")
         return found
@@ -92,7 +92,7 @@ class Journal:
         """Add the entry after the last."""
         self._store.append(index, term, payload)
         self.last_index, self.last_term = index, term
-        self._cache[index] = Logged(index, term, payload)
+        self._cache[index] = LogEntry(index, term, payload)
         self._cached_bytes += len(payload)
         # NB: to ask the dictionary for its first key would pass over all that were deleted since it last grew.
         while self.cached_index < index and (

@@ -16,7 +16,7 @@ from typing import ClassVar
 import msgspec
 
 from trimaran.cluster.raft.membership import Membership
-from trimaran.storage.base.protocols import Hole, Patch
+from trimaran.storage.base.protocols import DamagedEntry, Patch
 
 
 class EntryPart(msgspec.Struct, array_like=True, frozen=True):
@@ -279,7 +279,7 @@ class PatchRequest(msgspec.Struct, array_like=True, frozen=True, tag=23):
 
     urgent: ClassVar[bool] = True
     number: int
-    holes: list[Hole]
+    holes: list[DamagedEntry]
 
 
 class PatchResponse(msgspec.Struct, array_like=True, frozen=True, tag=24):

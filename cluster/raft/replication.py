@@ -27,7 +27,7 @@ from trimaran.cluster.raft.messages import (
 )
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.raft.window import MEASURED_BYTES_MIN, Window
-from trimaran.storage.base.protocols import Logged
+from trimaran.storage.base.protocols import LogEntry
 
 
 class _Sent(msgspec.Struct, gc=False):
@@ -62,7 +62,7 @@ class Progress:
     is_level: bool = False
     """Whether it is trusted and keeps up. A learner that is level is made a voter."""
     window: Window = field(default_factory=Window)
-    cut: Logged | None = None
+    cut: LogEntry | None = None
     """The entry at `next_index`, if it is being sent in parts."""
     part_end: int = 0
     """Bytes of it that were sent."""
@@ -283,7 +283,7 @@ class Replication:
         if follower.heartbeat_due:
             self._append(name, follower, follower.next_index - 1, [], commit_index, now_s)
 
-    def _append_part(self, name: str, follower: Progress, entry: Logged, commit_index: int, now_s: float) -> None:
+    def _append_part(self, name: str, follower: Progress, entry: LogEntry, commit_index: int, now_s: float) -> None:
         """Send the next part of a large entry."""
         start, size = follower.part_end, len(entry.payload)
         part = EntryPart(entry.term, size, start, entry.payload[start : start + self._tuning.batch_bytes])

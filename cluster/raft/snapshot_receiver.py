@@ -37,7 +37,7 @@ from trimaran.cluster.raft.messages import (
 )
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.raft.window import MEASURED_BYTES_MIN, Window
-from trimaran.storage.base.protocols import Bodies, CopyError, Install, Store
+from trimaran.storage.base.protocols import BodyBatch, SnapshotError, SnapshotInstaller, Store
 from trimaran.storage.database.formats import FORMAT_MAX
 
 RETRY_S = (5.0, 600.0)
@@ -94,7 +94,7 @@ class SnapshotReceiver:
         """`connected`: the replicas that can be asked now."""
         self._store, self._tuning, self._send, self._connected = store, tuning, send, connected
         self._patience, self._window = _Patience(), Window()
-        self._install: Install | None = None
+        self._install: SnapshotInstaller | None = None
         self._last_index = 0
         self._givers: list[str] = []
         self._failed: set[str] = set()
@@ -126,7 +126,7 @@ class SnapshotReceiver:
     @property
     def needs_old_space(self) -> bool:
         """Whether the snapshot does not fit beside the old store, and that has more than every store's first entry."""
-        return self._patience.full_failures >= FULL_FAILURES_MIN and self._store.saved_index > 1
+        return self._patience.full_failures >= FULL_FAILURES_MIN and self._store.checkpoint_index > 1
 
     @property
     def is_active(self) -> bool:
@@ -148,7 +148,7 @@ class SnapshotReceiver:
     @property
     def percent(self) -> int:
         """Estimate how much is here of all that there is."""
-        upto = self._install.bodies_upto if self._install is not None else self._store.saved_index
+        upto = self._install.bodies_upto if self._install is not None else self._store.checkpoint_index
         percent = BODIES_PERCENT * min(upto, self._last_index) // max(1, self._last_index)
         if self._state is not None and self._state.size:
             percent += (100 - BODIES_PERCENT) * self._state_came // self._state.size
@@ -163,7 +163,11 @@ class SnapshotReceiver:
     def committed(self, commit_index: int, now_s: float) -> None:
         """Hear the leader's commit index, and begin anew if the bodies have been ahead of it for long."""
         install = self._install
-        if install is None or self._state is not None or commit_index >= max(install.bodies_upto, install.omitted):
+        if (
+            install is None
+            or self._state is not None
+            or commit_index >= max(install.bodies_upto, install.min_snapshot_index)
+        ):
             self._ahead = None
         elif self._ahead is None or self._ahead[0] != commit_index:
             self._ahead = (commit_index, now_s)
@@ -207,7 +211,7 @@ class SnapshotReceiver:
                 self.next_s = now_s + self._tuning.snapshot_poll_s
             else:
                 self._ask(self._install, term, commit_index, now_s)
-        except CopyError as error:
+        except SnapshotError as error:
             self._fail(f"{error}. {NO_ROOM_REMEDY}", now_s, is_full=True)
 
     def _choose(self) -> bool:
@@ -223,7 +227,7 @@ class SnapshotReceiver:
             self._giver, self._is_near, self._head = giver, False, None
         return True
 
-    def _ask(self, install: Install, term: int, commit_index: int, now_s: float) -> None:
+    def _ask(self, install: SnapshotInstaller, term: int, commit_index: int, now_s: float) -> None:
         size, upto, state = (
             min(self._window.size, self._tuning.snapshot_request_bytes),
             install.bodies_upto,
@@ -231,7 +235,7 @@ class SnapshotReceiver:
         )
         if state is None and self._is_near:
             of_state, offset, size = True, 0, self._tuning.snapshot_chunk_bytes
-            after = max(upto, install.omitted, commit_index + 1)
+            after = max(upto, install.min_snapshot_index, commit_index + 1)
         elif state is not None and upto >= state.index:
             of_state, after, offset = True, state.index, self._state_came
         else:
@@ -265,7 +269,7 @@ class SnapshotReceiver:
                 self._take_bodies(piece.head, piece)
             else:
                 self._take_state(piece.head, piece)
-        except CopyError as error:
+        except SnapshotError as error:
             self._fail(f"{error}. {NO_ROOM_REMEDY}", now_s, is_full=True)
         except ValueError as error:
             self._give_up(str(error), now_s)
@@ -285,9 +289,9 @@ class SnapshotReceiver:
         data, self._head, self._bodies = b"".join(self._bodies), None, []
         if head.after != self._install.bodies_upto:
             return  # this replica has applied and saved more of its own log meanwhile
-        self._install.add(Bodies(head.after, head.upto, head.saved, data))
+        self._install.add(BodyBatch(head.after, head.upto, head.saved, data))
         self._is_near = head.is_end
-        if self._state is not None and self._state.index < self._install.omitted:
+        if self._state is not None and self._state.index < self._install.min_snapshot_index:
             self._drop_state()  # it needs what was left out
 
     def _take_state(self, head: StateHeader, piece: SnapshotChunk) -> None:
@@ -343,7 +347,7 @@ class SnapshotReceiver:
             if not self._install.checked:
                 self.next_s = now_s + self._tuning.snapshot_poll_s
                 return False
-        except CopyError as error:
+        except SnapshotError as error:
             self._fail(f"{error}. {NO_ROOM_REMEDY}", now_s, is_full=True)
             return False
         except ValueError as error:

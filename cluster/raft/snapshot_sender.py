@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 from trimaran.cluster.raft.messages import BodiesHeader, Message, SnapshotChunk, SnapshotRequest, StateHeader
 from trimaran.cluster.raft.tuning import Tuning
-from trimaran.storage.base.protocols import BodiesRead, Copy, CopyError, Store
+from trimaran.storage.base.protocols import BodyReader, Snapshot, SnapshotError, Store
 from trimaran.storage.database.formats import format_of
 from trimaran.storage.levels import read_level
 
@@ -25,10 +25,10 @@ ALIVE_S = 1.0
 
 
 class _Reading(NamedTuple):
-    """Bodies that are read, or were. `saved_index` is that of the state by which it was decided what is needed."""
+    """Bodies that are read, or were. `checkpoint_index` is that of the state by which it was decided what is needed."""
 
-    read: BodiesRead
-    saved_index: int
+    read: BodyReader
+    checkpoint_index: int
 
 
 @dataclass(slots=True)
@@ -46,7 +46,7 @@ class _Taker:
     """It has all bodies up to here."""
     is_near: bool = False
     """Whether it had everything a moment ago."""
-    copy: Copy | None = None
+    copy: Snapshot | None = None
     format: int = 0
     """The store's format when the copy began. The copy may be of an earlier checkpoint, so its own is no higher."""
 
@@ -109,9 +109,9 @@ class SnapshotSender:
             taker.used_s = now_s
             try:
                 if refusal:
-                    raise CopyError(refusal)
+                    raise SnapshotError(refusal)
                 self._answer(node, taker, taker.asked, term, now_s)
-            except CopyError as error:
+            except SnapshotError as error:
                 self._send(node, SnapshotChunk(term, taker.asked.number, refusal=str(error)))
                 taker.asked = None
                 taker.drop_copy()
@@ -144,11 +144,11 @@ class SnapshotSender:
         if ask.after not in taker.readings:
             taker.drop_readings()
             self._read(taker, ask.after, ask.size)
-        read, saved_index = taker.readings[ask.after]
+        read, checkpoint_index = taker.readings[ask.after]
         if not read.ready:
             return None
         after, upto, saved, data = read.result
-        is_end = taker.is_near = upto >= saved_index
+        is_end = taker.is_near = upto >= checkpoint_index
         if is_end:
             taker.after = upto
         if not is_end and upto not in taker.readings:
@@ -157,16 +157,16 @@ class SnapshotSender:
         return BodiesHeader(len(data), after, upto, saved, is_end), lambda offset, size: data[offset : offset + size]
 
     def _read(self, taker: _Taker, after: int, size: int) -> None:
-        taker.readings[after] = _Reading(self._store.start_bodies(after, size), self._store.saved_index)
+        taker.readings[after] = _Reading(self._store.start_body_read(after, size), self._store.checkpoint_index)
 
     def _state(self, taker: _Taker, ask: SnapshotRequest) -> tuple[StateHeader, Callable[[int, int], bytes]] | None:
         """A copy of the state, once it is made."""
         if taker.copy is None:
-            if self._store.saved_index < ask.after:
-                self._store.save()  # or it may be long before anything changes
+            if self._store.checkpoint_index < ask.after:
+                self._store.request_checkpoint()  # or it may be long before anything changes
                 return None
             taker.drop_readings()
-            taker.copy, taker.format = self._store.start_copy(), format_of(read_level(self._store))
+            taker.copy, taker.format = self._store.start_snapshot(), format_of(read_level(self._store))
         if not taker.copy.ready:
             return None
         index, index_term = taker.copy.applied

@@ -13,8 +13,8 @@ from collections.abc import Callable, Iterable, Set
 from math import inf
 
 from trimaran.cluster.raft.messages import Message, PatchRequest, PatchResponse
-from trimaran.storage.base.protocols import Hole, Holes, Patch
-from trimaran.storage.log.format import decode_seal
+from trimaran.storage.base.protocols import DamagedEntry, EntryRepair, Patch
+from trimaran.storage.log.format import decode_fingerprint
 
 BATCH_ENTRIES = 128
 BATCH_BYTES = 1024 * 1024
@@ -31,22 +31,22 @@ PASSES_MAX = 10
 and learn that nobody needs the entries any more."""
 
 
-def answer(holes: Holes | None, question: PatchRequest) -> PatchResponse:
+def answer(holes: EntryRepair | None, question: PatchRequest) -> PatchResponse:
     """Read what this replica has of the entries that another one asks for. `holes`: None without a store."""
-    patches = [] if holes is None else [holes.patch(hole) for hole in question.holes]
+    patches = [] if holes is None else [holes.read_patch(hole) for hole in question.holes]
     return PatchResponse(question.number, [patch for patch in patches if patch is not None])
 
 
 class Mending:
     """Asks for the damaged entries of one open store until all are in order. Call it between ticks."""
 
-    def __init__(self, holes: Holes, entries: Iterable[int], post: Callable[[str, Message], None]) -> None:
+    def __init__(self, holes: EntryRepair, entries: Iterable[int], post: Callable[[str, Message], None]) -> None:
         self._holes, self._post = holes, post
         self.entries = set(entries)
         """Those that are damaged still."""
         self._waiting = deque[int]()
         """The rest of this pass."""
-        self._batch: list[Hole] = []
+        self._batch: list[DamagedEntry] = []
         self._unasked: list[str] = []
         """Replicas that may still be asked for this batch."""
         self._reached: set[str] = set()
@@ -93,16 +93,16 @@ class Mending:
             self._passes += 1
         size = 0
         while self._waiting and len(self._batch) < BATCH_ENTRIES:
-            hole = self._holes.hole(self._waiting[0])
-            size += decode_seal(hole.seal).size if hole.ranges else 0
+            hole = self._holes.damaged_entry(self._waiting[0])
+            size += decode_fingerprint(hole.fingerprint).size if hole.ranges else 0
             if self._batch and size > BATCH_BYTES:
                 break
             self._waiting.popleft()
             self._batch.append(hole)
         self._unasked = sorted(self._reached)
-        self._mend([Patch(hole.entry, hole.seal, []) for hole in self._batch if not hole.ranges])
+        self._mend([Patch(hole.entry, hole.fingerprint, []) for hole in self._batch if not hole.ranges])
 
     def _mend(self, patches: list[Patch]) -> None:
-        if patches and (mended := self._holes.mend(patches)):
+        if patches and (mended := self._holes.apply_patches(patches)):
             self.entries.difference_update(mended)
             self._passes = 0

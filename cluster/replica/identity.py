@@ -30,7 +30,7 @@ from pathlib import Path
 
 import msgspec
 
-from trimaran.storage.base.private_files import own_folder, read_own, write_whole
+from trimaran.storage.base.private_files import ensure_private_folder, read_private_file, write_atomically
 
 FILE = "identity.json"
 
@@ -56,7 +56,7 @@ def read(directory: Path) -> Identity:
     """The identity in a data directory. Raises `IdentityError`."""
     path = directory / FILE
     try:
-        return msgspec.json.decode(read_own(path), type=Identity)
+        return msgspec.json.decode(read_private_file(path), type=Identity)
     except OSError as error:
         raise IdentityError(f"{path} cannot be used: {error.strerror}") from error
     except msgspec.MsgspecError as error:
@@ -82,9 +82,9 @@ def take_directory(directory: Path, node: str, peers: Mapping[str, str]) -> Iden
     """
     path = directory / FILE
     try:
-        own_folder(directory)
+        ensure_private_folder(directory)
         if not os.path.lexists(path):
-            write_whole(path, msgspec.json.encode(found(node, peers)))
+            write_atomically(path, msgspec.json.encode(found(node, peers)))
     except OSError as error:
         raise IdentityError(f"the data directory {directory} cannot be used: {error.strerror}") from error
     identity = read(directory)

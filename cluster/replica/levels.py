@@ -56,7 +56,7 @@ class Levels:
         level = self._read()
         if level != self.level:
             self.level = level
-            self._store.save()  # from this checkpoint on, older releases refuse to open the store
+            self._store.request_checkpoint()  # from this checkpoint on, older releases refuse to open the store
 
     def announced(self, node: str, level_max: int) -> None:
         """Record the highest level of a replica that has connected."""

@@ -43,11 +43,11 @@ from trimaran.cluster.replica.reset import (
 )
 from trimaran.cluster.replica.resync import Renewal
 from trimaran.cluster.replica.scrub import Tally
-from trimaran.storage.base.disk import ASIDE, drop_aside, set_aside
+from trimaran.storage.base.disk import DAMAGED_FOLDER, remove_damaged_store, set_aside
 from trimaran.storage.base.protocols import DamageError, StorageFailure
 from trimaran.storage.block import BadChecksumError
 from trimaran.storage.database.disk_store import DiskStore
-from trimaran.storage.log.preallocation import is_full
+from trimaran.storage.log.preallocation import is_disk_full
 from trimaran.storage.operations.refusals import Refused
 
 DOUBT_S = 60.0
@@ -120,7 +120,7 @@ class Lifecycle:
             return self._stand_in(error)
         if (damage := store.damage) is not None:
             self._notice(str(damage), damage.entries)
-            unapplied = [index for index in damage.entries if index > store.saved_index]
+            unapplied = [index for index in damage.entries if index > store.checkpoint_index]
             if unapplied or not damage.entries:
                 obstacle = DamageError(str(damage), unapplied)
         if obstacle is not None:
@@ -135,15 +135,15 @@ class Lifecycle:
     def _admit(self, store: DiskStore) -> None:
         """Write down that the replica may have lost what it had promised, if so. Raises `DamageError` if it is alone
         with its damage."""
-        if self._is_alone and (store.is_lost or store.damage is not None):
+        if self._is_alone and (store.has_lost_data or store.damage is not None):
             raise store.damage or DamageError("the log has lost entries that were acknowledged")
-        is_empty = self._note is not None and store.saved_index == 0 and store.last_index <= 1
+        is_empty = self._note is not None and store.checkpoint_index == 0 and store.last_index <= 1
         is_new = is_empty or (store.is_stateless and not self._is_alone)
-        if not (is_new or store.is_lost):
+        if not (is_new or store.has_lost_data):
             return
         if self._note is None and store.damage is None:
             self.tally.damages += 1
-            event = "the log has lost entries" if store.is_lost else "the state is gone"
+            event = "the log has lost entries" if store.has_lost_data else "the state is gone"
             _log.critical(event, remedy="the others vouch for this replica when it has all again")
         store.begin()
         mark_lost(store)
@@ -192,7 +192,7 @@ class Lifecycle:
         try:
             write_note(self._directory, note)
         except OSError as error:
-            if not is_full(error):
+            if not is_disk_full(error):
                 raise StorageFailure(f"damage cannot be noted: {error}") from error
             return False
         return True
@@ -305,7 +305,7 @@ class Lifecycle:
             _log.warning("deleting the outdated store to make space for a snapshot: the other nodes have all its data")
             self._close()
             set_aside(self._directory)
-            drop_aside(self._directory)
+            remove_damaged_store(self._directory)
             self._note = Note(replica.space_request.cause)  # so that the empty store is marked as lost
         self.replica = self._open()
         return True
@@ -331,8 +331,8 @@ class Lifecycle:
         if index is None or self.store is None:
             return None
         try:
-            hole = self.store.hole(index)
-            is_sound = not hole.ranges or self.store.patch(hole) is not None
+            hole = self.store.damaged_entry(index)
+            is_sound = not hole.ranges or self.store.read_patch(hole) is not None
         except DamageError as error:
             return error
         return None if is_sound else DamageError(f"log entry {index} does not match its checksum", [index])
@@ -395,7 +395,9 @@ class Lifecycle:
 
     def _set_aside(self) -> None:
         keeps_log = self._is_state_aside = self.store is None and not self._is_state_aside
-        _log.critical("the others can spare this replica: its store is set aside", kept_as=ASIDE, keeps_log=keeps_log)
+        _log.critical(
+            "the others can spare this replica: its store is set aside", kept_as=DAMAGED_FOLDER, keeps_log=keeps_log
+        )
         last = self.replica.engine.membership
         if last.cluster == self._membership.cluster and last.age > self._membership.age:
             self._remember(last)

@@ -84,7 +84,7 @@ def look(store: Store, founders: Membership) -> Found:
         journal.last_index,
         applied_index,
         journal.clock_ms() or clock_ms(store),
-        is_trusted(store) and not store.is_lost,
+        is_trusted(store) and not store.has_lost_data,
         bool(store.meta(REMOVED_META)),
     )
 

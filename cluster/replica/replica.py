@@ -434,7 +434,7 @@ class Replica:
 
     def _steer(self, now_s: float) -> None:
         self._steered_s = now_s
-        room_bytes = self._store.room_bytes()
+        room_bytes = self._store.available_bytes()
         self._disk_space.measured(room_bytes, now_s)
         self.engine.is_low_on_space = room_bytes < 2 * self._disk_space.reserve_bytes
         if self.engine.is_leader:
@@ -536,7 +536,7 @@ class Replica:
             role,
             engine.first_index,
             engine.last_index,
-            room_bytes=self._store.room_bytes(),
+            room_bytes=self._store.available_bytes(),
             queues=queue_count(self._store),
             given_up=given_up_count(self._store),
             clock_ms=clock_ms(self._store),

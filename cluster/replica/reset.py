@@ -57,7 +57,7 @@ from trimaran.cluster.raft.membership import Membership
 from trimaran.cluster.raft.messages import Message, ResetApproved, ResetRequest
 from trimaran.cluster.replica.scrub import Tally
 from trimaran.storage.base.disk import sync_directory
-from trimaran.storage.base.private_files import write_whole
+from trimaran.storage.base.private_files import write_atomically
 from trimaran.storage.levels import LEVEL_MAX
 
 ROUND_S = 1.0
@@ -97,7 +97,7 @@ def read_note(directory: Path) -> Note | None:
 
 def write_note(directory: Path, note: Note) -> None:
     """Remember, through crashes too, that the store in `directory` is damaged. Raises `OSError`."""
-    write_whole(directory / _NOTE, msgspec.json.encode(note))
+    write_atomically(directory / _NOTE, msgspec.json.encode(note))
 
 
 def remove_note(directory: Path) -> None:
@@ -116,7 +116,7 @@ def read_members(directory: Path) -> Membership | None:
 
 def write_members(directory: Path, membership: Membership) -> None:
     """Remember whom to ask should the store not open one day. Raises `OSError`."""
-    write_whole(directory / _MEMBERS, msgspec.json.encode(membership))
+    write_atomically(directory / _MEMBERS, msgspec.json.encode(membership))
 
 
 class Repair:

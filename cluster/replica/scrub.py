@@ -165,7 +165,7 @@ class Scrub:
     def marked(self, index: int, payload: bytes) -> None:
         """Remember an applied mark. Nothing is applied after it in this transaction."""
         self._store.set_meta("scrub", payload)
-        self._store.save()  # what is digested is a saved state: that of exactly this index
+        self._store.request_checkpoint()  # what is digested is a saved state: that of exactly this index
         self._mark, self._mark_index, self._swept = _decode(payload), index, None
         self._format = format_of(read_level(self._store))
         self._is_new = True

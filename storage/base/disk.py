@@ -15,7 +15,7 @@ STORE = "store"
 """Name of the folder of a store, in the replica's directory."""
 STATE, LOG = "state", "log"
 """Names of the folders in it."""
-ASIDE = "damaged"
+DAMAGED_FOLDER = "damaged"
 """Name of one that was set aside as damaged."""
 _MADV_DONTNEED = 4
 _COPYING_ON_WRITE = {0x9123683E: "btrfs", 0x2FC12FC1: "zfs", 0xCA451A4E: "bcachefs"}
@@ -80,30 +80,30 @@ def set_aside(directory: Path, keeps_log: bool = False) -> None:
     """
     lock = lock_directory(directory)
     try:
-        drop_aside(directory)
+        remove_damaged_store(directory)
         older = directory / "data.mdb"  # of a release that had everything in it, and could not be migrated
         if older.exists():
-            (directory / ASIDE).mkdir(mode=0o700)
-            older.rename(directory / ASIDE / older.name)
+            (directory / DAMAGED_FOLDER).mkdir(mode=0o700)
+            older.rename(directory / DAMAGED_FOLDER / older.name)
         elif keeps_log:
-            (directory / ASIDE).mkdir(mode=0o700)
-            (directory / STORE / STATE).rename(directory / ASIDE / STATE)
+            (directory / DAMAGED_FOLDER).mkdir(mode=0o700)
+            (directory / STORE / STATE).rename(directory / DAMAGED_FOLDER / STATE)
             sync_directory(directory / STORE)
         else:
-            (directory / STORE).rename(directory / ASIDE)
+            (directory / STORE).rename(directory / DAMAGED_FOLDER)
         sync_directory(directory)
     finally:
         os.close(lock)
 
 
-def drop_aside(directory: Path, pause: Pause = no_pause) -> None:
+def remove_damaged_store(directory: Path, pause: Pause = no_pause) -> None:
     """Delete the store that was set aside, if there is one. It may have thousands of files, and each takes some ms."""
-    for path in (directory / ASIDE).rglob("*"):
+    for path in (directory / DAMAGED_FOLDER).rglob("*"):
         if path.is_file():
             path.unlink()
             pause(0)
     with suppress(FileNotFoundError):
-        shutil.rmtree(directory / ASIDE)
+        shutil.rmtree(directory / DAMAGED_FOLDER)
 
 
 def free_bytes(path: Path) -> int:

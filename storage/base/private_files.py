@@ -20,7 +20,7 @@ class UnsafeError(OSError):
     """Somebody else made what is there, or may change it; the message is for the operator."""
 
 
-def own_folder(path: Path) -> None:
+def ensure_private_folder(path: Path) -> None:
     """Make a folder for this user alone, or check that this user owns the one that is there. Raises `OSError`."""
     _make_folders(path)
     _check_owner(path, path.lstat())  # of a link, who made it counts as well as where it leads
@@ -30,7 +30,7 @@ def own_folder(path: Path) -> None:
         raise UnsafeError(errno.EPERM, f"everybody may write there: chmod o-w {path}", str(path))
 
 
-def read_own(path: Path) -> bytes:
+def read_private_file(path: Path) -> bytes:
     """Read a file that this user has written. Raises `OSError`, also when it is a link or somebody else's."""
     try:
         descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC | os.O_NONBLOCK)
@@ -43,7 +43,7 @@ def read_own(path: Path) -> bytes:
         return file.read()
 
 
-def write_whole(path: Path, content: bytes, *, replace: bool = True, public: bool = False) -> bool:
+def write_atomically(path: Path, content: bytes, *, replace: bool = True, public: bool = False) -> bool:
     """Write a file that this user alone may read: whole, or not at all, and durable. Raises `OSError`.
 
     Folders that are missing are made. What is there is replaced, were it a link; without `replace` it is left alone.

@@ -40,10 +40,10 @@ class DamageError(StorageFailure):
     def __init__(self, cause: str, entries: Iterable[int] = ()) -> None:
         super().__init__(cause)
         self.entries = frozenset(entries)
-        """The damaged log entries, if the damage is theirs alone: they can be mended (`Holes`)."""
+        """The damaged log entries, if the damage is theirs alone: they can be mended (`EntryRepair`)."""
 
 
-class CopyError(Exception):
+class SnapshotError(Exception):
     """A copy cannot be made or taken in now, for lack of room. The store itself is sound."""
 
 
@@ -77,11 +77,11 @@ class State(Protocol):
     def read_checked(self, index: int, offset: int, size: int) -> bytes | None:
         """Like `read`, but slow: the bytes are held against the log's own checksums. None if they are damaged."""
 
-    def seal(self, index: int) -> bytes:
+    def fingerprint(self, index: int) -> bytes:
         """Get what tells the log entry at `index` from all others: its term, size and checksum. It holds a message."""
 
 
-class Logged(msgspec.Struct, frozen=True, gc=False):
+class LogEntry(msgspec.Struct, frozen=True, gc=False):
     """One entry of the journal."""
 
     index: int
@@ -89,7 +89,7 @@ class Logged(msgspec.Struct, frozen=True, gc=False):
     payload: bytes
 
 
-class Bodies(NamedTuple):
+class BodyBatch(NamedTuple):
     """Bodies on their way to another replica: what is alive of some log entries, in one piece."""
 
     after: int
@@ -101,11 +101,11 @@ class Bodies(NamedTuple):
     data: bytes
 
 
-class Hole(NamedTuple):
+class DamagedEntry(NamedTuple):
     """A damaged log entry: its index, its seal, and the ranges (offset, size) that are needed of it, perhaps none."""
 
     entry: int
-    seal: bytes
+    fingerprint: bytes
     ranges: list[tuple[int, int]]
 
 
@@ -113,31 +113,31 @@ class Patch(NamedTuple):
     """Bytes for a hole, from another replica: each part with its offset, in order."""
 
     entry: int
-    seal: bytes
+    fingerprint: bytes
     parts: list[tuple[int, bytes]]
 
-    def fills(self, hole: Hole) -> bool:
+    def covers(self, hole: DamagedEntry) -> bool:
         """Whether it is of that very entry, and has all that is needed. A hole may change while it is asked for."""
         starts = [offset for offset, _ in self.parts]
         ends = [-1, *(offset + len(data) for offset, data in self.parts)]
         is_enough = all(offset + size <= ends[bisect_right(starts, offset)] for offset, size in hole.ranges)
-        return is_enough and (self.entry, self.seal) == (hole.entry, hole.seal)
+        return is_enough and (self.entry, self.fingerprint) == (hole.entry, hole.fingerprint)
 
 
-class Holes(Protocol):
+class EntryRepair(Protocol):
     """The mending of single log entries. Call it between ticks. Raises `StorageFailure`."""
 
-    def hole(self, index: int) -> Hole:
+    def damaged_entry(self, index: int) -> DamagedEntry:
         """Say what is needed of the entry at `index`: all of it, or, once the saved state has it, its messages."""
 
-    def patch(self, hole: Hole) -> Patch | None:
+    def read_patch(self, hole: DamagedEntry) -> Patch | None:
         """Read and check the bytes that fill a hole. None if they are not here, or damaged: that ends nothing."""
 
-    def mend(self, patches: list[Patch]) -> list[int]:
+    def apply_patches(self, patches: list[Patch]) -> list[int]:
         """Fill holes, durably; one without ranges takes any patch. Returns the entries that are in order now."""
 
 
-class BodiesRead(Protocol):
+class BodyReader(Protocol):
     """Bodies that are being read for another replica, in the background."""
 
     @property
@@ -145,21 +145,21 @@ class BodiesRead(Protocol):
         """Whether they are there. Raises `DamageError` when something read does not match its checksum."""
 
     @property
-    def result(self) -> Bodies:
+    def result(self) -> BodyBatch:
         """The bodies; only when it is `ready`."""
 
     def close(self) -> None:
         """Stop: they are not needed any more."""
 
 
-class Copy(Protocol):
+class Snapshot(Protocol):
     """A consistent copy of the state at one moment, without any bodies, to be streamed to another replica."""
 
     @property
     def ready(self) -> bool:
         """Whether the copy is complete; the rest may be asked only then.
 
-        Raises `CopyError` if it could not be made, `StorageFailure` if what was to be copied could not be read.
+        Raises `SnapshotError` if it could not be made, `StorageFailure` if what was to be copied could not be read.
         """
 
     @property
@@ -177,7 +177,7 @@ class Copy(Protocol):
         """Drop the copy."""
 
 
-class Install(Protocol):
+class SnapshotInstaller(Protocol):
     """A transfer from other replicas that replaces this one's state: first bodies, then a state.
 
     Bodies never change and are named by index, so they may come from any replica, in any number of tries, and what has
@@ -190,32 +190,38 @@ class Install(Protocol):
         last."""
 
     @property
-    def omitted(self) -> int:
+    def min_snapshot_index(self) -> int:
         """Bodies were left out that this entry's state does not need: an older one may. 0: none were."""
 
     @property
     def is_busy(self) -> bool:
-        """Whether the disk is behind, so that no more bodies should come now. Raises `CopyError`: all is forgotten."""
+        """Whether writing is behind, so the caller should not add more bodies yet.
 
-    def add(self, bodies: Bodies) -> None:
-        """Take in the next bodies. Raises `ValueError` when they do not follow on `bodies_upto`, `CopyError`."""
+        Raises `SnapshotError` if the disk is full; all received data is then discarded.
+        """
+
+    def add(self, bodies: BodyBatch) -> None:
+        """Take in the next bodies. Raises `ValueError` when they do not follow on `bodies_upto`, `SnapshotError`."""
 
     def begin_state(self, size: int) -> None:
-        """Begin to take in a state of `size` bytes; one that is not whole is forgotten. Raises `CopyError`."""
+        """Begin to take in a state of `size` bytes; one that is not whole is forgotten. Raises `SnapshotError`."""
 
     def write(self, offset: int, data: bytes) -> None:
-        """Add the state's next piece. Raises `ValueError` if `offset` is not where the last one ended, `CopyError`."""
+        """Append the next chunk of the snapshot.
+
+        Raises `ValueError` if `offset` is not the end of the previous chunk, and `SnapshotError` if the disk is full.
+        """
 
     def check(self, applied: tuple[int, int]) -> None:
         """Begin to check the whole state, which was said to end with `applied`, in the background.
 
-        Raises `ValueError` when it is not whole, or older than what is here, and `CopyError`.
+        Raises `ValueError` when it is not whole, or older than what is here, and `SnapshotError`.
         """
 
     @property
     def checked(self) -> bool:
         """Whether the check is done. Raises `ValueError` when the state is not what it says, or needs bodies that are
-        not here: it is forgotten then, and bodies that come after `bodies_upto` may still be added. `CopyError`."""
+        not here: it is forgotten then, and bodies that come after `bodies_upto` may still be added. `SnapshotError`."""
 
     def finish(self) -> None:
         """Put the checked state in the place of this store's. Takes no time that grows with its size.
@@ -251,7 +257,7 @@ class Store(State, Protocol):
     """Everything a replica remembers.
 
     The log holds the contiguous entries `first_index` … `last_index` for replication, and of older ones what the state
-    needs. Invariants: `first_index ≤ saved_index + 1 ≤ last_index + 1`, so the log always leads on from the saved
+    needs. Invariants: `first_index ≤ checkpoint_index + 1 ≤ last_index + 1`, so the log always leads on from the saved
     state; every chunk's bodies are there.
     """
 
@@ -271,7 +277,7 @@ class Store(State, Protocol):
         """Note that the state has the effects of all entries up to this one."""
 
     @property
-    def saved_index(self) -> int:
+    def checkpoint_index(self) -> int:
         """Index of the last entry applied in the saved state: what a crash leaves of it."""
 
     @property
@@ -279,7 +285,7 @@ class Store(State, Protocol):
         """Index up to which entries were known to be committed when the store was opened."""
 
     @property
-    def is_lost(self) -> bool:
+    def has_lost_data(self) -> bool:
         """Whether something is gone that others may count on: the replica cannot say what it has promised."""
 
     @property
@@ -299,7 +305,7 @@ class Store(State, Protocol):
         Entries up to `committed_index` are known to be committed. Raises `StorageFailure`: the process must end.
         """
 
-    def save(self) -> None:
+    def request_checkpoint(self) -> None:
         """Have the next commit save the state, which is then that of exactly this moment."""
 
     def append(self, index: int, term: int, payload: bytes) -> None:
@@ -308,7 +314,7 @@ class Store(State, Protocol):
     def truncate(self, index: int) -> None:
         """Drop every entry from `index` on."""
 
-    def logged(self, index: int) -> Logged | None:
+    def get_entry(self, index: int) -> LogEntry | None:
         """Get the entry at `index`, checked, or None if it is not in the contiguous log."""
 
     def term(self, index: int) -> int:
@@ -323,16 +329,16 @@ class Store(State, Protocol):
     def set_meta(self, name: str, value: bytes) -> None:
         """Set a small named value of this replica."""
 
-    def start_bodies(self, after: int, size: int) -> BodiesRead:
+    def start_body_read(self, after: int, size: int) -> BodyReader:
         """Begin to read, for another replica, about `size` bytes of the entries after `after`, in the background.
 
         Of the contiguous log that is all up to the saved state's last entry, of older entries what that state needs.
         """
 
-    def start_copy(self) -> Copy:
+    def start_snapshot(self) -> Snapshot:
         """Begin a copy of the state as it was last saved, in the background."""
 
-    def start_install(self) -> Install:
+    def start_install(self) -> SnapshotInstaller:
         """Begin to take another replica's state, or go on: bodies that came before are still there."""
 
     def start_digest(self, span: Span = WHOLE, pace: Pace = PROMPT) -> BackgroundRead:
@@ -341,7 +347,7 @@ class Store(State, Protocol):
     def start_check(self, pace: Pace) -> BackgroundRead:
         """Begin to read all that is no state, as it is by then: the log and the replica's own values."""
 
-    def room_bytes(self) -> int:
+    def available_bytes(self) -> int:
         """Estimate how many more bytes fit before the store's limit or the disk is reached, by a cautious estimate."""
 
     def close(self) -> None:

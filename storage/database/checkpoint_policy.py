@@ -18,7 +18,7 @@ SLOW_S, FAST_S = 0.010, 0.005
 """A save that takes longer halves the number of changes for the next; a quicker one adds an eighth."""
 
 
-class Saving:
+class CheckpointPolicy:
     """Knows when the next save is due: first of all, in the very first commit."""
 
     def __init__(self) -> None:

@@ -26,21 +26,21 @@ from typing import Any, Concatenate, NoReturn, ParamSpec, TypeVar, cast
 from trimaran.storage.base.background import FULL, BackgroundTask, Pace
 from trimaran.storage.base.digests import PROMPT, WHOLE, Span, SpanDigest
 from trimaran.storage.base.disk import (
-    ASIDE,
+    DAMAGED_FOLDER,
     LOG,
     STATE,
     STORE,
     check_identity,
-    drop_aside,
     free_bytes,
     lock_directory,
+    remove_damaged_store,
     sync_directory,
     writes_in_place,
 )
-from trimaran.storage.base.private_files import own_folder
-from trimaran.storage.base.protocols import Bodies, DamageError, Hole, Logged, Patch, StorageFailure
+from trimaran.storage.base.private_files import ensure_private_folder
+from trimaran.storage.base.protocols import BodyBatch, DamagedEntry, DamageError, LogEntry, Patch, StorageFailure
 from trimaran.storage.database import formats
-from trimaran.storage.database.checkpoint_policy import Saving
+from trimaran.storage.database.checkpoint_policy import CheckpointPolicy
 from trimaran.storage.database.entry_repair import LogHoles
 from trimaran.storage.database.lmdb_live_ranges import SavedLiving
 from trimaran.storage.database.lmdb_state import LmdbState, shrink
@@ -54,11 +54,11 @@ from trimaran.storage.database.lmdb_tables import (
 )
 from trimaran.storage.database.migration import migrate
 from trimaran.storage.database.scrubbing import start_check, start_digest
-from trimaran.storage.database.snapshots import CopyFile, IncomingState, remove_incoming, start_copy
+from trimaran.storage.database.snapshots import CopyFile, IncomingState, remove_incoming, start_snapshot
 from trimaran.storage.log.files import Folder
-from trimaran.storage.log.format import encode_seal
+from trimaran.storage.log.format import encode_fingerprint
 from trimaran.storage.log.housekeeping import Housekeeping
-from trimaran.storage.log.log import SEGMENT_BYTES, SPARES, Log
+from trimaran.storage.log.log import SEGMENT_BYTES, SPARES, DiskLog
 
 SEGMENT_BYTES_MIN = 512 * 1024
 """Size of a segment of a store that may use little."""
@@ -126,7 +126,7 @@ class DiskStore:
         self._incoming: IncomingState | None = None
         self._clearing: BackgroundTask[None] | None = None
         """The removal of what was set aside."""
-        own_folder(directory)
+        ensure_private_folder(directory)
         self._writes_in_place = writes_in_place(directory)
         self._lock = lock_directory(directory)
         self._segment_bytes = min(SEGMENT_BYTES, max(bytes_max // 128, SEGMENT_BYTES_MIN))
@@ -142,7 +142,7 @@ class DiskStore:
     def _open(self, identity: str) -> None:
         folder = self._directory / STORE
         for each in (folder, folder / STATE, folder / LOG):
-            own_folder(each)
+            ensure_private_folder(each)
             sync_directory(each.parent)
         remove_incoming(folder / STATE)
         shrink(folder / STATE)
@@ -156,7 +156,7 @@ class DiskStore:
             if not get_format(txn, tables) or owner != identity:
                 put_meta(txn, tables, IDENTITY_META, identity.encode())
                 self._state.save(saved)
-            self._log = Log(Folder(folder / LOG), saved, segment_bytes=self._segment_bytes)
+            self._log = DiskLog(Folder(folder / LOG), saved, segment_bytes=self._segment_bytes)
             self._living = SavedLiving(self._state.tables)
             self._holes = LogHoles(self._log, self._state, self._save)
             self.damage = self._check_log()
@@ -169,7 +169,7 @@ class DiskStore:
         """Whether the log was found without its state, which alone could show that its end is not missing."""
         self.committed_index = self._log.commit_index
         self._housekeeping = Housekeeping(self._log, self._living, self._reserve_bytes)
-        self._saving = Saving()
+        self._saving = CheckpointPolicy()
         self._proof_s = inf
         self._room_s = 0.0
 
@@ -267,12 +267,12 @@ class DiskStore:
         return None
 
     @_guarded
-    def seal(self, index: int) -> bytes:
+    def fingerprint(self, index: int) -> bytes:
         """Get what tells the log entry at `index` from all others."""
-        found = self._log.seal(index)
+        found = self._log.fingerprint(index)
         if found is None:
             raise DamageError(f"log entry {index} is missing", [index])
-        return encode_seal(found)
+        return encode_fingerprint(found)
 
     # --- log ----------------------------------------------------------------------------------------------------------
 
@@ -287,9 +287,9 @@ class DiskStore:
         return self._log.last_index
 
     @property
-    def is_lost(self) -> bool:
+    def has_lost_data(self) -> bool:
         """Whether something is gone that others may count on."""
-        return self._log.is_lost
+        return self._log.has_lost_data
 
     @property
     def was_torn(self) -> bool:
@@ -310,9 +310,9 @@ class DiskStore:
         self._log.truncate(index)
 
     @_guarded
-    def logged(self, index: int) -> Logged | None:
+    def get_entry(self, index: int) -> LogEntry | None:
         """Get the entry at `index`, checked, or None if it is not in the contiguous log."""
-        return self._log.logged(index)
+        return self._log.get_entry(index)
 
     @_guarded
     def term(self, index: int) -> int:
@@ -323,7 +323,7 @@ class DiskStore:
     def keep_from(self, index: int) -> None:
         """Raise `first_index` towards `index`: nobody will ask for an older entry."""
         assert self._writing, "written outside a transaction"
-        self._log.keep_from(min(index, self.saved_index + 1))
+        self._log.keep_from(min(index, self.checkpoint_index + 1))
 
     # --- the replica's own --------------------------------------------------------------------------------------------
 
@@ -337,12 +337,12 @@ class DiskStore:
         """Set a small named value of this replica. It cannot be had from anybody else, so the state has it, too."""
         assert self._writing, "written outside a transaction"
         self._log.set_own(name, value)
-        self.save()
+        self.request_checkpoint()
 
     # --- ticks --------------------------------------------------------------------------------------------------------
 
     @property
-    def saved_index(self) -> int:
+    def checkpoint_index(self) -> int:
         """Index of the last entry applied in the saved state."""
         return self._state.saved.index
 
@@ -357,7 +357,7 @@ class DiskStore:
         assert not self._writing, "one transaction at a time"
         self._writing = True
 
-    def save(self) -> None:
+    def request_checkpoint(self) -> None:
         """Have the next commit save the state."""
         self._saving.due_s = 0.0
 
@@ -378,7 +378,7 @@ class DiskStore:
             log.write(committed_index)
             log.sync()
         # An entry may change nothing. Its bytes still wait for a state that has applied it.
-        self._saving.changed(self._state.changes + (self.applied[0] - self.saved_index), now_s)
+        self._saving.changed(self._state.changes + (self.applied[0] - self.checkpoint_index), now_s)
         if now_s >= self._saving.due_s:
             self._save()
             self._room_s = now_s
@@ -401,7 +401,7 @@ class DiskStore:
         # Of what comes free on a full disk the log gets its spares first: the state can do with less by saving oftener.
         self._state.reserve(reserve_bytes if log.spares.missing <= 0 else reserve_bytes // 4)
         self._saving.room_pages = (self._state.reserved_bytes + free_bytes(self._directory)) // self._state.page_bytes
-        self._housekeeping.step(self.room_bytes())
+        self._housekeeping.step(self.available_bytes())
 
     @property
     def used_bytes(self) -> int:
@@ -415,17 +415,17 @@ class DiskStore:
         return {"log": self._log.used_bytes - spare_bytes, "spare": spare_bytes, "state": self._state.file_bytes}
 
     @property
-    def living_bytes(self) -> int:
+    def live_bytes(self) -> int:
         """Bytes of the log that are still needed, at most: all of a file until compaction has counted them."""
-        return sum(file.living_bytes if file.counted else file.size for file in self._log.files)
+        return sum(file.live_bytes if file.counted else file.size for file in self._log.files)
 
     @property
-    def moved_bytes(self) -> int:
+    def compacted_bytes(self) -> int:
         """Bytes that compaction has written since the store was opened."""
-        return self._housekeeping.moved_bytes
+        return self._housekeeping.compacted_bytes
 
     @_guarded
-    def room_bytes(self) -> int:
+    def available_bytes(self) -> int:
         """Estimate how many more bytes fit: by what is used of `bytes_max`, and by what is free on the disk.
 
         What is held in reserve is room: it is there for when there is no other. Log and state need some at the same
@@ -436,8 +436,10 @@ class DiskStore:
         disk_bytes = free_bytes(self._directory)
         if self._clearing is not None:
             self._clearing = None if self._clearing.ready else self._clearing
-        elif disk_bytes < self.used_bytes and (self._directory / ASIDE).exists():
-            self._clearing = self._added(BackgroundTask("store-clearing", partial(drop_aside, self._directory), FULL))
+        elif disk_bytes < self.used_bytes and (self._directory / DAMAGED_FOLDER).exists():
+            self._clearing = self._added(
+                BackgroundTask("store-clearing", partial(remove_damaged_store, self._directory), FULL)
+            )
         if not self._writes_in_place:  # writing to the spares takes their size again, before it gives any back
             disk_bytes -= spare - surplus + SPARES * self._segment_bytes
         else:  # messages must leave the next segment and the file for a move, or the two take the last one in turn
@@ -455,7 +457,7 @@ class DiskStore:
             self._incoming.close()
         self._housekeeping.close()
         # A save also proves that the last frame was durable.
-        has_news = self._state.changes or self.applied[0] > self.saved_index or self._proof_s < inf
+        has_news = self._state.changes or self.applied[0] > self.checkpoint_index or self._proof_s < inf
         if self._failure is None and not self._writing and has_news:
             with suppress(StorageFailure):
                 self._save()
@@ -485,34 +487,34 @@ class DiskStore:
     # --- what is given to others, and taken from them -----------------------------------------------------------------
 
     @_guarded
-    def start_bodies(self, after: int, size: int) -> BackgroundTask[Bodies]:
+    def start_body_read(self, after: int, size: int) -> BackgroundTask[BodyBatch]:
         """Begin to read, for another replica, what is needed of the entries after `after`."""
         return self._added(BackgroundTask("log-giving", self._log.give(self._living, after, size).read, GIVING))
 
     @_guarded
-    def start_copy(self) -> CopyFile:
+    def start_snapshot(self) -> CopyFile:
         """Begin a copy of the state as it was last saved."""
-        return self._added(start_copy(self._state.tables, self._directory))
+        return self._added(start_snapshot(self._state.tables, self._directory))
 
     @_guarded
     def start_install(self) -> IncomingState:
         """Begin to take another replica's state, or go on."""
         if self._incoming is None:
-            self._incoming = IncomingState(self._log, self._state, self.room_bytes, self._fail)
+            self._incoming = IncomingState(self._log, self._state, self.available_bytes, self._fail)
         return self._incoming
 
     @_guarded
-    def hole(self, index: int) -> Hole:
+    def damaged_entry(self, index: int) -> DamagedEntry:
         """Say what is needed of the entry at `index`."""
-        return self._holes.hole(index)
+        return self._holes.damaged_entry(index)
 
     @_guarded
-    def patch(self, hole: Hole) -> Patch | None:
+    def read_patch(self, hole: DamagedEntry) -> Patch | None:
         """Read and check the bytes that fill a hole. None if they are not here, or damaged."""
-        return self._holes.patch(hole)
+        return self._holes.read_patch(hole)
 
     @_guarded
-    def mend(self, patches: list[Patch]) -> list[int]:
+    def apply_patches(self, patches: list[Patch]) -> list[int]:
         """Fill holes, durably. Returns the entries that are in order now."""
         assert not self._writing, "entries are mended between ticks"
-        return self._holes.mend(patches)
+        return self._holes.apply_patches(patches)

@@ -13,19 +13,19 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 
-from trimaran.storage.base.protocols import DamageError, Hole, Patch
+from trimaran.storage.base.protocols import DamagedEntry, DamageError, Patch
 from trimaran.storage.database.lmdb_live_ranges import SavedLiving
 from trimaran.storage.database.lmdb_state import LmdbState
-from trimaran.storage.log.body_export import Given
-from trimaran.storage.log.format import Span, decode_seal, encode_seal, seal_of
-from trimaran.storage.log.log import Log
+from trimaran.storage.log.body_export import PartialEntry
+from trimaran.storage.log.format import Span, decode_fingerprint, encode_fingerprint, fingerprint_of
+from trimaran.storage.log.log import DiskLog
 from trimaran.storage.log.segment import UNKNOWN
 
 
 class LogHoles:
     """Implements `storage.base.protocols.Holes` for a log and its state."""
 
-    def __init__(self, log: Log, state: LmdbState, save: Callable[[], None]) -> None:
+    def __init__(self, log: DiskLog, state: LmdbState, save: Callable[[], None]) -> None:
         """`save` saves the state at once, and with it where the contiguous log begins."""
         self._log, self._state, self._save = log, state, save
         self._living = SavedLiving(state.tables)
@@ -34,13 +34,15 @@ class LogHoles:
 
     def check(self) -> None:
         """See whether a log that was just opened has what the state needs. Raises `DamageError`."""
-        log, saved_index = self._log, self._state.saved.index
-        if log.first_index > saved_index + 1:
-            raise DamageError(f"the state ends with entry {saved_index}, and the log begins with {log.first_index}")
-        self._begin_after(max((index for index in log.damaged if index <= saved_index), default=0))
-        if log.is_lost and not log.leads_to(saved_index, self._state.saved.term):
-            raise DamageError(f"the log has lost entry {saved_index}, and has one that it had replaced")
-        damaged = [index for index in log.damaged if index > saved_index or self._living.first(index) == index]
+        log, checkpoint_index = self._log, self._state.saved.index
+        if log.first_index > checkpoint_index + 1:
+            raise DamageError(
+                f"the state ends with entry {checkpoint_index}, and the log begins with {log.first_index}"
+            )
+        self._begin_after(max((index for index in log.damaged if index <= checkpoint_index), default=0))
+        if log.has_lost_data and not log.leads_to(checkpoint_index, self._state.saved.term):
+            raise DamageError(f"the log has lost entry {checkpoint_index}, and has one that it had replaced")
+        damaged = [index for index in log.damaged if index > checkpoint_index or self._living.first(index) == index]
         missing = list(self._missing())
         if damaged:
             raise DamageError(f"log entry {damaged[0]} does not match its checksum", damaged + missing)
@@ -56,52 +58,52 @@ class LogHoles:
                 yield from (index for index in self._living.indexes(first, end) if not self._is_there(index))
 
     def _is_there(self, index: int) -> bool:
-        return self._seal(index) == self._living.seal(index)
+        return self._seal(index) == self._living.fingerprint(index)
 
     def _seal(self, index: int) -> bytes:
         """The seal that the log has for an entry; else one that no entry has."""
         with suppress(DamageError):
-            return encode_seal(self._log.seal(index) or UNKNOWN)
-        return encode_seal(UNKNOWN)
+            return encode_fingerprint(self._log.fingerprint(index) or UNKNOWN)
+        return encode_fingerprint(UNKNOWN)
 
     # --- mending ------------------------------------------------------------------------------------------------------
 
-    def hole(self, index: int) -> Hole:
+    def damaged_entry(self, index: int) -> DamagedEntry:
         """Say what is needed of the entry at `index`."""
         if self._state.saved.index < index <= self._log.last_index:
             seal = self._seal(index)
-            return Hole(index, seal, [(0, decode_seal(seal).size)])
+            return DamagedEntry(index, seal, [(0, decode_fingerprint(seal).size)])
         for _, ranges in self._living.ranges(index, index + 1):
-            return Hole(index, self._living.seal(index), ranges)
-        return Hole(index, b"", [])
+            return DamagedEntry(index, self._living.fingerprint(index), ranges)
+        return DamagedEntry(index, b"", [])
 
-    def patch(self, hole: Hole) -> Patch | None:
+    def read_patch(self, hole: DamagedEntry) -> Patch | None:
         """Read and check the bytes that fill a hole. None if they are not here, or damaged."""
-        if self._seal(hole.entry) == hole.seal:
+        if self._seal(hole.entry) == hole.fingerprint:
             with suppress(DamageError):
-                return Patch(hole.entry, hole.seal, self._log.checked(hole.entry, hole.ranges))
+                return Patch(hole.entry, hole.fingerprint, self._log.checked(hole.entry, hole.ranges))
         return None
 
-    def mend(self, patches: list[Patch]) -> list[int]:
+    def apply_patches(self, patches: list[Patch]) -> list[int]:
         """Fill holes, durably. Returns the entries that are in order now."""
-        log, saved_index = self._log, self._state.saved.index
+        log, checkpoint_index = self._log, self._state.saved.index
         mended: list[int] = []
-        applied: list[Given] = []
+        applied: list[PartialEntry] = []
         recent: dict[int, bytes] = {}
         for patch in sorted(patches):
-            index, hole = patch.entry, self.hole(patch.entry)
+            index, hole = patch.entry, self.damaged_entry(patch.entry)
             if not hole.ranges:
                 mended.append(index)
-            elif patch.fills(hole):
-                seal = decode_seal(hole.seal)
-                if index <= saved_index:
-                    applied.append(Given(index, seal, patch.parts))
-                elif seal_of(index, seal.term, payload := patch.parts[0][1]) == seal:
+            elif patch.covers(hole):
+                seal = decode_fingerprint(hole.fingerprint)
+                if index <= checkpoint_index:
+                    applied.append(PartialEntry(index, seal, patch.parts))
+                elif fingerprint_of(index, seal.term, payload := patch.parts[0][1]) == seal:
                     recent[index] = payload
         if not (mended or applied or recent):
             return []
         kept = [given.index for given in applied]
-        self._begin_after(max((index for index in mended + kept if index <= saved_index), default=0))
+        self._begin_after(max((index for index in mended + kept if index <= checkpoint_index), default=0))
         if recent:
             log.rewrite(recent)
         self._save()  # first: after a crash no kept file may lie within the contiguous log

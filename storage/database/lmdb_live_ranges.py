@@ -47,7 +47,7 @@ class SavedLiving:
             yield index
             first = index + 1
 
-    def seal(self, index: int) -> bytes:
+    def fingerprint(self, index: int) -> bytes:
         """The seal of an entry that is needed."""
         with self._tables.env.begin(buffers=True) as txn:
             cursor = txn.cursor(db=self._tables.state)

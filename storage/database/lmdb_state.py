@@ -33,7 +33,7 @@ from trimaran.storage.database.lmdb_tables import (
 )
 from trimaran.storage.keys import LEVEL_KEY
 from trimaran.storage.levels import decode_level
-from trimaran.storage.log.preallocation import is_full
+from trimaran.storage.log.preallocation import is_disk_full
 from trimaran.storage.log.recovery import Saved
 
 HOT = frozenset(b"mns")
@@ -199,7 +199,7 @@ class LmdbState:
             try:
                 os.posix_fallocate(descriptor, end, size)
             except OSError as error:
-                if not is_full(error):
+                if not is_disk_full(error):
                     raise
             finally:
                 os.close(descriptor)

@@ -17,9 +17,9 @@ from isal.isal_zlib import crc32
 
 from trimaran.storage.base.background import Pace
 from trimaran.storage.base.digests import PROMPT, WHOLE, Span, SpanDigest, digest_span
-from trimaran.storage.base.protocols import KEY_BYTES_MAX, Bodies, DamageError, Logged, StorageFailure
+from trimaran.storage.base.protocols import KEY_BYTES_MAX, BodyBatch, DamageError, LogEntry, StorageFailure
 from trimaran.storage.keys import ENTRIES, read_entry_key, u64
-from trimaran.storage.log.format import encode_seal, seal_of
+from trimaran.storage.log.format import encode_fingerprint, fingerprint_of
 
 _CHECKSUM_BYTES = 4
 _K = TypeVar("_K")
@@ -90,7 +90,7 @@ class _Table(Generic[_K, _V]):
 class MemoryStore:
     """Implements `storage.base.protocols.Store`. `bytes_max` is what `room_bytes` counts down from."""
 
-    is_lost = was_torn = False
+    has_lost_data = was_torn = False
     due_s = inf
 
     def __init__(self, *, bytes_max: int = 1 << 40) -> None:
@@ -196,9 +196,9 @@ class MemoryStore:
         """Like `read`: nothing is damaged here."""
         return self.read(index, offset, size)
 
-    def seal(self, index: int) -> bytes:
+    def fingerprint(self, index: int) -> bytes:
         """Get what tells the log entry at `index` from all others. Raises `DamageError` when it is missing."""
-        return encode_seal(seal_of(index, *self._entry(index)))
+        return encode_fingerprint(fingerprint_of(index, *self._entry(index)))
 
     def _entry(self, index: int) -> tuple[int, bytes]:
         found = self._log.values.get(index)
@@ -240,11 +240,11 @@ class MemoryStore:
             self._used_bytes -= len(found[1])
             self._log.delete(index)
 
-    def logged(self, index: int) -> Logged | None:
+    def get_entry(self, index: int) -> LogEntry | None:
         """Get the entry at `index`, or None if it is not in the contiguous log."""
         if not self._first_index <= index <= self._last_index:
             return None
-        return Logged(index, *self._entry(index))
+        return LogEntry(index, *self._entry(index))
 
     def term(self, index: int) -> int:
         """Get the term of an entry from the one before `first_index` on."""
@@ -253,7 +253,7 @@ class MemoryStore:
     def keep_from(self, index: int) -> None:
         """Raise `first_index` towards `index`: nobody will ask for an older entry."""
         assert self._writing, "written outside a transaction"
-        first = min(index, self.saved_index + 1)
+        first = min(index, self.checkpoint_index + 1)
         if first > self._first_index:
             self._unneeded.update(range(self._first_index, first))
             self._before_term, self._first_index = self.term(first - 1), first
@@ -268,7 +268,7 @@ class MemoryStore:
         """Set a small named value of this replica. It cannot be had from anybody else, so the state has it, too."""
         assert self._writing, "written outside a transaction"
         self._own.put(name, value)
-        self.save()
+        self.request_checkpoint()
 
     # --- ticks --------------------------------------------------------------------------------------------------------
 
@@ -278,7 +278,7 @@ class MemoryStore:
         self.applied = (index, term)
 
     @property
-    def saved_index(self) -> int:
+    def checkpoint_index(self) -> int:
         """Index of the last entry applied in the saved state."""
         return self._saved_applied[0]
 
@@ -289,7 +289,7 @@ class MemoryStore:
         assert not self._writing, "one transaction at a time"
         self._writing = True
 
-    def save(self) -> None:
+    def request_checkpoint(self) -> None:
         """Have the next commit save the state."""
         self._saves = True
 
@@ -315,10 +315,10 @@ class MemoryStore:
             if index < self._first_index and self.first(ENTRIES + u64(index)) is None:
                 self._drop(index)
         self._unneeded = {index for index in self._unneeded if index >= self._first_index}
-        if self._taken_upto <= self.saved_index:
+        if self._taken_upto <= self.checkpoint_index:
             self._forget_taken()  # it came by the log after all
 
-    def room_bytes(self) -> int:
+    def available_bytes(self) -> int:
         """Estimate how many more bytes fit."""
         return self._bytes_max - self._used_bytes
 
@@ -343,10 +343,10 @@ class MemoryStore:
 
     # --- what is given to others, and taken from them -----------------------------------------------------------------
 
-    def start_bodies(self, after: int, size: int) -> MemoryBodies:
+    def start_body_read(self, after: int, size: int) -> MemoryBodyReader:
         """About `size` bytes of the entries after `after`: all of the contiguous log, and what is needed of others."""
         found: Entries = {}
-        first, last, found_bytes = self._first_index, max(after, self.saved_index), 0
+        first, last, found_bytes = self._first_index, max(after, self.checkpoint_index), 0
         older = (index for index in _needed(self._state.committed()) if after < index < first)
         for index in chain(older, range(max(after + 1, first), last + 1)):
             if found_bytes >= size:
@@ -354,17 +354,19 @@ class MemoryStore:
                 break
             found[index] = self._log.values[index]
             found_bytes += len(found[index][1])
-        return MemoryBodies(Bodies(after, last, self.saved_index if after + 1 < first else 0, _encode(found)))
+        return MemoryBodyReader(
+            BodyBatch(after, last, self.checkpoint_index if after + 1 < first else 0, _encode(found))
+        )
 
-    def start_copy(self) -> MemoryCopy:
+    def start_snapshot(self) -> MemorySnapshot:
         """A copy of the state as it was last saved."""
-        return MemoryCopy(self._saved())
+        return MemorySnapshot(self._saved())
 
-    def start_install(self) -> MemoryInstall:
+    def start_install(self) -> MemoryInstaller:
         """Begin to take another replica's state, or go on."""
-        return MemoryInstall(self)
+        return MemoryInstaller(self)
 
-    def _take(self, bodies: Bodies) -> None:
+    def _take(self, bodies: BodyBatch) -> None:
         self._taken |= _decode_entries(bodies.data)
         self._taken_upto, self._taken_saved = bodies.upto, max(self._taken_saved, bodies.saved)
 
@@ -374,7 +376,7 @@ class MemoryStore:
             if key[:1] == ENTRIES:
                 index = read_entry_key(key)[0]
                 found = self._taken.get(index) or self._log.values.get(index)
-                if found is None or encode_seal(seal_of(index, *found)) != seal:
+                if found is None or encode_fingerprint(fingerprint_of(index, *found)) != seal:
                     return True
         return False
 
@@ -400,19 +402,19 @@ def _needed(records: Iterable[bytes]) -> list[int]:
     return sorted({read_entry_key(key)[0] for key in records if key[:1] == ENTRIES})
 
 
-class MemoryBodies:
-    """Implements `storage.base.protocols.BodiesRead`; ready at once."""
+class MemoryBodyReader:
+    """Implements `storage.base.protocols.BodyReader`; ready at once."""
 
     ready = True
 
-    def __init__(self, result: Bodies) -> None:
+    def __init__(self, result: BodyBatch) -> None:
         self.result = result
 
     def close(self) -> None:
         """Nothing is under way."""
 
 
-class MemoryCopy:
+class MemorySnapshot:
     """Implements `storage.base.protocols.Copy`; ready at once."""
 
     ready = True
@@ -436,7 +438,7 @@ class MemoryCopy:
         self._data = b""
 
 
-class MemoryInstall:
+class MemoryInstaller:
     """Implements `storage.base.protocols.Install`."""
 
     def __init__(self, store: MemoryStore) -> None:
@@ -449,16 +451,16 @@ class MemoryInstall:
     @property
     def bodies_upto(self) -> int:
         """All bodies of entries up to this one are here that anybody may still need."""
-        return max(self._store.saved_index, self._store._taken_upto)
+        return max(self._store.checkpoint_index, self._store._taken_upto)
 
     @property
-    def omitted(self) -> int:
+    def min_snapshot_index(self) -> int:
         """Bodies were left out that this entry's state does not need."""
         return self._store._taken_saved
 
     is_busy = False
 
-    def add(self, bodies: Bodies) -> None:
+    def add(self, bodies: BodyBatch) -> None:
         """Take in the next bodies."""
         if bodies.after != self.bodies_upto:
             raise ValueError(f"bodies after entry {self.bodies_upto} are wanted, not after {bodies.after}")
@@ -479,10 +481,12 @@ class MemoryInstall:
         encoded, checksum = bytes(self._data[:-_CHECKSUM_BYTES]), self._data[-_CHECKSUM_BYTES:]
         if len(self._data) != self._size or crc32(encoded) != int.from_bytes(checksum, "little"):
             raise ValueError("the state is not whole")
-        if applied[0] < self.omitted:
+        if applied[0] < self.min_snapshot_index:
             raise ValueError("the state is older than one by which bodies were left out")
-        if applied[0] < self._store.saved_index:
-            raise ValueError(f"the state is older than what is here: {applied[0]} is before {self._store.saved_index}")
+        if applied[0] < self._store.checkpoint_index:
+            raise ValueError(
+                f"the state is older than what is here: {applied[0]} is before {self._store.checkpoint_index}"
+            )
         self._saved, self._applied = _decode_saved(encoded), applied
 
     @property

@@ -22,17 +22,17 @@ from pathlib import Path
 from typing import NamedTuple
 
 from trimaran.storage.base.disk import (
-    ASIDE,
+    DAMAGED_FOLDER,
     LOG,
     STATE,
     STORE,
     UnusableError,
     check_identity,
-    drop_aside,
     free_bytes,
+    remove_damaged_store,
     sync_directory,
 )
-from trimaran.storage.base.private_files import own_folder
+from trimaran.storage.base.private_files import ensure_private_folder
 from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.database.checksums import check_value
 from trimaran.storage.database.formats import format_of
@@ -54,8 +54,8 @@ from trimaran.storage.keys import LEVEL_KEY, MIGRATION_KEY, read_u64, u32, u64
 from trimaran.storage.log.compacted_file import KeptWriter, kept_name
 from trimaran.storage.log.files import Folder
 from trimaran.storage.log.format import KEPT_ROW_BYTES, RANGE_BYTES, Seal, entry_crc
-from trimaran.storage.log.log import Log
-from trimaran.storage.log.preallocation import is_full
+from trimaran.storage.log.log import DiskLog
+from trimaran.storage.log.preallocation import is_disk_full
 from trimaran.storage.log.recovery import NOTHING, Saved
 from trimaran.storage.records import Migration, decode_dedup, encode
 
@@ -102,7 +102,7 @@ def migrate(
             _Migration(old, building, segment_bytes, progress).run(identity, migrating)
         except BaseException as error:
             shutil.rmtree(building, ignore_errors=True)
-            if isinstance(error, OSError) and is_full(error):
+            if isinstance(error, OSError) and is_disk_full(error):
                 raise UnusableError(f"there is no room to migrate {old}: make some, and start again") from error
             raise
         old.rename(building / FILE)
@@ -121,9 +121,9 @@ def _tidy(directory: Path) -> None:
         left.unlink(missing_ok=True)
     aside = directory / "damaged.mdb"
     if aside.exists():
-        drop_aside(directory)
-        (directory / ASIDE).mkdir(mode=0o700)
-        aside.rename(directory / ASIDE / FILE)
+        remove_damaged_store(directory)
+        (directory / DAMAGED_FOLDER).mkdir(mode=0o700)
+        aside.rename(directory / DAMAGED_FOLDER / FILE)
 
 
 class _Old(NamedTuple):
@@ -193,7 +193,7 @@ class _Migration:
 
     def _build(self, old: _Old, identity: str) -> None:
         for folder in (self._building, self._building / STATE, self._building / LOG):
-            own_folder(folder)
+            ensure_private_folder(folder)
         state = LmdbState(self._building / STATE, 2 * self._path.stat().st_size + (64 << 20))
         try:
             put_meta(state.transaction, state.tables, IDENTITY_META, identity.encode())
@@ -216,7 +216,7 @@ class _Migration:
     def _check_room(self, needed_bytes: int) -> None:
         directory = self._path.parent
         if free_bytes(directory) < needed_bytes:
-            drop_aside(directory)
+            remove_damaged_store(directory)
         if (there_bytes := free_bytes(directory)) < needed_bytes:
             raise UnusableError(
                 f"to migrate {self._path} takes {needed_bytes} bytes beside it, and {there_bytes} are free: make room, "
@@ -254,9 +254,9 @@ class _Migration:
             writer.finish([(first, last + 1)])
         files.sync_names()
 
-    def _copy(self, old: _Old, files: Folder, before: int) -> Log:
+    def _copy(self, old: _Old, files: Folder, before: int) -> DiskLog:
         """Write the entries after `before`, and the replica's own values, into a log."""
-        log = Log(files, Saved(*old.applied), segment_bytes=self._segment_bytes)
+        log = DiskLog(files, Saved(*old.applied), segment_bytes=self._segment_bytes)
         for name, value in old.own_values().items():
             log.set_own(name, value)
         waiting_bytes = 0
@@ -271,7 +271,7 @@ class _Migration:
         log.close()
         return log
 
-    def _write(self, log: Log, applied_index: int, size: int) -> None:
+    def _write(self, log: DiskLog, applied_index: int, size: int) -> None:
         log.write(applied_index)
         log.sync()
         self._copied(size)

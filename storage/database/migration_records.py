@@ -17,7 +17,7 @@ import msgspec
 from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.block import ROW_BYTES, table
-from trimaran.storage.log.format import Seal, encode_seal
+from trimaran.storage.log.format import Seal, encode_fingerprint
 from trimaran.storage.records import RANK_DEFAULT
 
 _CHUNK, _ENTRY, _QUEUE, _READY = b"c", keys.ENTRIES, b"n", b"r"
@@ -39,7 +39,7 @@ def convert(old: Iterator[Record], entry: Callable[[int], Entry]) -> Iterator[Re
             seal, payload = entry(index)
             chunk = [index, sent_ms, [_block(block, payload) for block in blocks], *rest]
             yield key, records.encode(records.decode_chunk(msgspec.msgpack.encode(chunk)))
-            yield keys.entry_key(index, number, chunk_id), encode_seal(seal)
+            yield keys.entry_key(index, number, chunk_id), encode_fingerprint(seal)
         elif kind == _QUEUE:
             yield key, records.encode(records.decode_queue(value))
         elif kind == _READY and len(key) == _READY_BYTES:

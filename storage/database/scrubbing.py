@@ -11,7 +11,7 @@ from trimaran.storage.database.checksums import check_value
 from trimaran.storage.database.lmdb_live_ranges import SavedLiving
 from trimaran.storage.database.lmdb_tables import Error, Tables, Transaction, failure, get_saved
 from trimaran.storage.log.file_index import Home
-from trimaran.storage.log.log import Log
+from trimaran.storage.log.log import DiskLog
 
 DAMAGED_MAX = 100_000
 """Damaged entries after which no further file is read until they are mended: each is remembered."""
@@ -42,7 +42,7 @@ def _records(txn: Transaction, tables: Tables, start: bytes) -> Iterator[tuple[b
             yield key, check_value(key, stored)
 
 
-def start_check(log: Log, living: SavedLiving, pace: Pace) -> BackgroundTask[SpanDigest]:
+def start_check(log: DiskLog, living: SavedLiving, pace: Pace) -> BackgroundTask[SpanDigest]:
     """Begin to read the log's files from the disk. What nobody needs any more may be damaged."""
     files, end = log.files, log.written_index + 1  # the newest file grows meanwhile
 
@@ -69,7 +69,7 @@ def start_check(log: Log, living: SavedLiving, pace: Pace) -> BackgroundTask[Spa
     return BackgroundTask("store-read", work, pace)
 
 
-def _needed(log: Log, living: SavedLiving, file: Home, end: int) -> Iterator[int]:
+def _needed(log: DiskLog, living: SavedLiving, file: Home, end: int) -> Iterator[int]:
     """Yield the entries before `end` that a consumer or another replica may ask this file for."""
     for first, stop in log.spans():
         if log.is_home(file, first):

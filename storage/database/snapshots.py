@@ -19,7 +19,7 @@ from isal.isal_zlib import crc32
 
 from trimaran.storage.base.background import FULL, BackgroundTask, Pause, in_steps
 from trimaran.storage.base.disk import UnusableError, free_bytes, sync_directory
-from trimaran.storage.base.protocols import Bodies, CopyError, DamageError, StorageFailure
+from trimaran.storage.base.protocols import BodyBatch, DamageError, SnapshotError, StorageFailure
 from trimaran.storage.database import formats
 from trimaran.storage.database.checksums import check_value
 from trimaran.storage.database.lmdb_live_ranges import SavedLiving
@@ -40,8 +40,8 @@ from trimaran.storage.database.lmdb_tables import (
 )
 from trimaran.storage.keys import ENTRIES, read_entry_key
 from trimaran.storage.log.file_index import Homes
-from trimaran.storage.log.format import decode_seal
-from trimaran.storage.log.log import Log
+from trimaran.storage.log.format import decode_fingerprint
+from trimaran.storage.log.log import DiskLog
 
 _FULL = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EMFILE, errno.ENFILE)
 _PIECE_BYTES = 1024 * 1024
@@ -50,17 +50,17 @@ _TRAILER_BYTES = 4
 _T = TypeVar("_T")
 
 
-def _failure(what: str, error: BaseException) -> CopyError | StorageFailure:
+def _failure(what: str, error: BaseException) -> SnapshotError | StorageFailure:
     """Tell lack of room, which ends a copy only, from all other errors of the disk, which end the store."""
-    if isinstance(error, CopyError):
+    if isinstance(error, SnapshotError):
         return error
     full = isinstance(error, OSError) and error.errno in _FULL
     if full or any(os.strerror(number) in str(error) for number in _FULL):
-        return CopyError(f"{what}: {error}")
+        return SnapshotError(f"{what}: {error}")
     return error if isinstance(error, StorageFailure) else StorageFailure(f"{what}: {error}")
 
 
-def start_copy(tables: Tables, directory: Path) -> CopyFile:
+def start_snapshot(tables: Tables, directory: Path) -> CopyFile:
     """Begin to copy the state as it was last saved into a file in `directory`."""
     txn = tables.env.begin(buffers=True)
     saved = get_saved(txn, tables)
@@ -69,7 +69,7 @@ def start_copy(tables: Tables, directory: Path) -> CopyFile:
         try:
             needed_bytes, there_bytes = used_bytes(txn, tables.state), free_bytes(directory)
             if there_bytes < 2 * needed_bytes:  # the room is this replica's own first
-                raise CopyError(f"a copy of {needed_bytes} bytes leaves too little of {there_bytes} that are free")
+                raise SnapshotError(f"a copy of {needed_bytes} bytes leaves too little of {there_bytes} that are free")
             tables.env.copyfd(descriptor, compact=True, txn=txn)
         finally:
             txn.abort()
@@ -121,7 +121,7 @@ class CopyFile:
 
     @property
     def ready(self) -> bool:
-        """Whether the copy is complete. Raises `CopyError`, `StorageFailure`."""
+        """Whether the copy is complete. Raises `SnapshotError`, `StorageFailure`."""
         try:
             return self._work.ready
         except Exception as error:
@@ -175,7 +175,7 @@ class IncomingState:
     """
 
     def __init__(
-        self, log: Log, state: LmdbState, room: Callable[[], int], fail: Callable[[BaseException], StorageFailure]
+        self, log: DiskLog, state: LmdbState, room: Callable[[], int], fail: Callable[[BaseException], StorageFailure]
     ) -> None:
         """`room`: bytes that still fit into the store. `fail` ends it."""
         self._log, self._state, self._room, self._fail = log, state, room, fail
@@ -202,22 +202,24 @@ class IncomingState:
         return max(self._own_index, self._log.taking.upto)
 
     @property
-    def omitted(self) -> int:
+    def min_snapshot_index(self) -> int:
         """Bodies were left out that this entry's state does not need."""
         return self._log.taking.saved
 
     @property
     def _own_index(self) -> int:
         """The saved state's last entry. If that state is gone, the last one that the log knows to be committed."""
-        log, saved_index = self._log, self._state.saved.index
-        return saved_index if log.first_index <= saved_index + 1 else max(log.commit_index, log.first_index - 1)
+        log, checkpoint_index = self._log, self._state.saved.index
+        return (
+            checkpoint_index if log.first_index <= checkpoint_index + 1 else max(log.commit_index, log.first_index - 1)
+        )
 
     @property
     def is_busy(self) -> bool:
-        """Whether the disk is behind, so that no more bodies should come now. Raises `CopyError`."""
+        """Whether the disk is behind, so that no more bodies should come now. Raises `SnapshotError`."""
         return self._asked(lambda: self._log.taking.is_busy)
 
-    def add(self, bodies: Bodies) -> None:
+    def add(self, bodies: BodyBatch) -> None:
         """Take in the next bodies."""
         if bodies.after != self.bodies_upto:
             raise ValueError(f"bodies after entry {self.bodies_upto} are wanted, not after {bodies.after}")
@@ -231,13 +233,13 @@ class IncomingState:
     def _check_room(self, what: str, size: int) -> None:
         room_bytes = self._room()
         if room_bytes < size:
-            raise CopyError(f"{what} of {size} bytes do not fit: there is room for {max(0, room_bytes)}")
+            raise SnapshotError(f"{what} of {size} bytes do not fit: there is room for {max(0, room_bytes)}")
 
     def _asked(self, ask: Callable[[], _T]) -> _T:
         """Ask the log for something about bodies. If there is no room for them, all that have come are forgotten."""
         try:
             return self._tried(ask)
-        except CopyError:
+        except SnapshotError:
             self.forget()
             raise
 
@@ -281,7 +283,7 @@ class IncomingState:
         """Begin to check the whole state, and whether all bodies are here that it needs."""
         if self._descriptor < 0 or self._offset != self._size or self._checksum != int.from_bytes(self._tail, "little"):
             raise ValueError("the state is not whole")
-        if applied[0] < self.omitted:
+        if applied[0] < self.min_snapshot_index:
             raise ValueError("the state is older than one by which bodies were left out")
         self._check_age(applied[0])
         if not (self._log.leads_to(*applied) or applied[0] <= self.bodies_upto):
@@ -393,7 +395,9 @@ def _incomplete_entries(copy: Tables, homes: Homes, last_index: int, step: Pause
     for index, ranges in needed.ranges(0, last_index + 1):
         home = homes.find(index)
         try:
-            is_complete = home is not None and home.checked(index, ranges)[0] == decode_seal(needed.seal(index))
+            is_complete = home is not None and home.checked(index, ranges)[0] == decode_fingerprint(
+                needed.fingerprint(index)
+            )
         except DamageError:
             is_complete = False
         if not is_complete:
@@ -412,6 +416,6 @@ def _check_bodies(txn: Transaction, copy: Tables, homes: Homes, step: Pause) -> 
         while entry is not None and entry[0] < index:
             entry = next(here, None)
             step(0)
-        if entry != (index, decode_seal(check_value(key, cursor.value()))):
+        if entry != (index, decode_fingerprint(check_value(key, cursor.value()))):
             raise MissingBodiesError(f"the state needs bodies of entry {index}, which did not come")
         is_there = cursor.next()

@@ -13,7 +13,7 @@ from typing import TypeVar
 from trimaran.storage.limits import MATCHING_STEPS_MAX
 
 T = TypeVar("T")
-Pieces = Generator[None, None, T]
+Resumable = Generator[None, None, T]
 """Work that is done in pieces: it yields whenever its budget is spent, and goes on with another."""
 
 READ_BYTES = 32
@@ -38,7 +38,7 @@ class Budget:
         return self.left <= 0 or self._is_over()
 
 
-def finish(pieces: Pieces[T]) -> T:
+def run_to_completion(pieces: Resumable[T]) -> T:
     """Do all pieces at once, for who has the time."""
     while True:
         try:

@@ -16,7 +16,7 @@ from trimaran.storage.filters.conditions import (
     read_conditions,
 )
 from trimaran.storage.filters.fields import nesting, number, without_texts
-from trimaran.storage.filters.filter import AllOf, AnyOf, Check, Filter, KeyCheck, ObjectCheck, On, shown
+from trimaran.storage.filters.filter import AllOf, AnyOf, Check, Filter, FilterScope, KeyCheck, ObjectCheck, shown
 from trimaran.storage.limits import (
     FILTER_BYTES_MAX,
     FILTER_COMBINATIONS_MAX,
@@ -33,7 +33,7 @@ _INTEGER_CHARACTERS_MAX = 18
 """Characters of an integer that needs no further look."""
 
 
-def compile_filter(policy: bytes | str, on: On = "attributes") -> Filter:
+def compile_filter(policy: bytes | str, on: FilterScope = "attributes") -> Filter:
     """Compile a filter from its JSON. Raises `FilterError`, and nothing else, whatever the text."""
     compiler = _Compiler(on)
     members = _parsed(policy)
@@ -47,7 +47,7 @@ def compile_filter(policy: bytes | str, on: On = "attributes") -> Filter:
 class _Compiler:
     """Counts keys and stars while it compiles."""
 
-    def __init__(self, on: On) -> None:
+    def __init__(self, on: FilterScope) -> None:
         self._on = on
         self._keys = 0
         self._stars = 0

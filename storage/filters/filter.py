@@ -28,7 +28,7 @@ from trimaran.storage.limits import (
     FILTER_TEXT_CHARACTERS_MAX,
 )
 
-On = Literal["attributes", "body"]
+FilterScope = Literal["attributes", "body"]
 
 _EXPLANATION_STEPS_MAX = 2 * FILTER_STEPS_MAX
 """Steps that an explanation may take: it looks again at each level."""
@@ -52,13 +52,13 @@ class Miss(NamedTuple):
         return f"{self.position or 'the message'}: wanted {self.wanted}, found {self.found}"
 
 
-class Verdict(NamedTuple):
+class MatchResult(NamedTuple):
     """Whether a filter wants a message, and how many steps it took to find out.
 
     given_up: it would have taken too many, so the message counts as not wanted.
     """
 
-    wants: bool
+    matched: bool
     steps: int
     given_up: bool = False
 
@@ -66,7 +66,7 @@ class Verdict(NamedTuple):
 class Filter:
     """A compiled filter."""
 
-    def __init__(self, on: On, check: Check) -> None:
+    def __init__(self, on: FilterScope, check: Check) -> None:
         self.on = on
         self._check = check
 
@@ -76,17 +76,17 @@ class Filter:
 
     def matches(self, fields: Fields | None) -> bool:
         """Whether the message with these fields is wanted."""
-        return self.judge(fields).wants
+        return self.evaluate(fields).matched
 
-    def judge(self, fields: Fields | None) -> Verdict:
+    def evaluate(self, fields: Fields | None) -> MatchResult:
         """Whether the message with these fields is wanted, and what it took to find out."""
         if fields is None:
-            return Verdict(False, 1)
+            return MatchResult(False, 1)
         work = _Work()
         try:
-            return Verdict(self._check.holds(fields, work), self._check.cost + FILTER_STEPS_MAX - work.left)
+            return MatchResult(self._check.holds(fields, work), self._check.cost + FILTER_STEPS_MAX - work.left)
         except _TooMuchWork:
-            return Verdict(False, FILTER_STEPS_MAX, given_up=True)
+            return MatchResult(False, FILTER_STEPS_MAX, given_up=True)
 
     def explain(self, fields: Fields | None) -> Miss | None:
         """Find the first key that does not match; None if the filter matches."""
@@ -96,11 +96,11 @@ class Filter:
         """Explain, and count the steps that it took."""
         if fields is None:
             return Miss("", "a body that is one JSON object of moderate size and depth", "something else"), 1
-        wants, steps, given_up = self.judge(fields)
+        matched, steps, given_up = self.evaluate(fields)
         if given_up:
             wanted = f"at most {FILTER_STEPS_MAX} steps to look through its arrays and long texts"
             return Miss("", wanted, "more"), steps
-        if wants:
+        if matched:
             return None, steps
         work = _Work(_EXPLANATION_STEPS_MAX)
         try:

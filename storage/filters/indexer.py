@@ -16,8 +16,8 @@ from trimaran.storage.block import StoredMessage
 from trimaran.storage.filters.budget import READ_BYTES, Budget
 from trimaran.storage.filters.compiler import compile_filter
 from trimaran.storage.filters.conditions import FilterError
-from trimaran.storage.filters.filter import Filter, Verdict
-from trimaran.storage.filters.subscriptions import View
+from trimaran.storage.filters.filter import Filter, MatchResult
+from trimaran.storage.filters.subscriptions import MessageView
 from trimaran.storage.limits import (
     INDEXING_BODY_BYTES_MAX,
     INDEXING_BYTES_MAX,
@@ -211,7 +211,7 @@ class Indexer:
             if at > progress.position:  # those in between have gone
                 progress.position, progress.filters = at, 0
             allowance.read(len(part.data))
-            view = View(part)
+            view = MessageView(part)
             for number in progress.filter_indexes[progress.filters :]:
                 allowance.match()
                 progress.filters += 1
@@ -220,7 +220,7 @@ class Indexer:
                     continue
                 verdict = _judged(filter_, part, view)
                 allowance.spend(verdict.steps)
-                if verdict.wants:
+                if verdict.matched:
                     progress.matches[number] = progress.matches.get(number, 0) | 1 << at
                 if verdict.given_up:
                     progress.given_up[number] = chunk_id + at
@@ -240,10 +240,10 @@ class Indexer:
         return self._filters[number]
 
 
-def _judged(filter_: Filter, part: StoredMessage, view: View) -> Verdict:
+def _judged(filter_: Filter, part: StoredMessage, view: MessageView) -> MatchResult:
     if filter_.on == "body" and part.body_bytes > INDEXING_BODY_BYTES_MAX:
-        return Verdict(False, 1)
-    return filter_.judge(view.fields(filter_))
+        return MatchResult(False, 1)
+    return filter_.evaluate(view.fields(filter_))
 
 
 def _living(state: State, chunk: Chunk, position: int) -> Iterator[tuple[int, StoredMessage]]:

@@ -27,7 +27,7 @@ class PatternError(Exception):
         self.limit = limit
 
 
-def words_of_key(key: str) -> list[str]:
+def split_routing_key(key: str) -> list[str]:
     """Split a routing key into its words, and check them. Raises `PatternError`."""
     if len(key) > ROUTING_CHARACTERS_MAX:
         detail = f"{len(key)} characters, at most {ROUTING_CHARACTERS_MAX} are allowed"
@@ -47,10 +47,10 @@ def words_of_key(key: str) -> list[str]:
     return words
 
 
-def words_of_pattern(pattern: str) -> list[str]:
+def split_pattern(pattern: str) -> list[str]:
     """Split a pattern into its words, and check them. Raises `PatternError`."""
     position = 0
-    words = words_of_key(pattern)
+    words = split_routing_key(pattern)
     for word in words:
         for at, character in enumerate(word):
             if character in (ONE, ANY) and len(word) > 1:
@@ -76,7 +76,7 @@ class Pattern:
         self._stay = 0
         self._all_take = 0
         self._take: dict[str, int] = {}
-        for word in words_of_pattern(pattern):
+        for word in split_pattern(pattern):
             if word == ANY:
                 self._stay |= 1 << steps
                 continue
@@ -118,14 +118,14 @@ class PatternIndex:
     def add(self, pattern: str, name: str) -> None:
         """Add a pattern of `name`. Raises `PatternError`."""
         node = self._root
-        for word in words_of_pattern(pattern):
+        for word in split_pattern(pattern):
             node = node.next.setdefault(word, _Node(word))
         node.ends.add(name)
 
     def remove(self, pattern: str, name: str) -> None:
         """Take out a pattern of `name`, which was added before."""
         path = [self._root]
-        words = words_of_pattern(pattern)
+        words = split_pattern(pattern)
         for word in words:
             path.append(path[-1].next[word])
         path[-1].ends.remove(name)

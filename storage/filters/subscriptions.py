@@ -13,11 +13,11 @@ from __future__ import annotations
 from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import State
 from trimaran.storage.block import StoredMessage, messages_between
-from trimaran.storage.filters.budget import READ_BYTES, Budget, Pieces
+from trimaran.storage.filters.budget import READ_BYTES, Budget, Resumable
 from trimaran.storage.filters.compiler import compile_filter
 from trimaran.storage.filters.conditions import FilterError
 from trimaran.storage.filters.fields import Fields
-from trimaran.storage.filters.filter import Filter, On
+from trimaran.storage.filters.filter import Filter, FilterScope
 from trimaran.storage.filters.patterns import PatternError, PatternIndex
 from trimaran.storage.limits import PUBLISH_STEPS_MAX, VERDICT_CHARACTERS_MAX
 from trimaran.storage.operations.publish import Publish, Target
@@ -37,12 +37,12 @@ class MatchingTooLongError(Exception):
     """Matching was given up: it has taken `PUBLISH_STEPS_MAX` steps."""
 
 
-class View:
+class MessageView:
     """A message as filters see it; each view of it is made once."""
 
     def __init__(self, part: StoredMessage) -> None:
         self._part = part
-        self._views: dict[On, Fields | None] = {}
+        self._views: dict[FilterScope, Fields | None] = {}
 
     def steps_to_see(self, filter_: Filter) -> int:
         """Steps that it takes to read what a filter looks at: none if that was done before."""
@@ -55,7 +55,7 @@ class View:
         return self._views[filter_.on]
 
 
-class Table:
+class SubscriptionTable:
     """The subscriptions of a topic, compiled, as they were when it had this `version`."""
 
     def __init__(self, version: int) -> None:
@@ -67,7 +67,7 @@ class Table:
         self._filters: dict[str, Filter] = {}
         self._broken: dict[str, str] = {}
 
-    def add(self, subscription: Subscription, known: Table | None) -> int:
+    def add(self, subscription: Subscription, known: SubscriptionTable | None) -> int:
         """Add a subscription. What is `known` of it already is taken from there. Returns how many steps that took."""
         name, steps = subscription.name, _PATTERN_STEPS
         self.subscriptions[name] = subscription
@@ -84,7 +84,7 @@ class Table:
             self._broken[name] = str(error)
         return steps
 
-    def targets(self, publish: Publish, block: memoryview, budget: Budget) -> Pieces[list[Target]]:
+    def targets(self, publish: Publish, block: memoryview, budget: Budget) -> Resumable[list[Target]]:
         """Find which subscriptions want which messages of a publish, in order of name. Its block must be whole.
 
         Raises `MatchingTooLongError` and `BadChecksumError`.
@@ -99,7 +99,7 @@ class Table:
             if key not in fitting:
                 fitting[key] = self._index.match(key)
                 steps = _PATTERN_STEPS
-            message = None if parts is None else View(next(parts))
+            message = None if parts is None else MessageView(next(parts))
             for name in fitting[key]:
                 filter_ = self._filters.get(name)
                 if filter_ is None or message is None:
@@ -107,9 +107,9 @@ class Table:
                     is_wanted = True
                 else:
                     steps += message.steps_to_see(filter_)
-                    verdict = filter_.judge(message.fields(filter_))
+                    verdict = filter_.evaluate(message.fields(filter_))
                     steps += verdict.steps
-                    is_wanted = verdict.wants
+                    is_wanted = verdict.matched
                 if is_wanted:
                     _add(wanted.setdefault(name, []), position)
                 if steps >= _LOOK_AFTER:
@@ -125,9 +125,9 @@ class Table:
                 raise MatchingTooLongError
         return [target_of(self.subscriptions[name], wanted[name]) for name in sorted(wanted)]
 
-    def verdicts(self, routing_key: str, part: StoredMessage, budget: Budget) -> Pieces[list[Verdict]]:
+    def verdicts(self, routing_key: str, part: StoredMessage, budget: Budget) -> Resumable[list[Verdict]]:
         """Ask each subscription for its verdict on a message, in order of name. The queues are not looked at."""
-        fitting, message = set(self._index.match(routing_key)), View(part)
+        fitting, message = set(self._index.match(routing_key)), MessageView(part)
         verdicts = []
         for name, subscription in sorted(self.subscriptions.items()):
             why, filter_ = "", self._filters.get(name)
@@ -162,9 +162,11 @@ def find_topic(state: State, name: str) -> Topic | None:
     return None if found is None else records.decode_topic(found)
 
 
-def table_of(state: State, topic: Topic, budget: Budget, known: Table | None = None) -> Pieces[Table]:
+def compile_subscriptions(
+    state: State, topic: Topic, budget: Budget, known: SubscriptionTable | None = None
+) -> Resumable[SubscriptionTable]:
     """Compile the subscriptions of a topic. Some may change meanwhile: each is as it was when it was read."""
-    table, prefix, start = Table(topic.version), keys.subscription_prefix(topic.number), b""
+    table, prefix, start = SubscriptionTable(topic.version), keys.subscription_prefix(topic.number), b""
     while (found := state.first(prefix, start)) is not None:
         budget.spend(table.add(records.decode_subscription(found[1]), known))
         start = found[0][len(prefix) :] + b"\0"

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 import msgspec
 
 from trimaran.storage.base.background import Pause, in_steps
-from trimaran.storage.base.protocols import Bodies, DamageError
+from trimaran.storage.base.protocols import BodyBatch, DamageError
 from trimaran.storage.log.file_index import Home, Homes
 from trimaran.storage.log.format import Part, Seal
 from trimaran.storage.log.live_ranges import Living
@@ -21,7 +21,7 @@ FILES_MAX = 64
 """Files that are looked through for one piece: of mostly dead ones it may be small."""
 
 
-class Given(msgspec.Struct, frozen=True, array_like=True):
+class PartialEntry(msgspec.Struct, frozen=True, array_like=True):
     """The given parts of one entry."""
 
     index: int
@@ -30,7 +30,7 @@ class Given(msgspec.Struct, frozen=True, array_like=True):
 
 
 encode_given = msgspec.msgpack.Encoder().encode
-decode_given = msgspec.msgpack.Decoder(list[Given]).decode
+decode_given = msgspec.msgpack.Decoder(list[PartialEntry]).decode
 
 
 class Giving:
@@ -50,9 +50,9 @@ class Giving:
                 break
             self._spans.append((max(first, after + 1), min(end, self._last + 1), home))
 
-    def read(self, pause: Pause) -> Bodies:
+    def read(self, pause: Pause) -> BodyBatch:
         """Read it. Raises `DamageError` when something is not what was written."""
-        found: list[Given] = []
+        found: list[PartialEntry] = []
         size, upto, step = 0, self._last, in_steps(pause)
         for span in self._spans:
             try:
@@ -71,13 +71,13 @@ class Giving:
                 upto = found[-1].index if found else self._after
                 break
         omits = self._after + 1 < self._first_index
-        return Bodies(self._after, upto, self._living.index if omits else 0, encode_given(found))
+        return BodyBatch(self._after, upto, self._living.index if omits else 0, encode_given(found))
 
-    def _needed(self, first: int, end: int, home: Home) -> Iterator[Given]:
+    def _needed(self, first: int, end: int, home: Home) -> Iterator[PartialEntry]:
         recent = min(max(first, self._first_index), end) if isinstance(home, Segment) else end
         for index, ranges in self._living.ranges(first, recent):
-            yield Given(index, *home.checked(index, ranges))
+            yield PartialEntry(index, *home.checked(index, ranges))
         for index in range(recent, end):
             assert isinstance(home, Segment)
             seal, payload = home.entry(index)
-            yield Given(index, seal, [(0, payload)])
+            yield PartialEntry(index, seal, [(0, payload)])

@@ -12,18 +12,18 @@ from dataclasses import dataclass, field
 from itertools import count
 
 from trimaran.storage.base.background import FULL, BackgroundTask, Pause
-from trimaran.storage.base.protocols import Bodies, CopyError
-from trimaran.storage.log.body_export import Given, decode_given
+from trimaran.storage.base.protocols import BodyBatch, SnapshotError
+from trimaran.storage.log.body_export import PartialEntry, decode_given
 from trimaran.storage.log.compacted_file import TAKEN, Kept, KeptWriter, kept_name, open_kept
 from trimaran.storage.log.files import File, Files
 from trimaran.storage.log.format import KEPT_ROW_BYTES, PAGE_BYTES, Span
-from trimaran.storage.log.preallocation import SPARE, is_full
+from trimaran.storage.log.preallocation import SPARE, is_disk_full
 
 WAITING_MAX = 4
 """Pieces that wait to be written: more would only fill memory."""
 
 
-def write_kept(files: Files, number: int, entries: list[Given], cover: list[Span]) -> Kept | None:
+def write_kept(files: Files, number: int, entries: list[PartialEntry], cover: list[Span]) -> Kept | None:
     """Write a few entries into a kept file of their own, at once. None if there is no room."""
     name, file = f"{number:08}.{SPARE}", None
     try:
@@ -33,7 +33,7 @@ def write_kept(files: Files, number: int, entries: list[Given], cover: list[Span
             writer.add(given.index, given.seal, given.parts)
         size = writer.finish(cover)
     except OSError as error:
-        if not is_full(error):
+        if not is_disk_full(error):
             raise
         if file is not None:
             files.remove(name)
@@ -75,7 +75,7 @@ class Taking:
         """The last entry of which all that is needed has come."""
         self.saved = max((kept.saved for kept in taken), default=0)
         """A state must not be older than this: what it needs may have been left out."""
-        self._waiting = deque[Bodies]()
+        self._waiting = deque[BodyBatch]()
         self._work: BackgroundTask[bool] | None = None
         self._begun: _Begun | None = None
 
@@ -87,11 +87,11 @@ class Taking:
 
     @property
     def is_done(self) -> bool:
-        """Whether all is written. Raises `CopyError` when there was no room, `OSError`."""
+        """Whether all is written. Raises `SnapshotError` when there was no room, `OSError`."""
         self._go_on()
         return self._work is None
 
-    def add(self, bodies: Bodies) -> None:
+    def add(self, bodies: BodyBatch) -> None:
         """Take the next bodies. They are written in the background."""
         if bodies.upto > bodies.after:
             self._waiting.append(bodies)
@@ -100,7 +100,7 @@ class Taking:
 
     def finish(self) -> None:
         """Have the last file completed as well."""
-        self._waiting.append(Bodies(self.upto, self.upto, 0, b""))
+        self._waiting.append(BodyBatch(self.upto, self.upto, 0, b""))
         self._go_on()
 
     def _go_on(self) -> None:
@@ -125,8 +125,8 @@ class Taking:
                     self._complete(self._begun)
                 self._waiting.popleft()
         except OSError as error:
-            if is_full(error):
-                raise CopyError(f"there is no room for what others have: {error}") from error
+            if is_disk_full(error):
+                raise SnapshotError(f"there is no room for what others have: {error}") from error
             raise
         return True
 

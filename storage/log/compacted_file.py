@@ -19,8 +19,8 @@ from trimaran.storage.log.format import (
     KEPT_ROW_BYTES,
     PAGE_BYTES,
     RANGE_BYTES,
+    CompactedRow,
     Cover,
-    KeptRow,
     Part,
     Range,
     Seal,
@@ -30,8 +30,8 @@ from trimaran.storage.log.format import (
     decode_kept_row,
     decode_ranges,
     decode_record,
-    encode_kept_row,
-    encode_piece,
+    encode_compacted_row,
+    encode_fragments,
     encode_record,
     kept_row_entry,
     part_crc,
@@ -67,7 +67,7 @@ class Kept:
     def __init__(self, files: Files, name: str, size: int, tail: Tail, cover: Cover) -> None:
         self.name = name
         self.size = size
-        self.living_bytes = 0
+        self.live_bytes = 0
         """Bytes that were still needed when a move last counted them: they only become fewer."""
         self.counted = 0
         """The number of that move; 0 for none."""
@@ -77,7 +77,7 @@ class Kept:
         self.number = tail.number
         self._rows_place, self._count = tail.rows_place, tail.count
 
-    def seal(self, index: int) -> Seal | None:
+    def fingerprint(self, index: int) -> Seal | None:
         """The seal of the entry at `index`, or None if it is not here."""
         row = self._find(index)
         return row.seal if row else None
@@ -137,7 +137,7 @@ class Kept:
         starts, lengths, crcs = decode_columns(read(self._files, self.name, table_bytes, row.place, index))
         return Table(row.seal, starts, crcs, array("Q", accumulate(lengths, initial=row.place + table_bytes)))
 
-    def _find(self, index: int) -> KeptRow | None:
+    def _find(self, index: int) -> CompactedRow | None:
         place = self._row_place(index)
         if place == self._rows_place + self._count * KEPT_ROW_BYTES:
             return None
@@ -168,9 +168,9 @@ class KeptWriter:
 
     def add(self, index: int, seal: Seal, parts: list[Part]) -> int:
         """Keep parts of an entry. Returns how many bytes that took."""
-        piece = encode_piece(parts)
+        piece = encode_fragments(parts)
         self._file.pwritev([piece], self._place)
-        self._rows += encode_kept_row(KeptRow(index, seal, self._place, len(parts)))
+        self._rows += encode_compacted_row(CompactedRow(index, seal, self._place, len(parts)))
         self._place += len(piece)
         return len(piece)
 

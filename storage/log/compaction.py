@@ -89,21 +89,21 @@ class Move:
         if len(small) < MERGE:
             small.clear()
         for home in sorted(self._sources, key=lambda home: (home not in small, home.counted))[:LOOKS_MAX]:
-            living_bytes = 0
+            live_bytes = 0
             for span in self._sources[home]:
                 for _, ranges in self._living.ranges(*span):
-                    living_bytes += KEPT_ROW_BYTES + sum(RANGE_BYTES + length for _, length in ranges)
+                    live_bytes += KEPT_ROW_BYTES + sum(RANGE_BYTES + length for _, length in ranges)
                     step(0)
-            home.living_bytes, home.counted = living_bytes, self._number
+            home.live_bytes, home.counted = live_bytes, self._number
         return next(filter(None, (self._thin(alive_max, small) for alive_max in self._alive_max)), [])
 
     def _thin(self, alive_max: float, small: Set[Home]) -> list[Home]:
         room = self.size - END_BYTES
         chosen: list[Home] = []
-        for home in sorted(self._sources, key=lambda home: home.living_bytes / home.size):
-            needed = home.living_bytes + _SPAN_BYTES * len(self._sources[home])
+        for home in sorted(self._sources, key=lambda home: home.live_bytes / home.size):
+            needed = home.live_bytes + _SPAN_BYTES * len(self._sources[home])
             is_worth_it = home in small or needed + END_BYTES <= home.size * alive_max
-            if home.counted and home.living_bytes and is_worth_it and needed <= room:
+            if home.counted and home.live_bytes and is_worth_it and needed <= room:
                 room -= needed
                 chosen.append(home)
         return chosen

@@ -33,10 +33,10 @@ class Homes:
         firsts, homes = self._lines
         return homes[bisect_right(firsts, index) - 1]
 
-    def seal(self, index: int) -> Seal | None:
+    def fingerprint(self, index: int) -> Seal | None:
         """The seal of the entry at `index`, or None if no file has it. Raises `DamageError`."""
         home = self.find(index)
-        return home.seal(index) if home else None
+        return home.fingerprint(index) if home else None
 
     def seals(self) -> Iterator[tuple[int, Seal]]:
         """Yield all entries of which anything is there, in order, with their seals. Raises `DamageError`."""
@@ -104,7 +104,7 @@ def _leads_to(segment: Segment, later: Segment) -> bool:
     """Whether `segment` has the very entry after which `later` begins. If a segment between them is gone, it may have
     one that was replaced."""
     try:
-        seal = segment.seal(later.first - 1)
+        seal = segment.fingerprint(later.first - 1)
     except DamageError:
         return False
     return seal is not None and seal.term == later.head.before_term

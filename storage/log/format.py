@@ -122,7 +122,7 @@ class Frame(NamedTuple):
     end: int
 
 
-class KeptRow(NamedTuple):
+class CompactedRow(NamedTuple):
     """The place of an entry's parts in a kept file."""
 
     entry: int
@@ -141,17 +141,17 @@ def entry_crc(index: int, term: int, payload: bytes | memoryview) -> int:
     return crc32(payload, crc32(_NAME.pack(index, term)))
 
 
-def seal_of(index: int, term: int, payload: bytes) -> Seal:
+def fingerprint_of(index: int, term: int, payload: bytes) -> Seal:
     """The seal of an entry."""
     return Seal(term, len(payload), entry_crc(index, term, payload))
 
 
-def encode_seal(seal: Seal) -> bytes:
+def encode_fingerprint(seal: Seal) -> bytes:
     """A seal as the state has it."""
     return _FRAME_ROW.pack(*seal)
 
 
-def decode_seal(encoded: bytes) -> Seal:
+def decode_fingerprint(encoded: bytes) -> Seal:
     """The seal that the state has."""
     return Seal(*_FRAME_ROW.unpack(encoded))
 
@@ -243,18 +243,18 @@ def decode_row(salt: int, index: int, row: bytes) -> tuple[Seal, int] | None:
     return Seal(term, size, crc), place
 
 
-def encode_kept_row(row: KeptRow) -> bytes:
+def encode_compacted_row(row: CompactedRow) -> bytes:
     """A row of a kept file."""
     packed = _KEPT_ROW.pack(row.entry, *row.seal, row.place, row.parts)
     return packed + _CRC.pack(crc32(packed))
 
 
-def decode_kept_row(row: bytes | memoryview) -> KeptRow | None:
+def decode_kept_row(row: bytes | memoryview) -> CompactedRow | None:
     """A row of a kept file, or None if it is damaged."""
     if len(row) != KEPT_ROW_BYTES or crc32(row[: _KEPT_ROW.size]) != _CRC.unpack_from(row, _KEPT_ROW.size)[0]:
         return None
     index, term, size, crc, place, parts = _KEPT_ROW.unpack_from(row)
-    return KeptRow(index, Seal(term, size, crc), place, parts)
+    return CompactedRow(index, Seal(term, size, crc), place, parts)
 
 
 def kept_row_entry(row: bytes) -> int:
@@ -265,7 +265,7 @@ def kept_row_entry(row: bytes) -> int:
 # --- pieces: what is kept of an entry ---------------------------------------------------------------------------------
 
 
-def encode_piece(parts: list[Part]) -> bytes:
+def encode_fragments(parts: list[Part]) -> bytes:
     """Parts of an entry's payload."""
     table = [_RANGE.pack(offset, len(data), part_crc(offset, data)) for offset, data in parts]
     return b"".join((*table, *(data for _, data in parts)))

@@ -13,8 +13,8 @@ from time import monotonic
 from trimaran.storage.base.background import BackgroundTask, Pace
 from trimaran.storage.log.compaction import Move
 from trimaran.storage.log.live_ranges import Living
-from trimaran.storage.log.log import Log
-from trimaran.storage.log.preallocation import is_full
+from trimaran.storage.log.log import DiskLog
+from trimaran.storage.log.preallocation import is_disk_full
 
 FILLING = Pace(16 << 20, 0.5)
 """Pace at which spares are written, so that a backlog that grows fast is not written twice."""
@@ -52,7 +52,7 @@ class _Round:
 class Housekeeping:
     """Looks after the room of one log."""
 
-    def __init__(self, log: Log, living: Living, reserve_bytes: int) -> None:
+    def __init__(self, log: DiskLog, living: Living, reserve_bytes: int) -> None:
         """`reserve_bytes`: with less room than this messages are refused."""
         self._log, self._living, self._reserve_bytes = log, living, reserve_bytes
         self._filling: BackgroundTask[None] | None = None
@@ -60,7 +60,7 @@ class Housekeeping:
         self._round: _Round | None = None
         self._has_gained = False
         """Whether a move has gained anything since the last rest."""
-        self.moved_bytes = 0
+        self.compacted_bytes = 0
         """Size of all files that moves have written."""
 
     def step(self, room_bytes: int) -> None:
@@ -96,7 +96,7 @@ class Housekeeping:
         self._moving = None
         self._log.finish_move(move)
         if move.kept is not None:
-            self.moved_bytes += move.size
+            self.compacted_bytes += move.size
             self._round, self._has_gained = None, True
             return
         self._round.looks += 1
@@ -126,6 +126,6 @@ def _is_over(task: BackgroundTask[None]) -> bool:
     try:
         return task.ready
     except OSError as error:
-        if is_full(error):
+        if is_disk_full(error):
             return True
         raise

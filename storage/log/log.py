@@ -27,8 +27,8 @@ from typing import Concatenate, ParamSpec, TypeVar
 
 import msgspec
 
-from trimaran.storage.base.protocols import DamageError, Logged, StorageFailure
-from trimaran.storage.log.body_export import Given, Giving
+from trimaran.storage.base.protocols import DamageError, LogEntry, StorageFailure
+from trimaran.storage.log.body_export import Giving, PartialEntry
 from trimaran.storage.log.body_import import Taking, write_kept
 from trimaran.storage.log.compaction import Move
 from trimaran.storage.log.file_index import Home, Homes
@@ -45,7 +45,7 @@ from trimaran.storage.log.format import (
     up_to_page,
 )
 from trimaran.storage.log.live_ranges import Living
-from trimaran.storage.log.preallocation import Spares, is_full
+from trimaran.storage.log.preallocation import Spares, is_disk_full
 from trimaran.storage.log.reclaim import Dropping
 from trimaran.storage.log.recovery import NOTHING, Saved, Taken, open_log
 from trimaran.storage.log.segment import Segment, segment_name
@@ -60,11 +60,11 @@ _P = ParamSpec("_P")
 _T = TypeVar("_T")
 
 
-def _guarded(method: Callable[Concatenate[Log, _P], _T]) -> Callable[Concatenate[Log, _P], _T]:
+def _guarded(method: Callable[Concatenate[DiskLog, _P], _T]) -> Callable[Concatenate[DiskLog, _P], _T]:
     """The first error of the disk ends the log: it is raised as `StorageFailure`, and so is every later write."""
 
     @wraps(method)
-    def guarded(self: Log, /, *args: _P.args, **kwargs: _P.kwargs) -> _T:
+    def guarded(self: DiskLog, /, *args: _P.args, **kwargs: _P.kwargs) -> _T:
         if self._failure is not None:
             raise StorageFailure(f"the log takes no more writes: {self._failure}") from self._failure
         try:
@@ -76,7 +76,7 @@ def _guarded(method: Callable[Concatenate[Log, _P], _T]) -> Callable[Concatenate
     return guarded
 
 
-class Log:
+class DiskLog:
     """The entries `first_index` … `last_index`, and of older ones what the state still needs.
 
     One thread calls all of this. In the background may run `spares.fill`, and what `start_move` and `give` return.
@@ -125,7 +125,7 @@ class Log:
         """Number of the last frame: what `Saved` wants to know, once it is synced."""
         self.commit_index = found.commit_index
         """Up to here entries were known to be committed when the last frame was written."""
-        self.is_lost = found.is_lost
+        self.has_lost_data = found.has_lost_data
         """Whether entries or own values are gone that others may count on, and it cannot be said which. Whoever opens
         such a log writes that into its first frame, for the next time nothing may show it."""
         self.was_torn = found.was_torn
@@ -161,32 +161,32 @@ class Log:
         self._next_index = min(self._next_index, index)
         self.damaged = {each: seal for each, seal in self.damaged.items() if each < index}
 
-    def seal(self, index: int) -> Seal | None:
+    def fingerprint(self, index: int) -> Seal | None:
         """The seal of an entry, or None if it is nowhere. Raises `DamageError`."""
         if index >= self._next_index:
             return self._seals[index - self._next_index] if index <= self.last_index else None
-        return self._homes.seal(index)
+        return self._homes.fingerprint(index)
 
     def term(self, index: int) -> int:
         """The term of an entry from the one before `first_index` on. Raises `DamageError`."""
         if index == self.first_index - 1:
             return self._before_term
-        seal = self.seal(index)
+        seal = self.fingerprint(index)
         if seal is None:
             raise DamageError(f"log entry {index} is missing", [index])
         return seal.term
 
-    def logged(self, index: int) -> Logged | None:
+    def get_entry(self, index: int) -> LogEntry | None:
         """The entry at `index`, checked, or None if it is not in the contiguous log. Raises `DamageError`."""
         if not self.first_index <= index <= self.last_index:
             return None
         if index >= self._next_index:
             position = index - self._next_index
-            return Logged(index, self._seals[position].term, self._payloads[position])
+            return LogEntry(index, self._seals[position].term, self._payloads[position])
         home = self._homes.find(index)
         assert isinstance(home, Segment), "what replication may ask for is never moved"
         seal, payload = home.entry(index)
-        return Logged(index, seal.term, payload)
+        return LogEntry(index, seal.term, payload)
 
     def read(self, index: int, offset: int, size: int) -> bytes:
         """Bytes of an entry, within one range that the state needs. Raises `DamageError` when they are missing.
@@ -231,7 +231,7 @@ class Log:
         assert not self._seals, "entries are mended between ticks"
         first, seals, written = min(payloads), [], []
         for index in range(first, self._next_index):
-            seal = self.seal(index)
+            seal = self.fingerprint(index)
             assert seal is not None, "the log has no gaps"
             seals.append(seal)
             try:
@@ -243,7 +243,7 @@ class Log:
         self.sync()
 
     @_guarded
-    def keep(self, entries: list[Given], cover: list[Span]) -> bool:
+    def keep(self, entries: list[PartialEntry], cover: list[Span]) -> bool:
         """Give entries before `first_index` a new home, which stands for `cover`. Returns False without room."""
         kept = write_kept(self._files, next(self._numbers), entries, cover)
         if kept is not None:
@@ -384,7 +384,7 @@ class Log:
         try:
             spare = self.spares.take(self._segment_bytes, leave=0)
         except OSError as error:
-            if is_full(error):
+            if is_disk_full(error):
                 return None
             raise
         self._move = Move(self._files, sources, living, *spare, next(self._numbers), is_short=is_short)

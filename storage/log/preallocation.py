@@ -21,7 +21,7 @@ SPARE = "spare"
 _ZEROS = bytes(1 << 20)
 
 
-def is_full(error: OSError) -> bool:
+def is_disk_full(error: OSError) -> bool:
     """Whether the disk, or this user's share of it, is full."""
     return error.errno in (errno.ENOSPC, errno.EDQUOT)
 
@@ -71,7 +71,7 @@ class Spares:
         try:
             self._files.create(name, size)
         except OSError as error:
-            if not is_full(error) or size > self._size or not self._names:
+            if not is_disk_full(error) or size > self._size or not self._names:
                 raise
             return self._take(), self._size
         return name, size
@@ -120,7 +120,7 @@ class Spares:
             try:
                 self._files.create(name, self._size)
             except OSError as error:
-                if not is_full(error):
+                if not is_disk_full(error):
                     raise
                 return
             self._names.append(name)

@@ -7,7 +7,7 @@ missing does it follow the last frame, if all is in order (`Opened.may_go_on`).
     the last frame does not check, and nothing follows     torn: its sync never returned, and the log ends before it
     bytes of an entry do not match its seal                damaged, with a name: others can be asked for these bytes
     a frame is missing, and the saved state has all of it  the same, for the state knows the seals of what it needs
-    a frame is missing otherwise                           `is_lost`: the replica cannot say what it has promised
+    a frame is missing otherwise                           `has_lost_data`: the replica cannot say what it has promised
 
 A state that was taken from another replica says so. If this log did not have that state's last entry, it begins anew
 after it: what older segments have from there on counts for nothing, and of what they have before it, what was taken
@@ -88,7 +88,7 @@ class Opened:
     own: dict[str, bytes] = field(default_factory=dict)
     damaged: dict[int, Seal] = field(default_factory=dict)
     """Entries known to be damaged, by their seals; `UNKNOWN` where not even that is left."""
-    is_lost: bool = False
+    has_lost_data: bool = False
     was_torn: bool = False
     unreadable: list[str] = field(default_factory=list)
     """Files that do not even say what they hold. They are left alone."""
@@ -100,7 +100,7 @@ class Opened:
     @property
     def may_go_on(self) -> bool:
         """Whether frames may be appended to the newest segment: all is in order, and its head tells of this log."""
-        if self.newest is None or self.is_lost or self.was_torn or self.damaged or self.unreadable:
+        if self.newest is None or self.has_lost_data or self.was_torn or self.damaged or self.unreadable:
             return False
         head = self.newest.head
         return head.since == self.since and (self.taken_state is None or self.taken_state.number < head.number)
@@ -152,7 +152,7 @@ def _open_segments(
         head = read_head(files, number)
         if head is None:
             found.unreadable.append(name)
-            found.is_lost = found.is_lost or not segments
+            found.has_lost_data = found.has_lost_data or not segments
             continue
         segment = open_complete(files, head, sizes[name]) if segments else None
         if segment is None:
@@ -174,7 +174,7 @@ def _open_segments(
     if newest is not None:
         _read_newest(newest, *scans[0], saved, found)
     else:
-        found.is_lost = found.is_lost or saved.frame > 0
+        found.has_lost_data = found.has_lost_data or saved.frame > 0
     return scans
 
 
@@ -195,7 +195,7 @@ def _settle(segments: list[Segment], taken: Taken | None, found: Opened) -> None
 def _read_newest(head: Head, segment: Segment, scanned: Scan, saved: Saved, found: Opened) -> None:
     """Take from the newest segment's head and frames what is not in the saved state yet."""
     found.newest, found.next_index = segment, segment.end
-    found.is_lost = found.is_lost or scanned.is_cut_short or scanned.missing_frame > saved.frame
+    found.has_lost_data = found.has_lost_data or scanned.is_cut_short or scanned.missing_frame > saved.frame
     if saved.frame < head.frame:
         found.own, found.frame = dict(head.own), head.frame - 1
     for frame in scanned.frames:
@@ -220,7 +220,7 @@ def _bound(saved: Saved, found: Opened, has_holes: bool) -> None:
             found.before_term = _term_before(found.homes, found.first_index)
     has_unknown = any(saved.index < index and seal == UNKNOWN for index, seal in found.damaged.items())
     has_gap = saved.index + 1 < found.first_index and has_holes  # without holes, only the state is lost
-    found.is_lost = found.is_lost or has_unknown or has_gap
+    found.has_lost_data = found.has_lost_data or has_unknown or has_gap
     found.commit_index = max(saved.index, min(found.commit_index, found.next_index - 1))
 
 
@@ -228,5 +228,5 @@ def _term_before(homes: Homes, index: int) -> int:
     """The term of the entry before the contiguous log, which begins with a segment, or after a mended entry."""
     oldest = homes.find(index)
     assert isinstance(oldest, Segment)
-    seal = None if oldest.first == index else homes.seal(index - 1) or oldest.seal(index - 1)
+    seal = None if oldest.first == index else homes.fingerprint(index - 1) or oldest.fingerprint(index - 1)
     return oldest.head.before_term if seal is None else seal.term

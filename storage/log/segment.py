@@ -69,7 +69,7 @@ class Segment:
         self.first = head.first
         self.end = end
         self.size = size
-        self.living_bytes = 0
+        self.live_bytes = 0
         """Bytes that were still needed when a move last counted them: they only become fewer."""
         self.counted = 0
         """The number of that move; 0 for none."""
@@ -127,7 +127,7 @@ class Segment:
 
     # --- reading ------------------------------------------------------------------------------------------------------
 
-    def seal(self, index: int) -> Seal | None:
+    def fingerprint(self, index: int) -> Seal | None:
         """The seal of the entry at `index`, or None if it is not here."""
         return self._row(index)[0] if self.first <= index < self.end else None
 

@@ -79,9 +79,9 @@ class Wanted:
         if self._dead is None:
             return True
         dead = None if segment.redriven else segment.dead
-        verdict = self._dead.judge({} if dead is None else dead_fields(dead))
+        verdict = self._dead.evaluate({} if dead is None else dead_fields(dead))
         budget.spend(verdict.steps)
-        return verdict.wants
+        return verdict.matched
 
     @property
     def reads(self) -> bool:
@@ -91,9 +91,9 @@ class Wanted:
     def wants(self, part: StoredMessage, budget: Budget) -> bool:
         """Whether attributes and body match."""
         for each in self._parts:
-            verdict = each.judge(each.fields(part))
+            verdict = each.evaluate(each.fields(part))
             budget.spend(verdict.steps + len(part.data) // READ_BYTES)
-            if not verdict.wants:
+            if not verdict.matched:
                 return False
         return True
 

@@ -7,8 +7,8 @@ import msgspec
 from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import State
 from trimaran.storage.block import StoredMessage
-from trimaran.storage.filters.budget import Budget, Pieces, finish
-from trimaran.storage.filters.subscriptions import find_topic, table_of
+from trimaran.storage.filters.budget import Budget, Resumable, run_to_completion
+from trimaran.storage.filters.subscriptions import compile_subscriptions, find_topic
 from trimaran.storage.limits import BATCH_MESSAGES_MAX, ID_END, RECEIVE_BYTES_MAX
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.refusals import MALFORMED, ROUTES_NOT_FOUND, TOPIC_NOT_FOUND, Refused
@@ -49,7 +49,7 @@ def answer(state: State, query: TopicQuery) -> Outcome:
                 return Refused(MALFORMED)
             return _subscriptions(state, topic, query)
         case PreviewPublish():
-            return finish(preview_publish(state, query, Budget()))
+            return run_to_completion(preview_publish(state, query, Budget()))
         case GetRoutes():
             return _routes(state, topic, query.message_id)
 
@@ -112,12 +112,12 @@ def _what_is_wrong(state: State, topic: Topic, queue: str) -> str:
     return ""
 
 
-def preview_publish(state: State, query: PreviewPublish, budget: Budget) -> Pieces[Outcome]:
+def preview_publish(state: State, query: PreviewPublish, budget: Budget) -> Resumable[Outcome]:
     """Find out in pieces which subscriptions would take messages."""
     topic = find_topic(state, query.topic)
     if topic is None:
         return Refused(TOPIC_NOT_FOUND)
-    table = yield from table_of(state, topic, budget)
+    table = yield from compile_subscriptions(state, topic, budget)
     wrong = {
         subscription: _what_is_wrong(state, topic, known.queue) for subscription, known in table.subscriptions.items()
     }

@@ -61,9 +61,9 @@ class Undo:
         """See `storage.base.protocols.State`."""
         return self._state.read_checked(index, offset, size)
 
-    def seal(self, index: int) -> bytes:
+    def fingerprint(self, index: int) -> bytes:
         """See `storage.base.protocols.State`."""
-        return self._state.seal(index)
+        return self._state.fingerprint(index)
 
     def take_back(self) -> None:
         """Put back all that was overwritten."""

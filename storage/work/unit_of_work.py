@@ -397,6 +397,6 @@ class UnitOfWork:
 
     def _seal_of(self, index: int) -> bytes:
         if index != self.index:
-            return self.state.seal(index)
-        self._seal = self._seal or self.state.seal(index)
+            return self.state.fingerprint(index)
+        self._seal = self._seal or self.state.fingerprint(index)
         return self._seal

@@ -107,7 +107,7 @@ class Ward(Trio):
         for lifecycle in self.lifecycles.values():
             assert lifecycle.store is not None
             lifecycle.store.begin()
-            lifecycle.store.save()
+            lifecycle.store.request_checkpoint()
             lifecycle.store.commit(lifecycle.store.applied[0])
             reading = lifecycle.store.start_digest()
             reading.join()

@@ -39,7 +39,7 @@ def checkpoint_and_log(node_directory: Path) -> tuple[int, int]:
     with tempfile.TemporaryDirectory() as scratch:
         store = symbols.open_store(shutil.copytree(node_directory, Path(scratch) / "copy", ignore=SOCKETS))
         try:
-            return store.saved_index, store.last_index
+            return store.checkpoint_index, store.last_index
         finally:
             store.close()
 

@@ -140,15 +140,15 @@ async def _request(node: Gateway, method: str, path: str, body: str, headers: di
 def of_log_files() -> dict[str, str]:
     """Each part of a segment and of a compacted file, without the zeros that fill its page."""
     form, salt, place = symbols.log_format, 0x0102030405060708, 8192
-    seal = form.seal_of(5, 2, b"payload")
+    seal = form.fingerprint_of(5, 2, b"payload")
     parts = {
-        "entry fingerprint": form.encode_seal(seal),
+        "entry fingerprint": form.encode_fingerprint(seal),
         "head": form.encode_record(form.Head(3, salt, 5, 1, 4, 9, {"term": b"\x02"}, (1, 2, 3)), salt, 0),
         "tail": form.encode_record(form.Tail(3, 12288, 1), salt, place),
         "cover": form.encode_record(form.Cover([(1, 4), (6, 9)], 8), salt, place),
         "frame": form.encode_frame(salt, place, 9, 5, 4, [seal], b"\x80")[0],
         "row": form.encode_row(salt, 5, seal, place),
-        "compacted row": form.encode_kept_row(form.KeptRow(5, seal, place, 2)),
-        "compacted parts": form.encode_piece([(0, b"pay"), (5, b"ad")]),
+        "compacted row": form.encode_compacted_row(form.CompactedRow(5, seal, place, 2)),
+        "compacted parts": form.encode_fragments([(0, b"pay"), (5, b"ad")]),
     }
     return {label: f"{len(data)} bytes: {data.rstrip(bytes(1)).hex()}" for label, data in parts.items()}

@@ -19,7 +19,7 @@ from trimaran.storage.database.disk_store import DiskStore
 from trimaran.storage.database.memory_store import MemoryStore
 from trimaran.storage.levels import LEVEL_MAX, LEVEL_MIN, RELEASED_LEVEL, read_level
 from trimaran.storage.log import format as log_format
-from trimaran.storage.log.body_export import Given
+from trimaran.storage.log.body_export import PartialEntry
 from trimaran.storage.operations import entry, refusals
 from trimaran.storage.operations.access_keys import CreateAccessKey
 from trimaran.storage.operations.levels import RaiseLevel
@@ -101,7 +101,7 @@ WIRE = {
     "wire: question": wire.ControlRequest,
     "wire: answer": wire.ControlResponse,
     "wire: raft message": raft_messages.Message,
-    "wire: snapshot bodies": Given,
+    "wire: snapshot bodies": PartialEntry,
 }
 """Types that nodes exchange. An older node ignores trailing fields, so these may gain fields with defaults."""
 

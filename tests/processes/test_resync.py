@@ -23,7 +23,7 @@ def diverge(node, queue):
     with survivor(node.directory) as opened, tick(opened.shards[0].store) as store:
         entry = encode_entry(0, [encode_item(0, 0, PutQueue(queue, QueueSettings()))])
         machine.apply(store, store.applied[0], entry)
-        store.save()
+        store.request_checkpoint()
 
 
 async def local_queues(cluster, name):

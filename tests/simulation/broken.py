@@ -34,7 +34,7 @@ from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.replica.levels import Levels
 from trimaran.cluster.replica.reset import Repair
 from trimaran.storage import keys
-from trimaran.storage.base.protocols import Logged
+from trimaran.storage.base.protocols import LogEntry
 from trimaran.storage.database.memory_store import MemoryStore
 from trimaran.storage.levels import LEVEL_MIN, read_level
 from trimaran.storage.limits import ID_END
@@ -107,11 +107,11 @@ def _read_unchecked(store: WornStore, index: int, offset: int, size: int) -> byt
     return _flipped(data) if index in store._disk.flipped else data
 
 
-def _logged_unchecked(store: WornStore, index: int) -> Logged | None:
-    found = DiskStore.logged(store, index)
+def _logged_unchecked(store: WornStore, index: int) -> LogEntry | None:
+    found = DiskStore.get_entry(store, index)
     if found is None or index not in store._disk.flipped:
         return found
-    return Logged(index, found.term, _flipped(found.payload))
+    return LogEntry(index, found.term, _flipped(found.payload))
 
 
 def _flipped(payload: bytes) -> bytes:
@@ -125,7 +125,7 @@ def _copy_of_later(store: DiskStore) -> SlowCopy:
     return SlowCopy(store, saved)
 
 
-_replace, _start_bodies = MemoryStore._replace, DiskStore.start_bodies
+_replace, _start_bodies = MemoryStore._replace, DiskStore.start_body_read
 
 
 def _replace_all(store: MemoryStore, saved: Any) -> None:
@@ -240,20 +240,20 @@ BROKEN: dict[str, Variant] = {
     "believes-its-journal": Variant(engine=engines.BelievesItsJournal),
     "trusts-old-answers": Variant(engine=engines.TrustsOldAnswers),
     "installs-unchecked": Variant(
-        patches={DiskStore: {"start_bodies": _give_half}, MemoryStore: {"_lacks": lambda self, saved: False}}
+        patches={DiskStore: {"start_body_read": _give_half}, MemoryStore: {"_lacks": lambda self, saved: False}}
     ),
-    "copies-of-later": Variant(patches={DiskStore: {"start_copy": _copy_of_later}}),
+    "copies-of-later": Variant(patches={DiskStore: {"start_snapshot": _copy_of_later}}),
     "hears-old-connections": Variant(
         patches={Peers: {"accepted": _accept_beside, "is_current": lambda self, node, connection: True}}
     ),
     "counts-votes-twice": Variant(engine=engines.CountsVotesTwice),
-    "ignores-checksums": Variant(patches={WornStore: {"read": _read_unchecked, "logged": _logged_unchecked}}),
+    "ignores-checksums": Variant(patches={WornStore: {"read": _read_unchecked, "get_entry": _logged_unchecked}}),
     "forgets-that-it-forgot": Variant(engine=engines.ForgetsThatItForgot),
     "welcomes-at-once": Variant(engine=engines.WelcomesAtOnce),
     "mixes-parts": Variant(engine=engines.MixesParts),
     "heaps-parts": Variant(engine=engines.HeapsParts),
     "spares-itself": Variant(patches={Repair: {"is_spared": True}}),
-    "gives-no-patches": Variant(patches={DiskStore: {"patch": lambda self, hole: None}}),
+    "gives-no-patches": Variant(patches={DiskStore: {"read_patch": lambda self, hole: None}}),
     "compacts-too-much": Variant(engine=engines.CompactsWhatIsNotSaved),
     "walks-back-by-one": Variant(patches={Progress: {"refused": _refused_by_one}}),
     "asks-nobody-before": Variant(engine=engines.AsksNobodyBefore),

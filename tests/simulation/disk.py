@@ -15,8 +15,14 @@ from typing import Any
 from tests.simulation.clockwork import Killed, Process
 from trimaran.storage.base.background import Pace
 from trimaran.storage.base.digests import SpanDigest
-from trimaran.storage.base.protocols import Bodies, DamageError, Hole, Logged, Patch, StorageFailure
-from trimaran.storage.database.memory_store import MemoryBodies, MemoryCopy, MemoryInstall, MemoryRead, MemoryStore
+from trimaran.storage.base.protocols import BodyBatch, DamagedEntry, DamageError, LogEntry, Patch, StorageFailure
+from trimaran.storage.database.memory_store import (
+    MemoryBodyReader,
+    MemoryInstaller,
+    MemoryRead,
+    MemorySnapshot,
+    MemoryStore,
+)
 from trimaran.storage.keys import ENTRIES, u64
 
 
@@ -88,10 +94,10 @@ class Disk:
         return None if self._rest is None else self._rest.own.get(name)
 
     @property
-    def saved_index(self) -> int:
+    def checkpoint_index(self) -> int:
         """The last entry applied in the saved state, whether anything runs or not."""
         if self.store is not None:
-            return self.store.saved_index
+            return self.store.checkpoint_index
         return 0 if self._rest is None else self._rest.saved.applied[0]
 
     def flip(self, share: float) -> None:
@@ -184,8 +190,8 @@ class Watch:
     def copied(self, store: DiskStore) -> None:
         """A copy of the saved state was begun."""
 
-    def installed(self, store: DiskStore, log: dict[int, tuple[int, bytes]], saved_index: int) -> None:
-        """Another replica's state has taken the place of one that was saved at `saved_index`, with this log."""
+    def installed(self, store: DiskStore, log: dict[int, tuple[int, bytes]], checkpoint_index: int) -> None:
+        """Another replica's state has taken the place of one that was saved at `checkpoint_index`, with this log."""
 
 
 class DiskStore(MemoryStore):
@@ -256,7 +262,7 @@ class DiskStore(MemoryStore):
         super().begin()
 
     def _is_save_due(self) -> bool:
-        return self.saved_index == 0 or self._disk.rng.random() < self._disk.save_chance
+        return self.checkpoint_index == 0 or self._disk.rng.random() < self._disk.save_chance
 
     def commit(self, committed_index: int = 0) -> None:
         disk = self._disk
@@ -268,48 +274,48 @@ class DiskStore(MemoryStore):
         disk.committed()
         self._step()
 
-    def room_bytes(self) -> int:
-        return super().room_bytes() if self._disk.room_bytes is None else self._disk.room_bytes
+    def available_bytes(self) -> int:
+        return super().available_bytes() if self._disk.room_bytes is None else self._disk.room_bytes
 
-    def start_copy(self) -> SlowCopy:
+    def start_snapshot(self) -> SlowCopy:
         self._step()
         self._watch.copied(self)
         return SlowCopy(self, self._saved())
 
-    def start_bodies(self, after: int, size: int) -> SlowBodies:
+    def start_body_read(self, after: int, size: int) -> SlowBodies:
         self._step()
-        return SlowBodies(self, super().start_bodies(after, size).result)
+        return SlowBodies(self, super().start_body_read(after, size).result)
 
     def start_install(self) -> DiskInstall:
         self._step()
         return DiskInstall(self)
 
-    def hole(self, index: int) -> Hole:
+    def damaged_entry(self, index: int) -> DamagedEntry:
         prefix = ENTRIES + u64(index)
-        is_recent = self.saved_index < index <= self._last_index
+        is_recent = self.checkpoint_index < index <= self._last_index
         if is_recent or any(key.startswith(prefix) for key in self._state.committed()):
-            return Hole(index, self.seal(index), [(0, len(self._entry(index)[1]))])
-        return Hole(index, b"", [])
+            return DamagedEntry(index, self.fingerprint(index), [(0, len(self._entry(index)[1]))])
+        return DamagedEntry(index, b"", [])
 
-    def patch(self, hole: Hole) -> Patch | None:
+    def read_patch(self, hole: DamagedEntry) -> Patch | None:
         index = hole.entry
-        if index in self._disk.flipped or index not in self._log.values or self.seal(index) != hole.seal:
+        if index in self._disk.flipped or index not in self._log.values or self.fingerprint(index) != hole.fingerprint:
             return None
-        return Patch(index, hole.seal, [(0, self._entry(index)[1])])
+        return Patch(index, hole.fingerprint, [(0, self._entry(index)[1])])
 
-    def mend(self, patches: list[Patch]) -> list[int]:
+    def apply_patches(self, patches: list[Patch]) -> list[int]:
         mended = []
         self.begin()
         for patch in patches:
-            index, hole = patch.entry, self.hole(patch.entry)
+            index, hole = patch.entry, self.damaged_entry(patch.entry)
             if hole.ranges:
-                if not patch.fills(hole):
+                if not patch.covers(hole):
                     continue
                 self._log.put(index, (self._entry(index)[0], patch.parts[0][1]))
-            if index <= self.saved_index:
+            if index <= self.checkpoint_index:
                 self.keep_from(index + 1)
             mended.append(index)
-        self.save()
+        self.request_checkpoint()
         self.commit()
         self._disk.flipped.difference_update(mended)
         self._watch.mended(mended)
@@ -337,7 +343,7 @@ class Work:
         return self._store.elapsed_s >= self._done_s
 
 
-class SlowCopy(MemoryCopy):
+class SlowCopy(MemorySnapshot):
     """A copy that is made beside the ticks, and takes its time."""
 
     def __init__(self, store: DiskStore, saved: Any) -> None:
@@ -349,10 +355,10 @@ class SlowCopy(MemoryCopy):
         return self._work.is_done
 
 
-class SlowBodies(MemoryBodies):
+class SlowBodies(MemoryBodyReader):
     """Bodies that are read beside the ticks. What does not match its checksum is found there."""
 
-    def __init__(self, store: DiskStore, result: Bodies) -> None:
+    def __init__(self, store: DiskStore, result: BodyBatch) -> None:
         super().__init__(result)
         self._store = store
         self._work = Work(store, 0.1)
@@ -365,13 +371,13 @@ class SlowBodies(MemoryBodies):
         return self._work.is_done
 
 
-class DiskInstall(MemoryInstall):
+class DiskInstall(MemoryInstaller):
     """What is taken from others, each step of which may be the last; a state is checked beside the ticks."""
 
     _store: DiskStore
     _checking: Work | None = None
 
-    def add(self, bodies: Bodies) -> None:
+    def add(self, bodies: BodyBatch) -> None:
         self._store._step()
         super().add(bodies)
 
@@ -391,9 +397,9 @@ class DiskInstall(MemoryInstall):
     def finish(self) -> None:
         store = self._store
         store._step()
-        log, saved_index = store._log.values, store.saved_index
+        log, checkpoint_index = store._log.values, store.checkpoint_index
         super().finish()
-        store._watch.installed(store, log, saved_index)
+        store._watch.installed(store, log, checkpoint_index)
         store._step()
 
 
@@ -404,9 +410,9 @@ class WornStore(DiskStore):
         self._disk.read(index)
         return super().read(index, offset, size)
 
-    def logged(self, index: int) -> Logged | None:
+    def get_entry(self, index: int) -> LogEntry | None:
         self._disk.read(index)
-        return super().logged(index)
+        return super().get_entry(index)
 
     def append(self, index: int, term: int, payload: bytes) -> None:
         super().append(index, term, payload)

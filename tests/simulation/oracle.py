@@ -129,14 +129,16 @@ class Oracle(Watch):
         for _ in indexes:
             self.count("entries mended")
 
-    def installed(self, store: DiskStore, log: dict[int, tuple[int, bytes]], saved_index: int) -> None:
+    def installed(self, store: DiskStore, log: dict[int, tuple[int, bytes]], checkpoint_index: int) -> None:
         self.count("copies installed")
         index, term = store.applied
-        held_index = max([saved_index, *(each for each in log if each <= index)])
+        held_index = max([checkpoint_index, *(each for each in log if each <= index)])
         if self.levels.level_after(index) > self.levels.level_after(held_index):
             self.count("raises crossed by snapshot")
-        if index < saved_index:
-            self.violate("a copy is newer", f"{store.name} had saved {saved_index}, and takes a state up to {index}")
+        if index < checkpoint_index:
+            self.violate(
+                "a copy is newer", f"{store.name} had saved {checkpoint_index}, and takes a state up to {index}"
+            )
         if index in log and log[index][0] == term:  # what is held after it may have been acknowledged
             later = {each for each in log if each > index}
             lost = later - store._log.values.keys()

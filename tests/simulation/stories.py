@@ -206,7 +206,7 @@ def surplus(world: World, leader: Machine, follower: Machine, others: list[str],
         return ahead is not None and behind is not None and ahead.engine.durable_index > behind.engine.commit_index + 40
 
     def has_compacted() -> bool:
-        return leader.replica is not None and leader.replica.engine.first_index > follower.disk.saved_index + 1
+        return leader.replica is not None and leader.replica.engine.first_index > follower.disk.checkpoint_index + 1
 
     def leave() -> None:
         world.crash(follower)

@@ -74,7 +74,7 @@ def test_downgrade_at_the_raise_takes_out_only_that_node(role, holds):
 
         def has_come():
             if holds == "the raise in its checkpoint":
-                return victim.disk.saved_index >= raise_index
+                return victim.disk.checkpoint_index >= raise_index
             holder = victim if holds == "the raise in its log" else leader
             return holder.replica.engine.last_index >= raise_index
 

@@ -33,7 +33,7 @@ class LaggingStore(MemoryStore):
         self._rng = rng
 
     def _is_save_due(self) -> bool:
-        return self.saved_index == 0 or self._rng.random() < SAVE_CHANCE
+        return self.checkpoint_index == 0 or self._rng.random() < SAVE_CHANCE
 
     def crashed(self) -> LaggingStore:
         store = LaggingStore(self._rng)
@@ -480,7 +480,7 @@ class World:
         if engine.commit_index < node.seen_commit:
             raise Violation(f"{node.name} takes a commit back")
         for index in range(node.seen_commit + 1, engine.commit_index + 1):
-            logged = node.store.logged(index)
+            logged = node.store.get_entry(index)
             if logged is None and index < node.store.first_index:
                 continue  # applied and compacted in one tick: the digest has vouched for it
             if logged is None:
@@ -491,7 +491,7 @@ class World:
         node.seen_commit = engine.commit_index
 
     def _compare(self, node: Node, index: int, entry: tuple[int, bytes]) -> None:
-        logged = node.store.logged(index)
+        logged = node.store.get_entry(index)
         if logged is None or (logged.term, logged.payload) != entry:
             raise Violation(f"{node.name} holds another entry {index} than was committed: {logged} for {entry}")
 

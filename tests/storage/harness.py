@@ -11,9 +11,9 @@ from tempfile import TemporaryDirectory
 from typing import Any, TypeVar
 
 from trimaran.storage import records
-from trimaran.storage.base.protocols import BackgroundRead, BodiesRead, Copy, Install, Logged, Store
+from trimaran.storage.base.protocols import BackgroundRead, BodyReader, LogEntry, Snapshot, SnapshotInstaller, Store
 from trimaran.storage.block import ROW_BYTES
-from trimaran.storage.database.checkpoint_policy import Saving
+from trimaran.storage.database.checkpoint_policy import CheckpointPolicy
 from trimaran.storage.database.disk_store import DiskStore
 from trimaran.storage.database.memory_store import MemoryStore
 from trimaran.storage.keys import LEVEL_KEY, chunk_key, entry_key, read_entry_key, u32
@@ -21,7 +21,7 @@ from trimaran.storage.levels import LEVEL_MAX, LEVEL_MIN
 from trimaran.storage.records import Blocks, Chunk, Segment
 
 _Store = TypeVar("_Store", bound=Store)
-_Work = TypeVar("_Work", Copy, BackgroundRead, BodiesRead)
+_Work = TypeVar("_Work", Snapshot, BackgroundRead, BodyReader)
 
 KINDS = ("memory", "disk")
 PIECE_BYTES = 10_000
@@ -34,7 +34,7 @@ class LaggingStore(MemoryStore):
         return False
 
 
-class LaggingSaving(Saving):
+class LaggingSaving(CheckpointPolicy):
     """The same for the disk."""
 
     def changed(self, changes: int, now_s: float) -> None:
@@ -92,7 +92,7 @@ def at_level(store: _Store, level: int = LEVEL_MAX) -> _Store:
     if level > LEVEL_MIN:
         with tick(store):
             store.put(LEVEL_KEY, u32(level))
-            store.save()
+            store.request_checkpoint()
     return store
 
 
@@ -115,7 +115,7 @@ def keep(store: Store, index: int, size: int, place: int = ROW_BYTES, chunk_id: 
     chunk_id = chunk_id or index
     chunk = Chunk(index, 0, [Blocks(0, 1, 0, 1, place, size)], struct.pack("<I", size), [Segment(0, 1)])
     store.put(chunk_key(QUEUE, chunk_id), records.encode(chunk))
-    store.put(entry_key(index, QUEUE, chunk_id), store.seal(index))
+    store.put(entry_key(index, QUEUE, chunk_id), store.fingerprint(index))
 
 
 def let_go(store: Store, index: int) -> None:
@@ -129,7 +129,7 @@ def kept(store: Store) -> dict[int, bytes]:
     found = dict[int, bytes]()
     for key, seal in store.scan(b"e"):
         index, number, chunk_id = read_entry_key(key)
-        assert store.seal(index) == seal
+        assert store.fingerprint(index) == seal
         stored = store.get(chunk_key(number, chunk_id))
         assert stored is not None
         for block in records.decode_chunk(stored).blocks:
@@ -149,18 +149,18 @@ def finished(work: _Work) -> _Work:
     return work
 
 
-def whole(copy: Copy, piece_bytes: int = PIECE_BYTES) -> list[tuple[int, bytes]]:
+def whole(copy: Snapshot, piece_bytes: int = PIECE_BYTES) -> list[tuple[int, bytes]]:
     """The copy in pieces, as it travels."""
     return [(offset, copy.read(offset, piece_bytes)) for offset in range(0, copy.size, piece_bytes)]
 
 
-def take_bodies(store: Store, giver: Store, upto: int, size: int = PIECE_BYTES) -> Install:
+def take_bodies(store: Store, giver: Store, upto: int, size: int = PIECE_BYTES) -> SnapshotInstaller:
     """Have a store take what another one has of the entries up to `upto`."""
     incoming = store.start_install()
     while incoming.bodies_upto < upto:
         while incoming.is_busy:
             os.sched_yield()
-        bodies = finished(giver.start_bodies(incoming.bodies_upto, size)).result
+        bodies = finished(giver.start_body_read(incoming.bodies_upto, size)).result
         assert bodies.upto > bodies.after, "the other store has no more"
         incoming.add(bodies)
     return incoming
@@ -177,14 +177,14 @@ def install(store: Store, pieces: list[tuple[int, bytes]], applied: tuple[int, i
 
 def take_all(store: Store, giver: Store) -> None:
     """Have a store take bodies and state of another one."""
-    take_bodies(store, giver, giver.saved_index)
-    copy = finished(giver.start_copy())
+    take_bodies(store, giver, giver.checkpoint_index)
+    copy = finished(giver.start_snapshot())
     take_bodies(store, giver, copy.applied[0])
     install(store, whole(copy), copy.applied)
     copy.close()
 
 
-def checked(incoming: Install, applied: tuple[int, int]) -> Install:
+def checked(incoming: SnapshotInstaller, applied: tuple[int, int]) -> SnapshotInstaller:
     """The state, once it is checked."""
     incoming.check(applied)
     while not incoming.checked:
@@ -195,12 +195,12 @@ def checked(incoming: Install, applied: tuple[int, int]) -> Install:
 def dump(store: Store, since: int = 0) -> dict[str, Any]:
     """All that can be seen of a store. Of the log, what it has from entry `since` on."""
     first, last = max(store.first_index, since), store.last_index
-    journal: list[Logged | None] = [store.logged(index) for index in range(first, last + 1)]
+    journal: list[LogEntry | None] = [store.get_entry(index) for index in range(first, last + 1)]
     return {
         "last": (last, store.term(last)),
         "journal": journal,
         "applied": store.applied,
-        "saved": store.saved_index,
+        "saved": store.checkpoint_index,
         "kept": kept(store),
         "state": list(store.scan(b"")),
         "meta": {name: store.meta(name) for name in ("hard", "born")},

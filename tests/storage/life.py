@@ -26,9 +26,9 @@ from tests.storage.naive_redrive import REDRIVES_MAX, as_told
 from trimaran.storage import keys, machine, records
 from trimaran.storage.base.protocols import Store
 from trimaran.storage.block import encode_block, messages_in
-from trimaran.storage.filters.budget import Budget, finish
+from trimaran.storage.filters.budget import Budget, run_to_completion
 from trimaran.storage.filters.indexer import Indexer
-from trimaran.storage.filters.subscriptions import find_topic, table_of
+from trimaran.storage.filters.subscriptions import compile_subscriptions, find_topic
 from trimaran.storage.levels import LEVEL_MAX
 from trimaran.storage.limits import KEY_BYTES
 from trimaran.storage.lookup import find_chunk, find_queue
@@ -172,8 +172,8 @@ class Life(RuleBasedStateMachine):
         topic = find_topic(self.stores[0], operation.topic)
         targets: list[Target] = []
         if topic is not None:
-            table = finish(table_of(self.stores[0], topic, Budget()))
-            targets = finish(table.targets(operation, memoryview(encode_block(bodies)), Budget()))
+            table = run_to_completion(compile_subscriptions(self.stores[0], topic, Budget()))
+            targets = run_to_completion(table.targets(operation, memoryview(encode_block(bodies)), Budget()))
         self.add(1, msgspec.structs.replace(operation, targets=targets), bodies, more=more)
 
     def propose(self, pause_ms: int = 0, back_ms: int = 0) -> None:
@@ -629,7 +629,7 @@ def check_records(store: Store) -> None:
         stands, extras = tally(chunk.segments), chunk.extras or Extras()
         assert chunk.segments, "a chunk without segments does not exist"
         assert in_order([segment.first for segment in chunk.segments])
-        living[keys.entry_key(chunk.index, number, chunk_id)] = store.seal(chunk.index)
+        living[keys.entry_key(chunk.index, number, chunk_id)] = store.fingerprint(chunk.index)
         timers |= {(due_ms, keys.TIMER_CHUNK, key[1:]) for due_ms in stands.dues}
         if number not in queues:
             continue

@@ -13,9 +13,9 @@ from trimaran.storage import limits
 from trimaran.storage.block import StoredMessage
 from trimaran.storage.filters import indexer
 from trimaran.storage.filters.budget import Budget
-from trimaran.storage.filters.filter import Filter, Verdict
+from trimaran.storage.filters.filter import Filter, MatchResult
 from trimaran.storage.filters.indexer import Indexer
-from trimaran.storage.filters.subscriptions import View
+from trimaran.storage.filters.subscriptions import MessageView
 from trimaran.storage.operations.queues import PutQueue
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.send import Send
@@ -29,7 +29,7 @@ def judged(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
     """How often filters were put to messages, in all looks and in the longest one."""
     counts, judge = Counter[str](), indexer._judged
 
-    def counted(filter_: Filter, part: StoredMessage, view: View) -> Verdict:
+    def counted(filter_: Filter, part: StoredMessage, view: MessageView) -> MatchResult:
         counts["all"] += 1
         return judge(filter_, part, view)
 

@@ -14,8 +14,8 @@ from tests.storage.life import TOPICS, Life, check_records, item
 from tests.storage.naive import Body
 from tests.storage.test_rules_model import MORE, PAUSES, Runs, sending
 from trimaran.storage.block import encode_block
-from trimaran.storage.filters.budget import Budget, finish
-from trimaran.storage.filters.subscriptions import find_topic, table_of
+from trimaran.storage.filters.budget import Budget, run_to_completion
+from trimaran.storage.filters.subscriptions import compile_subscriptions, find_topic
 from trimaran.storage.limits import TOPIC_DEDUP_MS
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.messages import CancelMessage, ChangeMessage
@@ -185,8 +185,8 @@ def test_a_publish_is_refused_whose_subscription_was_replaced_since_the_leader_l
     topic = find_topic(life.stores[0], "t")
     assert topic is not None
     block = memoryview(encode_block([(b"", b"")]))
-    table = finish(table_of(life.stores[0], topic, Budget()))
-    targets = finish(table.targets(Publish("t", 1, ["x"]), block, Budget()))
+    table = run_to_completion(compile_subscriptions(life.stores[0], topic, Budget()))
+    targets = run_to_completion(table.targets(Publish("t", 1, ["x"]), block, Budget()))
     life.add(1, PutSubscription("t", "s", "b", "y"))
     items = [item(1, 99, Publish("t", 1, ["x"], targets=targets), [(b"", b"")])]
     (outcome,), _ = life.apply(life.now_ms, items)

@@ -17,7 +17,7 @@ from pathlib import Path
 from trimaran.api.access.sealing import SEAL_KEY, make
 from trimaran.cli.terminal.output import complain, say
 from trimaran.cluster.runtime.process import die_with, python
-from trimaran.storage.base.private_files import own_folder
+from trimaran.storage.base.private_files import ensure_private_folder
 
 RAFT_PORT_OFFSET = 100
 """A node's raft port lies so far above its HTTP port."""
@@ -51,7 +51,7 @@ class LocalNode:
     async def start(self) -> None:
         """Start it; it is not ready yet."""
         self.started_s = time.monotonic()
-        own_folder(self.log.parent)
+        ensure_private_folder(self.log.parent)
         parent = os.getpid()
         with self.log.open("ab") as log:
             self.process = await asyncio.create_subprocess_exec(
@@ -121,7 +121,7 @@ def local_cluster(nodes: int, data: Path, http_port: int) -> list[LocalNode]:
     """
     ports = {f"n{number}": http_port + number - 1 for number in range(1, nodes + 1)}
     peers = ",".join(f"{name}=127.0.0.1:{port + RAFT_PORT_OFFSET}" for name, port in ports.items())
-    own_folder(data)
+    ensure_private_folder(data)
     make(data / SEAL_KEY)
     # People who try it out create and delete queues in quick succession.
     extra = ("--seal-key", str(data / SEAL_KEY), "--sqs-without-pauses", "--auto-finish-upgrade")

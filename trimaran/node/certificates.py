@@ -35,7 +35,7 @@ from trimaran.api.access.sealing import SEAL_KEY, SealError
 from trimaran.api.access.sealing import make as make_seal_key
 from trimaran.api.access.sealing import read as read_seal_key
 from trimaran.node.errors import CertificateError
-from trimaran.storage.base.private_files import own_folder, write_whole
+from trimaran.storage.base.private_files import ensure_private_folder, write_atomically
 
 CA_DAYS = 3650
 """An authority outlives many certificates: to replace it, every node must be visited twice."""
@@ -328,9 +328,9 @@ def _pem(thing: x509.Certificate | ec.EllipticCurvePrivateKey) -> bytes:
 def _write(directory: Path, contents: dict[str, bytes], *, public: bool = True) -> None:
     """Write each file atomically, in the given order. public: everybody may read the certificates among them."""
     try:
-        own_folder(directory)
+        ensure_private_folder(directory)
         for name, content in contents.items():
-            write_whole(directory / name, content, public=public and name.endswith(".crt"))
+            write_atomically(directory / name, content, public=public and name.endswith(".crt"))
     except OSError as error:
         raise CertificateError(f"{error.filename or directory} cannot be written: {error.strerror}") from error
 

@@ -21,7 +21,7 @@ from trimaran.cluster.runtime.supervisor import Child, supervise
 from trimaran.cluster.shard_config import ShardConfig
 from trimaran.node import without_seal_key
 from trimaran.node.config import TLS_FILES, Config
-from trimaran.storage.base.private_files import own_folder
+from trimaran.storage.base.private_files import ensure_private_folder
 
 STOP_SPARE_S = 2.0
 """How much longer than a request a process may take to stop: for what comes before and after the last answer."""
@@ -96,7 +96,7 @@ def serve(config: Config) -> int:
             _check_ports(config)  # a start that is refused leaves nothing behind
         identity = take_directory(config.data, config.node, config.members)
         _check_ports(config)
-        own_folder(config.data / "shard-0")
+        ensure_private_folder(config.data / "shard-0")
         (config.data / "shard-0").chmod(0o700)  # whoever gets to its socket can do everything
         if not config.peers and config.seal_key is None:
             make(seal_key(config))  # a cluster's nodes must have the same one, so none makes it

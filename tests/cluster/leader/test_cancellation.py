@@ -11,7 +11,7 @@ from trimaran.cluster.leader.matching import Matching
 from trimaran.cluster.leader.outbox import Outbox
 from trimaran.cluster.leader.reads import Reads
 from trimaran.cluster.raft.engine import Engine
-from trimaran.storage.filters.budget import Pieces
+from trimaran.storage.filters.budget import Resumable
 
 
 class Asked:
@@ -31,7 +31,7 @@ class Asked:
         return self._seq
 
 
-def _nothing() -> Pieces[None]:
+def _nothing() -> Resumable[None]:
     yield
 
 

@@ -12,8 +12,8 @@ from trimaran.cluster.leader.dispatcher import Dispatcher, Request
 from trimaran.storage import limits
 from trimaran.storage.block import StoredMessage, encode_block
 from trimaran.storage.filters import indexer
-from trimaran.storage.filters.filter import Filter, Verdict
-from trimaran.storage.filters.subscriptions import View
+from trimaran.storage.filters.filter import Filter, MatchResult
+from trimaran.storage.filters.subscriptions import MessageView
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.entry import decode_entry
 from trimaran.storage.operations.queues import GetQueue, PurgeQueue, PutQueue, QueueInfo
@@ -53,7 +53,7 @@ def logged(trio: Trio, since: int) -> Counter[str]:
     """Operations in the log after entry `since`."""
     store, kinds = trio.stores[trio.leader], Counter[str]()
     for index in range(since + 1, store.last_index + 1):
-        entry = store.logged(index)
+        entry = store.get_entry(index)
         assert entry is not None
         kinds.update(type(item.operation).__name__ for item in decode_entry(entry.payload)[1])
     return kinds
@@ -115,7 +115,7 @@ def test_a_leaders_death_while_it_indexes_loses_nothing_and_nothing_is_looked_at
     looked = 0
     judged = indexer._judged
 
-    def counted(filter_: Filter, part: StoredMessage, view: View) -> Verdict:
+    def counted(filter_: Filter, part: StoredMessage, view: MessageView) -> MatchResult:
         nonlocal looked
         looked += 1
         return judged(filter_, part, view)

@@ -12,7 +12,7 @@ from trimaran.cluster.leader import matching
 from trimaran.cluster.leader.matching import Matching
 from trimaran.storage import limits
 from trimaran.storage.block import encode_block
-from trimaran.storage.filters.budget import Budget, Pieces
+from trimaran.storage.filters.budget import Budget, Resumable
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.publish import Publish, Published
 from trimaran.storage.operations.queues import GetQueue, PutQueue, QueueInfo
@@ -31,7 +31,7 @@ HEAVY = json.dumps({"a": [{"anything-but": {"wildcard": [f"*{n}x*" for n in rang
 COSTLY = json.dumps({"a": ["".join(f"{n}x" for n in range(16))] * 400}).encode()
 
 
-def work(done: list[str], name: str, pieces: int, budget: Budget) -> Pieces[None]:
+def work(done: list[str], name: str, pieces: int, budget: Budget) -> Resumable[None]:
     for _ in range(pieces):
         budget.spend(PIECE)
         done.append(name)
@@ -82,7 +82,7 @@ def test_what_waits_in_one_line_is_done_in_order_and_what_nobody_waits_for_is_no
 def test_a_tick_ends_when_its_time_is_over(monkeypatch: pytest.MonkeyPatch) -> None:
     now_s, done = 0.0, list[str]()
 
-    def slow(budget: Budget) -> Pieces[None]:
+    def slow(budget: Budget) -> Resumable[None]:
         nonlocal now_s
         while True:
             now_s += matching.MATCHING_MS_MAX / 4000

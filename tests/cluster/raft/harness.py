@@ -111,5 +111,5 @@ class EngineHarness:
 
     def log(self) -> list[tuple[int, str]]:
         """(term, text) of every entry after the first."""
-        found = [self.store.logged(index) for index in range(2, self.store.last_index + 1)]
+        found = [self.store.get_entry(index) for index in range(2, self.store.last_index + 1)]
         return [(entry.term, entry.payload[1:].decode()) for entry in found if entry is not None]

@@ -228,7 +228,7 @@ def test_a_founder_is_born_by_another_replicas_state() -> None:
     assert votes(harness, term=1, last=(1, 0))
     source = settled()
     source.tick(("b", source.append((2, 1), term=1, commit=2)))
-    copy = source.store.start_copy()
+    copy = source.store.start_snapshot()
     install(harness.store, whole(copy), copy.applied)
     again = EngineHarness(store=harness.store.crashed())
     assert again.engine.initialized

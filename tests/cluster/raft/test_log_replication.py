@@ -102,7 +102,7 @@ def test_the_log_goes_only_up_to_what_is_saved(monkeypatch: pytest.MonkeyPatch) 
     harness.tick(("b", harness.append(START, *((1, str(n)) for n in range(5)), term=1, commit=4)))
     harness.tick()
     assert (harness.engine.applied_index, harness.store.first_index) == (4, 2), "a crash leaves a state that needs it"
-    harness.store.save()
+    harness.store.request_checkpoint()
     harness.tick()
     harness.tick()
     assert harness.store.first_index == 5

@@ -123,7 +123,7 @@ def test_it_outlives_the_entry_that_made_it() -> None:
 
 def test_it_travels_with_the_state() -> None:
     source = following(WITH_D, FOUR, commit=3)
-    copy, store = source.store.start_copy(), EngineHarness("abcd").store
+    copy, store = source.store.start_snapshot(), EngineHarness("abcd").store
     install(store, whole(copy), copy.applied)
     assert EngineHarness("abcd", store=store.crashed()).engine.membership == FOUR
 

@@ -28,7 +28,7 @@ from trimaran.cluster.raft.messages import (
     decode_message,
     encode_message,
 )
-from trimaran.storage.base.protocols import Hole, Patch
+from trimaran.storage.base.protocols import DamagedEntry, Patch
 
 URGENT = [
     AppendEntries(3, 7, 2, [(3, b"\0payload"), (3, b"\1")], 6, 1_700_000_000_000, 12.5),
@@ -44,7 +44,7 @@ URGENT = [
     SnapshotChunk(3, 17, StateHeader(1000, 70, 2, 4), 300, b"data"),
     SnapshotChunk(3, 17, refusal="there is no room"),
     SnapshotRejected(3),
-    PatchRequest(5, [Hole(70, b"seal", [(12, 4)])]),
+    PatchRequest(5, [DamagedEntry(70, b"seal", [(12, 4)])]),
     PatchResponse(5, [Patch(70, b"seal", [(12, b"data")])]),
 ]
 HELD = [

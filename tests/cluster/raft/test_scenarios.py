@@ -19,7 +19,7 @@ from trimaran.cluster.raft.messages import (
     TimeoutNow,
 )
 from trimaran.cluster.raft.tuning import Tuning
-from trimaran.storage.database.memory_store import MemoryCopy
+from trimaran.storage.database.memory_store import MemorySnapshot
 
 
 def grown(names: str = "abc", seed: int = 1, tuning: Tuning | None = None) -> tuple[World, str, list[str]]:
@@ -421,16 +421,16 @@ def test_a_link_that_is_slow_only_takes_longer() -> None:
 
 def test_a_damaged_state_acknowledges_nothing_and_another_one_is_had(monkeypatch: pytest.MonkeyPatch) -> None:
     world, leader, behind, (other,) = left_behind()
-    read, damaged = MemoryCopy.read, []
+    read, damaged = MemorySnapshot.read, []
 
-    def damage_once(copy: MemoryCopy, offset: int, size: int) -> bytes:
+    def damage_once(copy: MemorySnapshot, offset: int, size: int) -> bytes:
         data = read(copy, offset, size)
         if offset and not damaged:
             damaged.append(offset)
             return bytes(len(data))
         return data
 
-    monkeypatch.setattr(MemoryCopy, "read", damage_once)
+    monkeypatch.setattr(MemorySnapshot, "read", damage_once)
     applied = world.engine(behind).applied_index
     world.run_until(lambda: world.counts["installs"] == 1)
     assert {target for _, source, target, m in world.sent_log if isinstance(m, SnapshotRejected)} == {other, leader}

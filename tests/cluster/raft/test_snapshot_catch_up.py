@@ -41,7 +41,7 @@ def ward() -> Iterator[Ward]:
             send(ward, 3 * number)
         for lifecycle in ward.lifecycles.values():
             assert lifecycle.store is not None
-            lifecycle.store.save()  # it has a clock of its own
+            lifecycle.store.request_checkpoint()  # it has a clock of its own
         ward.run(3.0)
         assert all(replica.engine.first_index > 20 for replica in ward.replicas.values())
         yield ward
@@ -109,7 +109,7 @@ def test_two_go_on_though_one_has_bodies_of_which_the_other_does_not_know_that_t
     def save() -> None:
         for lifecycle in ward.lifecycles.values():
             assert lifecycle.store is not None
-            lifecycle.store.save()
+            lifecycle.store.request_checkpoint()
 
     ward.stop(taker)
     send(ward, 60)

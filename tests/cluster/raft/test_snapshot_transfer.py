@@ -12,9 +12,9 @@ from trimaran.cluster.raft.messages import Message, SnapshotChunk, SnapshotRejec
 from trimaran.cluster.raft.snapshot_receiver import RETRY_S, SnapshotReceiver
 from trimaran.cluster.raft.snapshot_sender import ALIVE_S, SnapshotSender
 from trimaran.cluster.raft.tuning import Tuning
-from trimaran.storage.base.protocols import CopyError
+from trimaran.storage.base.protocols import SnapshotError
 from trimaran.storage.database.formats import FORMAT_MAX
-from trimaran.storage.database.memory_store import MemoryBodies, MemoryCopy, MemoryInstall, MemoryStore
+from trimaran.storage.database.memory_store import MemoryBodyReader, MemoryInstaller, MemorySnapshot, MemoryStore
 
 TUNING = Tuning(
     snapshot_chunk_bytes=50,
@@ -136,7 +136,7 @@ class Endless:
 
 def test_a_copy_that_takes_long_is_waited_for(monkeypatch: pytest.MonkeyPatch) -> None:
     pair = Pair()
-    monkeypatch.setattr(pair.stores["b"], "start_copy", Endless)
+    monkeypatch.setattr(pair.stores["b"], "start_snapshot", Endless)
     pair.run(10 * TUNING.snapshot_timeout_s)
     assert {node for _, node, _ in pair.asked} == {"b"}, "it gives signs of life"
     assert pair.taking.error is None
@@ -179,10 +179,10 @@ def test_who_cannot_give_makes_way_for_another() -> None:
 
 
 def fail_for_room(pair: Pair, patch: pytest.MonkeyPatch) -> str:
-    def begin(install: MemoryInstall, size: int) -> None:
-        raise CopyError("it does not fit")
+    def begin(install: MemoryInstaller, size: int) -> None:
+        raise SnapshotError("it does not fit")
 
-    patch.setattr(MemoryInstall, "begin_state", begin)
+    patch.setattr(MemoryInstaller, "begin_state", begin)
     return "it does not fit"
 
 
@@ -192,10 +192,10 @@ def fail_for_refusals(pair: Pair, patch: pytest.MonkeyPatch) -> str:
 
 
 def fail_for_damage(pair: Pair, patch: pytest.MonkeyPatch) -> str:
-    def is_checked(install: MemoryInstall) -> bool:
+    def is_checked(install: MemoryInstaller) -> bool:
         raise ValueError("the state is damaged")
 
-    patch.setattr(MemoryInstall, "checked", property(is_checked))
+    patch.setattr(MemoryInstaller, "checked", property(is_checked))
     return "the state is damaged"
 
 
@@ -246,7 +246,7 @@ def test_trouble_is_over_when_the_log_was_enough() -> None:
 def test_what_came_while_the_log_went_on_is_not_installed() -> None:
     pair = Pair()
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(MemoryInstall, "checked", False)
+        patch.setattr(MemoryInstaller, "checked", False)
         pair.run(2.0)
         assert pair.taking._is_checking
         pair.taking.stop()
@@ -257,13 +257,13 @@ def test_what_came_while_the_log_went_on_is_not_installed() -> None:
 def test_a_state_older_than_what_was_left_out_of_the_bodies_is_not_taken() -> None:
     """Its giver had kept no log, and has lost what was dead by the time at which it gave the bodies."""
     pair = Pair()
-    start_bodies = pair.stores["b"].start_bodies
+    start_body_read = pair.stores["b"].start_body_read
 
-    def omit(after: int, size: int) -> MemoryBodies:
-        found = start_bodies(after, size).result
-        return MemoryBodies(found._replace(saved=LAST + 1))
+    def omit(after: int, size: int) -> MemoryBodyReader:
+        found = start_body_read(after, size).result
+        return MemoryBodyReader(found._replace(saved=LAST + 1))
 
-    pair.stores["b"].start_bodies = omit  # type: ignore[method-assign]
+    pair.stores["b"].start_body_read = omit  # type: ignore[method-assign]
     pair.run(1.0)
     assert pair.asked[-1][2].after == LAST + 1
     store = pair.stores["b"]
@@ -275,8 +275,8 @@ def test_a_state_older_than_what_was_left_out_of_the_bodies_is_not_taken() -> No
 
 
 def test_a_giver_lets_go_of_what_nobody_asks_for_any_more(monkeypatch: pytest.MonkeyPatch) -> None:
-    closed: list[MemoryCopy] = []
-    monkeypatch.setattr(MemoryCopy, "close", lambda copy: closed.append(copy))
+    closed: list[MemorySnapshot] = []
+    monkeypatch.setattr(MemorySnapshot, "close", lambda copy: closed.append(copy))
     pair = Pair()
     assert pair.run(5.0)
     giving = pair.giving["b"]

@@ -12,7 +12,7 @@ from trimaran.cluster.raft import snapshot_receiver
 from trimaran.cluster.raft.messages import ResetApproved, ResetRequest
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.replica.health import NO_SPACE
-from trimaran.storage.base.disk import ASIDE
+from trimaran.storage.base.disk import DAMAGED_FOLDER
 from trimaran.storage.block import encode_block
 from trimaran.storage.database.disk_store import DiskStore
 from trimaran.storage.lookup import find_queue
@@ -33,8 +33,8 @@ class SmallDisk(Ward):
         ward = self
 
         class Store(DiskStore):
-            def room_bytes(self):
-                free_bytes = super().room_bytes()
+            def available_bytes(self):
+                free_bytes = super().available_bytes()
                 return min(free_bytes, ward.capacity - self._log.used_bytes) if name == ward.small else free_bytes
 
         return Store(self.path(name), bytes_max=256 * MIB, identity=name)
@@ -92,7 +92,7 @@ def test_follower_without_space_for_a_snapshot_deletes_its_old_store_and_catches
     ward.run(0.2)
     assert len(ward.digests()) == 1
     assert ward.lifecycles[ward.small].tally.repairs == 1
-    assert not (ward.path(ward.small) / ASIDE).exists()
+    assert not (ward.path(ward.small) / DAMAGED_FOLDER).exists()
     assert ward.reported_damage() == {}
 
 

@@ -14,7 +14,7 @@ from trimaran.cluster.replica import migration
 from trimaran.cluster.replica.recovery import Shard, Survivor
 from trimaran.cluster.replica.reset import read_note
 from trimaran.storage import keys, machine, records
-from trimaran.storage.base.disk import ASIDE
+from trimaran.storage.base.disk import DAMAGED_FOLDER
 from trimaran.storage.block import encode_block
 from trimaran.storage.limits import KEY_WINDOW_MS
 from trimaran.storage.lookup import find_migration, find_queue
@@ -50,7 +50,7 @@ def diverge(ward, name, *operations, migrated_at=None):
         machine.apply(store, store.applied[0], encode_entry(0, [encode_item(0, 0, each) for each in operations]))
         if migrated_at is not None:
             store.put(keys.MIGRATION_KEY, records.encode(records.Migration(migrated_at)))
-        store.save()
+        store.request_checkpoint()
     store.close()
 
 
@@ -165,7 +165,7 @@ def test_resync_copies_the_chosen_state_with_bodies_that_the_others_have_dropped
     ward.run_until(lambda: repairs(ward) == {"a": 1, "b": 1, "c": 0} and is_well(ward), 60)
 
     assert ward.given_bytes >= 2 * sum(map(len, BODIES)), "both had dropped the bodies"
-    assert not any((ward.path(name) / ASIDE).exists() for name in ward.names)
+    assert not any((ward.path(name) / DAMAGED_FOLDER).exists() for name in ward.names)
     ward.scrub_now()
     ward.run(0.5)
     assert not any(replica.report().scrub.disagreement for replica in ward.replicas.values())

@@ -16,7 +16,7 @@ from tests.storage.harness import quick_directory
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.replica import entry_repair, health
 from trimaran.cluster.replica.reset import Patient, read_note
-from trimaran.storage.base.disk import ASIDE, LOG, STORE, set_aside
+from trimaran.storage.base.disk import DAMAGED_FOLDER, LOG, STORE, set_aside
 from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.block import ROW_BYTES, encode_block, messages_in
 from trimaran.storage.database import disk_store
@@ -78,7 +78,7 @@ def wait_for_repairs(ward: Ward, *names: str) -> None:
 
 
 def is_aside(ward: Ward) -> bool:
-    return any((ward.path(name) / ASIDE).exists() for name in ward.names)
+    return any((ward.path(name) / DAMAGED_FOLDER).exists() for name in ward.names)
 
 
 def file_with(ward: Ward, name: str, mark: bytes) -> Path:
@@ -261,7 +261,7 @@ def test_a_replica_without_its_state_and_its_bodies_gets_everything_anew(ward: W
     file_with(ward, wrong, MARKS[0]).unlink()
     ward.start(wrong)
     wait_for_repairs(ward, wrong)
-    assert (ward.path(wrong) / ASIDE / LOG).exists()
+    assert (ward.path(wrong) / DAMAGED_FOLDER / LOG).exists()
     check_all_is_at(ward, wrong)
 
 
@@ -281,7 +281,7 @@ def test_a_last_frame_that_was_acknowledged_and_looks_torn_is_missed_by_the_lead
     ward.start(wrong)
     store = ward.lifecycles[wrong].store
     assert store is not None
-    assert (store.was_torn, store.is_lost) == (True, False)
+    assert (store.was_torn, store.has_lost_data) == (True, False)
     ward.run_until(lambda: ward.replicas[wrong].engine.is_lost, 1.0)
     wait_for_repairs(ward, wrong)
     assert damages(ward)[wrong] == (1, 1)

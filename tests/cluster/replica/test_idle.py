@@ -110,7 +110,7 @@ def test_a_heartbeat_has_nothing_read_from_the_store(monkeypatch: pytest.MonkeyP
     harness = EngineHarness(store=following().store.crashed())  # nothing of its journal is in memory
     harness.connect("b", "c")
     harness.tick(("b", heartbeat(harness)))
-    monkeypatch.setattr(MemoryStore, "logged", lambda store, index: pytest.fail(f"entry {index} is read"))
+    monkeypatch.setattr(MemoryStore, "get_entry", lambda store, index: pytest.fail(f"entry {index} is read"))
     assert harness.engine.receive_now("b", heartbeat(harness))
 
 

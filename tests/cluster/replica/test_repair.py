@@ -24,7 +24,7 @@ from trimaran.cluster.replica.lifecycle import Change, Lifecycle
 from trimaran.cluster.replica.replica import Replica
 from trimaran.cluster.replica.reset import ROUND_S, Note, Patient, Repair, read_note, write_members
 from trimaran.cluster.replica.scrub import ScrubSettings, Tally
-from trimaran.storage.base.disk import ASIDE, STORE
+from trimaran.storage.base.disk import DAMAGED_FOLDER, STORE
 from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.block import BadChecksumError, encode_block, messages_in
 from trimaran.storage.database.disk_store import STATE, DiskStore
@@ -58,7 +58,7 @@ def ward(monkeypatch: pytest.MonkeyPatch) -> Iterator[Ward]:
 @pytest.fixture
 def incurable(monkeypatch: pytest.MonkeyPatch) -> None:
     """Nobody has the damaged entries, and no state alone helps: what is left is to set the store aside."""
-    monkeypatch.setattr(DiskStore, "patch", lambda store, hole: None)
+    monkeypatch.setattr(DiskStore, "read_patch", lambda store, hole: None)
     monkeypatch.setattr(entry_repair, "PASSES_MAX", 1)
     monkeypatch.setattr(Replica, "may_pause", False)
 
@@ -156,7 +156,7 @@ def test_a_damaged_replica_is_found_and_repaired(ward: Ward, leads: bool, damage
     assert ward.lifecycles[wrong].tally.damages == 1
     ward.run_until(lambda: is_well(ward))
     assert damages(ward) == {name: (1, 1) if name == wrong else (0, 0) for name in ward.names}
-    assert (ward.path(wrong) / ASIDE).exists()
+    assert (ward.path(wrong) / DAMAGED_FOLDER).exists()
     assert read_note(ward.path(wrong)) is None
     check_nothing_is_lost(ward)
     ward.scrub_now()
@@ -268,7 +268,7 @@ def test_a_replica_whose_store_was_set_aside_knows_who_belongs_to_its_cluster(
         ward.lifecycles[wrong].suspect(DamageError("a test"))
     else:
         ward.start(wrong)
-    aside = ward.path(wrong) / ASIDE
+    aside = ward.path(wrong) / DAMAGED_FOLDER
     ward.run_until(aside.exists)
     for _ in range(2):
         engine = ward.replicas[wrong].engine
@@ -355,7 +355,7 @@ def test_a_replica_whose_log_has_lost_something_counts_again_when_it_has_everyth
 
     def open_lossy(name: str) -> DiskStore:
         store = open_store(name)
-        store._log.is_lost = True
+        store._log.has_lost_data = True
         return store
 
     with monkeypatch.context() as patch:
@@ -374,7 +374,7 @@ def test_a_single_replica_does_not_start_on_a_log_that_has_lost_something(
 ) -> None:
     ward = alone(tmp_path)
     ward.stop("a")
-    monkeypatch.setattr(DiskStore, "is_lost", True)
+    monkeypatch.setattr(DiskStore, "has_lost_data", True)
     with pytest.raises(DamageError, match="has lost entries"):
         ward.start("a")
 
@@ -405,7 +405,7 @@ def test_two_found_at_once_are_repaired_by_nobody_who_is_ailing(ward: Ward) -> N
         ward.replicas[name].scrub.damage = "found in the same tick"
     ward.run(10.0)
     assert {name for name in ward.names if damages(ward)[name] == (1, 0)} == set(wrong)
-    assert not any((ward.path(name) / ASIDE).exists() for name in wrong)
+    assert not any((ward.path(name) / DAMAGED_FOLDER).exists() for name in wrong)
     assert all(isinstance(replica, Replica) for replica in ward.replicas.values())
     check_nothing_is_lost(ward)
 
@@ -493,7 +493,7 @@ def test_a_crash_at_any_step_of_setting_aside_leaves_it_lost_or_ailing(ward: War
     path, note = ward.path(wrong), ward.path(wrong) / "ailing.json"
     remembered = note.read_bytes()
     if moment != "before anything":
-        (path / STORE).replace(path / ASIDE)
+        (path / STORE).replace(path / DAMAGED_FOLDER)
     if moment == "a new store":
         ward.open_store(wrong).close()
     if moment == "it knows that it is lost":
@@ -518,7 +518,7 @@ def test_a_cluster_of_which_all_were_set_aside_does_not_begin_as_an_empty_one(wa
     ward.stop(*ward.names)
     for name in ward.names:
         path = ward.path(name)
-        (path / STORE).replace(path / ASIDE)
+        (path / STORE).replace(path / DAMAGED_FOLDER)
         (path / "ailing.json").write_bytes(NOTE)
     ward.start()
     ward.run(20.0)
@@ -617,11 +617,11 @@ def test_damage_on_a_full_disk_ends_nobody_and_waits_for_room(ward: Ward) -> Non
     wrong = follower(ward)
     flip(ward.path(wrong))
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("trimaran.cluster.replica.reset.write_whole", write)
+        patch.setattr("trimaran.cluster.replica.reset.write_atomically", write)
         ward.scrub_now()
         ward.run(3.0)
-    assert (damages(ward)[wrong], (ward.path(wrong) / ASIDE).exists()) == ((1, 0), False)
-    ward.run_until((ward.path(wrong) / ASIDE).exists, 0.1)
+    assert (damages(ward)[wrong], (ward.path(wrong) / DAMAGED_FOLDER).exists()) == ((1, 0), False)
+    ward.run_until((ward.path(wrong) / DAMAGED_FOLDER).exists, 0.1)
 
 
 def test_a_body_that_rotted_after_it_was_read_once_is_damage(ward: Ward) -> None:
@@ -773,7 +773,7 @@ def test_whom_to_ask_is_known_even_if_the_store_cannot_be_opened(ward: Ward, fin
     cut_short(state_of(path))
     if finds_it == "set aside":
         ward.start(wrong)
-        ward.run_until(lambda: (path / ASIDE).exists())
+        ward.run_until(lambda: (path / DAMAGED_FOLDER).exists())
         ward.stop(wrong)
         state_of(path).write_bytes(b"nonsense" * 10_000)
     ward.start(wrong)

@@ -39,7 +39,7 @@ class Backlog:
                     let_go(store, index)
             store.append(store.last_index + 1, 1, b"")
             store.set_applied(store.last_index, 1)
-            store.save()
+            store.request_checkpoint()
 
     def settle(self, seconds: float) -> int:
         """Let time pass, tick until no more moves begin, and return how many did."""
@@ -48,7 +48,7 @@ class Backlog:
         while quiet < 3:
             with tick(self.store):
                 self.store.keep_from(self.store.last_index)
-                self.store.save()
+                self.store.request_checkpoint()
             quiet += 1
             if (running := self.store._housekeeping._moving) is not None:
                 running[0].join()
@@ -66,7 +66,7 @@ def backlog(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Backlog
     monkeypatch.setattr(compaction, "LOOKS_MAX", 3)
     backlog.fill()
     assert backlog.settle(0)
-    assert backlog.store.moved_bytes == 0
+    assert backlog.store.compacted_bytes == 0
     yield backlog
     backlog.store.close()
 
@@ -76,14 +76,14 @@ def test_files_shrink_with_a_backlog_though_each_has_a_message_left(backlog: Bac
     backlog.consume(ENTRIES)
     backlog.settle(3600)
     assert backlog.store.file_bytes["log"] < 0.4 * before
-    assert (FILES - 1) * BODY_BYTES < backlog.store.moved_bytes < 0.3 * before
+    assert (FILES - 1) * BODY_BYTES < backlog.store.compacted_bytes < 0.3 * before
 
 
 @pytest.mark.parametrize("file", [0, 5, 10])
 def test_a_thin_file_is_found_among_more_than_one_move_looks_at(backlog: Backlog, file: int) -> None:
     backlog.consume(ENTRIES[file * ENTRIES_IN_A_FILE :][:ENTRIES_IN_A_FILE])
     backlog.settle(3600)
-    assert backlog.store.moved_bytes > 0
+    assert backlog.store.compacted_bytes > 0
 
 
 def test_moves_hurry_as_long_as_they_gain(backlog: Backlog, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -108,11 +108,11 @@ def test_files_are_not_looked_at_again_while_nothing_happens(backlog: Backlog) -
 
 def test_what_is_dead_does_not_count_as_living_though_its_file_stays(backlog: Backlog) -> None:
     store, dead = backlog.store, ENTRIES[:-ENTRIES_IN_A_FILE:ENTRIES_IN_A_FILE]
-    before = store.living_bytes
+    before = store.live_bytes
     assert len(ENTRIES) * BODY_BYTES < before < store.file_bytes["log"]
     backlog.consume(dead)
     backlog.settle(3600)
-    assert ((before - store.living_bytes) // BODY_BYTES, store.moved_bytes) == (len(dead), 0)
+    assert ((before - store.live_bytes) // BODY_BYTES, store.compacted_bytes) == (len(dead), 0)
 
 
 def test_no_file_goes_before_the_state_is_saved_that_lets_go_of_it(backlog: Backlog) -> None:

@@ -35,7 +35,7 @@ def fill(store: Store, message: bytes = b"body") -> None:
         for number in range(STEP_RECORDS + 10):
             store.put(b"q%d" % number, b"queue")
         store.set_applied(2, 1)
-        store.save()
+        store.request_checkpoint()
 
 
 def test_both_stores_have_the_same_digest_of_the_same_state(tmp_path: Path) -> None:
@@ -78,7 +78,7 @@ def test_whatever_differs_makes_another_digest(place: Place, change: Callable[[S
     before = digest(place.store)
     with tick(place.store):
         change(place.store)
-        place.store.save()
+        place.store.request_checkpoint()
     assert digest(place.store).digest != before.digest
 
 
@@ -109,14 +109,14 @@ def test_a_digest_is_of_the_last_save_when_it_was_begun(place: Place) -> None:
         place.store.append(3, 1, b"")
         place.store.put(b"q7", b"later")
         place.store.set_applied(3, 1)
-        place.store.save()
+        place.store.request_checkpoint()
     assert finished(running).result == before
     after = digest(place.store)
     assert after.applied == (3, 1)
     place.store.begin()
     place.store.put(b"q7", b"not saved")
     assert finished(place.store.start_digest()).result == after
-    place.store.save()
+    place.store.request_checkpoint()
     place.store.commit()
     assert digest(place.store).digest not in (before.digest, after.digest)
 
@@ -145,7 +145,7 @@ def test_a_span_differs_where_the_state_does(place: Place) -> None:
     before = spans(place.store, 50)
     with tick(place.store):
         place.store.put(b"q7", b"other")
-        place.store.save()
+        place.store.request_checkpoint()
     after = spans(place.store, 50)
     assert sum(a.digest != b.digest for a, b in zip(before, after, strict=True)) == 1
 
@@ -218,7 +218,7 @@ def test_a_check_does_not_mind_what_goes_or_was_replaced_meanwhile(worn: Place) 
             store.append(index, 1, b"entry")
             store.set_applied(index, 1)
             store.keep_from(index)
-            store.save()
+            store.request_checkpoint()
         index += 1
 
 

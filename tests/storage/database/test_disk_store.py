@@ -39,7 +39,7 @@ from tests.storage.harness import (
 )
 from trimaran.storage.base.background import FULL, Pause, no_pause
 from trimaran.storage.base.disk import DirectoryInUseError, UnusableError, WrongIdentityError, set_aside
-from trimaran.storage.base.protocols import Bodies, CopyError, StorageFailure
+from trimaran.storage.base.protocols import BodyBatch, SnapshotError, StorageFailure
 from trimaran.storage.block import ROW_BYTES
 from trimaran.storage.database import checksums, disk_store, lmdb_live_ranges, lmdb_state, lmdb_tables, snapshots
 from trimaran.storage.database.disk_store import DiskStore
@@ -74,19 +74,19 @@ def refuses_everything(store: DiskStore) -> None:
         lambda: store.floor(b"", b""),
         lambda: list(store.scan(b"")),
         lambda: store.read(1, 0, 1),
-        lambda: store.seal(1),
+        lambda: store.fingerprint(1),
         lambda: store.append(1, 1, b""),
         lambda: store.truncate(1),
-        lambda: store.logged(1),
+        lambda: store.get_entry(1),
         lambda: store.term(1),
         lambda: store.keep_from(1),
         lambda: store.meta("hard"),
         lambda: store.set_meta("hard", b""),
         lambda: store.begin(),
         lambda: store.commit(),
-        lambda: store.room_bytes(),
-        lambda: store.start_bodies(0, 1),
-        lambda: store.start_copy(),
+        lambda: store.available_bytes(),
+        lambda: store.start_body_read(0, 1),
+        lambda: store.start_snapshot(),
         lambda: store.start_install(),
         lambda: store.start_digest(),
     ]
@@ -121,7 +121,7 @@ def test_a_flipped_bit_on_disk_is_found(tmp_path: Path, where: str, position: in
     with pytest.raises(StorageFailure, match="checksum"):  # noqa: PT012 - when it is found depends on where it is
         store = opened(tmp_path)
         try:
-            (store.get(b"key"), store.logged(1))
+            (store.get(b"key"), store.get_entry(1))
         finally:
             refuses_everything(store)
             store.close()
@@ -191,9 +191,9 @@ def outcome(directory: Path, wanted: dict[str, Any]) -> str:
     try:
         if store.damage is not None:
             return "error"
-        if store.is_lost:
+        if store.has_lost_data:
             return "lost"
-        assert store.first_index <= store.saved_index + 1
+        assert store.first_index <= store.checkpoint_index + 1
         finished(store.start_check(FULL))  # the bytes of messages have checksums of their own, which are not read here
         seen = dump(store, wanted["last"][0] - len(wanted["journal"]) + 1)
         # Less of the log may be left for other replicas: what is applied has done its work.
@@ -284,7 +284,7 @@ COMMITS = """
             store.put(b"key", b"%d" % index)
             store.set_applied(index, 1)
             if index % 2:
-                store.save()
+                store.request_checkpoint()
             store.commit()
         except StorageFailure as failure:
             os.write(1, b"failed;")
@@ -342,7 +342,7 @@ def test_an_entry_that_changes_nothing_is_saved_some_time_as_well(store: DiskSto
         with tick(store):
             store.append(index, 1, b"")
             store.set_applied(index, 1)
-    assert (store.saved_index, store._saving.due_s < inf) == (1, True)
+    assert (store.checkpoint_index, store._saving.due_s < inf) == (1, True)
 
 
 @pytest.mark.parametrize("call", ["fdatasync", "pwritev,pwritev2", "pwrite64"])
@@ -367,7 +367,7 @@ def test_a_store_that_failed_refuses_every_further_call(store: DiskStore, monkey
 
     monkeypatch.setattr(disk_store, "free_bytes", unreadable)
     with pytest.raises(StorageFailure, match="Input/output error") as failure:
-        store.room_bytes()
+        store.available_bytes()
     assert isinstance(failure.value.__cause__, OSError)
     monkeypatch.undo()
     refuses_everything(store)
@@ -413,7 +413,7 @@ def prepared(tmp_path: Path) -> tuple[DiskStore, list[tuple[int, bytes]]]:
         follower.set_meta("hard", b"follower's")
         follower.set_applied(1, 1)
     take_bodies(follower, leader, 3)
-    pieces = whole(finished(leader.start_copy()))
+    pieces = whole(finished(leader.start_snapshot()))
     leader.close()
     return follower, pieces
 
@@ -528,7 +528,7 @@ def test_a_state_of_a_damaged_store_is_refused(
         leader.append(1, 1, b"entry")
         leader.set_applied(1, 1)
     take_bodies(store, leader, 1)
-    pieces = whole(finished(leader.start_copy()))
+    pieces = whole(finished(leader.start_snapshot()))
     leader.close()
     path = tmp_path / "copy.mdb"
     path.write_bytes(b"".join(data for _, data in pieces)[:-4])
@@ -552,8 +552,8 @@ def test_a_state_is_refused_if_anything_is_missing_that_was_said_to_have_come(tm
         leader.append(1, 1, body(b"one"))
         keep(leader, 1, 3)
         leader.set_applied(1, 1)
-    store.start_install().add(Bodies(0, 1, 0, encode_given([])))
-    copy = finished(leader.start_copy())
+    store.start_install().add(BodyBatch(0, 1, 0, encode_given([])))
+    copy = finished(leader.start_snapshot())
     with pytest.raises(ValueError, match="needs bodies of entry 1, which did not come"):
         install(store, whole(copy), copy.applied)
     assert store.start_install().bodies_upto == 0
@@ -568,13 +568,13 @@ def test_it_is_known_after_a_restart_how_new_a_state_must_be_for_what_was_taken(
         leader.append(1, 1, body(b"twice"))
         keep(leader, 1, 5)
         leader.set_applied(1, 1)
-    copy = finished(leader.start_copy())
+    copy = finished(leader.start_snapshot())
     with tick(leader):
         keep(leader, 1, 2)
         leader.append(2, 1, b"")
         leader.set_applied(2, 1)
         leader.keep_from(2)
-        leader.save()
+        leader.request_checkpoint()
     take_bodies(store, leader, 2)
     store._log.taking.finish()
     while not store._log.taking.is_done:
@@ -628,11 +628,11 @@ def patience(monkeypatch: pytest.MonkeyPatch) -> threading.Event:
 def test_ticks_go_on_beside_a_copy(store: DiskStore, patience: threading.Event) -> None:
     with tick(store):
         store.put(b"large", os.urandom(100_000))
-    copy, beside = store.start_copy(), 0
+    copy, beside = store.start_snapshot(), 0
     while not copy.ready:
         with tick(store):
             store.put(b"beside", beside.to_bytes(8, "big"))
-            store.save()
+            store.request_checkpoint()
         beside += 1
         if beside > 2:
             patience.set()
@@ -652,7 +652,7 @@ def test_ticks_go_on_beside_the_check_of_a_state(tmp_path: Path, patience: threa
     while not incoming.checked:
         with tick(store):
             store.put(b"beside", beside.to_bytes(8, "big"))
-            store.save()
+            store.request_checkpoint()
         beside += 1
         if beside > 2:
             patience.set()
@@ -665,7 +665,7 @@ def test_a_store_that_is_closed_waits_for_its_copy(tmp_path: Path) -> None:
     store = opened(tmp_path)
     with tick(store):
         store.put(b"large", os.urandom(1_000_000))
-    copy = store.start_copy()
+    copy = store.start_snapshot()
     store.close()
     assert not copy.is_running
     opened(tmp_path).close()
@@ -679,20 +679,20 @@ def test_a_copy_that_could_not_be_made_says_so(store: DiskStore, monkeypatch: py
     with tick(store):
         pass
     monkeypatch.setattr(os, "pwrite", full)
-    copy = store.start_copy()
+    copy = store.start_snapshot()
     copy.join()
-    with pytest.raises(CopyError, match="No space left"):
+    with pytest.raises(SnapshotError, match="No space left"):
         assert copy.ready
-    assert store.room_bytes() > 0, "the store itself is sound"
+    assert store.available_bytes() > 0, "the store itself is sound"
 
 
 def test_a_copy_that_leaves_too_little_room_is_not_made(store: DiskStore, monkeypatch: pytest.MonkeyPatch) -> None:
     with tick(store):
         store.put(b"large", bytes(100_000))
     monkeypatch.setattr(snapshots, "free_bytes", lambda path: 150_000)
-    copy = store.start_copy()
+    copy = store.start_snapshot()
     copy.join()
-    with pytest.raises(CopyError, match="leaves too little"):
+    with pytest.raises(SnapshotError, match="leaves too little"):
         assert copy.ready
 
 
@@ -701,7 +701,7 @@ def test_a_copy_of_what_cannot_be_read_ends_the_store(store: DiskStore, monkeypa
         raise OSError(errno.EIO, "Input/output error")
 
     monkeypatch.setattr(os, "pread", broken)
-    copy = store.start_copy()
+    copy = store.start_snapshot()
     copy.join()
     with pytest.raises(StorageFailure, match="Input/output error"):
         assert copy.ready
@@ -711,12 +711,12 @@ def test_a_state_or_bodies_that_do_not_fit_are_refused_and_the_store_goes_on(
     tmp_path: Path, store: DiskStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     incoming = store.start_install()
-    with pytest.raises(CopyError, match="do not fit"):
+    with pytest.raises(SnapshotError, match="do not fit"):
         incoming.begin_state(1 << 60)
     incoming.begin_state(100)
     with monkeypatch.context() as patch:
         patch.setattr(os, "pwrite", full)
-        with pytest.raises(CopyError, match="No space left"):
+        with pytest.raises(SnapshotError, match="No space left"):
             incoming.write(0, b"x")
     incoming.abandon()
 
@@ -726,8 +726,8 @@ def test_a_state_or_bodies_that_do_not_fit_are_refused_and_the_store_goes_on(
         leader.set_applied(1, 1)
     with monkeypatch.context() as patch:
         patch.setattr(os, "posix_fallocate", full)
-        with pytest.raises(CopyError, match="No space left"):  # noqa: PT012 - it is tried in the background
-            incoming.add(finished(leader.start_bodies(0, 100)).result)
+        with pytest.raises(SnapshotError, match="No space left"):  # noqa: PT012 - it is tried in the background
+            incoming.add(finished(leader.start_body_read(0, 100)).result)
             while True:
                 incoming.is_busy  # noqa: B018
     assert incoming.bodies_upto == 0
@@ -740,7 +740,7 @@ def test_a_state_or_bodies_that_do_not_fit_are_refused_and_the_store_goes_on(
 def test_nothing_is_left_behind_by_a_crash(tmp_path: Path) -> None:
     store = opened(tmp_path)
     (tmp_path / "store" / "state" / "incoming-half.mdb").write_bytes(b"half a state")
-    finished(store.start_copy())
+    finished(store.start_snapshot())
     store.close()
     opened(tmp_path).close()
     names = {path.name for path in tmp_path.rglob("*") if path.suffix != ".spare"}
@@ -771,10 +771,10 @@ def test_acks_go_on_for_ever_in_blocks_that_are_there(monkeypatch: pytest.Monkey
         store.set_applied(sent, 1)
     while not store._log.spares.is_filled:
         with tick(store):
-            store.save()
+            store.request_checkpoint()
     monkeypatch.setattr(os, "posix_fallocate", full)
     monkeypatch.setattr(disk_store, "free_bytes", lambda path: 0)
-    there_bytes, room_bytes = allocated_bytes(directory), store.room_bytes()
+    there_bytes, room_bytes = allocated_bytes(directory), store.available_bytes()
     assert 0 < room_bytes < 4 * 1024 * 1024
     highest = 0
     for index in range(sent + 1, 2 * sent + 1):
@@ -784,7 +784,7 @@ def test_acks_go_on_for_ever_in_blocks_that_are_there(monkeypatch: pytest.Monkey
             store.set_applied(index, 1)
             store.keep_from(index)
             if index % 10 == 0:
-                store.save()
+                store.request_checkpoint()
         if index % 50 == 0:
             highest = max(highest, allocated_bytes(directory))
     assert not kept(store)
@@ -806,7 +806,7 @@ def test_of_little_room_the_log_gets_its_reserve_before_the_state(
         assert (store._state.reserved_bytes, store._saving.room_pages) == (there // 4, there // 4 // 4096)
     while store._state.reserved_bytes < there:
         with tick(store):
-            store.save()
+            store.request_checkpoint()
 
 
 def test_a_state_that_has_become_small_gives_back_its_room_with_the_next_start(
@@ -820,7 +820,7 @@ def test_a_state_that_has_become_small_gives_back_its_room_with_the_next_start(
     with tick(store):
         for number in range(1, 10_000):
             store.delete(b"%d" % number)
-        store.save()
+        store.request_checkpoint()
     sizes = []
     for is_full in (True, False):
         with monkeypatch.context() as patched:
@@ -842,7 +842,7 @@ def test_what_is_needed_of_entries_is_found_some_chunks_at_a_time(
             store.append(index, 1, body(bytes(index)))
             for place in range(index % 4):  # chunks of one message each
                 keep(store, index, 1, ROW_BYTES + place, chunk_id=10 * index + place)
-        store.save()
+        store.request_checkpoint()
     monkeypatch.setattr(lmdb_live_ranges, "_BATCH", 5)
     looks, look = list[int](), SavedLiving._entries
 
@@ -871,13 +871,13 @@ def test_what_nobody_needs_any_more_goes_back_to_the_disk(monkeypatch: pytest.Mo
     with tick(store):
         for index in range(1, 101):
             let_go(store, index)
-        store.save()
+        store.request_checkpoint()
     deadline_s = monotonic() + 30
     while allocated_bytes(directory) > 16 * 512 * 1024:
         assert monotonic() < deadline_s, "nothing comes back"
         with tick(store):
             store.keep_from(101)
-            store.save()
+            store.request_checkpoint()
     store.close()
     temporary.cleanup()
 
@@ -896,7 +896,7 @@ def test_all_goes_back_to_the_disk_though_nothing_happens_any_more(
             store.append(index, 1, body(bytes(500_000)))
     with tick(store):
         store.set_applied(30, 1)
-        store.save()
+        store.request_checkpoint()
     deadline_s = monotonic() + 30
     while store._log.used_bytes > 6 * 512 * 1024:
         assert monotonic() < deadline_s, "nothing comes back"
@@ -913,7 +913,7 @@ def test_a_full_disk_that_was_drained_takes_messages_again_though_some_stay_ever
     monkeypatch.setattr(disk_store, "ROOM_S", 0.01)
     reserve_bytes = BYTES_MAX // 2
     store, index = opened(tmp_path, reserve_bytes=reserve_bytes), 0
-    while store.room_bytes() > reserve_bytes:
+    while store.available_bytes() > reserve_bytes:
         with tick(store):
             for _ in range(20):
                 index += 1
@@ -922,7 +922,7 @@ def test_a_full_disk_that_was_drained_takes_messages_again_though_some_stay_ever
                     keep(store, index, 20_000)
             store.set_applied(index, 1)
     deadline_s = monotonic() + 30
-    while store.room_bytes() < 3 * reserve_bytes // 2:
+    while store.available_bytes() < 3 * reserve_bytes // 2:
         assert monotonic() < deadline_s, "messages are refused for ever"
         with tick(store):
             store.keep_from(index + 1)
@@ -937,9 +937,9 @@ def test_spares_are_no_room_on_a_file_system_that_never_writes_in_place(
     store = opened(tmp_path)
     while not store._log.spares.is_filled:
         with tick(store):
-            store.save()
+            store.request_checkpoint()
     monkeypatch.setattr(disk_store, "free_bytes", lambda path: 4096)
-    assert (store.room_bytes() > 0) == has_room
+    assert (store.available_bytes() > 0) == has_room
     store.close()
 
 
@@ -949,11 +949,11 @@ def test_messages_are_refused_while_acks_and_a_move_still_have_a_spare_each(
     """With a reserve of two segments, as by default."""
     while not store._log.spares.is_filled:
         with tick(store):
-            store.save()
+            store.request_checkpoint()
     monkeypatch.setattr(disk_store, "free_bytes", lambda path: 0)
     for _ in range(2):
         store._log.spares.take(1, leave=0)
-    assert store.room_bytes() < 2 * store._segment_bytes
+    assert store.available_bytes() < 2 * store._segment_bytes
 
 
 def test_a_lack_of_address_space_is_not_blamed_on_the_disk(tmp_path: Path) -> None:
@@ -968,20 +968,20 @@ def test_what_is_about_to_be_removed_is_room(store: DiskStore, monkeypatch: pyte
         pass
     while not store._log.spares.is_filled:
         with tick(store):
-            store.save()
+            store.request_checkpoint()
     monkeypatch.setattr(store._log.spares, "fill", no_pause)
-    before = store.room_bytes()
+    before = store.available_bytes()
     for index in range(1, 61):
         with tick(store):
             store.append(index, 1, body(bytes(500_000)))
     with tick(store):
         store.set_applied(60, 1)
-        store.save()
-    assert store.room_bytes() < before - 28_000_000
+        store.request_checkpoint()
+    assert store.available_bytes() < before - 28_000_000
     with tick(store):
         store.keep_from(61)
-        store.save()
-    assert store.room_bytes() >= before - 2_000_000
+        store.request_checkpoint()
+    assert store.available_bytes() >= before - 2_000_000
 
 
 def test_a_store_is_closed_and_saved_while_something_is_moved(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -998,14 +998,14 @@ def test_a_store_is_closed_and_saved_while_something_is_moved(tmp_path: Path, mo
             keep(store, index, 10)
             store.set_applied(index, 1)
             store.keep_from(index)
-            store.save()
+            store.request_checkpoint()
     assert store._housekeeping._moving is not None
     with tick(store):
         store.append(11, 1, b"")
         store.set_applied(11, 1)
     store.close()
     store = opened(tmp_path)
-    assert store.saved_index == 11
+    assert store.checkpoint_index == 11
     store.close()
 
 
@@ -1048,12 +1048,12 @@ def test_what_was_set_aside_goes_when_its_room_is_needed(tmp_path: Path, monkeyp
 
     monkeypatch.setattr(Path, "unlink", noted)
     monkeypatch.setattr(disk_store, "free_bytes", lambda path: 1 << 30)
-    store.room_bytes()
+    store.available_bytes()
     assert (aside.exists(), store._clearing) == (True, None)
     monkeypatch.setattr(disk_store, "free_bytes", lambda path: 1)
-    store.room_bytes()
+    store.available_bytes()
     while store._clearing is not None:
-        store.room_bytes()
+        store.available_bytes()
     assert not aside.exists()
     assert len(removers - {threading.current_thread()}) == len(removers) == 1
     store.close()
@@ -1066,7 +1066,7 @@ def test_bodies_that_were_given_do_not_stay_in_memory(store: DiskStore) -> None:
     """A replica may give all it has while nobody sends anything, and so nothing is saved."""
     with tick(store):
         store.append(1, 1, body(bytes(1000)))
-    given = [ref(finished(store.start_bodies(0, 1000))) for _ in range(10)]
+    given = [ref(finished(store.start_body_read(0, 1000))) for _ in range(10)]
     assert sum(each() is not None for each in given) <= 1
 
 
@@ -1083,7 +1083,7 @@ def test_mapped_pages_are_released_at_a_checkpoint_above_the_limit(
     resident = store._state._resident
     libc = resident._libc = Mock(wraps=resident._libc)
     with tick(store):
-        store.save()
+        store.request_checkpoint()
     assert [call.args[2] for call in libc.madvise.call_args_list] == [mmap.MADV_DONTNEED] * releases
     assert store.get(b"key") == b"value"
     store.close()

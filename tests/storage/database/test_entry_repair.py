@@ -53,7 +53,7 @@ def home(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
                         if index % 2 == 0:
                             keep(store, index, 2000)
                     store.keep_from(8)
-                    store.save()
+                    store.request_checkpoint()
             move = store._log.start_move(store._living)
             assert move is not None
             move.run(no_pause)
@@ -92,16 +92,16 @@ def damaged(store: DiskStore) -> list[int]:
 
 
 def mend(store: DiskStore, giver: DiskStore, indexes: list[int]) -> None:
-    patches = [giver.patch(store.hole(index)) or Patch(index, b"", []) for index in indexes]
-    assert sorted(store.mend(patches)) == indexes
+    patches = [giver.read_patch(store.damaged_entry(index)) or Patch(index, b"", []) for index in indexes]
+    assert sorted(store.apply_patches(patches)) == indexes
 
 
 def check_is_whole(directory: Path, giver: DiskStore) -> None:
     with closing(opened(directory)) as store:
-        assert (store.is_lost, store.damage, damaged(store), store.last_index) == (False, None, [], LAST)
+        assert (store.has_lost_data, store.damage, damaged(store), store.last_index) == (False, None, [], LAST)
         assert kept(store) == kept(giver)
         assert store.term(store.first_index - 1) == store.first_index - 1 <= APPLIED
-        assert all(store.logged(index) == giver.logged(index) for index in range(store.first_index, LAST + 1))
+        assert all(store.get_entry(index) == giver.get_entry(index) for index in range(store.first_index, LAST + 1))
 
 
 HARMS: dict[str, Callable[[bytes, bytes], bytes]] = {
@@ -124,7 +124,7 @@ def test_any_page_is_mended_or_the_store_says_that_it_is_lost(home: Path, giver:
             directory, harmed = worn(home), HARMS[harm](page, pages[number - 1])
             (directory / "store/log" / path.name).write_bytes(b"".join([*pages[:number], harmed, *pages[number + 1 :]]))
             with closing(opened(directory)) as store:
-                if store.is_lost:
+                if store.has_lost_data:
                     assert any(mark(index) in page for index in range(APPLIED + 1, LAST + 1))
                     continue
                 found = damaged(store)
@@ -171,24 +171,28 @@ def test_mending_may_end_at_every_step(home: Path, giver: DiskStore, monkeypatch
 @pytest.mark.parametrize("index", [LIVING, RECENT])
 def test_only_the_very_entry_is_given_and_taken(home: Path, giver: DiskStore, index: int) -> None:
     with closing(opened(worn(home, index))) as store:
-        hole, other = store.hole(index), store.seal(index - 1)
-        assert store.patch(hole) is None, "nothing damaged is given"
-        assert giver.patch(hole._replace(seal=other)) is None
-        patch = giver.patch(hole)
+        hole, other = store.damaged_entry(index), store.fingerprint(index - 1)
+        assert store.read_patch(hole) is None, "nothing damaged is given"
+        assert giver.read_patch(hole._replace(fingerprint=other)) is None
+        patch = giver.read_patch(hole)
         assert patch is not None
         ((offset, data),) = patch.parts
-        wrong = [patch._replace(seal=other), patch._replace(parts=[]), patch._replace(parts=[(offset, data[:-1])])]
+        wrong = [
+            patch._replace(fingerprint=other),
+            patch._replace(parts=[]),
+            patch._replace(parts=[(offset, data[:-1])]),
+        ]
         if index == RECENT:
             wrong.append(patch._replace(parts=[(offset, data[::-1])]))
-        assert store.mend(wrong) == []
-        assert store.mend([patch]) == [index]
+        assert store.apply_patches(wrong) == []
+        assert store.apply_patches([patch]) == [index]
 
 
 def test_an_entry_without_a_living_message_needs_nobody(home: Path, giver: DiskStore) -> None:
     directory = worn(home, LIVING - 1)
     with closing(opened(directory)) as store:
         assert damaged(store) == [LIVING - 1]
-        assert store.mend([Patch(LIVING - 1, b"", [])]) == [LIVING - 1]
+        assert store.apply_patches([Patch(LIVING - 1, b"", [])]) == [LIVING - 1]
     check_is_whole(directory, giver)
     check_is_whole(worn(home, DEAD), giver)  # in the newest file: the start sees to it
 
@@ -200,7 +204,7 @@ def test_the_damage_does_not_come_back_when_what_was_mended_is_dropped(home: Pat
         for each in (store, giver):
             with tick(each):
                 let_go(each, LIVING)
-                each.save()
+                each.request_checkpoint()
     assert len(list(directory.rglob("*.kept"))) == 1
     check_is_whole(directory, giver)
 
@@ -223,5 +227,5 @@ def test_a_log_that_has_lost_what_replaced_its_end_does_not_go_on_from_the_state
         store.set_applied(RECENT, 99)
     max(directory.rglob("*.log")).unlink()
     with closing(opened(directory)) as store:
-        assert store.is_lost
+        assert store.has_lost_data
         assert "one that it had replaced" in str(store.damage)

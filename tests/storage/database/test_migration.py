@@ -21,7 +21,7 @@ from tests.storage.harness import dump, quick_directory, tick
 from tests.storage.life import SMALL, check_records
 from trimaran.storage import machine, records
 from trimaran.storage.base.disk import UnusableError, WrongIdentityError, set_aside
-from trimaran.storage.base.protocols import DamageError, Logged
+from trimaran.storage.base.protocols import DamageError, LogEntry
 from trimaran.storage.block import messages_in
 from trimaran.storage.database import disk_store, migration
 from trimaran.storage.database.checksums import add_checksum
@@ -111,7 +111,7 @@ def test_the_state_is_what_the_rules_of_today_make_of_the_same_log(tmp_path: Pat
             assert value == wanted or is_older(msgspec.msgpack.decode(value), msgspec.msgpack.decode(wanted)), key
         last = len(written.journal)
         assert (store.applied, store.last_index, store.meta("hard")) == ((last, TERM), last + 2, b"mine")
-        assert store.logged(last + 1) == Logged(last + 1, TERM, b"later")
+        assert store.get_entry(last + 1) == LogEntry(last + 1, TERM, b"later")
         assert store.first_index == last + 1, "no replica may replay entries that the old rules have applied"
         assert bodies(store) == bodies(replayed)
         store.close()

@@ -26,7 +26,7 @@ from tests.storage.harness import (
     tick,
     whole,
 )
-from trimaran.storage.base.protocols import KEY_BYTES_MAX, Logged, StorageFailure, Store
+from trimaran.storage.base.protocols import KEY_BYTES_MAX, LogEntry, StorageFailure, Store
 
 
 @pytest.fixture(params=KINDS)
@@ -141,19 +141,19 @@ def test_a_crash_leaves_the_log_as_of_the_last_commit_and_the_state_as_of_the_la
         store.delete(b"deleted")
         store.set_applied(2, 1)
         store.append(4, 2, b"committed")
-    assert (place.store.applied, place.store.saved_index) == ((2, 1), 1)
+    assert (place.store.applied, place.store.checkpoint_index) == ((2, 1), 1)
     place.store.begin()
     place.store.put(b"changed", b"open")
     place.store.set_meta("hard", b"open")
     place.store.truncate(3)
     place.store.append(3, 3, b"open")
     store = place.crash()
-    assert (store.applied, store.saved_index) == ((1, 1), 1)
+    assert (store.applied, store.checkpoint_index) == ((1, 1), 1)
     assert list(store.scan(b"")) == [(b"changed", b"saved"), (b"deleted", b"saved")]
     assert store.meta("hard") is None
-    assert [store.logged(index) for index in range(1, 6)] == [
-        *(Logged(index, 1, b"entry") for index in (1, 2, 3)),
-        Logged(4, 2, b"committed"),
+    assert [store.get_entry(index) for index in range(1, 6)] == [
+        *(LogEntry(index, 1, b"entry") for index in (1, 2, 3)),
+        LogEntry(4, 2, b"committed"),
         None,
     ]
 
@@ -182,10 +182,10 @@ def test_a_state_is_saved_when_it_is_asked_for_and_with_an_own_value(place: Plac
         store.put(b"k", b"v")
         store.set_applied(1, 1)
         if why == "asked":
-            store.save()
+            store.request_checkpoint()
         else:
             store.set_meta("hard", b"mine")
-    assert place.store.saved_index == 1
+    assert place.store.checkpoint_index == 1
     store = place.crash()
     assert (store.get(b"k"), store.meta("hard")) == (b"v", None if why == "asked" else b"mine")
 
@@ -244,13 +244,13 @@ def filled(store: Store, count: int, live: tuple[int, ...] = ()) -> None:
         for index in live:
             keep(store, index, len(b"%d" % index))
         store.set_applied(count, 1)
-        store.save()
+        store.request_checkpoint()
 
 
 def test_an_empty_log_begins_at_one(place: Place) -> None:
     assert (place.store.first_index, place.store.last_index, place.store.term(0)) == (1, 0, 0)
-    assert place.store.logged(0) is None
-    assert place.store.logged(1) is None
+    assert place.store.get_entry(0) is None
+    assert place.store.get_entry(1) is None
 
 
 def test_entries_are_appended_in_order_only(place: Place) -> None:
@@ -261,7 +261,11 @@ def test_entries_are_appended_in_order_only(place: Place) -> None:
         with pytest.raises(AssertionError):
             store.append(1, 1, b"again")
         store.append(2, 1, b"two")
-    assert [place.store.logged(index) for index in (1, 2, 3)] == [Logged(1, 1, b"one"), Logged(2, 1, b"two"), None]
+    assert [place.store.get_entry(index) for index in (1, 2, 3)] == [
+        LogEntry(1, 1, b"one"),
+        LogEntry(2, 1, b"two"),
+        None,
+    ]
 
 
 def test_a_truncated_tail_is_replaced(place: Place) -> None:
@@ -271,11 +275,11 @@ def test_a_truncated_tail_is_replaced(place: Place) -> None:
     with tick(place.store) as store:
         store.truncate(4)
         assert store.last_index == 3
-        assert store.logged(4) is None
+        assert store.get_entry(4) is None
         store.append(4, 2, b"four")
     for _ in range(2):
         assert (place.store.last_index, place.store.term(4)) == (4, 2)
-        assert place.store.logged(4) == Logged(4, 2, b"four")
+        assert place.store.get_entry(4) == LogEntry(4, 2, b"four")
         assert place.store.read(4, 0, 4) == b"four"
         place.crash()
 
@@ -299,7 +303,7 @@ def test_bodies_stay_when_nobody_asks_for_their_entries_any_more(place: Place) -
     with tick(place.store) as store:
         store.keep_from(5)
     assert (place.store.first_index, place.store.term(4)) == (5, 1)
-    assert [place.store.logged(index) for index in (2, 4)] == [None, None]
+    assert [place.store.get_entry(index) for index in (2, 4)] == [None, None]
     assert kept(place.store) == {2: b"2", 3: b"3"}
     assert kept(place.crash()) == {2: b"2", 3: b"3"}
 
@@ -312,10 +316,12 @@ def test_the_log_always_leads_on_from_the_saved_state(place: Place) -> None:
         store.set_applied(10, 1)
     with tick(place.store) as store:
         store.keep_from(99)
-    assert (place.store.saved_index, place.store.first_index) == (4, 5)
+    assert (place.store.checkpoint_index, place.store.first_index) == (4, 5)
     store = place.crash()
     assert store.applied == (4, 1)
-    assert [store.logged(index) for index in range(5, 11)] == [Logged(index, 1, b"later") for index in range(5, 11)]
+    assert [store.get_entry(index) for index in range(5, 11)] == [
+        LogEntry(index, 1, b"later") for index in range(5, 11)
+    ]
 
 
 # --- what another replica takes ---------------------------------------------------------------------------------------
@@ -345,7 +351,7 @@ def test_a_replica_takes_bodies_and_state_and_keeps_its_own_values(place: Place,
     with tick(store):
         store.append(6, 2, b"on")
     store = other.crash()
-    assert (store.logged(6), kept(store)) == (Logged(6, 2, b"on"), {2: b"2"})
+    assert (store.get_entry(6), kept(store)) == (LogEntry(6, 2, b"on"), {2: b"2"})
 
 
 @pytest.mark.parametrize(
@@ -368,8 +374,8 @@ def test_the_log_after_a_state_is_kept_if_it_leads_on(
     for ended in (other.reopen, other.crash):
         store = ended()
         assert (store.last_index, store.applied, kept(store)) == (5 + len(stays), (5, 1), {2: b"2"})
-        assert [store.logged(index) for index in stays] == [
-            Logged(index, terms[index - 1], body(b"%d" % index)) for index in stays
+        assert [store.get_entry(index) for index in stays] == [
+            LogEntry(index, terms[index - 1], body(b"%d" % index)) for index in stays
         ]
 
 
@@ -392,7 +398,7 @@ def test_bodies_come_in_pieces_and_from_several_replicas_over_crashes_of_all(
 
 def test_a_state_that_needs_bodies_which_did_not_come_is_refused(place: Place, other: Place) -> None:
     leader(place.store)
-    copy = finished(place.store.start_copy())
+    copy = finished(place.store.start_snapshot())
     with pytest.raises(ValueError, match="bodies"):
         install(other.store, whole(copy), copy.applied)
     take_all(other.store, place.store)
@@ -402,11 +408,11 @@ def test_a_state_that_needs_bodies_which_did_not_come_is_refused(place: Place, o
 def test_a_state_is_refused_that_is_older_than_what_was_left_out_for_it(place: Place, other: Place) -> None:
     """What was dead when the bodies were given may be alive in a state from before."""
     leader(place.store)
-    copy = finished(place.store.start_copy())
+    copy = finished(place.store.start_snapshot())
     with tick(place.store) as store:
         let_go(store, 2)
         store.set_applied(6, 1)
-        store.save()
+        store.request_checkpoint()
     take_bodies(other.store, place.store, 6)
     for _ in range(2):
         with pytest.raises(ValueError, match="older|bodies"):
@@ -419,7 +425,7 @@ def test_a_state_is_refused_that_is_older_than_what_was_left_out_for_it(place: P
 def test_a_state_older_than_what_is_here_is_refused(place: Place, other: Place) -> None:
     leader(place.store)
     filled(other.store, 6)
-    copy = finished(place.store.start_copy())
+    copy = finished(place.store.start_snapshot())
     with pytest.raises(ValueError, match="5 is before 6"):
         install(other.store, whole(copy), copy.applied)
 
@@ -428,7 +434,7 @@ def test_bodies_are_taken_in_order_only(place: Place, other: Place) -> None:
     leader(place.store)
     incoming = other.store.start_install()
     with pytest.raises(ValueError, match="after entry 0 are wanted, not after 2"):
-        incoming.add(finished(place.store.start_bodies(2, 100)).result)
+        incoming.add(finished(place.store.start_body_read(2, 100)).result)
 
 
 def test_a_copy_is_of_the_last_save(place: Place, other: Place) -> None:
@@ -437,10 +443,10 @@ def test_a_copy_is_of_the_last_save(place: Place, other: Place) -> None:
     with tick(place.store) as store:
         store.put(b"queue", b"not saved")
         store.set_applied(6, 1)
-    copy = place.store.start_copy()
+    copy = place.store.start_snapshot()
     with tick(place.store) as store:
         store.put(b"queue", b"later")
-        store.save()
+        store.request_checkpoint()
     assert finished(copy).applied == (5, 1)
     install(other.store, whole(copy), (5, 1))
     assert other.reopen().get(b"queue") == b"leader's"
@@ -452,7 +458,7 @@ def test_a_state_that_is_not_what_it_says_changes_nothing(place: Place, other: P
     leader(place.store)
     filled(other.store, 2)
     before = dump(other.store)
-    copy = finished(place.store.start_copy())
+    copy = finished(place.store.start_snapshot())
     data = bytearray(copy.read(0, copy.size))
     incoming = take_bodies(other.store, place.store, 5)
     incoming.begin_state(len(data))
@@ -469,7 +475,7 @@ def test_a_state_that_is_not_what_it_says_changes_nothing(place: Place, other: P
 
 def test_pieces_are_taken_in_order_only(place: Place, other: Place) -> None:
     leader(place.store)
-    pieces = whole(finished(place.store.start_copy()), piece_bytes=37)
+    pieces = whole(finished(place.store.start_snapshot()), piece_bytes=37)
     size = sum(len(data) for _, data in pieces)
     incoming = take_bodies(other.store, place.store, 5)
     incoming.begin_state(size)
@@ -506,7 +512,7 @@ def test_a_replica_may_take_a_state_right_after_another_one(place: Place, other:
     other.reopen()
     with tick(place.store) as store:
         store.set_applied(6, 1)
-        store.save()
+        store.request_checkpoint()
     take_all(other.store, place.store)
     store = other.reopen()
     assert (store.applied, store.last_index, kept(store)) == ((6, 1), 6, {2: b"2"})
@@ -532,7 +538,7 @@ def test_a_full_store_is_emptied_and_filled_again(kind: str) -> None:
     index = 0
     for cycle in range(4):
         sent = []
-        while small.store.room_bytes() > reserve:
+        while small.store.available_bytes() > reserve:
             with tick(small.store) as store:
                 index += 1
                 size = sizes[(index + cycle) % len(sizes)]
@@ -549,11 +555,11 @@ def test_a_full_store_is_emptied_and_filled_again(kind: str) -> None:
                     let_go(store, acked)
                     store.set_applied(index, 1)
                     store.keep_from(index)
-                    store.save()
+                    store.request_checkpoint()
         deadline_s = monotonic() + 30
-        while small.store.room_bytes() < 6 * 1024 * 1024:  # some of it comes back in the background
+        while small.store.available_bytes() < 6 * 1024 * 1024:  # some of it comes back in the background
             assert monotonic() < deadline_s, "there is no room again"
             with tick(small.store) as store:
-                store.save()
+                store.request_checkpoint()
     small.close()
     directory.cleanup()

@@ -172,7 +172,7 @@ class Twins(RuleBasedStateMachine):
         """The replica that is behind, and its stores, each with the one that can give it what is missing."""
         for replica in (0, 1):
             self.both(replica, "commit")
-        behind = int(self.memory(0).saved_index > self.memory(1).saved_index)
+        behind = int(self.memory(0).checkpoint_index > self.memory(1).checkpoint_index)
         yield behind, list(zip(self.replicas[behind], self.replicas[1 - behind], strict=True))
         for replica in (0, 1):
             self.same(replica)
@@ -183,7 +183,7 @@ class Twins(RuleBasedStateMachine):
         """Bodies alone change nothing, however much of them came."""
         with self.between_ticks() as (_, pairs):
             for place, giver in pairs:
-                take_bodies(place.store, giver.store, min(upto, giver.store.saved_index), size)
+                take_bodies(place.store, giver.store, min(upto, giver.store.checkpoint_index), size)
 
     @rule()
     def take_everything(self) -> None:
@@ -197,10 +197,10 @@ class Twins(RuleBasedStateMachine):
         """A state that is not what it was said to be, or older than what is there."""
         with self.between_ticks() as (_, pairs):
             for place, giver in pairs:
-                if fault == "older" and place.store.saved_index == giver.store.saved_index:
+                if fault == "older" and place.store.checkpoint_index == giver.store.checkpoint_index:
                     continue
                 taker, source = (giver, place) if fault == "older" else (place, giver)
-                copy = finished(source.store.start_copy())
+                copy = finished(source.store.start_snapshot())
                 index, term = copy.applied
                 said = {"other term": (index, term + 1), "other index": (index + 1, term)}.get(fault, copy.applied)
                 take_bodies(taker.store, source.store, index)
@@ -221,7 +221,7 @@ class Twins(RuleBasedStateMachine):
     def the_log_leads_on_from_the_saved_state(self) -> None:
         for place in [place for places in getattr(self, "replicas", []) for place in places]:
             store = place.store
-            assert store.first_index <= store.saved_index + 1 <= store.last_index + 1
+            assert store.first_index <= store.checkpoint_index + 1 <= store.last_index + 1
 
 
 TestTwins = Twins.TestCase

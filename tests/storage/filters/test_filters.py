@@ -15,7 +15,7 @@ from trimaran.storage.block import encode_block, messages_in
 from trimaran.storage.filters.compiler import compile_filter
 from trimaran.storage.filters.conditions import FilterError
 from trimaran.storage.filters.fields import attribute_fields, body_fields
-from trimaran.storage.filters.filter import Filter, On
+from trimaran.storage.filters.filter import Filter, FilterScope
 from trimaran.storage.filters.value_tests import _SMALL_OF, fold
 
 PAGE = (Path(__file__).parents[3] / "docs" / "filters.md").read_text()
@@ -35,7 +35,7 @@ def rows(kind: str) -> list[tuple[str, str, str]]:
     return found
 
 
-def wants(policy: Any, message: Any, on: On = "attributes") -> bool:
+def wants(policy: Any, message: Any, on: FilterScope = "attributes") -> bool:
     """Whether the message is wanted; both go the whole way through their encodings."""
     text = policy if isinstance(policy, str) else json.dumps(policy)
     body = message if isinstance(message, bytes) else json.dumps(message).encode()
@@ -47,7 +47,7 @@ def wants(policy: Any, message: Any, on: On = "attributes") -> bool:
     return compiled.matches(fields)
 
 
-def refusal(policy: Any, on: On = "attributes") -> FilterError:
+def refusal(policy: Any, on: FilterScope = "attributes") -> FilterError:
     with pytest.raises(FilterError) as caught:
         compile_filter(policy if isinstance(policy, bytes | str) else json.dumps(policy), on)
     return caught.value

@@ -16,7 +16,7 @@ from trimaran.storage import limits
 from trimaran.storage.filters.compiler import compile_filter
 from trimaran.storage.filters.conditions import FilterError
 from trimaran.storage.filters.fields import body_fields
-from trimaran.storage.filters.filter import Filter, On
+from trimaran.storage.filters.filter import Filter, FilterScope
 from trimaran.storage.limits import FILTER_BYTES_MAX
 
 # --- the naive interpreter --------------------------------------------------------------------------------------------
@@ -184,7 +184,7 @@ def written(value: Any) -> str:
     return Encoder().encode(value)
 
 
-def compiled_or_refused(policy: Any, on: On) -> Filter | FilterError:
+def compiled_or_refused(policy: Any, on: FilterScope) -> Filter | FilterError:
     try:
         return compile_filter(policy, on)
     except FilterError as error:

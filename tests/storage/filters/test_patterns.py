@@ -8,7 +8,7 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from tests.costs import calls
-from trimaran.storage.filters.patterns import Pattern, PatternError, PatternIndex, words_of_key, words_of_pattern
+from trimaran.storage.filters.patterns import Pattern, PatternError, PatternIndex, split_pattern, split_routing_key
 from trimaran.storage.limits import ROUTING_CHARACTERS_MAX, ROUTING_WORDS_MAX
 
 
@@ -88,11 +88,11 @@ def test_refusals_name_the_character(pattern: str, position: int, reason: str) -
 
 
 def test_limits() -> None:
-    assert len(words_of_key("x" * ROUTING_CHARACTERS_MAX)) == 1
-    assert len(words_of_pattern(".".join("*" * ROUTING_WORDS_MAX))) == ROUTING_WORDS_MAX
-    assert words_of_key("a*.#b") == ["a*", "#b"], "in a key they are only characters"
+    assert len(split_routing_key("x" * ROUTING_CHARACTERS_MAX)) == 1
+    assert len(split_pattern(".".join("*" * ROUTING_WORDS_MAX))) == ROUTING_WORDS_MAX
+    assert split_routing_key("a*.#b") == ["a*", "#b"], "in a key they are only characters"
     with pytest.raises(PatternError) as caught:
-        words_of_key("a..b")
+        split_routing_key("a..b")
     assert caught.value.position == 2
 
 

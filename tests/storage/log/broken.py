@@ -18,7 +18,7 @@ from trimaran.storage.log.compacted_file import KeptWriter
 from trimaran.storage.log.file_index import Home
 from trimaran.storage.log.format import FRAMES_PLACE, Frame, Head, Span, decode_frame
 from trimaran.storage.log.live_ranges import Living
-from trimaran.storage.log.log import Log
+from trimaran.storage.log.log import DiskLog
 from trimaran.storage.log.preallocation import Spares
 from trimaran.storage.log.reclaim import Dropping
 from trimaran.storage.log.recovery import Opened, Taken
@@ -46,15 +46,15 @@ class Unsynced:
         return (lambda: None) if name.startswith("sync") else getattr(self._whole, name)
 
 
-_sync, _begin, _finish, _give, _step = Log.sync, Segment.begin, KeptWriter.finish, Spares.give, Dropping.step
+_sync, _begin, _finish, _give, _step = DiskLog.sync, Segment.begin, KeptWriter.finish, Spares.give, Dropping.step
 _frames, _settle = segment._frames, recovery._settle
 
 
-def _forget_to_sync(log: Log) -> None:
+def _forget_to_sync(log: DiskLog) -> None:
     log._is_synced = True
 
 
-def _sync_again(log: Log) -> None:
+def _sync_again(log: DiskLog) -> None:
     try:
         _sync(log)
     except StorageFailure:
@@ -64,7 +64,7 @@ def _sync_again(log: Log) -> None:
 
 def _save_before_the_sync(replica: Replica) -> None:
     replica.log.write(replica.commit_index)
-    replica.save()
+    replica.request_checkpoint()
     replica.log.sync()
 
 
@@ -127,8 +127,8 @@ def _open_state(replica: Replica) -> State:
 
 
 BROKEN = {
-    "answers-before-the-sync": Variant(Log, "sync", _forget_to_sync, lives.crashes),
-    "tries-a-sync-again": Variant(Log, "sync", _sync_again, lives.errors),
+    "answers-before-the-sync": Variant(DiskLog, "sync", _forget_to_sync, lives.crashes),
+    "tries-a-sync-again": Variant(DiskLog, "sync", _sync_again, lives.errors),
     "saves-before-the-sync": Variant(Replica, "commit", _save_before_the_sync, lives.crashes),
     "takes-rot-for-a-torn-end": Variant(segment, "_frames", _frames_up_to_the_first_bad_one, lives.damage, 15),
     "takes-a-torn-end-for-whole": Variant(segment, "_damaged", lambda data, frame: {}, lives.crashes),

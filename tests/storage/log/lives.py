@@ -111,7 +111,7 @@ def lies(seed: int) -> None:
     files.is_losing, files.astray_bytes = False, 0
     replica.commit()  # a witness
     files.restart(power=True)
-    if not replica.open().is_lost:
+    if not replica.open().has_lost_data:
         check_honesty(replica)
 
 
@@ -124,7 +124,7 @@ def mending(seed: int) -> None:
             while True:
                 replica.tick()
                 if replica.random.random() < 0.4:
-                    replica.mend()
+                    replica.apply_patches()
         replica.restart()
 
 
@@ -150,7 +150,7 @@ def others(seed: int) -> None:
 def check_honesty(replica: Replica) -> None:
     """Open the log, and see that it says nothing wrong."""
     log, entries = replica.open(), replica.model.entries
-    if not log.is_lost:
+    if not log.has_lost_data:
         assert log.last_index == len(entries)
         assert {name: log.own(name) for name in replica.model.own} == replica.model.own
     for index, seal in log.damaged.items():
@@ -158,7 +158,7 @@ def check_honesty(replica: Replica) -> None:
         assert seal in (UNKNOWN, Seal(term, len(payload), entry_crc(index, term, payload)))
     for index in range(log.first_index, log.last_index + 1):
         with suppress(DamageError):
-            logged = log.logged(index)
+            logged = log.get_entry(index)
             assert logged is not None
             assert (logged.term, logged.payload) == entries[index - 1]
 

@@ -14,11 +14,11 @@ from time import sleep
 
 from tests.simulation.files import MemoryFiles
 from trimaran.storage.base.background import no_pause
-from trimaran.storage.log.body_export import Given
+from trimaran.storage.log.body_export import PartialEntry
 from trimaran.storage.log.compaction import Move
 from trimaran.storage.log.files import Files
-from trimaran.storage.log.format import seal_of
-from trimaran.storage.log.log import Log
+from trimaran.storage.log.format import fingerprint_of
+from trimaran.storage.log.log import DiskLog
 from trimaran.storage.log.recovery import Saved
 
 SEGMENT_BYTES = 96 * 1024
@@ -73,8 +73,8 @@ class Replica:
         self.moving: Move | None = None
         self.log = self.open()
 
-    def open(self) -> Log:
-        return Log(
+    def open(self) -> DiskLog:
+        return DiskLog(
             self.folder,
             self.saved,
             segment_bytes=SEGMENT_BYTES,
@@ -101,7 +101,7 @@ class Replica:
         self.commit_index = self.random.randint(self.commit_index, len(self.model.entries))
         self.apply()
         if self.random.random() < 0.3 or self.is_full:
-            self.save()
+            self.request_checkpoint()
         if self.random.random() < 0.3 or self.is_full:
             self.log.keep_from(self.commit_index if self.is_full else self.random.randint(0, self.commit_index))
         if self.random.random() < 0.3 or self.is_full:
@@ -154,7 +154,7 @@ class Replica:
                 if not state.needed[index]:
                     del state.needed[index]
 
-    def save(self) -> None:
+    def request_checkpoint(self) -> None:
         """Make the state durable, which knows up to where the log was."""
         self.saved_state = deepcopy(self.state)
         index = self.state.index
@@ -172,7 +172,7 @@ class Replica:
 
     def mend(self) -> None:
         """Give some entry its bytes anew, as if it had been damaged."""
-        self.save()
+        self.request_checkpoint()
         log, entries = self.log, self.model.entries
         recent = range(max(self.saved.index + 1, log.first_index), len(entries) + 1)
         if recent and self.random.random() < 0.5:
@@ -184,7 +184,7 @@ class Replica:
             log.keep_from(index + 1)
             self.saved = log.saved(self.saved.index, self.saved.term)
             parts = [(offset, payload[offset : offset + size]) for offset, size in ranges]
-            assert log.keep([Given(index, seal_of(index, term, payload), parts)], [(index, index + 1)])
+            assert log.keep([PartialEntry(index, fingerprint_of(index, term, payload), parts)], [(index, index + 1)])
 
     # --- another replica ----------------------------------------------------------------------------------------------
 
@@ -222,7 +222,7 @@ class Replica:
         """End the process, open the log again, and look whether everything promised is there."""
         self.files.restart(power=power)
         self.log, self.moving = self.open(), None
-        assert not self.log.is_lost
+        assert not self.log.has_lost_data
         assert not self.log.unreadable
         assert not self.log.damaged
         if not self.holds(self.model):
@@ -249,6 +249,7 @@ class Replica:
         first = self.log.first_index
         before_term = model.entries[first - 2][0] if first > 1 else 0
         return self.log.term(first - 1) == before_term and all(
-            (logged := self.log.logged(index)) is not None and (logged.term, logged.payload) == model.entries[index - 1]
+            (logged := self.log.get_entry(index)) is not None
+            and (logged.term, logged.payload) == model.entries[index - 1]
             for index in range(first, len(model.entries) + 1)
         )

@@ -10,11 +10,11 @@ import pytest
 from tests.simulation.files import MemoryFiles
 from tests.storage.log.replica import State
 from trimaran.storage.base.background import no_pause
-from trimaran.storage.base.protocols import DamageError, Logged, StorageFailure
+from trimaran.storage.base.protocols import DamageError, LogEntry, StorageFailure
 from trimaran.storage.log import compacted_file
 from trimaran.storage.log.files import read
 from trimaran.storage.log.format import FRAMES_PLACE
-from trimaran.storage.log.log import Log
+from trimaran.storage.log.log import DiskLog
 
 SEGMENT_BYTES = 256 * 1024
 
@@ -24,8 +24,8 @@ class Bench:
         self.files = MemoryFiles(Random(0))
         self.log = self.open()
 
-    def open(self) -> Log:
-        return Log(self.files, segment_bytes=SEGMENT_BYTES)
+    def open(self) -> DiskLog:
+        return DiskLog(self.files, segment_bytes=SEGMENT_BYTES)
 
     def add(self, count: int, size: int) -> None:
         """Append entries, each in a frame of its own."""
@@ -62,13 +62,18 @@ def bench() -> Bench:
 def test_what_is_not_written_yet_is_read_like_all_else(bench: Bench) -> None:
     bench.add(2, 10)
     bench.log.append(3, 2, b"three")
-    assert bench.log.logged(3) == Logged(3, 2, b"three")
+    assert bench.log.get_entry(3) == LogEntry(3, 2, b"three")
     assert bench.log.read(3, 1, 3) == b"hre"
     assert (bench.log.term(3), bench.log.last_index) == (2, 3)
     bench.log.truncate(2)
-    assert (bench.log.seal(2), bench.log.seal(3), bench.log.logged(2), bench.log.last_index) == (None, None, None, 1)
+    assert (bench.log.fingerprint(2), bench.log.fingerprint(3), bench.log.get_entry(2), bench.log.last_index) == (
+        None,
+        None,
+        None,
+        1,
+    )
     bench.log.append(2, 3, b"two")
-    assert bench.log.logged(2) == Logged(2, 3, b"two")
+    assert bench.log.get_entry(2) == LogEntry(2, 3, b"two")
 
 
 def test_a_tick_without_changes_needs_no_frame(bench: Bench) -> None:
@@ -89,8 +94,8 @@ def test_a_large_entry_makes_its_segment_longer(bench: Bench) -> None:
     bench.add(1, 3 * SEGMENT_BYTES)
     bench.add(1, 10)
     log = bench.open()
-    assert [log.logged(index) for index in (1, 2, 3)] == [
-        Logged(index, 1, bench.payload(index, size)) for index, size in ((1, 10), (2, 3 * SEGMENT_BYTES), (3, 10))
+    assert [log.get_entry(index) for index in (1, 2, 3)] == [
+        LogEntry(index, 1, bench.payload(index, size)) for index, size in ((1, 10), (2, 3 * SEGMENT_BYTES), (3, 10))
     ]
 
 
@@ -102,15 +107,15 @@ def test_starts_on_a_full_disk_do_not_use_up_the_spares(bench: Bench) -> None:
         bench.log = bench.open()
         bench.add(1, 10)
     log = bench.open()
-    assert [log.logged(index) for index in range(1, 12)] == [
-        Logged(index, 1, bench.payload(index, 10)) for index in range(1, 12)
+    assert [log.get_entry(index) for index in range(1, 12)] == [
+        LogEntry(index, 1, bench.payload(index, 10)) for index in range(1, 12)
     ]
 
 
 def test_the_term_before_the_first_entry_is_known(bench: Bench) -> None:
     bench.add(200, 3_000)
     bench.log.keep_from(150)
-    assert (bench.log.first_index, bench.log.term(149), bench.log.logged(149)) == (150, 1, None)
+    assert (bench.log.first_index, bench.log.term(149), bench.log.get_entry(149)) == (150, 1, None)
     bench.log.drop(State(200))
     log = bench.open()
     assert 1 < log.first_index <= 150
@@ -154,7 +159,7 @@ def test_files_are_removed_in_the_background(bench: Bench) -> None:
 
 def test_what_was_moved_little_by_little_is_joined(bench: Bench) -> None:
     """Else there would be a file for each that was ever moved."""
-    bench.log, state = Log(bench.files, segment_bytes=4 * SEGMENT_BYTES), State()
+    bench.log, state = DiskLog(bench.files, segment_bytes=4 * SEGMENT_BYTES), State()
     for _ in range(60):
         bench.add(4, 300_000)
         state.index = bench.log.last_index

@@ -9,9 +9,9 @@ import pytest
 from tests.simulation.files import MemoryFile, MemoryFiles
 from tests.storage.log.replica import State
 from trimaran.storage.base.background import no_pause
-from trimaran.storage.base.protocols import DamageError, Logged
+from trimaran.storage.base.protocols import DamageError, LogEntry
 from trimaran.storage.log.format import FRAMES_PLACE, PAGE_BYTES, Seal, entry_crc
-from trimaran.storage.log.log import Log
+from trimaran.storage.log.log import DiskLog
 from trimaran.storage.log.recovery import NOTHING, Saved, Taken
 from trimaran.storage.log.segment import UNKNOWN
 
@@ -29,8 +29,8 @@ class Bench:
         self.files = MemoryFiles(Random(0))
         self.log = self.open()
 
-    def open(self, saved: Saved = NOTHING) -> Log:
-        return Log(self.files, saved, segment_bytes=SEGMENT_BYTES)
+    def open(self, saved: Saved = NOTHING) -> DiskLog:
+        return DiskLog(self.files, saved, segment_bytes=SEGMENT_BYTES)
 
     def add(self, count: int) -> None:
         for _ in range(count):
@@ -57,7 +57,7 @@ def test_the_last_frame_is_torn_if_nothing_shows_that_it_was_durable(bench: Benc
     bench.add(3)
     bench.damage(2)
     log = bench.open(Saved(2, 1, 2, {"hard": payload(2)}))
-    assert (log.last_index, log.own("hard"), log.is_lost) == (2, payload(2), False)
+    assert (log.last_index, log.own("hard"), log.has_lost_data) == (2, payload(2), False)
 
 
 @pytest.mark.parametrize("place", [0, 200])
@@ -67,10 +67,10 @@ def test_the_last_frame_is_damaged_if_the_saved_state_shows_that_it_was_durable(
     log = bench.open(Saved(1, 1, 3, {"hard": payload(3)}))
     assert log.own("hard") == payload(3)
     if place:  # only its payload
-        assert (log.last_index, log.is_lost) == (3, False)
+        assert (log.last_index, log.has_lost_data) == (3, False)
         assert log.damaged == {3: Seal(1, 100, entry_crc(3, 1, payload(3)))}
     else:
-        assert (log.last_index, log.is_lost) == (2, True)
+        assert (log.last_index, log.has_lost_data) == (2, True)
 
 
 @pytest.mark.parametrize("place", [0, 12, 20, 200], ids=["checksum", "number", "first entry", "payload"])
@@ -103,17 +103,17 @@ def test_an_entry_that_is_damaged_has_a_name(bench: Bench) -> None:
     bench.add(3)
     bench.damage(1, 200)
     log = bench.open()
-    assert (log.last_index, log.is_lost) == (3, False)
-    assert log.damaged == {2: log.seal(2)} == {2: Seal(1, 100, entry_crc(2, 1, payload(2)))}
+    assert (log.last_index, log.has_lost_data) == (3, False)
+    assert log.damaged == {2: log.fingerprint(2)} == {2: Seal(1, 100, entry_crc(2, 1, payload(2)))}
     with pytest.raises(DamageError):
-        log.logged(2)
+        log.get_entry(2)
 
 
 def test_a_frame_is_missing_and_the_saved_state_has_all_of_it(bench: Bench) -> None:
     bench.add(3)
     bench.damage(1)
     log = bench.open(Saved(2, 1, 2, {"hard": payload(2)}))
-    assert (log.last_index, log.own("hard"), log.is_lost) == (3, payload(3), False)
+    assert (log.last_index, log.own("hard"), log.has_lost_data) == (3, payload(3), False)
     assert log.damaged == {2: UNKNOWN}
 
 
@@ -121,7 +121,7 @@ def test_a_frame_is_missing_and_the_saved_state_has_all_of_it(bench: Bench) -> N
 def test_a_frame_is_missing_and_nobody_knows_what_was_in_it(bench: Bench, saved: Saved) -> None:
     bench.add(3)
     bench.damage(1)
-    assert bench.open(saved).is_lost
+    assert bench.open(saved).has_lost_data
 
 
 @pytest.mark.parametrize("astray_bytes", [None, 2 * PAGE_BYTES])
@@ -134,7 +134,7 @@ def test_a_write_that_was_lost_or_went_astray_shows_as_soon_as_another_follows(
     bench.files.is_losing, bench.files.astray_bytes = False, 0
     bench.add(1)
     bench.files.restart(power=True)
-    assert bench.open().is_lost
+    assert bench.open().has_lost_data
 
 
 def test_no_salt_can_be_foreseen() -> None:
@@ -151,7 +151,7 @@ def test_a_head_is_there_twice(bench: Bench) -> None:
     assert bench.open().last_index == 3
     bench.newest().flip(PAGE_BYTES + 20, 0)
     log = bench.open()
-    assert log.is_lost
+    assert log.has_lost_data
     assert len(log.unreadable) == 1
 
 
@@ -174,7 +174,7 @@ def test_what_was_replaced_does_not_come_back_when_the_segment_is_gone_that_repl
     if is_removed:
         bench.files.remove(name)
     log = bench.open(Saved(1, 1, 1))
-    assert (log.logged(2), log.logged(3)) == (None, Logged(3, 2, b"another"))
+    assert (log.get_entry(2), log.get_entry(3)) == (None, LogEntry(3, 2, b"another"))
 
 
 def test_rows_that_are_damaged_are_found_again_in_the_frames(bench: Bench) -> None:
@@ -183,7 +183,9 @@ def test_rows_that_are_damaged_are_found_again_in_the_frames(bench: Bench) -> No
     pages = range(0, SEGMENT_BYTES - PAGE_BYTES, PAGE_BYTES)
     first.flip(max(place for place in pages if any(first.cached[place : place + PAGE_BYTES])), 0)
     log = bench.open()
-    assert [log.logged(index) for index in range(1, 21)] == [Logged(index, 1, payload(index)) for index in range(1, 21)]
+    assert [log.get_entry(index) for index in range(1, 21)] == [
+        LogEntry(index, 1, payload(index)) for index in range(1, 21)
+    ]
 
 
 def test_a_complete_file_is_checked_up_to_its_last_entry(bench: Bench) -> None:
@@ -199,12 +201,12 @@ def test_a_complete_file_is_checked_up_to_its_last_entry(bench: Bench) -> None:
 def test_after_a_state_from_another_replica_the_log_begins_anew(bench: Bench) -> None:
     bench.add(3)
     log = bench.log = bench.open(Saved(10, 4, 3, {"hard": payload(3)}, Taken(2, 10, 4)))
-    assert (log.first_index, log.last_index, log.term(10), log.is_lost) == (11, 10, 4, False)
+    assert (log.first_index, log.last_index, log.term(10), log.has_lost_data) == (11, 10, 4, False)
     log.append(11, 5, b"next")
     log.write(10)
     log.sync()
     log = bench.open(Saved(10, 4, 3, {"hard": payload(3)}, Taken(2, 10, 4)))
-    assert (log.first_index, log.last_index, log.term(10), log.logged(3)) == (11, 11, 4, None)
+    assert (log.first_index, log.last_index, log.term(10), log.get_entry(3)) == (11, 11, 4, None)
 
 
 def test_after_a_state_from_another_replica_an_entry_that_is_not_its_own_is_replaced(bench: Bench) -> None:
@@ -220,4 +222,4 @@ def test_without_the_state_the_log_still_knows_what_was_promised(bench: Bench) -
     bench.log.drop(State(40))
     log = bench.open()
     assert 1 < log.first_index <= 30
-    assert (log.last_index, log.own("hard"), log.is_lost) == (40, payload(40), False)
+    assert (log.last_index, log.own("hard"), log.has_lost_data) == (40, payload(40), False)

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from trimaran.api.input.text import decode_text
 from trimaran.cli.terminal.output import CommandError, UsageError
-from trimaran.storage.base.private_files import write_whole
+from trimaran.storage.base.private_files import write_atomically
 
 VARIABLE = "TRIMARAN_KEY"
 
@@ -59,7 +59,7 @@ def save(key_id: str, secret: str, *, force: bool = False) -> Path:
     """Save the key for this user's commands, in a file that nobody else may read. Raises `CommandError`."""
     path = key_file()
     try:
-        if write_whole(path, f"{key_id}:{secret}\n".encode(), replace=force):
+        if write_atomically(path, f"{key_id}:{secret}\n".encode(), replace=force):
             return path
         cause = "the file exists"
     except OSError as error:
