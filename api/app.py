@@ -24,6 +24,7 @@ from trimaran.api.http.hot_path import Shortcuts
 from trimaran.api.http.https import Certificate, HttpsPort
 from trimaran.api.http.meter import METER, Meter, measured
 from trimaran.api.http.problem import tell_problems
+from trimaran.api.http.public_url import PUBLIC_URL, PublicUrl
 from trimaran.api.http.request import SETTINGS, HttpSettings
 from trimaran.api.http.server import GuardedRunner, GuardedServer
 from trimaran.api.native.shortcuts import shortcut_for
@@ -36,7 +37,7 @@ from trimaran.api.routes import RIGHTS, ROUTES
 from trimaran.cluster.client.client import Client
 from trimaran.cluster.runtime.process import forever
 
-_DESCRIPTION = msgspec.Raw(msgspec.json.encode(document(ROUTES)))
+_OPENAPI = document(ROUTES)
 
 
 MIDDLEWARES = (endpoint.face, measured, tell_problems, admit(ChainMap(RIGHTS, OPEN)))
@@ -60,7 +61,9 @@ def application(client: Client, settings: HttpSettings, around: Sequence[Middlew
     app[SIGN_INS] = SignIns()
     app[METER] = Meter(settings.gateway)
     app[metrics.CACHE] = metrics.Cache()
-    app[DESCRIPTION] = _DESCRIPTION
+    app[PUBLIC_URL] = public = PublicUrl(settings.public_url)
+    servers = {"servers": [{"url": public.prefix}]} if public.prefix else {}
+    app[DESCRIPTION] = msgspec.Raw(msgspec.json.encode(_OPENAPI | servers))
     for route in ROUTES:
         app.router.add_route(route.method, route.path, route.handler)
     add_console(app, ROUTES)

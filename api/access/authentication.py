@@ -35,6 +35,7 @@ from trimaran.api.access.sigv4 import HttpRequest, SignatureError
 from trimaran.api.http.memory_budget import hold_of
 from trimaran.api.http.meter import ABANDONED
 from trimaran.api.http.problem import Problem
+from trimaran.api.http.public_url import PUBLIC_URL
 from trimaran.api.http.request import SETTINGS, read_bytes
 from trimaran.cluster.client.client import Client
 from trimaran.cluster.client.errors import ClusterError
@@ -419,7 +420,9 @@ def http_request(request: web.Request, body: bytes) -> HttpRequest:
     if request.app[SETTINGS].trust_forwarded and "X-Forwarded-Host" in request.headers:
         headers = [pair for pair in headers if pair[0].lower() != "host"]
         headers.append(("Host", first(request.headers["X-Forwarded-Host"])))
-    return HttpRequest(request.method, request.raw_path, headers, body)
+    public = request.app[PUBLIC_URL]
+    paths = public.client_paths(request.rel_url.raw_path) if public.prefix else ()
+    return HttpRequest(request.method, request.raw_path, headers, body, public.hosts, paths)
 
 
 def is_local(request: web.Request) -> bool:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from aiohttp import web
 
 from trimaran.api.http.problem import Problem
+from trimaran.api.http.public_url import PUBLIC_URL
 from trimaran.api.http.request import SETTINGS
 
 
@@ -16,10 +17,10 @@ def refuse_foreign(request: web.Request) -> None:
     host = request.headers.get("Host", "")
     if request.app[SETTINGS].trust_forwarded:
         host = first(request.headers.get("X-Forwarded-Host", host))
-    is_own_origin = origin in (f"http://{host}", f"https://{host}")
+    is_own_origin = bool(origin) and origin in (f"http://{host}", f"https://{host}", request.app[PUBLIC_URL].origin)
     is_own = is_own_origin if site is None else site in ("same-origin", "none")  # none: no page
     if not is_own:
-        remedy = "Do it on a page of this node's console. A proxy in front of it must pass on the Host header."
+        remedy = "Do it on a page of this node's console. Behind a proxy, forward the Host header or set --public-url."
         detail = "It came from a page of another site, so nothing was done."
         raise Problem(403, "foreign-page", "Another site asks for this", detail, remedy=remedy)
 

@@ -15,7 +15,7 @@ from __future__ import annotations
 import hashlib
 import hmac
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from email.utils import parsedate_to_datetime
 from functools import lru_cache
@@ -53,6 +53,10 @@ class HttpRequest(NamedTuple):
     target: str
     headers: Sequence[tuple[str, str]]
     body: bytes
+    other_hosts: Sequence[str] = ()
+    """`Host` headers that the client may have signed before a proxy rewrote the header."""
+    other_paths: Sequence[str] = ()
+    """Paths of the same resource that the client may have signed before a proxy stripped the prefix."""
 
     def named(self) -> dict[str, list[str]]:
         """The headers by their names in lower case, in the order in which they came."""
@@ -174,8 +178,9 @@ def verify(
         must_be = name in _MUST_BE_SIGNED or (native and _is_meant(name, headers))
         if must_be and name not in claim.signed_headers:
             raise _mismatch(f"'{name}' must be a 'SignedHeader' in the AWS Authorization.")
-    signature = _signature(claim, request, headers, secret, native)
-    if not hmac.compare_digest(signature.encode(), claim.signature.encode("utf-8", "replace")):
+    claimed = claim.signature.encode("utf-8", "replace")
+    candidates = _canonical_requests(request, headers, claim.signed_headers, native)
+    if not any(hmac.compare_digest(_signature(claim, each, secret).encode(), claimed) for each in candidates):
         raise _mismatch(
             "The request signature we calculated does not match the signature you provided. Check your AWS Secret "
             "Access Key and signing method. Consult the service documentation for details."
@@ -206,10 +211,7 @@ def _check_time(claim: Claim, now: datetime) -> None:
         raise _mismatch(f"Signature expired: {stamp} is now earlier than {latest} ({present} - 15 min.)")
 
 
-def _signature(
-    claim: Claim, request: HttpRequest, headers: Mapping[str, Sequence[str]], secret: str, native: bool
-) -> str:
-    canonical = _canonical_request(request, headers, claim.signed_headers, native)
+def _signature(claim: Claim, canonical: str, secret: str) -> str:
     digest = hashlib.sha256(canonical.encode("utf-8", "surrogateescape")).hexdigest()
     to_sign = "\n".join((ALGORITHM, _stamp(claim.at), claim.scope, digest))
     key = _signing_key(secret, claim.date, claim.region, claim.service)
@@ -224,24 +226,19 @@ def _signing_key(secret: str, date: str, region: str, service: str) -> bytes:
     return key
 
 
-def _canonical_request(
+def _canonical_requests(
     request: HttpRequest, headers: Mapping[str, Sequence[str]], signed: Sequence[str], native: bool
-) -> str:
-    """The request as both sides write it down to sign it."""
-    path, _, query = request.target.partition("?")
-    if not path.startswith("/"):  # as proxies are asked: http://host/path
-        path = "/" + path.partition("://")[2].partition("/")[2]
-    return "\n".join(
-        (
-            request.method.upper(),
-            _encoded_path(path) if native else _canonical_path(path),
-            _canonical_query(query),
-            *(f"{name}:{','.join([' '.join(value.split()) for value in headers.get(name, ())])}" for name in signed),
-            "",
-            ";".join(signed),
-            hashlib.sha256(request.body).hexdigest(),
-        )
-    )
+) -> Iterator[str]:
+    """Yield the canonical request for each host and path that the client may have signed."""
+    received, _, query = request.target.partition("?")
+    if not received.startswith("/"):  # absolute form, as sent to proxies: http://host/path
+        received = "/" + received.partition("://")[2].partition("/")[2]
+    query, body_digest = _canonical_query(query), hashlib.sha256(request.body).hexdigest()
+    for each in (headers, *({**headers, "host": [host]} for host in request.other_hosts)):
+        lines = [f"{name}:{','.join([' '.join(value.split()) for value in each.get(name, ())])}" for name in signed]
+        for path in dict.fromkeys((*request.other_paths, received)):
+            encoded = _encoded_path(path) if native else _canonical_path(path)
+            yield "\n".join((request.method.upper(), encoded, query, *lines, "", ";".join(signed), body_digest))
 
 
 def _canonical_path(path: str) -> str:

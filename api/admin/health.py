@@ -15,6 +15,7 @@ from trimaran.api.access.seal_check import check_against_keys
 from trimaran.api.http.drain import DRAIN
 from trimaran.api.http.legacy import LEGACY
 from trimaran.api.http.problem import SERVER, Problem
+from trimaran.api.http.public_url import PUBLIC_URL
 from trimaran.api.http.request import answer, choice
 from trimaran.api.native.submit import CLIENT
 from trimaran.api.openapi.route import Route, in_query
@@ -109,10 +110,11 @@ def _without_names(found: Finding) -> Finding:
 
 async def get_root(request: web.Request) -> web.Response:
     """Where to look. A browser is led to the console."""
+    prefix = request.app[PUBLIC_URL].prefix
     if "text/html" in request.headers.get("Accept", ""):
-        return web.Response(status=303, headers={"Location": "/console", "Server": SERVER})
-    places = {"console": "/console", "description": "/openapi.json", "ready": "/readyz"}
-    return answer(request, {"name": "trimaran", **places})
+        return web.Response(status=303, headers={"Location": f"{prefix}/console", "Server": SERVER})
+    links = {"console": f"{prefix}/console", "description": f"{prefix}/openapi.json", "ready": f"{prefix}/readyz"}
+    return answer(request, {"name": "trimaran", **links})
 
 
 _PARAMETERS = [

@@ -147,7 +147,7 @@ def _request_id() -> str:
 
 async def _parameters(request: web.Request, body: bytes) -> dict[str, str]:
     """Return the parameters of a query request; one sent to a queue's own path is about that queue."""
-    path, _, asked = request.raw_path.partition("?")
+    path, asked = request.rel_url.raw_path, request.raw_path.partition("?")[2]
     given = query.parameters(asked.encode("utf-8", "surrogateescape"))
     if len(body) > AT_ONCE_BYTES:
         given |= await request.app[BESIDE].read(request, dict[str, str], query.parameters, body)

@@ -16,6 +16,7 @@ from aiohttp import web
 
 from trimaran.api.access.authentication import KEYS, identify, is_on_this_machine
 from trimaran.api.access.rights import AccessKey, Grant, Right
+from trimaran.api.http.public_url import PUBLIC_URL
 
 COOKIE = "trimaran"
 SIGNED_IN_S = 12 * 60 * 60
@@ -55,8 +56,13 @@ def remember(response: web.StreamResponse, request: web.Request, key: AccessKey)
     is_secure = (request.headers.get("X-Forwarded-Proto") or request.scheme) == "https"
     value = f"{key.id}.{until_s}.{_proof(key, until_s)}"
     response.set_cookie(
-        COOKIE, value, path="/console", max_age=SIGNED_IN_S, httponly=True, samesite="Lax", secure=is_secure
+        COOKIE, value, path=cookie_path(request), max_age=SIGNED_IN_S, httponly=True, samesite="Lax", secure=is_secure
     )
+
+
+def cookie_path(request: web.Request) -> str:
+    """Return the cookie's path. Under a prefix it has none: browsers then use the folder of the sign-in page."""
+    return "" if request.app[PUBLIC_URL].prefix else "/console"
 
 
 def _proof(key: AccessKey, until_s: int) -> str:

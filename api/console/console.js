@@ -2,6 +2,7 @@
 
 const EVERY_MS = 3000;
 const PATIENCE_MS = 10000;
+const CLUSTER_PAGE = new URL("cluster", document.currentScript.src); // relative, since there may be a path prefix
 const freeze = document.getElementById("freeze");
 const outdated = document.getElementById("outdated");
 let isFrozen = false;
@@ -32,7 +33,7 @@ async function refresh() {
   const round = ++rounds;
   let answer, text;
   try {
-    answer = await fetch(isLive ? location.href : "/console/cluster", { signal: AbortSignal.timeout(PATIENCE_MS) });
+    answer = await fetch(isLive ? location.href : CLUSTER_PAGE, { signal: AbortSignal.timeout(PATIENCE_MS) });
     text = await answer.text();
   } catch {
     document.body.dataset.lost = "true"; // the next round tries again

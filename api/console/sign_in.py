@@ -7,7 +7,7 @@ import re
 from aiohttp import web
 
 from trimaran.api.access import authentication
-from trimaran.api.console.access import COOKIE, remember
+from trimaran.api.console.access import COOKIE, cookie_path, remember
 from trimaran.api.console.visit import Page, Visit
 from trimaran.api.http.problem import Problem
 
@@ -35,7 +35,7 @@ async def act(visit: Visit) -> web.Response:
 async def sign_out(visit: Visit) -> web.Response:
     """Forget who it was."""
     response = visit.go("/console/sign-in")
-    response.del_cookie(COOKIE, path="/console")
+    response.del_cookie(COOKIE, path=cookie_path(visit.request))
     return response
 
 

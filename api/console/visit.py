@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import secrets
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
@@ -25,6 +26,7 @@ from trimaran.api.console import words
 from trimaran.api.console.access import SignInNeededError, recognize
 from trimaran.api.console.forms import read_form
 from trimaran.api.http.problem import SERVER, Problem, invalid
+from trimaran.api.http.public_url import relative_root
 from trimaran.api.http.request import MSGPACK
 from trimaran.api.native.submit import CLIENT
 from trimaran.api.overview.flow import SPANS
@@ -48,6 +50,8 @@ UNSERVED = ("no-majority", "no-leader")
 """Problems with which nothing can be changed."""
 RIGHTS = web.AppKey("rights", dict)
 """The right that each route of the API needs."""
+_LINK = re.compile(r'((?:href|src|action)=")(?=/)')
+"""The start of a link to a path of this node. It cannot match users' text, in which quotes are escaped."""
 _compiled: set[str] = set()
 
 
@@ -162,12 +166,15 @@ class Visit:
             )
         )
         text = "".join(["".join(some) async for some in in_turns(pieces)])
+        if root := relative_root(self.request):
+            text = _LINK.sub(rf"\g<1>{root}", text)
         headers = HEADERS | {"Cache-Control": "no-store"}
         return web.Response(status=status, text=text, content_type="text/html", headers=headers)
 
     def go(self, path: str, done: str = "") -> web.Response:
         """Answer what a form has sent: with the page to look at next, which says what was done."""
         assert not done or done in DONE
+        path = relative_root(self.request) + path
         mark = "&" if "?" in path else "?"
         return web.Response(status=303, headers=HEADERS | {"Location": f"{path}{mark}done={done}" if done else path})
 

@@ -29,6 +29,7 @@ from trimaran.api.http.hot_path import Shortcut, Shortcuts, is_exactly, whole_an
 from trimaran.api.http.memory_budget import UNCOUNTED_BYTES, Hold, Traffic
 from trimaran.api.http.meter import ABANDONED, Meter
 from trimaran.api.http.problem import CONTENT_TYPE, Problem, invalid, of_http, problem_of
+from trimaran.api.http.public_url import PUBLIC_URL
 from trimaran.api.http.request import ANSWER_HEADERS, HttpSettings, encode
 from trimaran.cluster.runtime.process import Rarely
 from trimaran.cluster.runtime.time_slices import passes
@@ -434,6 +435,8 @@ class GuardedRunner(web.AppRunner):
 
     async def _make_server(self) -> web.Server:
         plain = await super()._make_server()
+        routes = [resource.canonical for resource in self.app.router.resources()]
+        plain.request_factory = self.app[PUBLIC_URL].strip_prefix(plain.request_factory, routes)
         return GuardedServer(
             plain,
             self._settings,

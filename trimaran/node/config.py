@@ -134,7 +134,10 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     public_url: Annotated[
         str,
         # Clients in Java and JavaScript go where a queue's URL points, wherever they were told to go first.
-        _setting("How SQS clients reach the cluster: queue URLs begin with it. None: as the client's request came."),
+        _setting(
+            "URL under which clients reach the cluster through a proxy; it may have a path prefix. Queue URLs begin "
+            "with it. Default: the host of each request."
+        ),
     ] = ""
     trust_forwarded: Annotated[
         bool,
