@@ -13,6 +13,7 @@ the same state and the same outcomes, byte for byte. `CONTRIBUTING.md` explains 
         fifo topics deduplicate for themselves (`storage.rules.topic_dedup`)
         a late ack follows its message into the dead-letter queue (`storage.work.forwards`)
         the queue setting `delete_unused_after_ms` (`storage.work.activity`)
+        one dead letter can be retried by its id (`storage.rules.redrive`); the queries for stuck work
         a session remembers refusals (`storage.machine`)
         a `stored_bytes` quota counts a fixed overhead for each message (`storage.work.usage`)
 """

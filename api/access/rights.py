@@ -41,6 +41,7 @@ from trimaran.storage.operations.redrive import (
     GroupDeadLetters,
     ListRedrives,
     PreviewRedrive,
+    RetryDeadLetter,
     StartRedrive,
     StepRedrive,
 )
@@ -52,7 +53,13 @@ from trimaran.storage.operations.schedules import (
     PauseSchedule,
     PutSchedule,
 )
-from trimaran.storage.operations.search import ListHolders, SearchContent, SearchMessages
+from trimaran.storage.operations.search import (
+    FindFailingSchedules,
+    FindStuckMessages,
+    ListHolders,
+    SearchContent,
+    SearchMessages,
+)
 from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.settle import Ack, Extend, Nack
 from trimaran.storage.operations.timers import RunTimers
@@ -120,7 +127,16 @@ NAMED = ("queue", "topic", "schedule", "producer", "consumer")
 """Names in paths that the patterns of a key are matched with."""
 
 
-_BOUND = ListQueues | ListSchedules | ListTopics | ListParties | PreviewRedrive | StartRedrive | SearchMessages
+_BOUND = (
+    ListQueues
+    | ListSchedules
+    | ListTopics
+    | ListParties
+    | PreviewRedrive
+    | StartRedrive
+    | RetryDeadLetter
+    | SearchMessages
+)
 _OWNED = PutQueue | PutTopic | PutSchedule | PutParty
 _O = TypeVar("_O", bound=Operation)
 
@@ -159,6 +175,10 @@ def needs(operation: AnyOperation) -> Iterator[Need]:
                 yield Need(Right.SEND, to)
         case DeleteQueue() | PurgeQueue() | ChangeMessage() | CancelMessage() | CancelRedrive():
             yield Need(Right.MANAGE, operation.queue)
+        case RetryDeadLetter():  # `Grant.bound` restricts the destination to the key's queues
+            yield Need(Right.MANAGE, operation.queue)
+        case FindStuckMessages() | FindFailingSchedules():  # the gateway's own; it filters the results by key
+            yield Need(Right.ADMINISTER)
         case StartRedrive():
             yield Need(Right.MANAGE, operation.queue)
             if operation.to:  # without, `Grant.bound` sees to it that messages go only where one may send

@@ -263,6 +263,16 @@ REFUSALS: dict[str, tuple[int, str, str]] = {
         "A receipt is stale: nothing was done",
         "Leave it out, and receive the message again.",
     ),
+    refusals.NOT_A_DEAD_LETTER: (
+        409,
+        "The message is not a dead letter",
+        "It was never dead-lettered, or was already retried. To deliver a delayed message now, set its delay to 0.",
+    ),
+    refusals.RETRY_FORBIDDEN: (
+        403,
+        "The access key does not cover the dead letter's source queue",
+        "Use a key whose queue patterns match both queues.",
+    ),
     refusals.REDRIVE_NOT_FOUND: (
         404,
         "There is no such redrive task",

@@ -16,7 +16,7 @@ import structlog
 from trimaran.storage.operations.entry import Keyed, Operation
 from trimaran.storage.operations.publish import Publish
 from trimaran.storage.operations.queues import PutQueue
-from trimaran.storage.operations.redrive import StartRedrive
+from trimaran.storage.operations.redrive import RetryDeadLetter, StartRedrive
 from trimaran.storage.operations.schedules import PutSchedule
 from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.settle import Ack, Extend
@@ -41,7 +41,7 @@ REMEDY = "Drain queues, or give the node more disk. Messages are refused while a
 
 _log = structlog.get_logger()
 
-_ADDING = (Send, Publish, PutQueue, PutTopic, PutSubscription, PutSchedule, StartRedrive)
+_ADDING = (Send, Publish, PutQueue, PutTopic, PutSubscription, PutSchedule, StartRedrive, RetryDeadLetter)
 
 
 def adds(operation: Operation) -> bool:

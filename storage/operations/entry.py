@@ -43,7 +43,7 @@ from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.redrive import RedriveOperation, RedriveOutcome, RedriveQuery, StepRedrive
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.schedules import Occur, ScheduleOperation, ScheduleOutcome, ScheduleQuery
-from trimaran.storage.operations.search import SearchOutcome, SearchQuery
+from trimaran.storage.operations.search import SearchOutcome, SearchQuery, StuckOutcome, StuckQuery
 from trimaran.storage.operations.send import Send, Sent
 from trimaran.storage.operations.settle import Settled, SettleOperation
 from trimaran.storage.operations.tags import check_unique, operation_tag
@@ -117,6 +117,7 @@ Query = (
     | QuotaQuery
     | AccessKeyQuery
     | SearchQuery
+    | StuckQuery
     | FindIdempotencyKey
 )
 AnyOperation = Change | Query
@@ -151,6 +152,7 @@ Outcome = (
     | QuotaOutcome
     | AccessKeyOutcome
     | SearchOutcome
+    | StuckOutcome
     | CurrentLevel
     | IdempotencyKeyFound
 )

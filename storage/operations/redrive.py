@@ -55,6 +55,20 @@ class CancelRedrive(Command["RedriveTask"], frozen=True, tag=operation_tag):
         return 0 <= self.task < ID_END
 
 
+class RetryDeadLetter(Command["Retried"], frozen=True, tag=operation_tag):
+    """Move one dead letter back to its source queue, without a task."""
+
+    queue: str
+    message_id: int
+    patterns: list[str] = []
+    """The source queue must match one of these (`storage.roles.matches`); none: any queue."""
+
+    @property
+    def is_valid(self) -> bool:
+        """See `Command`."""
+        return 0 <= self.message_id < ID_END
+
+
 class StepRedrive(Command[Done], frozen=True, tag=operation_tag):
     """Move messages of a task: the leader's own. → `Done`, and nothing if it is not the task's next `step`."""
 
@@ -115,6 +129,13 @@ class RedriveTask(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag)
     redrive: Redrive
 
 
+class Retried(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+    """The queue that a retried dead letter is in now, and its id there."""
+
+    queue: str
+    message_id: int
+
+
 class RedriveTasks(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
     """Tasks of a queue, the newest first."""
 
@@ -160,6 +181,6 @@ class DeadLetterGroups(msgspec.Struct, array_like=True, frozen=True, tag=outcome
     """That was all."""
 
 
-RedriveOperation = StartRedrive | CancelRedrive
+RedriveOperation = StartRedrive | CancelRedrive | RetryDeadLetter
 RedriveQuery = GetRedrive | ListRedrives | PreviewRedrive | GroupDeadLetters
-RedriveOutcome = RedriveTask | RedriveTasks | RedrivePreview | DeadLetterGroups
+RedriveOutcome = RedriveTask | RedriveTasks | RedrivePreview | DeadLetterGroups | Retried

@@ -14,6 +14,8 @@ from trimaran.storage.operations.levels import RaiseLevel
 from trimaran.storage.operations.migration import AdoptMigration, FindIdempotencyKey
 from trimaran.storage.operations.publish import Publish
 from trimaran.storage.operations.queues import PutQueue
+from trimaran.storage.operations.redrive import RetryDeadLetter
+from trimaran.storage.operations.search import FindFailingSchedules, FindStuckMessages
 from trimaran.storage.operations.transactions import Transaction
 from trimaran.storage.roles import READ_ONLY_ROLES
 
@@ -32,6 +34,8 @@ def level_of(operation: Operation) -> int:
             return 8
         case RaiseLevel():
             return max(8, operation.level)
+        case RetryDeadLetter() | FindStuckMessages() | FindFailingSchedules():
+            return 8
         case AdoptMigration() | FindIdempotencyKey():
             return 8
         case PutQueue() if len(operation.settings.sqs) > TAGS_MAX:

@@ -96,3 +96,80 @@ class HolderList(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
 
 SearchQuery = SearchMessages | SearchContent | ListHolders
 SearchOutcome = MessagesFound | ContentFound | HolderList
+
+
+# --- stuck work: blocked FIFO groups, messages that keep failing, and failing schedules -------------------------------
+
+
+class FindStuckMessages(Returns["StuckMessages"], frozen=True, tag=operation_tag):
+    """Inspect a bounded number of messages in each of `queues`."""
+
+    queues: list[str]
+    blocked_before_ms: int
+    """Report only FIFO groups that have been blocked since before this time."""
+
+
+class FindFailingSchedules(Returns["FailingSchedules"], frozen=True, tag=operation_tag):
+    """Find the schedules whose last run failed, in one page of schedules."""
+
+    after: str = ""
+    """Only names after this one."""
+
+
+class StuckMessage(msgspec.Struct, array_like=True, frozen=True):
+    """A message that keeps failing, or that holds up its FIFO group."""
+
+    message_id: int
+    state: str
+    """As in `MessageInfo`."""
+    failures: int
+    """The number of deliveries that ended without an ack."""
+    since_ms: int
+    """For a failing message, its first delivery. For a blocked group, the time since which later messages wait."""
+    due_ms: int
+    """The end of its lease or delay; 0 if it is ready."""
+    group: str
+    consumer: str
+
+
+class StuckQueue(msgspec.Struct, array_like=True, frozen=True):
+    """The worst cases among the inspected messages of a queue. The caller decides whether they are worth reporting."""
+
+    queue: str
+    failing: StuckMessage | None
+    """The message with the most failed deliveries."""
+    blocking: StuckMessage | None
+    """The first message of the FIFO group that has been blocked longest."""
+
+
+class StuckMessages(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+    """Results for a prefix of the requested queues, in the same order. It has at least one unless none was asked."""
+
+    queues: list[StuckQueue]
+
+
+class FailingSchedule(msgspec.Struct, array_like=True, frozen=True):
+    """A schedule whose last run sent nothing."""
+
+    schedule: str
+    queue: str
+    """Its destination; empty if it publishes to `topic`."""
+    topic: str
+    cause: str
+    """A refusal code, or a sentence from the leader."""
+    last_sent_ms: int
+    """The time of its last successful run; 0 if there was none."""
+    has_ended: bool
+    """Whether it will never run again."""
+
+
+class FailingSchedules(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+    """Failing schedules in order of name."""
+
+    schedules: list[FailingSchedule]
+    after: str | None
+    """Where the next page starts; None after the last page."""
+
+
+StuckQuery = FindStuckMessages | FindFailingSchedules
+StuckOutcome = StuckMessages | FailingSchedules

@@ -74,6 +74,9 @@ OPERATION_TAGS = {
     "RaiseLevel": 90,
     "AdoptMigration": 91,
     "FindIdempotencyKey": 92,
+    "FindStuckMessages": 115,
+    "FindFailingSchedules": 116,
+    "RetryDeadLetter": 117,
 }
 
 OUTCOME_TAGS = {
@@ -119,6 +122,9 @@ OUTCOME_TAGS = {
     "CurrentLevel": 90,
     "IdempotencyKeyFound": 92,
     "PublishedWithRepeats": 100,
+    "StuckMessages": 115,
+    "FailingSchedules": 116,
+    "Retried": 117,
 }
 
 

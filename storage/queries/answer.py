@@ -12,9 +12,20 @@ from trimaran.storage.operations.queues import QueueQuery
 from trimaran.storage.operations.quotas import QuotaQuery
 from trimaran.storage.operations.redrive import RedriveQuery
 from trimaran.storage.operations.schedules import ScheduleQuery
-from trimaran.storage.operations.search import SearchQuery
+from trimaran.storage.operations.search import SearchQuery, StuckQuery
 from trimaran.storage.operations.topics import TopicQuery
-from trimaran.storage.queries import access_keys, messages, parties, queues, quotas, redrive, schedules, search, topics
+from trimaran.storage.queries import (
+    access_keys,
+    messages,
+    parties,
+    queues,
+    quotas,
+    redrive,
+    schedules,
+    search,
+    stuck,
+    topics,
+)
 from trimaran.storage.queries.shard import stored_fingerprint
 
 
@@ -22,6 +33,8 @@ def answer(state: State, query: Query) -> tuple[Outcome, bytes]:
     """Answer a query, with the block of bodies that belongs to the outcome."""
     if isinstance(query, MessageQuery):
         return messages.answer(state, query)
+    if isinstance(query, StuckQuery):
+        return stuck.answer(state, query), b""
     if isinstance(query, FindIdempotencyKey):
         return IdempotencyKeyFound(stored_fingerprint(state, query.key)), b""
     return _answer(state, query), b""

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import islice
 from typing import NamedTuple
 
 import msgspec
 
 from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import State
+from trimaran.storage.levels import read_level
 from trimaran.storage.limits import (
     BATCH_MESSAGES_MAX,
     FILTER_INDEX_WINDOW_MS,
@@ -155,13 +157,15 @@ def _list_queues(state: State, query: ListQueues) -> QueueList:
 
 
 def _oldest(state: State, queue: Queue) -> tuple[int, int]:
-    """Since when the message has been ready that has waited longest; 0 for none. Of groups the first one counts.
+    """Since when the message has been ready that has waited longest; 0 for none.
     And what was read for that, as `LIST_BYTES_MAX` counts it.
 
     Marks come by rank, then in the order of sending: behind one that was ready at once no other of its rank has waited
     longer, unless it came back more than once.
     """
-    prefix, start, oldest_ms, read_bytes = keys.ready_prefix(queue.number), b"", 0, 0
+    prefix, start = keys.ready_prefix(queue.number), b""
+    # Level 7 overlooks blocked groups, so that all nodes of a cluster with mixed releases report the same age.
+    oldest_ms, read_bytes = _oldest_by_id(state, queue) if queue.grouped_ready and read_level(state) >= 8 else (0, 0)
     for _ in range(OLDEST_LOOKED_AT):
         found = state.first(prefix, start)
         if found is None:
@@ -174,3 +178,14 @@ def _oldest(state: State, queue: Queue) -> tuple[int, int]:
         is_first = chunk.sent_ms in since_ms
         start = keys.u64(rank + 1) if is_first else found[0][len(prefix) :] + b"\0"
     return oldest_ms, read_bytes
+
+
+def _oldest_by_id(state: State, queue: Queue) -> tuple[int, int]:
+    """Like `_oldest`, but among the lowest ids. This finds ready messages whose group is blocked and has no mark."""
+    since_ms, read_bytes = list[int](), 0
+    for _, record in islice(state.scan(keys.chunk_prefix(queue.number)), OLDEST_LOOKED_AT):
+        chunk, read_bytes = records.decode_chunk(record), read_bytes + LIST_RECORD_BYTES + len(record)
+        since_ms += [segment.ready_ms or chunk.sent_ms for segment in chunk.segments if not segment.due_ms]
+        if chunk.sent_ms in since_ms:
+            break
+    return min(since_ms, default=0), read_bytes

@@ -35,7 +35,7 @@ from trimaran.storage.operations.redrive import (
 )
 from trimaran.storage.operations.refusals import MALFORMED, QUEUE_NOT_FOUND, REDRIVE_FILTER, REDRIVE_NOT_FOUND, Refused
 from trimaran.storage.records import DEAD, Chunk, Dead, Queue, Redrive, RedriveFilter, Segment
-from trimaran.storage.rules.redrive import destination, is_undoable
+from trimaran.storage.rules.redrive import destination, is_dead_letter, is_undoable
 from trimaran.storage.work import rates
 from trimaran.storage.work.segments import message_sizes
 
@@ -270,13 +270,6 @@ def _next_undo(state: State, number: int, redrive: Redrive, messages_max: int, b
 
 
 # --- grouped ----------------------------------------------------------------------------------------------------------
-
-
-def is_dead_letter(queue: Queue, segment: Segment) -> bool:
-    """Whether messages were given up, here or before they came, and nobody gave them another chance."""
-    if segment.dead is None or segment.redriven:
-        return False
-    return segment.due_ms == DEAD or segment.dead.queue != queue.name
 
 
 def _group(state: State, queue: Queue, after: int) -> DeadLetterGroups:

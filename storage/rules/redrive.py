@@ -24,10 +24,15 @@ from trimaran.storage.operations.redrive import (
     CancelRedrive,
     RedriveOperation,
     RedriveTask,
+    Retried,
+    RetryDeadLetter,
     StartRedrive,
     StepRedrive,
 )
 from trimaran.storage.operations.refusals import (
+    MESSAGE_LEASED,
+    MESSAGE_NOT_FOUND,
+    NOT_A_DEAD_LETTER,
     QUEUE_NOT_FOUND,
     REDRIVE_IS_UNDO,
     REDRIVE_NOT_FOUND,
@@ -37,11 +42,13 @@ from trimaran.storage.operations.refusals import (
     REDRIVE_TO_FULL,
     REDRIVE_TO_KIND,
     REDRIVE_TO_NOT_FOUND,
+    RETRY_FORBIDDEN,
     Refused,
 )
 from trimaran.storage.records import DEAD, NO_EXTRAS, Chunk, Moved, Queue, Redrive, Segment
 from trimaran.storage.roles import matches
 from trimaran.storage.rules.dead_letters import move
+from trimaran.storage.rules.messages import find_message
 from trimaran.storage.settings import Rate
 from trimaran.storage.work import activity, history, lifetimes, rates
 from trimaran.storage.work.chunks import OpenChunk
@@ -56,8 +63,10 @@ RUNNING, FINISHED, CANCELLED, STOPPED = "running", "done", "cancelled", "stopped
 
 
 def apply(work: UnitOfWork, operation: RedriveOperation) -> Outcome:
-    """Start or cancel a redrive task."""
+    """Start or cancel a redrive task, or retry one dead letter."""
     match operation:
+        case RetryDeadLetter():
+            return retry_dead_letter(work, operation)
         case StartRedrive():
             return start_redrive(work, operation)
         case CancelRedrive():
@@ -120,6 +129,35 @@ def cancel_redrive(work: UnitOfWork, operation: CancelRedrive) -> Outcome:
     if redrive.state == RUNNING:
         _end(work, queue.number, redrive, CANCELLED)
     return RedriveTask(queue.name, redrive)
+
+
+def retry_dead_letter(work: UnitOfWork, operation: RetryDeadLetter) -> Outcome:
+    """Move one dead letter as a task would. The move takes a task number, but no task is stored."""
+    queue = work.queue(operation.queue)
+    if queue is None:
+        return Refused(QUEUE_NOT_FOUND)
+    found = find_message(work, queue, operation.message_id)
+    if found is None:
+        return Refused(MESSAGE_NOT_FOUND)
+    chunk, segment = found
+    if not is_dead_letter(queue, segment):
+        return Refused(NOT_A_DEAD_LETTER)
+    if segment.token > 0:
+        return Refused(MESSAGE_LEASED)
+    name = destination("", segment, operation.patterns)
+    if not name:
+        return Refused(RETRY_FORBIDDEN)
+    target = work.queue(name)
+    if target is None or target.settings.fifo != queue.settings.fifo:
+        return Refused(REDRIVE_TO_NOT_FOUND if target is None else REDRIVE_TO_KIND, detail=name)
+    size = sum(message_sizes(chunk.record, operation.message_id - chunk.id, 1))
+    if target is not queue and not target.has_room(1, size):
+        return Refused(REDRIVE_TO_FULL, detail=name)
+    activity.touch(work, queue)
+    work.shard.redrives += 1
+    redrive = Redrive(work.shard.redrives, "", EVERY_LETTER, None, 0, work.now_ms, 1, queue.next_id)
+    _Step(work, queue, redrive).take(StepRedrive(queue.number, redrive.task, 0, [(operation.message_id, 1)], 0))
+    return Retried(name, redrive.targets[0].first_id)
 
 
 def queue_emptied(work: UnitOfWork, number: int, next_number: int | None) -> None:
@@ -346,6 +384,13 @@ def destination(to: str, segment: Segment, patterns: Sequence[str]) -> str:
 
 def _is_for(patterns: Sequence[str], name: str) -> bool:
     return not patterns or any(matches(pattern, name) for pattern in patterns)
+
+
+def is_dead_letter(queue: Queue, segment: Segment) -> bool:
+    """Whether the messages were dead-lettered, in this queue or in another one, and have not been redriven since."""
+    if segment.dead is None or segment.redriven:
+        return False
+    return segment.due_ms == DEAD or segment.dead.queue != queue.name
 
 
 def is_undoable(segment: Segment, task: int) -> bool:

@@ -30,6 +30,7 @@ from trimaran.storage.operations.levels import RaiseLevel
 from trimaran.storage.operations.migration import AdoptMigration, FindIdempotencyKey
 from trimaran.storage.operations.publish import Publish, Target
 from trimaran.storage.operations.receive import Receive
+from trimaran.storage.operations.search import FindFailingSchedules, FindStuckMessages
 from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.settle import Ack, Claim, Nack
 from trimaran.storage.operations.timers import RunTimers
@@ -78,7 +79,7 @@ class Writer:
 def scripts() -> list[Script]:
     cases = (_queue_pauses, _limits, _older_timers, _timers_in_steps, _purged_timers, _redrives, _scheduled_publishes)
     cases += (_raises, _migrated_state)
-    cases += (_lifetimes, _topic_repeats, _late_acks, _unused_queues, _quota_overhead)
+    cases += (_lifetimes, _topic_repeats, _late_acks, _unused_queues, _retried_dead_letters, _quota_overhead)
     return [case().script for case in cases]
 
 
@@ -288,6 +289,20 @@ def _late_acks() -> Writer:
     return log
 
 
+def _retried_dead_letters() -> Writer:
+    log = Writer("dead letters that are retried by id")
+    log.do(RaiseLevel(8))
+    log.queue("dead")
+    log.queue("q", attempts_max=1, dead_letter_queue="dead")
+    log.queue("alone", attempts_max=1)
+    for name in ("q", "alone"):
+        log.send(name, 3, ttl_ms=DAY_MS)
+        log.do(Receive(name, 3, 1000, 1), Nack(name, [Claim(1, 1, 3)]))
+    log.do(redrive.RetryDeadLetter("dead", 2, ["dead"]), redrive.RetryDeadLetter("dead", 2))
+    log.do(redrive.RetryDeadLetter("alone", 2), redrive.RetryDeadLetter("alone", 2))
+    return log
+
+
 def _quota_overhead() -> Writer:
     log = Writer("quotas count an overhead for each message")
     log.queue("q")
@@ -332,6 +347,7 @@ def _queries(state: dict[bytes, bytes]) -> Iterator[msgspec.Struct]:
     yield from (queues.ListQueues(oldest=True), topics.ListTopics(), schedules.ListSchedules(), quotas.ListQuotas())
     yield from (access_keys.ListAccessKeys(), parties.ListParties("consumer"), parties.GetParty("producer", "p"))
     yield from (search.SearchMessages("k", "key"), FindIdempotencyKey(b"k" * 16))
+    yield from (FindStuckMessages(names(keys.QUEUE_NAMES), 2**50), FindFailingSchedules())
     for queue in names(keys.QUEUE_NAMES):
         yield from (queues.GetQueue(queue), messages.Browse(queue, 0, 20), messages.FindMessages(queue, "k", 0, 5))
         for query in (messages.GetMessage, messages.GetHistory, messages.AskWhy, messages.AwaitFate):

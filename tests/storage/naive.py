@@ -39,7 +39,7 @@ from trimaran.storage.operations.publish import Publish
 from trimaran.storage.operations.queues import DeleteQueue, Purged, PurgeQueue, PutQueue, QueuePut
 from trimaran.storage.operations.quotas import DeleteQuota, PutQuota
 from trimaran.storage.operations.receive import Receive, Received
-from trimaran.storage.operations.redrive import CancelRedrive, StartRedrive, StepRedrive
+from trimaran.storage.operations.redrive import CancelRedrive, RetryDeadLetter, StartRedrive, StepRedrive
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.schedules import DeleteSchedule, Occur, PauseSchedule, PutSchedule
 from trimaran.storage.operations.send import Send, Sent, SentRun
@@ -340,6 +340,7 @@ class Naive:
             | ChangeMessage
             | CancelMessage
             | StartRedrive
+            | RetryDeadLetter
             | CancelRedrive,
         )
         queue = self.queues.get(operation.queue)
@@ -383,6 +384,8 @@ class Naive:
                 return self.cancel(queue, operation)
             case StartRedrive():
                 return self.redrives.start(queue, operation, actual)
+            case RetryDeadLetter():
+                return self.redrives.retry(queue, operation)
             case CancelRedrive():
                 return self.redrives.cancel(queue, operation, actual)
             case _:

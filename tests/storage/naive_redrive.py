@@ -16,7 +16,14 @@ from trimaran.storage import limits
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import Outcome
-from trimaran.storage.operations.redrive import CancelRedrive, RedriveTask, StartRedrive, StepRedrive
+from trimaran.storage.operations.redrive import (
+    CancelRedrive,
+    RedriveTask,
+    Retried,
+    RetryDeadLetter,
+    StartRedrive,
+    StepRedrive,
+)
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.records import DEAD, Redrive, RedriveFilter
 from trimaran.storage.settings import Rate
@@ -130,6 +137,27 @@ class Redrives:
         if task.state == "running":
             task.end("cancelled", self._naive.now_ms)
         return actual
+
+    def retry(self, queue: Queue, operation: RetryDeadLetter) -> Outcome:
+        from tests.storage.naive import Bucket
+
+        message = self._naive.found(queue, operation.message_id)
+        if message is None:
+            return Refused(refusals.MESSAGE_NOT_FOUND)
+        dead = None if message.redriven else message.dead
+        if dead is None or (dead.queue == operation.queue and message.state != "dead"):
+            return Refused(refusals.NOT_A_DEAD_LETTER)
+        if message.token:
+            return Refused(refusals.MESSAGE_LEASED)
+        start = StartRedrive(operation.queue, patterns=operation.patterns)
+        if not may(start, dead.queue):
+            return Refused(refusals.RETRY_FORBIDDEN)
+        task = Task(start, self._naive.now_ms, 1, queue.next_id, self._count + 1, Bucket())
+        self._on(queue, task, operation.message_id)
+        if task.cause:
+            return Refused(task.cause, detail=task.detail)
+        self._count += 1
+        return Retried(dead.queue, task.moved[0][2])
 
     def purged(self, queue: Queue, fresh: Queue) -> None:
         tasks = self.tasks[fresh.number] = self.tasks.pop(queue.number, {})

@@ -12,7 +12,7 @@ from tests.storage.test_rules_model import BODIES, sending
 from trimaran.storage.operations.messages import CancelMessage, ChangeMessage
 from trimaran.storage.operations.queues import DeleteQueue, PurgeQueue, PutQueue
 from trimaran.storage.operations.receive import Receive
-from trimaran.storage.operations.redrive import CancelRedrive, StartRedrive
+from trimaran.storage.operations.redrive import CancelRedrive, RetryDeadLetter, StartRedrive
 from trimaran.storage.operations.settle import Ack, Claim, Nack
 from trimaran.storage.options import Options
 from trimaran.storage.settings import QueueSettings, Rate
@@ -97,6 +97,14 @@ class Redriving(Life):
     @rule(queue=SOURCES, back=st.integers(1, 2), more=MORE)
     def cancel_task(self, queue: str, back: int, more: bool) -> None:
         self.add(1, CancelRedrive(LETTERS[queue], self.task(queue, back)), more=more)
+
+    @rule(queue=SOURCES, back=st.integers(1, 4), patterns=st.sampled_from([[], [], ["a"]]), more=MORE)
+    def retry_one(self, queue: str, back: int, patterns: list[str], more: bool) -> None:
+        if self.model.level < 8:
+            return
+        letters = self.model.queues.get(LETTERS[queue])
+        message_id = letters.messages[-back].message_id if letters and len(letters.messages) >= back else 1
+        self.add(1, RetryDeadLetter(LETTERS[queue], message_id, patterns), more=more)
 
     def task(self, queue: str, back: int) -> int:
         letters = self.model.queues.get(LETTERS[queue])

@@ -1,0 +1,171 @@
+"""Find stuck work without scanning a queue.
+
+A stuck message outlives its neighbours, and it is always leased, delayed or ready. It therefore shows up at the front
+of one of three indexes: the lowest ids, the leases and delays that end soonest, or the next messages to deliver. Only
+the first `WINDOW` chunks of each index are read, so the cost does not depend on the length of the queue.
+
+This is a sample: a stuck message is missed while other messages fill the front of all three indexes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import islice
+
+from trimaran.storage import keys, records
+from trimaran.storage.base.protocols import State
+from trimaran.storage.limits import LIST_BYTES_MAX, LIST_RECORD_BYTES
+from trimaran.storage.lookup import find_queue, state_of
+from trimaran.storage.operations.search import (
+    FailingSchedule,
+    FailingSchedules,
+    FindFailingSchedules,
+    FindStuckMessages,
+    StuckMessage,
+    StuckMessages,
+    StuckOutcome,
+    StuckQuery,
+    StuckQueue,
+)
+from trimaran.storage.records import DEAD, NEVER, NO_EXTRAS, Chunk, Queue, Segment
+
+WINDOW = 16
+"""The number of chunks that are read from the front of each index of a queue."""
+PAGE_BYTES = LIST_BYTES_MAX // 8
+"""The size of the records that one query reads, plus one queue or schedule: about 2 ms of the replica's time."""
+
+
+def answer(state: State, query: StuckQuery) -> StuckOutcome:
+    """Answer a query."""
+    match query:
+        case FindStuckMessages():
+            return _stuck_messages(state, query)
+        case FindFailingSchedules():
+            return _failing_schedules(state, query.after)
+
+
+def _stuck_messages(state: State, query: FindStuckMessages) -> StuckMessages:
+    found, bytes_left = list[StuckQueue](), PAGE_BYTES
+    for name in query.queues:
+        if bytes_left <= 0:
+            break
+        queue = find_queue(state, name)
+        bytes_left -= LIST_RECORD_BYTES
+        if queue is None:
+            found.append(StuckQueue(name, None, None))
+            continue
+        sample = _Sample(state, queue)
+        found.append(StuckQueue(name, sample.most_failed(), sample.longest_blocking(query.blocked_before_ms)))
+        bytes_left -= sample.read_bytes
+    return StuckMessages(found)
+
+
+class _Sample:
+    """The chunks at the front of a queue's indexes."""
+
+    def __init__(self, state: State, queue: Queue) -> None:
+        self._state, self._queue = state, queue
+        self._cache: dict[int, Chunk] = {}
+        self.read_bytes = 0
+        self._chunks = {chunk_id: self._chunk(chunk_id) for chunk_id in sorted(set(self._front_ids()))}
+
+    def _front_ids(self) -> Iterator[int]:
+        state, number = self._state, self._queue.number
+        for key, _ in islice(state.scan(keys.chunk_prefix(number)), WINDOW):
+            yield keys.read_u64(key[-8:])
+        for key, _ in islice(state.scan(keys.ready_prefix(number)), WINDOW):
+            yield keys.read_ready(key)[1]
+        # Timers that were set at level 7 are not ordered by queue, so they cannot be sampled.
+        lane = keys.lane_of(keys.TIMER_CHUNK, keys.u32(number))
+        for key, _ in islice(state.scan(keys.lane_prefix(lane)), WINDOW):
+            yield keys.read_chunk_subject(keys.read_timer(key)[2])[1]
+
+    def _chunk(self, chunk_id: int) -> Chunk:
+        if chunk_id not in self._cache:
+            record = self._state.get(keys.chunk_key(self._queue.number, chunk_id)) or b""
+            self.read_bytes += LIST_RECORD_BYTES + len(record)
+            self._cache[chunk_id] = records.decode_chunk(record)
+        return self._cache[chunk_id]
+
+    def most_failed(self) -> StuckMessage | None:
+        """Return the message with the most failed deliveries, or None if no delivery has failed."""
+        worst, most = None, 0
+        for chunk_id, chunk in self._chunks.items():
+            for segment in chunk.segments:
+                if segment.attempts > most and segment.due_ms != DEAD and _failures(segment) > most:
+                    worst, most = _describe(chunk_id, chunk, segment, segment.first_ms), _failures(segment)
+        return worst
+
+    def longest_blocking(self, before_ms: int) -> StuckMessage | None:
+        """Return the first message of the FIFO group that has been blocked longest, or None if none is blocked."""
+        if not self._queue.settings.fifo:
+            return None
+        groups = dict.fromkeys(each.extras.group for each in self._chunks.values() if each.extras)
+        blocking = (found for group in groups if (found := self._blocking(group, before_ms)))
+        return min(
+            (found for found in blocking if found.since_ms < before_ms), key=lambda found: found.since_ms, default=None
+        )
+
+    def _blocking(self, group: str, before_ms: int) -> StuckMessage | None:
+        """Return the group's first message if it is leased, delayed or being retried while a later one is ready.
+
+        The group counts as blocked from the first delivery of that message. A group that only has a backlog is
+        therefore never blocked for long, because its first message keeps changing.
+        """
+        segments = self._live_segments(group)
+        first = next(segments, None)
+        if first is None:
+            return None
+        head_id, head_chunk, head = first
+        lacks_consumer = not head.due_ms and head.last_ms < before_ms
+        if lacks_consumer or head.first_ms >= before_ms:
+            return None
+        for _, chunk, segment in segments:
+            if not segment.due_ms:
+                # A batch that is retried with the head becomes ready again and again, so use its first delivery.
+                waiting_ms = segment.first_ms or segment.ready_ms or chunk.sent_ms
+                return _describe(head_id, head_chunk, head, max(head.first_ms, waiting_ms))
+        return None
+
+    def _live_segments(self, group: str) -> Iterator[tuple[int, Chunk, Segment]]:
+        """Yield the segments of a group that are not dead, in order, until `PAGE_BYTES` of the queue were read."""
+        for key, _ in self._state.scan(keys.group_chunk_prefix(self._queue.number, group)):
+            chunk_id = keys.read_u64(key[-8:])
+            if self.read_bytes > PAGE_BYTES and chunk_id not in self._cache:
+                return
+            chunk = self._chunk(chunk_id)
+            yield from ((chunk_id, chunk, segment) for segment in chunk.segments if segment.due_ms != DEAD)
+
+
+def _failures(segment: Segment) -> int:
+    """Count the deliveries that ended without an ack. A delivery that is still in flight has not failed yet."""
+    return segment.attempts - (segment.token > 0)
+
+
+def _describe(chunk_id: int, chunk: Chunk, segment: Segment, since_ms: int) -> StuckMessage:
+    return StuckMessage(
+        chunk_id + segment.first,
+        state_of(segment),
+        _failures(segment),
+        since_ms,
+        segment.due_ms,
+        (chunk.extras or NO_EXTRAS).group,
+        segment.consumer,
+    )
+
+
+def _failing_schedules(state: State, after: str) -> FailingSchedules:
+    """Skip paused schedules, and those that were changed after they failed: an operator has dealt with them."""
+    found, bytes_left, last = list[FailingSchedule](), PAGE_BYTES, after
+    for key, record in state.scan(keys.SCHEDULES, after.encode() + b"\0"):
+        if bytes_left <= 0:
+            return FailingSchedules(found, last)
+        bytes_left -= LIST_RECORD_BYTES + len(record) // 16  # a body is copied, which is much cheaper than decoding
+        schedule, last = records.decode_schedule(record), key[1:].decode()
+        plan = schedule.plan
+        if schedule.trouble and not plan.paused and schedule.trouble_ms >= schedule.changed_ms:
+            has_ended = schedule.next_ms == NEVER
+            found.append(
+                FailingSchedule(last, plan.queue, plan.topic, schedule.trouble, schedule.last_sent_ms, has_ended)
+            )
+    return FailingSchedules(found, None)
