@@ -34,7 +34,7 @@ from trimaran.api.overview.flow import HISTORY
 from trimaran.api.overview.flow_history import FlowHistory
 from trimaran.api.overview.queue_table import TABLES, QueueTables
 from trimaran.api.routes import RIGHTS, ROUTES
-from trimaran.cluster.client.client import Client
+from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.runtime.process import forever
 
 _OPENAPI = document(ROUTES)
@@ -44,7 +44,7 @@ MIDDLEWARES = (endpoint.face, measured, tell_problems, admit(ChainMap(RIGHTS, OP
 """The steps of every request on its way to a handler."""
 
 
-def application(client: Client, settings: HttpSettings, around: Sequence[Middleware] = ()) -> web.Application:
+def application(client: ClusterClient, settings: HttpSettings, around: Sequence[Middleware] = ()) -> web.Application:
     """The application: every route of this node. `around`: what requests pass before all else."""
     app = web.Application(middlewares=(*around, *MIDDLEWARES), client_max_size=settings.request_bytes_max)
     app[CLIENT] = client
@@ -75,7 +75,7 @@ class HttpServer:
 
     def __init__(
         self,
-        client: Client,
+        client: ClusterClient,
         settings: HttpSettings,
         certificate: Certificate | None = None,
         around: Sequence[Middleware] = (),

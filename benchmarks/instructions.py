@@ -26,7 +26,7 @@ from trimaran.api.app import HttpServer
 from trimaran.api.http.request import HttpSettings
 from trimaran.api.http.server import GuardedServer
 from trimaran.cli.terminal.output import say, say_table
-from trimaran.cluster.client.client import Client
+from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.reply import Reply
 from trimaran.storage import machine
 from trimaran.storage.block import encode_block
@@ -98,7 +98,7 @@ class _Socket(asyncio.Transport):
 
 async def ask_gateway(kind: str, rounds: int) -> None:
     """Have each connection make `rounds` requests."""
-    server = HttpServer(cast(Client, _Cluster()), HttpSettings())
+    server = HttpServer(cast(ClusterClient, _Cluster()), HttpSettings())
     await server._runner.setup()
     accept = cast(GuardedServer, server._runner.server)
     path, wish = REQUESTS[kind]

@@ -24,7 +24,7 @@ HANDOVERS: dict[Cause, str] = {
 }
 """The log's words for why a leader hands over."""
 
-ASKS_S = 60.0
+PRE_VOTE_LOG_S = 60.0
 """Pause between two lines that say that this replica asks for pre-votes, which it does four times a second."""
 
 _log = structlog.get_logger()
@@ -37,27 +37,29 @@ class ElectionLog:
         self._node, self._metrics = node, metrics
         self._steps: Counter[str] = Counter()
         self._handovers: Counter[Cause] = Counter()
-        self._asks_logged_s = -inf
+        self._pre_vote_logged_s = -inf
 
-    def begin_again(self) -> None:
+    def reset(self) -> None:
         """Expect another engine, which counts from 0."""
         self._steps.clear()
         self._handovers.clear()
 
-    def look_at(self, engine: Engine, reached: Container[str]) -> None:
-        """Log what has happened since the last look. `reached`: the replicas that are connected."""
+    def update(self, engine: Engine, connected: Container[str]) -> None:
+        """Log what has happened since the last look. `connected`: the replicas that are connected."""
         if engine.election_steps.total() != self._steps.total():
             for step, count in (engine.election_steps - self._steps).items():
                 if step != "asked":
                     _log.info(ELECTION_STEPS[step], term=engine.current_term, times=count)
-                elif time.monotonic() >= self._asks_logged_s + ASKS_S:
-                    self._asks_logged_s = time.monotonic()
-                    away = [name for name in engine.membership.voters if name != self._node and name not in reached]
-                    _log.info(ELECTION_STEPS[step], term=engine.current_term, not_reached=away)
+                elif time.monotonic() >= self._pre_vote_logged_s + PRE_VOTE_LOG_S:
+                    self._pre_vote_logged_s = time.monotonic()
+                    unreachable = [
+                        name for name in engine.membership.voters if name != self._node and name not in connected
+                    ]
+                    _log.info(ELECTION_STEPS[step], term=engine.current_term, not_reached=unreachable)
                 self._metrics.elections[step] = self._metrics.elections.get(step, 0) + count
             self._steps = engine.election_steps.copy()
         if engine.leader is not None:
-            self._asks_logged_s = -inf
+            self._pre_vote_logged_s = -inf
         if engine.handovers.total() != self._handovers.total():
             for cause, count in (engine.handovers - self._handovers).items():
                 _log.info("handing over", term=engine.current_term, cause=HANDOVERS[cause])

@@ -49,7 +49,7 @@ from trimaran.cluster.network.wire import (
 )
 from trimaran.cluster.raft.tuning import TICK_S
 from trimaran.cluster.replica.lifecycle import Lifecycle
-from trimaran.cluster.replica.reset import Patient
+from trimaran.cluster.replica.reset import RepairStub
 from trimaran.cluster.runtime import garbage_collection
 from trimaran.storage.base.protocols import BackgroundRead, DamageError
 
@@ -73,10 +73,10 @@ def send_change(gateway: object, answer: MemberChangeResponse) -> None:
     """Tell a gateway what became of the change of the members that it asked for."""
     assert isinstance(gateway, Connection)
     _log.info("change of the members answered", code=answer.code or "done", detail=answer.detail)
-    _answer(gateway, answer)
+    _respond(gateway, answer)
 
 
-def _answer(gateway: Connection, answer: ControlResponse) -> None:
+def _respond(gateway: Connection, answer: ControlResponse) -> None:
     gateway.send(CONTROL_RESPONSE, msgspec.msgpack.encode(answer))
 
 
@@ -91,7 +91,7 @@ class Gateways:
         *,
         measure: Callable[[], ShardMetrics],
         cause: Callable[[], str | None],
-        refuse_member: str | None,
+        add_member_error: str | None,
         tick_soon: Callable[[], None],
         tick_by: Callable[[float], None],
         audit: AuditLog,
@@ -103,7 +103,7 @@ class Gateways:
         tick_by(time) one at that time at the latest.
         """
         self._node, self._lifecycle, self._peers = node, lifecycle, peers
-        self._measure, self._cause, self._refuse_member = measure, cause, refuse_member
+        self._measure, self._cause, self._add_member_error = measure, cause, add_member_error
         self._tick_soon, self._tick_by, self._audit = tick_soon, tick_by, audit
         self._connected: set[Connection] = set()
         self._metrics: dict[Connection, tuple[str, GatewayMetrics]] = {}
@@ -115,7 +115,7 @@ class Gateways:
         self._last_s = 0.0
         self._sent, self._sent_s = b"", 0.0
         """The report that all gateways have, and when it was sent; empty: one of them has got another since."""
-        self._own_gone: asyncio.Future[None] | None = None
+        self._local_gone: asyncio.Future[None] | None = None
 
     def connected(self, gateway: Connection) -> None:
         """Serve one more."""
@@ -127,7 +127,7 @@ class Gateways:
         self._connected.discard(gateway)
         self._metrics.pop(gateway, None)
         self._lifecycle.replica.forget_gateway(gateway)
-        self._look_for_own()
+        self._check_local_gateways()
 
     def close_below(self, level: int) -> None:
         """Close the connections of gateways that do not support `level`."""
@@ -135,16 +135,16 @@ class Gateways:
             if gateway.peer is not None and gateway.peer.level_max < level:
                 gateway.close()
 
-    async def own_gone(self) -> None:
+    async def wait_for_local_gateways(self) -> None:
         """Wait until this node's own gateways have answered what is under way, and have gone."""
-        self._own_gone = asyncio.get_running_loop().create_future()
-        self._look_for_own()
-        await self._own_gone
+        self._local_gone = asyncio.get_running_loop().create_future()
+        self._check_local_gateways()
+        await self._local_gone
 
-    def _look_for_own(self) -> None:
+    def _check_local_gateways(self) -> None:
         own = (gateway for gateway in self._connected if gateway.peer and gateway.peer.name == self._node)
-        if self._own_gone is not None and not self._own_gone.done() and not any(own):
-            self._own_gone.set_result(None)
+        if self._local_gone is not None and not self._local_gone.done() and not any(own):
+            self._local_gone.set_result(None)
 
     # --- what they send -----------------------------------------------------------------------------------------------
 
@@ -157,46 +157,46 @@ class Gateways:
             else:
                 self._send_report(gateway)
         elif kind == CONTROL_REQUEST:
-            self._on_question(gateway, control_request_decoder.decode(payload))
+            self._on_control_request(gateway, control_request_decoder.decode(payload))
             self._tick_soon()
         elif kind == CANCEL and len(payload) == CANCEL_PAYLOAD.size:
             self._lifecycle.replica.cancel(*CANCEL_PAYLOAD.unpack(payload))
         else:
             raise ValueError(f"a gateway does not send such frames of kind {kind}")
 
-    def _on_question(self, gateway: Connection, question: ControlRequest) -> None:
-        match question:
+    def _on_control_request(self, gateway: Connection, request: ControlRequest) -> None:
+        match request:
             case LocalReadRequest():
-                self._local_reads.append((gateway, question))
+                self._local_reads.append((gateway, request))
             case DigestRequest():
-                self._digests.ask(gateway, question.number)
+                self._digests.add(gateway, request.number)
             case MemberChangeRequest():
-                if question.verb == "add" and self._refuse_member is not None:
-                    send_change(gateway, MemberChangeResponse(question.number, "no_raft_port", self._refuse_member))
-                elif not self._lifecycle.replica.change(gateway, question):
+                if request.verb == "add" and self._add_member_error is not None:
+                    send_change(gateway, MemberChangeResponse(request.number, "no_raft_port", self._add_member_error))
+                elif not self._lifecycle.replica.change_members(gateway, request):
                     self._send_report(gateway)
             case MetricsRequest():
-                self._metrics[gateway] = (question.name, question.own)
+                self._metrics[gateway] = (request.name, request.own)
                 shard = self._measure()
                 shard.gateways = len(self._connected)
-                _answer(gateway, MetricsResponse(question.number, shard, dict(self._metrics.values())))
+                _respond(gateway, MetricsResponse(request.number, shard, dict(self._metrics.values())))
             case AuditRequest():
-                named = [msgspec.structs.replace(record, node=self._node) for record in question.records]
+                named = [msgspec.structs.replace(record, node=self._node) for record in request.records]
                 self._audit.append(named)
-                _answer(gateway, AuditResponse(question.number, self._audit.latest(question.limit)))
+                _respond(gateway, AuditResponse(request.number, self._audit.latest(request.limit)))
             case PublishChecks():
-                self._checks = question.checks
+                self._checks = request.checks
             case ScrubRequest():
-                _answer(gateway, self._begin_scrub(question.number))
+                _respond(gateway, self._begin_scrub(request.number))
             case ResyncRequest():
-                self._lifecycle.resync(question.source)
-                _answer(gateway, ResyncResponse(question.number))
+                self._lifecycle.resync(request.source)
+                _respond(gateway, ResyncResponse(request.number))
 
     def _begin_scrub(self, number: int) -> ScrubResponse:
         replica = self._lifecycle.replica
-        if isinstance(replica, Patient) or not replica.report().serving:
+        if isinstance(replica, RepairStub) or not replica.report().serving:
             return ScrubResponse(number, "this replica does not lead")
-        replica.scrub.ask()
+        replica.scrub.request_pass()
         return ScrubResponse(number, None, replica.clock.now_ms())
 
     # --- what they are sent after a tick ------------------------------------------------------------------------------
@@ -206,13 +206,13 @@ class Gateways:
         self._answer_local_reads()
         self._digests.answer()
         report, last, now_s = self._report(), self._last, time.monotonic()
-        if last is not None and now_s - self._last_s < REPORT_S and _gist(report) == _gist(last):
+        if last is not None and now_s - self._last_s < REPORT_S and _urgent_fields(report) == _urgent_fields(last):
             return report
         if last is None or (report.leader, report.term, report.serving) != (last.leader, last.term, last.serving):
             _log.info("leader", leader=report.leader, term=report.term, serving=report.serving)
             if last is not None and last.serving and not report.serving:
                 # What was made for a leader's term is over, and nobody waits for this replica.
-                garbage_collection.look_again()
+                garbage_collection.unfreeze()
         self._last, self._last_s = report, now_s
         encoded = msgspec.msgpack.encode(self._with_members(report))
         if report.serving or encoded != self._sent or now_s - self._sent_s >= SAME_REPORT_S:
@@ -223,19 +223,19 @@ class Gateways:
 
     def next_wakeup(self) -> float:
         """Monotonic time in seconds at which a tick is due for the gateways' sake."""
-        return time.monotonic() + (DIGEST_POLL_S if self._digests.is_under_way else REPORT_S)
+        return time.monotonic() + (DIGEST_POLL_S if self._digests.is_running else REPORT_S)
 
-    def begin_again(self) -> None:
+    def reset(self) -> None:
         """The replica was put on another store."""
-        self._digests.begin_again()
+        self._digests.reset()
 
     def _answer_local_reads(self) -> None:
         """Answer from what is applied here. Reads beyond the time of one tick wait for the next."""
-        give_up_s = time.monotonic() + TICK_S
-        while self._local_reads and time.monotonic() <= give_up_s:
-            gateway, question = self._local_reads.popleft()
+        deadline_s = time.monotonic() + TICK_S
+        while self._local_reads and time.monotonic() <= deadline_s:
+            gateway, request = self._local_reads.popleft()
             if gateway.transport is not None:
-                _answer(gateway, self._lifecycle.read_local(question))
+                _respond(gateway, self._lifecycle.read_local(request))
         if self._local_reads:
             self._tick_soon()
 
@@ -245,8 +245,8 @@ class Gateways:
         report, voters = replica.report(), replica.engine.membership.voters
         reachable = sum(name == self._node or self._peers.reachable(name) for name in voters)
         has_quorum = report.has_quorum and 2 * reachable > len(voters)
-        is_lost = report.leader is None and not report.is_removed
-        trouble = (self._cause() if is_lost else None) or report.trouble
+        has_no_leader = report.leader is None and not report.is_removed
+        trouble = (self._cause() if has_no_leader else None) or report.trouble
         if self._checks is not None and not report.is_removed:
             trouble = self._checks.trouble or trouble  # a wrong seal key may be why no leader is known
         # A leader that has just lost its majority still believes that it leads: nobody should wait for it.
@@ -268,7 +268,7 @@ class Gateways:
         gateway.send(REPORT, msgspec.msgpack.encode(self._with_members(self._report())))
 
 
-def _gist(report: Report) -> tuple[object, ...]:
+def _urgent_fields(report: Report) -> tuple[object, ...]:
     """Return the part of a report that gateways must know at once when it changes."""
     return (
         *(report.leader, report.term, report.serving, report.has_quorum, report.trouble),
@@ -283,44 +283,44 @@ class _Digests:
     def __init__(self, lifecycle: Lifecycle, tick_soon: Callable[[], None]) -> None:
         self._lifecycle, self._tick_soon = lifecycle, tick_soon
         self._current: BackgroundRead | None = None
-        self._digested_for: list[tuple[Connection, int]] = []
+        self._served: list[tuple[Connection, int]] = []
         self._waiting: list[tuple[Connection, int]] = []
         """Questions that wait for the next one."""
 
     @property
-    def is_under_way(self) -> bool:
+    def is_running(self) -> bool:
         """Whether one is being made."""
         return self._current is not None
 
-    def ask(self, gateway: Connection, number: int) -> None:
+    def add(self, gateway: Connection, number: int) -> None:
         """Take a question."""
         self._waiting.append((gateway, number))
 
-    def begin_again(self) -> None:
+    def reset(self) -> None:
         """Begin anew for everybody: the store was replaced."""
-        self._waiting, self._digested_for, self._current = self._digested_for + self._waiting, [], None
+        self._waiting, self._served, self._current = self._served + self._waiting, [], None
 
     def answer(self) -> None:
         """Begin one if somebody waits for it, and answer when it is done."""
-        if not (self._waiting or self._digested_for):
+        if not (self._waiting or self._served):
             return
-        store = None if isinstance(self._lifecycle.replica, Patient) else self._lifecycle.store
+        store = None if isinstance(self._lifecycle.replica, RepairStub) else self._lifecycle.store
         try:
             if store is None:
                 raise DamageError("the store cannot be used")
             if self._current is None:
-                self._current, self._digested_for, self._waiting = store.start_digest(), self._waiting, []
+                self._current, self._served, self._waiting = store.start_digest(), self._waiting, []
             if not self._current.ready:
                 return
             found = self._current.result
             answer = DigestResponse(0, found.applied[0], found.digest, found.records)
         except DamageError as error:
             answer = DigestResponse(0, 0, b"", 0, f"this replica is damaged: {error}")
-            self._digested_for, self._waiting = self._digested_for + self._waiting, []
+            self._served, self._waiting = self._served + self._waiting, []
             if store is not None:
-                self._lifecycle.suspect(error)
+                self._lifecycle.report_damage(error)
                 self._tick_soon()
         self._current = None
-        for gateway, number in self._digested_for:
-            _answer(gateway, msgspec.structs.replace(answer, number=number))
-        self._digested_for = []
+        for gateway, number in self._served:
+            _respond(gateway, msgspec.structs.replace(answer, number=number))
+        self._served = []

@@ -16,7 +16,7 @@ from pathlib import Path
 
 import msgspec
 
-from trimaran.cluster.runtime.aligned_timers import next_beat_s
+from trimaran.cluster.runtime.aligned_timers import next_aligned_s
 
 LATENCY_S = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0)
 """Upper bounds of a histogram's buckets: from what a fast disk takes to the longest that a request may."""
@@ -132,14 +132,14 @@ class ProcessMeter:
     def start(self) -> None:
         """Begin to measure how late the loop is."""
         self._loop = asyncio.get_running_loop()
-        self._due_s = next_beat_s(self._loop.time(), LAG_PROBE_S)
+        self._due_s = next_aligned_s(self._loop.time(), LAG_PROBE_S)
         self._loop.call_at(self._due_s, self._probe)
 
     def _probe(self) -> None:
         assert self._loop is not None
         now_s = self._loop.time()
         self._lag.observe(max(now_s - self._due_s, 0.0))
-        self._due_s = next_beat_s(now_s, LAG_PROBE_S)
+        self._due_s = next_aligned_s(now_s, LAG_PROBE_S)
         self._loop.call_at(self._due_s, self._probe)
 
     def read(self) -> ProcessMetrics:

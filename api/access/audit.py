@@ -12,7 +12,7 @@ import msgspec
 from aiohttp import web
 
 from trimaran.cluster.audit import ChangeRecord
-from trimaran.cluster.client.client import Client
+from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.operations.entry import Management, Operation
 
@@ -51,7 +51,7 @@ def changed_by(operation: Operation) -> str | None:
 class Audit:
     """Gathers what this gateway was asked to change, and hands it in to the node's replica."""
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: ClusterClient) -> None:
         self._client = client
         self._gathered: Counter[ChangeRecord] = Counter()
         self._parts: dict[ChangeRecord, str] = {}
@@ -98,7 +98,7 @@ class Audit:
                 for record, count in gathered.items()
             ]
             with suppress(ClusterError):  # without its replica the node ends soon
-                await self._client.note_changes(records, timeout_ms=TIMEOUT_MS)
+                await self._client.append_audit_records(records, timeout_ms=TIMEOUT_MS)
 
 
 AUDIT = web.AppKey("audit", Audit)

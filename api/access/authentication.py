@@ -37,7 +37,7 @@ from trimaran.api.http.meter import ABANDONED
 from trimaran.api.http.problem import Problem
 from trimaran.api.http.public_url import PUBLIC_URL
 from trimaran.api.http.request import SETTINGS, read_bytes
-from trimaran.cluster.client.client import Client
+from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage import records
 from trimaran.storage.operations.access_keys import AccessKeyList, ListAccessKeys
@@ -84,7 +84,7 @@ class KeyRing:
     is used, any other is fetched anew before it decides anything. Without a leader they are asked for each time.
     """
 
-    def __init__(self, client: Client, seal: SealFile, timeout_ms: int) -> None:
+    def __init__(self, client: ClusterClient, seal: SealFile, timeout_ms: int) -> None:
         self._client, self.seal_file, self._timeout_ms = client, seal, timeout_ms
         self._known = NONE
         self._fetching: asyncio.Task[None] | None = None
@@ -126,7 +126,7 @@ class KeyRing:
         except ClusterError:
             return False  # it was let in, and a leader that has just gone is no reason to withhold what it got
         if isinstance(asked, Receive):
-            self._client.give_back(asked, outcome)
+            self._client.release_messages(asked, outcome)
         return True
 
     async def find(self, key_id: str, known: Known) -> AccessKey | None:

@@ -14,7 +14,7 @@ from aiohttp import web
 
 from trimaran.api.http.memory_budget import hold_of
 from trimaran.api.http.meter import METER
-from trimaran.cluster.runtime.process import Rarely
+from trimaran.cluster.runtime.process import RateLimitedWarning
 
 FORGET_S = 60.0
 """How long failures are remembered, at most."""
@@ -30,7 +30,7 @@ class SignIns:
     def __init__(self) -> None:
         self._failures: Counter[str] = Counter()
         self._since_s = time.monotonic()
-        self._rarely = Rarely("sign-ins failed")
+        self._rarely = RateLimitedWarning("sign-ins failed")
 
     async def failed(self, request: web.Request, key_id: str) -> None:
         """Count a failed sign-in with this key. Returns when it may be answered."""

@@ -21,7 +21,7 @@ from trimaran.api.native.submit import CLIENT
 from trimaran.api.openapi.route import Route, in_query
 from trimaran.api.overview.problems import ProblemFoundOut, problem_out
 from trimaran.cluster.client.errors import ClusterError
-from trimaran.cluster.client.problems import Finding, worst_first
+from trimaran.cluster.client.problems import Finding, sort_by_severity
 from trimaran.cluster.client.status import NodeStatus, Status
 
 IDENTIFY_TIMEOUT_S = 0.5
@@ -63,7 +63,7 @@ async def get_readiness(request: web.Request) -> web.Response:
     health = HealthOut("not ready" if troubles else "ready")
     if request.query.get("verbose") in ("", "1", "true"):
         health.troubles = troubles
-        found = worst_first(request.config_dict[CLIENT].problems())
+        found = sort_by_severity(request.config_dict[CLIENT].problems())
         health.problems = [problem_out(each if is_local(request) else _without_names(each)) for each in found]
         shown = status if await _may_see_cluster(request) else _anonymous(status)
         health.warnings, health.nodes = shown.warnings, shown.nodes

@@ -28,7 +28,7 @@ from trimaran.api.http.request import SETTINGS
 from trimaran.api.native.submit import CLIENT, look_on
 from trimaran.api.openapi.route import Route
 from trimaran.api.overview.problems import Problems, find_problems, without_queues
-from trimaran.cluster.client.client import Client
+from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.status import Status
 from trimaran.cluster.metrics import LATENCY_S, GatewayMetrics, Histogram, ProcessMetrics, ShardMetrics
@@ -288,11 +288,11 @@ class Cache:
         self._patterns, self._text, self._read_s = patterns, text, time.monotonic()
 
 
-async def hand_in(client: Client, meter: Meter) -> None:
+async def hand_in(client: ClusterClient, meter: Meter) -> None:
     """Tell the node's replica this gateway's numbers, again and again, for when another gateway is asked."""
     while True:
         with suppress(ClusterError):
-            await client.metrics(meter.name, meter.read(client.under_way), timeout_ms=TIMEOUT_MS)
+            await client.metrics(meter.name, meter.read(client.in_flight), timeout_ms=TIMEOUT_MS)
         await asyncio.sleep(HAND_IN_S)
 
 
@@ -315,7 +315,7 @@ async def get_metrics(request: web.Request) -> web.Response:
 async def _read(request: web.Request) -> bytes:
     client, meter = request.config_dict[CLIENT], request.config_dict[METER]
     timeout_ms = min(TIMEOUT_MS, request.config_dict[SETTINGS].request_timeout_ms)
-    own, shard, queues = meter.read(client.under_way), None, []
+    own, shard, queues = meter.read(client.in_flight), None, []
     gateways = {meter.name: own}
     try:
         reported = await client.metrics(meter.name, own, timeout_ms=timeout_ms)

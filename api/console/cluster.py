@@ -11,14 +11,14 @@ from trimaran.api.console.visit import Page, Visit
 from trimaran.api.http.problem import invalid
 from trimaran.api.native.submit import CLIENT
 from trimaran.api.overview.problems import problem_out
-from trimaran.cluster.client.problems import BEHIND_ENTRIES, worst_first
+from trimaran.cluster.client.problems import BEHIND_ENTRIES, sort_by_severity
 from trimaran.cluster.client.status import NodeStatus, Status
 
 
 async def show(visit: Visit) -> web.Response:
     """Show the members as this node sees them."""
     client = visit.request.app[CLIENT]
-    problems = msgspec.to_builtins([problem_out(each) for each in worst_first(client.problems())])
+    problems = msgspec.to_builtins([problem_out(each) for each in sort_by_severity(client.problems())])
     return await visit.show("cluster.html", problems=problems, spare=spare_nodes(client.status()))
 
 

@@ -14,7 +14,7 @@ import msgspec
 
 from trimaran.api.http.decoder import LENGTHS, Refusal
 from trimaran.api.http.problem import Problem, invalid
-from trimaran.cluster.runtime.process import die_with
+from trimaran.cluster.runtime.process import die_with_parent
 
 VALUES_MAX = 200_000
 """Values of one request: a thousand messages with 64 attributes, and a type for each, have fewer."""
@@ -76,7 +76,7 @@ def main() -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     gc.disable()  # it would look at millions of values again and again, and there are no cycles among them
     if sys.platform == "linux":  # on macOS, in `trimaran.testing`, the end of its input ends this process
-        die_with(int(sys.argv[1]))
+        die_with_parent(int(sys.argv[1]))
         own = int(Path("/proc/self/statm").read_text().split()[0]) * resource.getpagesize()
         resource.setrlimit(resource.RLIMIT_AS, (own + MEMORY_BYTES_MAX, own + MEMORY_BYTES_MAX))
     _serve(sys.stdin.buffer, sys.stdout.buffer)

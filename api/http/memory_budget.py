@@ -16,7 +16,7 @@ from typing import Protocol, cast
 from aiohttp import web
 
 from trimaran.api.http.problem import Problem
-from trimaran.cluster.client.client import Client
+from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.reply import Reply
 from trimaran.storage.operations.entry import Operation
 from trimaran.storage.operations.receive import Receive
@@ -182,7 +182,9 @@ def check_room(hold: Hold) -> None:
         raise hold.refusal()
 
 
-def make_room(hold: Hold, reply: Reply, client: Client | None = None, operation: Operation | None = None) -> None:
+def make_room(
+    hold: Hold, reply: Reply, client: ClusterClient | None = None, operation: Operation | None = None
+) -> None:
     """Count messages that have come for an answer. Raises `Problem` if there is no room.
 
     Those that were leased are given back then by the client; but not under an idempotency key: whoever has it may ask
@@ -190,5 +192,5 @@ def make_room(hold: Hold, reply: Reply, client: Client | None = None, operation:
     """
     if not hold.fits(hold.size + len(reply.block)):
         if client is not None and isinstance(operation, Receive):
-            client.give_back(operation, reply.outcome)
+            client.release_messages(operation, reply.outcome)
         raise hold.refusal()

@@ -10,7 +10,7 @@ from typing import TypeVar
 from aiohttp import web
 
 from trimaran.cluster.metrics import GatewayMetrics, Histogram, ProcessMeter
-from trimaran.cluster.runtime.time_slices import passes
+from trimaran.cluster.runtime.time_slices import time_slice
 
 PROBLEM = web.ResponseKey("problem", str)
 """An answer's item that says what kind of refusal it is; kinds are few."""
@@ -64,8 +64,8 @@ async def measure(
 ) -> _R:
     """Count the request, however it ends. `name`: says in the end what was asked for; such names are few."""
     meter, begun_s, status = request.app[METER], time.monotonic(), ABANDONED
-    if passes.is_late():
-        await passes.next()
+    if time_slice.is_used_up():
+        await time_slice.wait_for_next()
     try:
         response = await handler(request)
         status = response.status

@@ -31,8 +31,8 @@ from trimaran.api.http.meter import ABANDONED, Meter
 from trimaran.api.http.problem import CONTENT_TYPE, Problem, invalid, of_http, problem_of
 from trimaran.api.http.public_url import PUBLIC_URL
 from trimaran.api.http.request import ANSWER_HEADERS, HttpSettings, encode
-from trimaran.cluster.runtime.process import Rarely
-from trimaran.cluster.runtime.time_slices import passes
+from trimaran.cluster.runtime.process import RateLimitedWarning
+from trimaran.cluster.runtime.time_slices import time_slice
 
 _log = structlog.get_logger()
 _Handler = Callable[[web.BaseRequest], Awaitable[web.StreamResponse]]
@@ -75,7 +75,7 @@ class GuardedServer(web.Server):
         self.clients: set[RequestHandler] = set()
         self.grown = 0
         self._addresses: Counter[str] = Counter()
-        self._refusals = Rarely("client connections refused")
+        self._refusals = RateLimitedWarning("client connections refused")
 
     def admit(self, address: str) -> Problem | None:
         """Count one more connection from there, or tell why there must not be one."""
@@ -209,8 +209,8 @@ class _Connection(RequestHandler):
         guard, begun_s, status = self._guard, time.monotonic(), ABANDONED
         self._request_in_progress = True
         try:
-            if passes.is_late():
-                await passes.next()
+            if time_slice.is_used_up():
+                await time_slice.wait_for_next()
             if shortcut.party:
                 self.hold.pass_to(shortcut.party)
             try:

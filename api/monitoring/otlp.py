@@ -19,7 +19,7 @@ from opentelemetry.sdk.trace.sampling import ALWAYS_ON
 from opentelemetry.trace import Tracer
 
 from trimaran import __version__
-from trimaran.cluster.runtime.process import Rarely
+from trimaran.cluster.runtime.process import RateLimitedWarning
 
 PATH = "/v1/traces"
 BATCH_SPANS = 128
@@ -33,7 +33,7 @@ class _Complaints(logging.Handler):
 
     def __init__(self) -> None:
         super().__init__()
-        self._rarely = Rarely("spans cannot be exported")
+        self._rarely = RateLimitedWarning("spans cannot be exported")
         self._context = structlog.contextvars.get_contextvars()
         """The names of node and process, which the SDK's thread does not inherit."""
 

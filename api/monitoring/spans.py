@@ -27,9 +27,9 @@ from trimaran.api.aws.endpoint import ACTION, TRACE_HEADER
 from trimaran.api.aws.sqs.message_format import TRACE
 from trimaran.api.http.meter import ABANDONED, PROBLEM
 from trimaran.api.native.tracing import TRACEPARENT, TRACEPARENT_FORM
-from trimaran.cluster.client.client import Client
+from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.reply import Reply
-from trimaran.cluster.runtime.process import Rarely
+from trimaran.cluster.runtime.process import RateLimitedWarning
 from trimaran.storage.block import StoredMessage, messages_in
 from trimaran.storage.operations.command import Returns
 from trimaran.storage.operations.entry import Keyed, OutcomeT
@@ -79,13 +79,13 @@ class _Asked:
 _asked: ContextVar[_Asked] = ContextVar("asked")
 
 
-class TracingClient(Client):
+class TracingClient(ClusterClient):
     """Notes for the current request's spans what it asks for, by whichever API."""
 
     async def submit(
         self, operation: Returns[OutcomeT], block: bytes = b"", *, timeout_ms: int
     ) -> Reply[OutcomeT | Refused]:
-        """See `Client.submit`."""
+        """See `ClusterClient.submit`."""
         inner = operation.operation if type(operation) is Keyed else operation
         asked, destination = _asked.get(None), getattr(inner, "topic", "") or getattr(inner, "queue", "")
         if asked is None or not destination:
@@ -101,7 +101,7 @@ class Spans:
     def __init__(self, tracer: Tracer, percent: float, monotonic: Callable[[], float] = time.monotonic) -> None:
         self._tracer, self._share, self._monotonic = tracer, percent / 100, monotonic
         self._allowed, self._counted_s = 0.0, -inf
-        self._left_out = Rarely("spans are left out")
+        self._left_out = RateLimitedWarning("spans are left out")
 
     @web.middleware
     async def middleware(self, request: web.Request, handler: Handler) -> web.StreamResponse:

@@ -69,7 +69,7 @@ async def _change(
 ) -> web.Response:
     app = request.config_dict
     try:
-        await app[CLIENT].change(verb, name, address, timeout_ms=app[SETTINGS].request_timeout_ms)
+        await app[CLIENT].change_members(verb, name, address, timeout_ms=app[SETTINGS].request_timeout_ms)
     except ChangeRefusedError as refused:
         status, title, remedy = _REFUSALS[refused.code]
         raise Problem(status, refused.code.replace("_", "-"), title, f"{refused.detail}.", remedy=remedy) from None

@@ -19,7 +19,7 @@ from trimaran.api.http.problem import invalid
 from trimaran.api.http.request import Wish
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.message_options import Hold, OptionsIn, OptionsOut, Priority, options_out
-from trimaran.cluster.runtime.time_slices import passes
+from trimaran.cluster.runtime.time_slices import time_slice
 from trimaran.storage.block import StoredMessage
 from trimaran.storage.filters.fields import nesting, without_escapes
 from trimaran.storage.limits import BATCH_MESSAGES_MAX, PROPERTIES_BYTES_MAX
@@ -245,8 +245,8 @@ def decode_part(part: StoredMessage, *, raw: bool) -> dict[str, Any]:
 async def unquote_json(messages: list[dict[str, Any]]) -> None:
     """Replace `body` with `body_json` wherever it is JSON, for an answer in JSON."""
     for message in messages:
-        if passes.is_late():
-            await passes.next()
+        if time_slice.is_used_up():
+            await time_slice.wait_for_next()
         if "body" in message:
             with suppress(msgspec.DecodeError, RecursionError):
                 data = message["body"].encode()
@@ -260,8 +260,8 @@ async def _nests_too_deeply(data: bytes) -> bool:
     """Measure JSON in pieces, between which others are served."""
     data, depth, quotes = without_escapes(data), 0, 0
     for start in range(0, len(data), _PIECE_BYTES):
-        if passes.is_late():
-            await passes.next()
+        if time_slice.is_used_up():
+            await time_slice.wait_for_next()
         parts = data[start : start + _PIECE_BYTES].split(b'"')
         bare = b"".join(parts[quotes % 2 :: 2])
         if depth + nesting(bare) > BODY_JSON_NESTING_MAX:

@@ -19,7 +19,7 @@ from trimaran.api.native.message_format import MessageIn, PackedMessageIn, decod
 from trimaran.api.native.message_options import read_runs
 from trimaran.api.native.submit import query, submit
 from trimaran.api.openapi.route import CONSISTENCY, KEY, PAGE, Route, put_answers
-from trimaran.cluster.leader.cron import ScheduleError, canonical_zone, unwrap_weekdays
+from trimaran.cluster.leader.cron import ScheduleError, canonical_zone, unwrap_ranges
 from trimaran.cluster.leader.schedules import next_times, timing_of
 from trimaran.storage.block import StoredMessage
 from trimaran.storage.limits import (
@@ -163,7 +163,7 @@ def _plan(wish: ScheduleIn | PackedScheduleIn) -> Plan:
         body,
         properties,
         options,
-        cron="" if wish.cron is UNSET else unwrap_weekdays(wish.cron),
+        cron="" if wish.cron is UNSET else unwrap_ranges(wish.cron),
         every_ms=0 if wish.every_ms is UNSET else wish.every_ms,
         time_zone="UTC" if wish.time_zone is UNSET else canonical_zone(wish.time_zone),
         overlap=wish.overlap,

@@ -20,7 +20,7 @@ from trimaran.api.native.message_options import read_runs
 from trimaran.api.native.submit import ENVELOPE_BYTES, Submit, submit
 from trimaran.api.native.tracing import carry, trace_of
 from trimaran.api.openapi.route import KEY, TRACEPARENT, Route
-from trimaran.cluster.runtime.time_slices import passes
+from trimaran.cluster.runtime.time_slices import time_slice
 from trimaran.storage.block import encode_block
 from trimaran.storage.limits import OPERATION_BYTES_MAX
 from trimaran.storage.operations.send import Send, Sent
@@ -111,8 +111,8 @@ async def encode_batch(
     places = _places(place, len(batch))
     encoded = list(map(encode_message, batch[:AT_ONCE], places))
     for first in range(AT_ONCE, len(batch), AT_ONCE):
-        if passes.is_late():
-            await passes.next()
+        if time_slice.is_used_up():
+            await time_slice.wait_for_next()
         piece = slice(first, first + AT_ONCE)
         encoded += map(encode_message, batch[piece], places[piece])
     return read_runs(batch, places), encode_block(encoded)

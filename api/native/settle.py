@@ -18,7 +18,7 @@ from trimaran.api.native.message_options import Hold, check_text
 from trimaran.api.native.receipts import Lease, Receipts, Settling, in_pieces, not_held, read_receipt, read_receipts
 from trimaran.api.native.submit import CLIENT, Submit, submit
 from trimaran.api.openapi.route import KEY, Route
-from trimaran.cluster.client.client import Client
+from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.limits import ENTRY_COST_MAX, NOTE_BYTES_MAX, REASON_BYTES_MAX
 from trimaran.storage.operations.checks import SPANS_MAX, spans_of
@@ -92,7 +92,7 @@ async def ack_messages(request: web.Request) -> web.Response:
     return answer(request, await ack(partial(submit, request), name, wish, request.config_dict[CLIENT]))
 
 
-async def ack(ask: Submit, queue: str, wish: AckIn, client: Client) -> ResultsOut:
+async def ack(ask: Submit, queue: str, wish: AckIn, client: ClusterClient) -> ResultsOut:
     """Ack the messages of a request."""
     settling = read_receipts(wish.receipts)
     stale = await settle(ask, settling.claims, partial(ack_of, queue, wish), client)
@@ -168,7 +168,7 @@ def _results(receipts: list[str], settling: Settling, stale: set[tuple[int, int]
 
 
 async def settle(
-    ask: Submit, claims: list[Claim], operation: Callable[[list[Claim]], Ack | Nack | Extend], client: Client
+    ask: Submit, claims: list[Claim], operation: Callable[[list[Claim]], Ack | Nack | Extend], client: ClusterClient
 ) -> set[tuple[int, int]]:
     """Settle claims, so many at a time that others are served in between.
 
@@ -184,7 +184,7 @@ async def settle(
     return stale
 
 
-def _pieces(whole: Ack | Nack | Extend, client: Client) -> list[Ack | Nack | Extend]:
+def _pieces(whole: Ack | Nack | Extend, client: ClusterClient) -> list[Ack | Nack | Extend]:
     replace = msgspec.structs.replace
     if isinstance(whole, Nack):
         return [replace(whole, claims=claims) for claims in in_pieces(whole.claims, NACKS_AT_ONCE)]

@@ -24,7 +24,7 @@ from trimaran.api.http.request import (
     idempotency,
     idempotency_key,
 )
-from trimaran.cluster.client.client import Client
+from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.old_idempotency_keys import Digests, choose_digests
 from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.network.wire import LocalReadResponse
@@ -34,7 +34,7 @@ from trimaran.storage.operations.entry import Keyed, Operation, OutcomeT, is_que
 from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.refusals import Refused
 
-CLIENT = web.AppKey("client", Client)
+CLIENT = web.AppKey("client", ClusterClient)
 ENVELOPE_BYTES = 1024
 """Room for the rest of an operation beside its block: names, digests, headers."""
 

@@ -47,7 +47,7 @@ async def list_changes(request: web.Request) -> web.Response:
     """List what was asked to be changed, on all nodes."""
     limit = integer(request, "limit", 100, 1, KEPT)
     await request.app[AUDIT].hand_in()
-    records, silent = await request.app[CLIENT].changes(limit, timeout_ms=TIMEOUT_MS)
+    records, silent = await request.app[CLIENT].audit_records(limit, timeout_ms=TIMEOUT_MS)
     return answer(request, AuditOut([_change(record) for record in records], silent))
 
 

@@ -13,7 +13,7 @@ import structlog
 
 from trimaran.api.overview.flow_history import ALL_QUEUES, STEP_S, FlowHistory, Measured
 from trimaran.api.overview.queue_table import Queues, QueueTables
-from trimaran.cluster.client.client import Client
+from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.operations.queues import ListQueues, QueueInfo, QueueList
 
@@ -28,7 +28,7 @@ _log = structlog.get_logger()
 class FlowRecorder:
     """Compares all queues with how they were the last time, and adds that to the history."""
 
-    def __init__(self, client: Client, history: FlowHistory, tables: QueueTables) -> None:
+    def __init__(self, client: ClusterClient, history: FlowHistory, tables: QueueTables) -> None:
         self._client, self._history, self._tables = client, history, tables
         self._totals: dict[int, tuple[int, int]] | None = None
         """How many messages had come and gone by the last time, by series; None: that is not known."""

@@ -26,9 +26,9 @@ from trimaran.api.native.submit import CLIENT
 from trimaran.api.openapi.route import Route
 from trimaran.api.overview.queue_table import Queues, visible_queues
 from trimaran.api.overview.turns import in_turns
-from trimaran.cluster.client.client import Client
+from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.errors import ClusterError
-from trimaran.cluster.client.problems import Finding, Severity, worst_first
+from trimaran.cluster.client.problems import Finding, Severity, sort_by_severity
 from trimaran.storage.operations.queues import QueueInfo
 from trimaran.storage.settings import MINUTE_MS
 
@@ -90,7 +90,7 @@ def _held(queue: QueueInfo) -> int:
 def problems_of(queues: Queues, name: str, now_ms: int) -> list[Finding]:
     """Find all that is wrong with one of the queues."""
     own = [queues.by_name[name]] if name in queues.by_name else []
-    return worst_first([*map(_waiting, _overdue(queues, own, now_ms)), *_other_problems(queues, own)])
+    return sort_by_severity([*map(_waiting, _overdue(queues, own, now_ms)), *_other_problems(queues, own)])
 
 
 async def queue_problems(queues: Queues, now_ms: int) -> tuple[list[Finding], int]:
@@ -186,7 +186,7 @@ class Problems:
     def add(self, found: list[Finding]) -> None:
         """Count these, and keep those that are among the worst."""
         self.counts.update((each.code, each.severity) for each in found)
-        ranked, alike = worst_first(self.worst + found), Counter[str]()
+        ranked, alike = sort_by_severity(self.worst + found), Counter[str]()
         self.worst = []
         for each in ranked:
             alike[each.code] += 1
@@ -217,14 +217,14 @@ async def find_problems(request: web.Request) -> Problems:
     return problems
 
 
-def without_queues(client: Client, error: ClusterError) -> Problems:
+def without_queues(client: ClusterClient, error: ClusterError) -> Problems:
     """List what is wrong when the node's replica does not answer."""
     remedy = "Ask another node, or wait: GET /readyz?verbose=1 says what this one lacks."
     unknown = Finding("queues-unknown", "note", f"Queues cannot be looked at here: {error.detail}", remedy)
     return Problems([*client.problems(), unknown])
 
 
-async def keep_dates(client: Client) -> None:
+async def keep_dates(client: ClusterClient) -> None:
     """Look again and again, so that it is known since when something is wrong, though nobody asked."""
     while True:
         client.problems()

@@ -14,7 +14,7 @@ from trimaran.api.access.authentication import admitted
 from trimaran.api.native.submit import look_on
 from trimaran.api.overview.flow_history import series_of
 from trimaran.cluster.client.errors import ClusterError
-from trimaran.cluster.runtime.time_slices import passes
+from trimaran.cluster.runtime.time_slices import time_slice
 from trimaran.storage.operations.command import Returns
 from trimaran.storage.operations.entry import OutcomeT
 from trimaran.storage.operations.queues import ListQueues, QueueInfo
@@ -101,7 +101,7 @@ class QueueTable:
                 self._reading.add_done_callback(self._done)
             if self._took_s < SLOW_S or age_s > REST * self._took_s + OLD_S:
                 await asyncio.shield(self._reading)
-                await passes.next()  # all who waited wake together, and each goes through all queues
+                await time_slice.wait_for_next()  # all who waited wake together, and each goes through all queues
         return self._queues
 
     def take(self, queues: Queues) -> None:

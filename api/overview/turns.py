@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Iterable
 from itertools import islice
 from typing import TypeVar
 
-from trimaran.cluster.runtime.time_slices import passes
+from trimaran.cluster.runtime.time_slices import time_slice
 
 TURN_ITEMS = 200
 """Queues, or pieces of a page, in one turn: about half a millisecond."""
@@ -18,4 +18,4 @@ async def in_turns(items: Iterable[_T]) -> AsyncIterator[list[_T]]:
     rest = iter(items)
     while some := list(islice(rest, TURN_ITEMS)):
         yield some
-        await passes.next()
+        await time_slice.wait_for_next()

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import NamedTuple
 
-from trimaran.cluster.runtime.process import die_with
+from trimaran.cluster.runtime.process import die_with_parent
 
 READY_S = 60.0
 POLL_S = 0.05
@@ -49,7 +49,7 @@ class Servers:
                     cwd=self.folder,
                     env={**os.environ, **(environment or {})},
                     start_new_session=True,
-                    preexec_fn=lambda: die_with(parent),
+                    preexec_fn=lambda: die_with_parent(parent),
                 )
             )
 

@@ -25,16 +25,16 @@ from typing import Any, Literal, TypeVar
 
 import structlog
 
-from trimaran.cluster.client.control import Questions
+from trimaran.cluster.client.control import ControlClient
 from trimaran.cluster.client.deadlines import Deadlines
-from trimaran.cluster.client.errors import ALONE, ClusterError
+from trimaran.cluster.client.errors import NO_MAJORITY, ClusterError
 from trimaran.cluster.client.links import Leader
-from trimaran.cluster.client.merging import Merged, Merging, Part
+from trimaran.cluster.client.merging import Merged, MergePart, Merging
 from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.leader.disk_space import STORE_FULL
 from trimaran.cluster.network.tls import Tls, WatchedCertificates
 from trimaran.cluster.network.wire import CANCEL, CANCEL_PAYLOAD, FRAME_BYTES_MAX, OPERATIONS, Connection
-from trimaran.cluster.runtime.time_slices import passes
+from trimaran.cluster.runtime.time_slices import time_slice
 from trimaran.storage.levels import LEVEL_MAX
 from trimaran.storage.limits import WAIT_MS_MAX
 from trimaran.storage.operations.command import Returns
@@ -83,18 +83,18 @@ class _Call:
     seq: int
     operation: Operation
     item: bytes
-    answer: asyncio.Future[Reply] | Merged
+    future: asyncio.Future[Reply] | Merged
     receive: Receive | None
     is_keyed: bool
     may_wait: bool
     """The leader holds it, and is told when nobody waits any more."""
     sent_to: Leader | None = None
     is_resent: bool = False
-    gone: bool = False
+    is_abandoned: bool = False
     """Its consumer has gone; a late delivery is given back."""
 
 
-class Client(Questions):
+class ClusterClient(ControlClient):
     """Connects one gateway to a shard."""
 
     def __init__(
@@ -115,7 +115,7 @@ class Client(Questions):
         self._last_leader: Leader | None = None
         self._merging = Merging(self._schedule_flush)
         self._deadlines = Deadlines(self._time_out)
-        self._givebacks: set[asyncio.Task[None]] = set()
+        self._release_tasks: set[asyncio.Task[None]] = set()
 
     async def start(self) -> None:
         """Begin to connect."""
@@ -123,15 +123,15 @@ class Client(Questions):
 
     async def close(self) -> None:
         """Close every connection. What is under way ends with `ClusterError`."""
-        for task in self._givebacks:
+        for task in self._release_tasks:
             task.cancel()
-        await asyncio.gather(*self._givebacks, self._links.close(), return_exceptions=True)
+        await asyncio.gather(*self._release_tasks, self._links.close(), return_exceptions=True)
         self._fail_all("this gateway is stopping")
 
     @property
-    def under_way(self) -> int:
+    def in_flight(self) -> int:
         """Number of requests that have no answer yet."""
-        calls = [len(call.answer.parts) if isinstance(call.answer, Merged) else 1 for call in self._calls.values()]
+        calls = [len(call.future.parts) if isinstance(call.future, Merged) else 1 for call in self._calls.values()]
         return sum(calls) + self._merging.waiting
 
     @property
@@ -155,17 +155,17 @@ class Client(Questions):
         leader changes. A cancelled receive gives back what it may have leased, unless it has a key.
         Raises `ClusterError` when there is no answer after `timeout_ms` (plus the `wait_ms` of a `Receive`).
         """
-        self._refuse_if_hopeless()
+        self._raise_if_unavailable()
         timeout_s = timeout_ms / 1000
         if self._merging.can_merge(operation, block):
             began_s, part = time.monotonic(), self._merging.add(operation, block)
             waiting = self._deadlines.add(part, timeout_s)
             try:
-                reply: Reply[Any] | None = await part.answer
-                if passes.is_late():  # many were answered together
-                    await passes.next()
+                reply: Reply[Any] | None = await part.future
+                if time_slice.is_used_up():  # many were answered together
+                    await time_slice.wait_for_next()
             except (asyncio.CancelledError, ClusterError):
-                self._leave(part)
+                self._abandon_part(part)
                 raise
             finally:
                 del waiting[part], part  # it holds the error, whose traceback holds this frame: a cycle with the body
@@ -175,45 +175,45 @@ class Client(Questions):
         return await self._submit_alone(operation, block, timeout_s)
 
     async def _submit_alone(self, operation: Operation, block: bytes, timeout_s: float) -> Reply[Any]:
-        answer: asyncio.Future[Reply] = asyncio.get_running_loop().create_future()
-        call = self._begin(operation, block, answer)
+        future: asyncio.Future[Reply] = asyncio.get_running_loop().create_future()
+        call = self._begin(operation, block, future)
         self._schedule_flush()
-        patience_s = timeout_s + _wait_ms(operation.operation if type(operation) is Keyed else operation) / 1000
-        waiting = self._deadlines.add(call, patience_s)
+        total_s = timeout_s + _wait_ms(operation.operation if type(operation) is Keyed else operation) / 1000
+        waiting = self._deadlines.add(call, total_s)
         try:
-            reply = await answer
-            if passes.is_late():  # many were answered together
-                await passes.next()
+            reply = await future
+            if time_slice.is_used_up():  # many were answered together
+                await time_slice.wait_for_next()
             return reply
         except asyncio.CancelledError:
             self._abandon(call)
             raise
         finally:
-            del waiting[call], call, answer  # as in `submit`
+            del waiting[call], call, future  # as in `submit`
 
-    def _time_out(self, waiter: _Call | Part) -> None:
-        if isinstance(waiter, Part):
-            waiter.give_up(TIMED_OUT)
+    def _time_out(self, waiter: _Call | MergePart) -> None:
+        if isinstance(waiter, MergePart):
+            waiter.expire(TIMED_OUT)
         elif waiter.seq in self._calls:  # else its answer is there, and it waits for its turn to take it
-            self._give_up(waiter, TIMED_OUT)
+            self._fail(waiter, TIMED_OUT)
 
-    def _begin(self, operation: Operation, block: bytes, answer: asyncio.Future[Reply] | Merged) -> _Call:
+    def _begin(self, operation: Operation, block: bytes, future: asyncio.Future[Reply] | Merged) -> _Call:
         """Give an operation its id. It leaves with the next flush."""
         inner = operation.operation if type(operation) is Keyed else operation
         receive = inner if type(inner) is Receive else None
         self._seq += 1
         item = encode_item(self._session, self._seq, operation, block)
         is_keyed, may_wait = type(operation) is Keyed, type(inner) in (Receive, AwaitFate)
-        call = self._calls[self._seq] = _Call(self._seq, operation, item, answer, receive, is_keyed, may_wait)
+        call = self._calls[self._seq] = _Call(self._seq, operation, item, future, receive, is_keyed, may_wait)
         self._unsent.append(call)
         return call
 
-    def _give_up(self, call: _Call, detail: str) -> None:
+    def _fail(self, call: _Call, detail: str) -> None:
         outcome: Literal["not_done", "unknown"] = "unknown" if call.sent_to is not None else "not_done"
-        if isinstance(call.answer, Merged):
-            call.answer.fail(outcome, detail)
-        elif not call.answer.done():
-            call.answer.set_exception(ClusterError(outcome, detail))
+        if isinstance(call.future, Merged):
+            call.future.fail(outcome, detail)
+        elif not call.future.done():
+            call.future.set_exception(ClusterError(outcome, detail))
         self._abandon(call)
 
     def _abandon(self, call: _Call) -> None:
@@ -222,9 +222,9 @@ class Client(Questions):
         Those of a receive under a key are not: whoever has the key may ask again, on another node, and gets this very
         lease.
         """
-        if not isinstance(call.answer, Merged) and (reply := _answer_of(call.answer)) is not None:
+        if not isinstance(call.future, Merged) and (reply := _result_of(call.future)) is not None:
             if call.receive is not None and not call.is_keyed:
-                self.give_back(call.receive, reply.outcome)
+                self.release_messages(call.receive, reply.outcome)
             return
         if call.sent_to is None or not call.may_wait:
             self._finish(call)
@@ -233,16 +233,16 @@ class Client(Questions):
         if call.is_keyed or call.receive is None:
             self._finish(call)
             return
-        call.gone = True
+        call.is_abandoned = True
         # Should the leader have logged it already, its outcome arrives within moments; else it never will.
         asyncio.get_running_loop().call_later(NACK_TIMEOUT_MS / 1000, self._finish, call)
 
-    def _leave(self, part: Part) -> None:
+    def _abandon_part(self, part: MergePart) -> None:
         """Give up a request that has company, or waits for it. The others go on."""
-        reply = _answer_of(part.answer)
+        reply = _result_of(part.future)
         if reply is not None and isinstance(part.operation, Receive):
-            self.give_back(part.operation, reply.outcome)
-        elif (merged := part.merged) is not None and merged.lose_one():
+            self.release_messages(part.operation, reply.outcome)
+        elif (merged := part.merged) is not None and merged.abandon_one():
             self._abandon(self._calls[merged.seq])
 
     def _finish(self, call: _Call) -> None:
@@ -250,12 +250,12 @@ class Client(Questions):
         while self._answered_below <= self._seq and self._answered_below not in self._calls:
             self._answered_below += 1
 
-    def _on_lonely(self) -> None:
-        self._fail_all(ALONE)
+    def _on_isolated(self) -> None:
+        self._fail_all(NO_MAJORITY)
 
     def _fail_all(self, detail: str) -> None:
         for call in list(self._calls.values()):
-            self._give_up(call, detail)
+            self._fail(call, detail)
         self._merging.fail(detail)
 
     # --- sending ------------------------------------------------------------------------------------------------------
@@ -281,7 +281,7 @@ class Client(Questions):
             parts.append(encode_item(self._session, 0, Forget(self._answered_below)))
         calls, self._unsent = self._unsent, []
         for call in calls:
-            if call.seq not in self._calls or call.gone:
+            if call.seq not in self._calls or call.is_abandoned:
                 continue
             call.is_resent = call.sent_to is not None
             if leader.level_max < LEVEL_MAX and (level := level_of(call.operation)) > leader.level_max:
@@ -302,8 +302,8 @@ class Client(Questions):
         if leader != self._last_leader:  # reports come all the time, and thousands of receives may wait
             self._last_leader = leader
             queued = {call.seq for call in self._unsent}
-            again = [c for c in self._calls.values() if c.sent_to not in (None, leader) and c.seq not in queued]
-            self._unsent = again + self._unsent
+            resend = [c for c in self._calls.values() if c.sent_to not in (None, leader) and c.seq not in queued]
+            self._unsent = resend + self._unsent
         self._schedule_flush()
 
     # --- answers ------------------------------------------------------------------------------------------------------
@@ -319,33 +319,33 @@ class Client(Questions):
                 continue
             outcome = decode_outcome(payload[start : start + outcome_bytes])
             if type(outcome) is not Refused:
-                self._conclude(call, Reply(outcome, payload[start + outcome_bytes : position]))
+                self._complete(call, Reply(outcome, payload[start + outcome_bytes : position]))
             elif call.sent_to is not None and call.sent_to.connection is source:
                 self._refuse(call, outcome)
 
     def _refuse(self, call: _Call, refusal: Refused) -> None:
         """Pass on the refusal of an operation's latest copy, unless an earlier copy may have taken effect."""
         if call.is_resent and refusal.code in UNLOGGED_REFUSALS and not is_query(call.operation):
-            self._give_up(call, REFUSED_WHEN_RESENT)
+            self._fail(call, REFUSED_WHEN_RESENT)
         else:
-            self._conclude(call, Reply(refusal, memoryview(b"")))
+            self._complete(call, Reply(refusal, memoryview(b"")))
 
-    def _conclude(self, call: _Call, reply: Reply) -> None:
+    def _complete(self, call: _Call, reply: Reply) -> None:
         """Pass a reply to the requests that wait for it."""
         outcome = reply.outcome
         self._finish(call)
         if type(outcome) is Received and call.receive is not None:
-            self._merging.learn(call.receive.queue, outcome)
-        if isinstance(call.answer, Merged):
-            for receive, lost in call.answer.conclude(reply):
-                self.give_back(receive, lost)
-        elif call.gone or call.answer.done():
+            self._merging.update_backlog(call.receive.queue, outcome)
+        if isinstance(call.future, Merged):
+            for receive, lost in call.future.complete(reply):
+                self.release_messages(receive, lost)
+        elif call.is_abandoned or call.future.done():
             if call.receive is not None and not call.is_keyed:  # see `_abandon`
-                self.give_back(call.receive, outcome)
+                self.release_messages(call.receive, outcome)
         else:
-            call.answer.set_result(reply)
+            call.future.set_result(reply)
 
-    def give_back(self, receive: Receive, outcome: Outcome) -> None:
+    def release_messages(self, receive: Receive, outcome: Outcome) -> None:
         """Give back messages that do not reach their consumer. The next one need not wait for the lease to end, and a
         delivery that nobody saw is no attempt."""
         if type(outcome) is not Received or not outcome.deliveries:
@@ -356,12 +356,12 @@ class Client(Questions):
         async def send() -> None:
             try:
                 await self.submit(nack, timeout_ms=NACK_TIMEOUT_MS)
-            except ClusterError as trouble:
-                _log.warning("a lost consumer's messages stay leased", queue=nack.queue, cause=trouble.detail)
+            except ClusterError as error:
+                _log.warning("a lost consumer's messages stay leased", queue=nack.queue, cause=error.detail)
 
         task = asyncio.create_task(send())
-        self._givebacks.add(task)
-        task.add_done_callback(self._givebacks.discard)
+        self._release_tasks.add(task)
+        task.add_done_callback(self._release_tasks.discard)
 
 
 def _wait_ms(operation: Operation) -> int:
@@ -371,6 +371,6 @@ def _wait_ms(operation: Operation) -> int:
     return operation.wait_ms if type(operation) is AwaitFate else 0
 
 
-def _answer_of(answer: asyncio.Future[_R]) -> _R | None:
+def _result_of(future: asyncio.Future[_R]) -> _R | None:
     """The answer that has come, if any."""
-    return answer.result() if answer.done() and not answer.cancelled() and answer.exception() is None else None
+    return future.result() if future.done() and not future.cancelled() and future.exception() is None else None

@@ -13,9 +13,16 @@ from typing import Literal, cast
 import msgspec
 
 from trimaran.cluster.audit import ChangeRecord
-from trimaran.cluster.client.errors import ALONE, NO_SHARD, ClusterError
+from trimaran.cluster.client.errors import NO_MAJORITY, NO_SHARD, ClusterError
 from trimaran.cluster.client.links import Leader, Links
-from trimaran.cluster.client.problems import WRONG_SEAL_KEY, Dates, Finding, Severity, find_problems, find_upgrade_notes
+from trimaran.cluster.client.problems import (
+    WRONG_SEAL_KEY,
+    Finding,
+    FindingTracker,
+    Severity,
+    find_problems,
+    find_upgrade_notes,
+)
 from trimaran.cluster.client.status import Status, read_status
 from trimaran.cluster.metrics import GatewayMetrics
 from trimaran.cluster.network.tls import Tls, WatchedCertificates
@@ -58,39 +65,39 @@ class ShardDigest(msgspec.Struct, frozen=True):
 
 
 @dataclass(slots=True, eq=False)
-class _Change:
+class _PendingChange:
     """A change of the members under way. `sent_to` is where it was last sent."""
 
-    question: bytes
+    request: bytes
     sent_to: Leader | None = None
 
 
-class Questions:
-    """The part of a gateway's client that asks. `cluster.client.client.Client` is the whole."""
+class ControlClient:
+    """The part of a gateway's client that asks. `cluster.client.client.ClusterClient` is the whole."""
 
     def __init__(self, node: str, own: str, tls: Tls | None, certificates: Sequence[WatchedCertificates]) -> None:
         """`node` is this one, `own` the address of its replica: "unix:PATH"."""
         self._node = node
         self._certificates = [*([tls] if tls is not None else []), *certificates]
-        self._dates = Dates()
-        self._seq_asked = 0
-        self._questions: dict[int, asyncio.Future[ControlResponse]] = {}
-        self._changes: dict[int, _Change] = {}
+        self._findings = FindingTracker()
+        self._request_number = 0
+        self._responses: dict[int, asyncio.Future[ControlResponse]] = {}
+        self._changes: dict[int, _PendingChange] = {}
         self._links = Links(
             node,
             own,
             tls,
             on_outcomes=self._on_outcomes,
-            on_answer=self._on_answer,
+            on_response=self._on_response,
             on_leader=self._on_leader,
             on_own_lost=self._on_own_lost,
-            on_lonely=self._on_lonely,
+            on_isolated=self._on_isolated,
         )
 
     def _on_outcomes(self, payload: memoryview, source: Connection) -> None:
         raise NotImplementedError
 
-    def _on_lonely(self) -> None:
+    def _on_isolated(self) -> None:
         raise NotImplementedError
 
     def _on_leader(self, leader: Leader) -> None:
@@ -99,22 +106,22 @@ class Questions:
             self._send_change(change, leader)
 
     def _on_own_lost(self) -> None:
-        for question in self._questions.values():
-            if not question.done():
-                question.set_exception(_no_shard())
+        for request in self._responses.values():
+            if not request.done():
+                request.set_exception(_no_shard())
 
-    def _on_answer(self, answer: ControlResponse) -> None:
-        question = self._questions.get(answer.number)
-        if question is not None and not question.done():
-            question.set_result(answer)
+    def _on_response(self, response: ControlResponse) -> None:
+        request = self._responses.get(response.number)
+        if request is not None and not request.done():
+            request.set_result(response)
 
-    def _refuse_if_hopeless(self) -> None:
+    def _raise_if_unavailable(self) -> None:
         """Raise `ClusterError` when nothing can come of asking."""
         own = self._links.own.report
         if own is not None and own.is_removed:
             raise ClusterError("not_done", f"{self._node} was removed from the cluster")
-        if self._links.is_lonely:
-            raise ClusterError("not_done", ALONE)
+        if self._links.is_isolated:
+            raise ClusterError("not_done", NO_MAJORITY)
 
     def status(self) -> Status:
         """Return what this node knows of the cluster now. No I/O."""
@@ -125,7 +132,7 @@ class Questions:
         """Return what is wrong with the cluster, and with the nodes' certificates and seal keys. No I/O."""
         status = read_status(self._node, self._links)
         # These notes are not among the status's warnings: scripts wait for those to clear between two restarts.
-        return self._dates.date([*self._find_problems(status), *find_upgrade_notes(status)])
+        return self._findings.stamp([*self._find_problems(status), *find_upgrade_notes(status)])
 
     def _find_problems(self, status: Status) -> list[Finding]:
         notices = self._certificate_notices()
@@ -174,7 +181,7 @@ class Questions:
 
     # --- the leader ---------------------------------------------------------------------------------------------------
 
-    async def change(
+    async def change_members(
         self, verb: Literal["add", "remove", "move"], name: str, address: str = "", *, timeout_ms: int
     ) -> None:
         """Have the leader add a learner, or remove or move a member, and wait until that is committed.
@@ -182,32 +189,32 @@ class Questions:
         Asked of the next leader again when leaders change, which is harmless: what is so already is not done again.
         Raises `ChangeRefusedError`, and `ClusterError` when there is no answer after `timeout_ms`.
         """
-        self._refuse_if_hopeless()
-        self._seq_asked += 1
-        number = self._seq_asked
-        answer: asyncio.Future[ControlResponse] = asyncio.get_running_loop().create_future()
-        self._questions[number] = answer
-        change = self._changes[number] = _Change(
+        self._raise_if_unavailable()
+        self._request_number += 1
+        number = self._request_number
+        response: asyncio.Future[ControlResponse] = asyncio.get_running_loop().create_future()
+        self._responses[number] = response
+        change = self._changes[number] = _PendingChange(
             msgspec.msgpack.encode(MemberChangeRequest(number, verb, name, address))
         )
         if self._links.leader is not None:
             self._send_change(change, self._links.leader)
         try:
             async with asyncio.timeout(timeout_ms / 1000):
-                answered = await answer
+                result = await response
         except (TimeoutError, ClusterError):
             outcome: Literal["not_done", "unknown"] = "unknown" if change.sent_to is not None else "not_done"
             raise ClusterError(outcome, "the cluster did not answer in time") from None
         finally:
-            del self._questions[number], self._changes[number]
-        assert isinstance(answered, MemberChangeResponse)
-        if answered.code:
-            raise ChangeRefusedError(answered.code, answered.detail)
+            del self._responses[number], self._changes[number]
+        assert isinstance(result, MemberChangeResponse)
+        if result.code:
+            raise ChangeRefusedError(result.code, result.detail)
 
-    def _send_change(self, change: _Change, leader: Leader) -> None:
+    def _send_change(self, change: _PendingChange, leader: Leader) -> None:
         if change.sent_to != leader:
             change.sent_to = leader
-            leader.connection.send(CONTROL_REQUEST, change.question)
+            leader.connection.send(CONTROL_REQUEST, change.request)
 
     def access_index(self) -> int | None:
         """The log entry that last made or revoked an access key, as the leader last said; None while none is known."""
@@ -218,20 +225,22 @@ class Questions:
         """Have the leader begin a pass of the scrub, after this cluster time. Raises `ClusterError`."""
         if self._links.leader is None:
             raise ClusterError("not_done", "no leader is known")
-        answer = await self._ask(ScrubRequest, timeout_ms, self._links.leader.connection)
-        assert isinstance(answer, ScrubResponse)
-        if answer.trouble is not None:
-            raise ClusterError("not_done", answer.trouble)
-        return answer.asked_ms
+        response = await self._request(ScrubRequest, timeout_ms, self._links.leader.connection)
+        assert isinstance(response, ScrubResponse)
+        if response.trouble is not None:
+            raise ClusterError("not_done", response.trouble)
+        return response.asked_ms
 
     async def resync(self, nodes: list[str], source: str, *, timeout_ms: int) -> None:
         """Have each of `nodes` replace its state with that of `source`. Raises `ClusterError`."""
         connections = [link.connection for name in nodes if (link := self._links.of(name)) and link.connection]
         if len(connections) < len(nodes):
             raise ClusterError("not_done", "a node is unreachable")
-        asks = [self._ask(lambda number: ResyncRequest(number, source), timeout_ms, each) for each in connections]
+        requests = [
+            self._request(lambda number: ResyncRequest(number, source), timeout_ms, each) for each in connections
+        ]
         try:
-            await asyncio.gather(*asks)
+            await asyncio.gather(*requests)
         except ClusterError as error:
             raise ClusterError("unknown", "a node did not confirm the resync in time") from error
 
@@ -239,71 +248,71 @@ class Questions:
 
     async def digest(self, *, timeout_ms: int) -> ShardDigest:
         """Return the digest of this node's own replica. Raises `ClusterError`."""
-        answer = await self._ask(DigestRequest, timeout_ms)
-        assert isinstance(answer, DigestResponse)
-        if answer.trouble is not None:
-            raise ClusterError("not_done", answer.trouble)
-        return ShardDigest(0, answer.applied_index, answer.digest.hex(), answer.records)
+        response = await self._request(DigestRequest, timeout_ms)
+        assert isinstance(response, DigestResponse)
+        if response.trouble is not None:
+            raise ClusterError("not_done", response.trouble)
+        return ShardDigest(0, response.applied_index, response.digest.hex(), response.records)
 
     async def metrics(self, name: str, own: GatewayMetrics, *, timeout_ms: int) -> MetricsResponse:
         """Hand in this gateway's numbers, and get those of the node's replica and of all its gateways.
 
         Raises `ClusterError`.
         """
-        answer = await self._ask(lambda number: MetricsRequest(number, name, own), timeout_ms)
-        assert isinstance(answer, MetricsResponse)
-        return answer
+        response = await self._request(lambda number: MetricsRequest(number, name, own), timeout_ms)
+        assert isinstance(response, MetricsResponse)
+        return response
 
-    async def note_changes(self, records: list[ChangeRecord], *, timeout_ms: int) -> None:
+    async def append_audit_records(self, records: list[ChangeRecord], *, timeout_ms: int) -> None:
         """Add records to the audit log of this node. Raises `ClusterError`."""
-        await self._ask(lambda number: AuditRequest(number, records, 0), timeout_ms)
+        await self._request(lambda number: AuditRequest(number, records, 0), timeout_ms)
 
-    async def changes(self, limit: int, *, timeout_ms: int) -> tuple[list[ChangeRecord], list[str]]:
+    async def audit_records(self, limit: int, *, timeout_ms: int) -> tuple[list[ChangeRecord], list[str]]:
         """Return the latest records of all nodes' audit logs, the newest first, and the nodes that did not answer."""
         links = {member.name: self._links.of(member.name) for member in self._links.members}
         links[self._node] = self._links.own
 
-        async def ask(connection: Connection | None) -> list[ChangeRecord] | None:
+        async def fetch(connection: Connection | None) -> list[ChangeRecord] | None:
             if connection is None:
                 return None
             try:
-                answer = await self._ask(lambda number: AuditRequest(number, [], limit), timeout_ms, connection)
+                response = await self._request(lambda number: AuditRequest(number, [], limit), timeout_ms, connection)
             except ClusterError:
                 return None
-            assert isinstance(answer, AuditResponse)
-            return answer.records
+            assert isinstance(response, AuditResponse)
+            return response.records
 
-        found = await asyncio.gather(*(ask(link.connection if link is not None else None) for link in links.values()))
+        found = await asyncio.gather(*(fetch(link.connection if link is not None else None) for link in links.values()))
         records = [record for each in found for record in each or ()]
-        silent = [name for name, each in zip(links, found, strict=True) if each is None]
-        return sorted(records, key=lambda record: -record.at_ms)[:limit], silent
+        unreachable = [name for name, each in zip(links, found, strict=True) if each is None]
+        return sorted(records, key=lambda record: -record.at_ms)[:limit], unreachable
 
     async def read_local(self, query: Returns[OutcomeT], *, timeout_ms: int) -> LocalReadResponse[OutcomeT | Refused]:
         """Answer `query` from what this node's own replica has applied, however stale. Raises `ClusterError`."""
         assert is_query(query), "only queries can be answered locally"
-        answer = await self._ask(lambda number: LocalReadRequest(number, query), timeout_ms)
-        assert isinstance(answer, LocalReadResponse)
-        return cast("LocalReadResponse[OutcomeT | Refused]", answer)
+        response = await self._request(lambda number: LocalReadRequest(number, query), timeout_ms)
+        assert isinstance(response, LocalReadResponse)
+        return cast("LocalReadResponse[OutcomeT | Refused]", response)
 
-    async def _ask(
-        self, question: Callable[[int], ControlRequest], timeout_ms: int, connection: Connection | None = None
+    async def _request(
+        self, request: Callable[[int], ControlRequest], timeout_ms: int, connection: Connection | None = None
     ) -> ControlResponse:
         """Ask this node's replica, or the one at the other end of `connection`."""
         connection = connection or self._links.own.connection
         if connection is None:
             raise _no_shard()
-        self._seq_asked += 1
-        number = self._seq_asked
-        answer: asyncio.Future[ControlResponse] = asyncio.get_running_loop().create_future()
-        self._questions[number] = answer
-        connection.send(CONTROL_REQUEST, msgspec.msgpack.encode(question(number)))
+        self._request_number += 1
+        number = self._request_number
+        response: asyncio.Future[ControlResponse] = asyncio.get_running_loop().create_future()
+        self._responses[number] = response
+        connection.send(CONTROL_REQUEST, msgspec.msgpack.encode(request(number)))
         try:
             async with asyncio.timeout(timeout_ms / 1000):
-                return await answer
+                return await response
         except TimeoutError:
             raise ClusterError("not_done", "this node's shard did not answer in time") from None
         finally:
-            del self._questions[number]
+            del self._responses[number]
 
 
 def _no_shard() -> ClusterError:

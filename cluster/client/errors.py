@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Literal
 
-ALONE = "this node does not reach a majority of the cluster"
+NO_MAJORITY = "this node does not reach a majority of the cluster"
 NO_SHARD = "this node's shard does not answer"
 
 

@@ -76,20 +76,20 @@ class Links:
         tls: Tls | None,
         *,
         on_outcomes: Callable[[memoryview, Connection], None],
-        on_answer: Callable[[ControlResponse], None],
+        on_response: Callable[[ControlResponse], None],
         on_leader: Callable[[Leader], None],
         on_own_lost: Callable[[], None],
-        on_lonely: Callable[[], None],
+        on_isolated: Callable[[], None],
     ) -> None:
         """`node` is this one, `own` the address of its replica: "unix:PATH".
 
         Call on_outcomes(payload, connection) and on_answer(answer) with what replicas send, on_leader(leader) with
         every report of one, new or not, on_own_lost() when the connection to this node's replica has ended, and
-        on_lonely() time and again while `is_lonely`.
+        on_lonely() time and again while `is_isolated`.
         """
         self._node, self._tls = node, tls
-        self._on_outcomes, self._on_answer = on_outcomes, on_answer
-        self._on_leader, self._on_own_lost, self._on_lonely = on_leader, on_own_lost, on_lonely
+        self._on_outcomes, self._on_response = on_outcomes, on_response
+        self._on_leader, self._on_own_lost, self._on_isolated = on_leader, on_own_lost, on_isolated
         self.cluster = ""
         """The cluster's identity, as this node's replica says."""
         self.members: list[MemberReport] = []
@@ -100,13 +100,13 @@ class Links:
         self._addresses = {node: own}
         self._links = {node: self.own}
         self._tasks: dict[str, asyncio.Task[None]] = {}
-        self._lonely_since_s: float | None = time.monotonic()
+        self._isolated_since_s: float | None = time.monotonic()
         self._lacks_quorum = asyncio.Event()
         self._lacks_quorum.set()
 
     def start(self) -> None:
         """Begin to connect."""
-        self._tasks = {self._node: forever(self._dial_on(self._node)), "": forever(self._watch())}
+        self._tasks = {self._node: forever(self._keep_connected(self._node)), "": forever(self._watch())}
 
     async def close(self) -> None:
         """Close every connection."""
@@ -120,12 +120,12 @@ class Links:
         return self._links.get(name)
 
     @property
-    def is_lonely(self) -> bool:
+    def is_isolated(self) -> bool:
         """Whether this node has been without a majority for longer than an election should be waited for.
 
         A leader that is still heard will do. One that was cut off has said no goodbye.
         """
-        since_s = self._lonely_since_s
+        since_s = self._isolated_since_s
         if since_s is None or (now_s := time.monotonic()) - since_s <= NO_QUORUM_S:
             return False
         return self.leader is None or now_s - self.leader.connection.heard_s > SILENCE_S
@@ -134,16 +134,16 @@ class Links:
         while True:
             await self._lacks_quorum.wait()
             await asyncio.sleep(NO_QUORUM_S / 3)
-            if self.is_lonely:
-                self._on_lonely()
+            if self.is_isolated:
+                self._on_isolated()
 
     def note_quorum(self, has_quorum: bool) -> None:
         """Note whether this node's replica hears a majority."""
         if has_quorum:
-            self._lonely_since_s = None
+            self._isolated_since_s = None
             self._lacks_quorum.clear()
-        elif self._lonely_since_s is None:
-            self._lonely_since_s = time.monotonic()
+        elif self._isolated_since_s is None:
+            self._isolated_since_s = time.monotonic()
             self._lacks_quorum.set()
 
     def _choose_leader(self) -> None:
@@ -160,7 +160,7 @@ class Links:
         if chosen is not None:
             self._on_leader(chosen)
 
-    def _follow(self) -> None:
+    def _follow_members(self) -> None:
         """Keep connections to the members: those that the leader names, or else this node's replica."""
         named = [self.leader.name] if self.leader is not None else []
         reports = [self._links[name].report for name in (*named, self._node) if name in self._links]
@@ -176,9 +176,9 @@ class Links:
             is_new, self._addresses[name] = name not in self._addresses, address
             if is_new:
                 self._links[name] = Link()
-                self._tasks[name] = forever(self._dial_on(name))
+                self._tasks[name] = forever(self._keep_connected(name))
 
-    async def _dial_on(self, name: str) -> None:
+    async def _keep_connected(self, name: str) -> None:
         link = self._links[name]
 
         async def dial_once(address: str) -> str:
@@ -205,7 +205,7 @@ class Links:
             elif kind == OUTCOMES:
                 self._on_outcomes(payload, connection)
             elif kind == CONTROL_RESPONSE:
-                self._on_answer(control_response_decoder.decode(payload))
+                self._on_response(control_response_decoder.decode(payload))
             elif kind == REPORT:
                 link.report, link.heard_s = report_decoder.decode(payload), time.monotonic()
                 if name == self._node:
@@ -214,7 +214,7 @@ class Links:
                 reports = [each.report for each in self._links.values() if each.report is not None]
                 self.has_old_idempotency_keys = any(report.has_old_idempotency_keys for report in reports)
                 self._choose_leader()
-                self._follow()
+                self._follow_members()
 
         def on_lost(connection: Connection) -> None:
             lost.set()
@@ -227,7 +227,7 @@ class Links:
         hello = Hello(VERSION, self.cluster, 0, "gateway", self._node, level_max=LEVEL_MAX)
         connection.send(HELLO, msgspec.json.encode(hello))
         try:
-            await self._hear_out(name, connection, lost)
+            await self._wait_until_lost(name, connection, lost)
         finally:
             connection.close()
             link.connection = link.report = None
@@ -236,7 +236,7 @@ class Links:
             self._on_own_lost()
         return refused or connection.cause
 
-    async def _hear_out(self, name: str, connection: Connection, lost: asyncio.Event) -> None:
+    async def _wait_until_lost(self, name: str, connection: Connection, lost: asyncio.Event) -> None:
         """Wait until the connection is lost, or end it when it is silent: shards report all the time.
 
         A machine that loses its power says no goodbye, and its next life knows nothing of the connection. Nothing is

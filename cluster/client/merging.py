@@ -1,7 +1,7 @@
 """Merging: what several requests ask of one queue at the same time leaves as one operation, and its outcome is split.
 
 An operation costs the leader and every replica about the same, whether it is about one message or a hundred. So plain
-sends to a queue, acks, and receives of a message each wait in a line while `UNDER_WAY_MAX` operations of that line are
+sends to a queue, acks, and receives of a message each wait in a line while `IN_FLIGHT_MAX` operations of that line are
 under way, and then go together. Who comes alone goes at once.
 
     sends      one block; the ids of one request's messages follow on those of the request before
@@ -42,41 +42,41 @@ MERGED_BYTES_MAX = 1024 * 1024
 """Bytes of one operation: more would hold up what is small."""
 REQUEST_MESSAGES_MAX, REQUEST_BYTES_MAX = 32, 64 * 1024
 """A larger request gains nothing in company, and goes alone."""
-UNDER_WAY_MAX = 2
+IN_FLIGHT_MAX = 2
 """Operations of a line under way: one is on its way to the leader while another is written."""
 NO_BLOCK = memoryview(b"")
 Mergeable = Send | Ack | Receive
 
 
-class Part:
+class MergePart:
     """One request's operation, and its future answer: a reply, or None if it must be asked for alone."""
 
-    __slots__ = ("answer", "block", "merged", "messages", "operation", "was_sent")
+    __slots__ = ("block", "future", "merged", "messages", "operation", "was_sent")
 
-    def __init__(self, operation: Mergeable, block: bytes, answer: asyncio.Future[Reply | None]) -> None:
-        self.operation, self.block, self.answer = operation, block, answer
+    def __init__(self, operation: Mergeable, block: bytes, future: asyncio.Future[Reply | None]) -> None:
+        self.operation, self.block, self.future = operation, block, future
         self.messages = _messages_in(operation)
         self.was_sent = False
         self.merged: Merged | None = None
         """The merged operation in which it was sent, as long as anybody waits for that."""
 
-    def give_up(self, detail: str) -> None:
+    def expire(self, detail: str) -> None:
         """Tell who waits that there will be no answer."""
         self.fail("unknown" if self.was_sent else "not_done", detail)
 
     def fail(self, outcome: Literal["not_done", "unknown"], detail: str) -> None:
         """Tell who waits that there will be no answer, and what has become of it."""
-        if not self.answer.done():
-            self.answer.set_exception(ClusterError(outcome, detail))
+        if not self.future.done():
+            self.future.set_exception(ClusterError(outcome, detail))
 
 
 class Merged:
     """One operation for the requests of `parts`."""
 
-    __slots__ = ("_left", "_line", "block", "operation", "parts", "seq")
+    __slots__ = ("_left", "_merge_queue", "block", "operation", "parts", "seq")
 
-    def __init__(self, line: Line, parts: list[Part]) -> None:
-        self._line, self.parts = line, parts
+    def __init__(self, merge_queue: MergeQueue, parts: list[MergePart]) -> None:
+        self._merge_queue, self.parts = merge_queue, parts
         self._left = len(parts)
         """Number of requests that wait for an answer; 0: it is there, or nobody waits."""
         self.operation, self.block = _merge(parts)
@@ -84,7 +84,7 @@ class Merged:
         for part in parts:
             part.merged, part.was_sent = self, True
 
-    def lose_one(self) -> bool:
+    def abandon_one(self) -> bool:
         """One of the requests is given up. Returns whether it was the last that waited."""
         if self._left == 1:
             self._end()
@@ -98,9 +98,9 @@ class Merged:
             self._left = 0
             for part in self.parts:
                 part.merged = None  # a cycle would keep the reply, and all that arrived in one piece with it
-            self._line.concluded()
+            self._merge_queue.on_completed()
 
-    def conclude(self, reply: Reply) -> list[tuple[Receive, Outcome]]:
+    def complete(self, reply: Reply) -> list[tuple[Receive, Outcome]]:
         """Give each request what is its own of the reply. Returns receives whose messages nobody waits for any more."""
         self._end()
         replies: Iterable[Reply | None]
@@ -114,8 +114,8 @@ class Merged:
             replies = [Reply(outcome, NO_BLOCK) for outcome in _split(self.parts, reply.outcome)]
         lost: list[tuple[Receive, Outcome]] = []
         for part, own in zip(self.parts, replies, strict=True):
-            if not part.answer.done():
-                part.answer.set_result(own)
+            if not part.future.done():
+                part.future.set_result(own)
             elif own is not None and isinstance(part.operation, Receive):
                 lost.append((part.operation, own.outcome))
         return lost
@@ -127,26 +127,26 @@ class Merged:
             part.fail(outcome, detail)
 
 
-class Line:
+class MergeQueue:
     """Requests of one kind to one queue, first come, first served."""
 
-    __slots__ = ("_look", "name", "under_way", "waiting")
+    __slots__ = ("_update", "in_flight", "name", "waiting")
 
-    def __init__(self, name: tuple[object, ...], look: Callable[[Line], None]) -> None:
+    def __init__(self, name: tuple[object, ...], on_change: Callable[[MergeQueue], None]) -> None:
         """Call look(line) when an operation has ended: there may be more to send, or nothing is left."""
-        self.name, self._look = name, look
-        self.waiting: deque[Part] = deque()
-        self.under_way = 0
+        self.name, self._update = name, on_change
+        self.waiting: deque[MergePart] = deque()
+        self.in_flight = 0
 
-    def concluded(self) -> None:
+    def on_completed(self) -> None:
         """One of the line's operations is not under way any more."""
-        self.under_way -= 1
-        self._look(self)
+        self.in_flight -= 1
+        self._update(self)
 
     def take(self) -> Iterator[Merged]:
         """Take out what can be sent now."""
-        while self.waiting and self.under_way < UNDER_WAY_MAX:
-            parts, messages, size, spans = list[Part](), 0, 0, set[int]()
+        while self.waiting and self.in_flight < IN_FLIGHT_MAX:
+            parts, messages, size, spans = list[MergePart](), 0, 0, set[int]()
             while self.waiting:
                 part = self.waiting[0]
                 messages, size = messages + part.messages, size + len(part.block)
@@ -155,10 +155,10 @@ class Line:
                 if parts and (messages > MERGED_MESSAGES_MAX or size > MERGED_BYTES_MAX or len(spans) > SPANS_MAX):
                     break
                 self.waiting.popleft()
-                if not part.answer.done():  # else nobody waits for it any more, and it was never sent
+                if not part.future.done():  # else nobody waits for it any more, and it was never sent
                     parts.append(part)
             if parts:
-                self.under_way += 1
+                self.in_flight += 1
                 yield Merged(self, parts)
 
 
@@ -168,8 +168,8 @@ class Merging:
     def __init__(self, wake: Callable[[], None]) -> None:
         """Call wake() when `take` has something to give."""
         self._wake = wake
-        self._lines: dict[tuple[object, ...], Line] = {}
-        self._due: dict[Line, None] = {}
+        self._merge_queues: dict[tuple[object, ...], MergeQueue] = {}
+        self._due: dict[MergeQueue, None] = {}
         self._backlogs: set[str] = set()
         """Queues that had more for whoever asks when somebody last received from them."""
 
@@ -182,7 +182,7 @@ class Merging:
             return is_plain and operation.queue in self._backlogs
         return type(operation) is Ack and not operation.notes and 0 < len(operation.claims) <= REQUEST_MESSAGES_MAX
 
-    def learn(self, queue: str, received: Received) -> None:
+    def update_backlog(self, queue: str, received: Received) -> None:
         """Learn from what was received whether there is a backlog."""
         if received.backlog:
             if len(self._backlogs) >= QUEUES_MAX:  # of which most were deleted
@@ -194,48 +194,48 @@ class Merging:
     @property
     def waiting(self) -> int:
         """Number of requests that were not sent yet."""
-        return sum(len(line.waiting) for line in self._lines.values())
+        return sum(len(merge_queue.waiting) for merge_queue in self._merge_queues.values())
 
-    def add(self, operation: Mergeable, block: bytes) -> Part:
+    def add(self, operation: Mergeable, block: bytes) -> MergePart:
         """Put a request into its line."""
-        part = Part(operation, block, asyncio.get_running_loop().create_future())
-        name = _line_of(operation)
-        line = self._lines.get(name)
-        if line is None:
-            line = self._lines[name] = Line(name, self._look)
-        line.waiting.append(part)
-        self._look(line)
+        part = MergePart(operation, block, asyncio.get_running_loop().create_future())
+        name = _merge_key(operation)
+        merge_queue = self._merge_queues.get(name)
+        if merge_queue is None:
+            merge_queue = self._merge_queues[name] = MergeQueue(name, self._update)
+        merge_queue.waiting.append(part)
+        self._update(merge_queue)
         return part
 
     def take(self) -> Iterator[Merged]:
         """Take out the operations that can be sent now."""
-        lines, self._due = self._due, {}
-        for line in lines:
-            yield from line.take()
-            self._look(line)
+        merge_queues, self._due = self._due, {}
+        for merge_queue in merge_queues:
+            yield from merge_queue.take()
+            self._update(merge_queue)
 
     def fail(self, detail: str) -> None:
         """Tell all who wait in a line that nothing was done."""
-        for line in list(self._lines.values()):
-            for part in line.waiting:
+        for merge_queue in list(self._merge_queues.values()):
+            for part in merge_queue.waiting:
                 part.fail("not_done", detail)
-            line.waiting.clear()
-            self._look(line)
+            merge_queue.waiting.clear()
+            self._update(merge_queue)
 
-    def _look(self, line: Line) -> None:
+    def _update(self, merge_queue: MergeQueue) -> None:
         """See whether a line has more to send, or is not needed any more: anybody may name any queue."""
-        if line.waiting:
-            if line.under_way < UNDER_WAY_MAX:
-                self._due[line] = None
+        if merge_queue.waiting:
+            if merge_queue.in_flight < IN_FLIGHT_MAX:
+                self._due[merge_queue] = None
                 self._wake()
-        elif not line.under_way and self._lines.get(line.name) is line:
-            del self._lines[line.name]
+        elif not merge_queue.in_flight and self._merge_queues.get(merge_queue.name) is merge_queue:
+            del self._merge_queues[merge_queue.name]
 
 
 # --- what differs from kind to kind -----------------------------------------------------------------------------------
 
 
-def _line_of(operation: Mergeable) -> tuple[object, ...]:
+def _merge_key(operation: Mergeable) -> tuple[object, ...]:
     """Name the line of an operation: those of one line can be merged."""
     if type(operation) is Send:
         return (Send, operation.queue, bool(operation.counted))
@@ -254,12 +254,12 @@ def _messages_in(operation: Mergeable) -> int:
     return sum([claim.count for claim in operation.claims])
 
 
-def _claims(part: Part) -> list[Claim]:
+def _claims(part: MergePart) -> list[Claim]:
     assert isinstance(part.operation, Ack)
     return part.operation.claims
 
 
-def _merge(parts: list[Part]) -> tuple[Mergeable, bytes]:
+def _merge(parts: list[MergePart]) -> tuple[Mergeable, bytes]:
     """Make one operation of several, with its block. Receives do not wait in it."""
     first = parts[0].operation
     if isinstance(first, Receive):
@@ -274,7 +274,7 @@ def _merge(parts: list[Part]) -> tuple[Mergeable, bytes]:
     return Send(first.queue, messages, [], counted), join_blocks([(part.messages, part.block) for part in parts])
 
 
-def _split(parts: list[Part], outcome: Outcome) -> Iterator[Outcome]:
+def _split(parts: list[MergePart], outcome: Outcome) -> Iterator[Outcome]:
     """Find each request's own outcome."""
     if type(outcome) is Sent:
         return _split_sent(parts, outcome)
@@ -282,7 +282,7 @@ def _split(parts: list[Part], outcome: Outcome) -> Iterator[Outcome]:
     return _split_settled(parts, outcome) if outcome.stale else repeat(outcome, len(parts))
 
 
-def _split_sent(parts: list[Part], sent: Sent) -> Iterator[Sent]:
+def _split_sent(parts: list[MergePart], sent: Sent) -> Iterator[Sent]:
     if not sent.runs:
         message_id = sent.message_id
         for part in parts:
@@ -296,14 +296,14 @@ def _split_sent(parts: list[Part], sent: Sent) -> Iterator[Sent]:
         yield Sent(new[0] if new else sent.message_id, len(new), sent.at_ms, runs)
 
 
-def _split_settled(parts: list[Part], settled: Settled) -> Iterator[Settled]:
+def _split_settled(parts: list[MergePart], settled: Settled) -> Iterator[Settled]:
     stale, of_claims = iter(settled.stale), iter(settled.of_claims)
     for part in parts:
         counts = list(islice(of_claims, len(_claims(part))))
         yield Settled(list(islice(stale, sum(counts))), counts if len(counts) > 1 and any(counts) else [])
 
 
-def _split_received(parts: list[Part], received: Received, block: memoryview) -> Iterator[Reply | None]:
+def _split_received(parts: list[MergePart], received: Received, block: memoryview) -> Iterator[Reply | None]:
     """Yield each receive's own message; None for one that got nothing."""
     tokens = received.tokens or [received.token] * len(received.deliveries)
     blocks = split_block(block, len(tokens)) if tokens else iter(())

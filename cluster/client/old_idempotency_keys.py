@@ -7,7 +7,7 @@ gateway looks for one before it submits a request with an idempotency key.
 
 from __future__ import annotations
 
-from trimaran.cluster.client.client import Client
+from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.operations.migration import FindIdempotencyKey, IdempotencyKeyFound
 
@@ -15,7 +15,7 @@ Digests = tuple[bytes, bytes]
 """The name of an idempotency record, and the fingerprint of its request."""
 
 
-async def choose_digests(client: Client, new: Digests, old: Digests, timeout_ms: int) -> Digests:
+async def choose_digests(client: ClusterClient, new: Digests, old: Digests, timeout_ms: int) -> Digests:
     """Return `old` if a record of format 2 exists under that name, and else `new`.
 
     Such records are only ever deleted, so a name that has none now never gets one. Raises `ClusterError`.

@@ -39,7 +39,7 @@ class Finding(msgspec.Struct, frozen=True):
     """Since when, by this node's clock; 0: unknown."""
 
 
-def worst_first(findings: Iterable[Finding]) -> list[Finding]:
+def sort_by_severity(findings: Iterable[Finding]) -> list[Finding]:
     """Sort findings: the most severe first, of these the cluster's, and then those that have lasted longest."""
     now_ms = time.time() * 1000
 
@@ -49,28 +49,28 @@ def worst_first(findings: Iterable[Finding]) -> list[Finding]:
     return sorted(findings, key=rank)
 
 
-class Dates:
+class FindingTracker:
     """Remembers since when each finding has been there."""
 
     def __init__(self, wall_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000) -> None:
         self._wall_ms = wall_ms
         self._since: dict[tuple[str, str, str], int] = {}
 
-    def date(self, findings: Iterable[Finding]) -> list[Finding]:
+    def stamp(self, findings: Iterable[Finding]) -> list[Finding]:
         """Date all that there is now. What is not among them has ended, and begins anew if it comes back."""
         before, now_ms = self._since, self._wall_ms()
         self._since, dated = {}, []
         for found in findings:
             # Two certificates of a node have the same code: what tells them apart is the sentence.
-            which = found.code, found.node, found.what if found.code == "certificate" else ""
-            self._since[which] = since_ms = before.get(which, now_ms)
+            key = found.code, found.node, found.what if found.code == "certificate" else ""
+            self._since[key] = since_ms = before.get(key, now_ms)
             dated.append(msgspec.structs.replace(found, since_ms=since_ms))
         return dated
 
 
 def find_problems(nodes: list[NodeStatus], shard: ShardStatus) -> Iterator[Finding]:
     """Find which nodes do not answer and what that means, whether somebody leads, and the troubles of the others."""
-    yield from _silence(nodes, shard)
+    yield from _find_unreachable(nodes, shard)
     for node in nodes:
         behind = 0 if node.held_index is None else shard.commit_index - node.held_index
         if node.reachable and node.trouble is not None and shard.leader is not None:
@@ -111,26 +111,26 @@ def find_upgrade_notes(status: Status) -> Iterator[Finding]:
         yield Finding("upgrade-not-finished", "note", what, remedy, "trimaran cluster upgrade finish")
 
 
-def _silence(nodes: list[NodeStatus], shard: ShardStatus) -> Iterator[Finding]:
-    silent = [node for node in nodes if not node.reachable]
+def _find_unreachable(nodes: list[NodeStatus], shard: ShardStatus) -> Iterator[Finding]:
+    unreachable = [node for node in nodes if not node.reachable]
     voters = [node for node in nodes if node.role == "voter"]
-    heard, needed = sum(node.reachable for node in voters), len(voters) // 2 + 1
-    if heard < needed and shard.leader is not None and shard.trouble is None:
+    reachable, needed = sum(node.reachable for node in voters), len(voters) // 2 + 1
+    if reachable < needed and shard.leader is not None and shard.trouble is None:
         return  # its replica reaches a majority: this gateway has just started, and is about to
-    if not silent:
+    if not unreachable:
         if nodes and shard.leader is None:
             what = "Nobody leads, though all nodes answer: nothing is sent or received before somebody does"
             remedy = "An election takes less than a second. If this stays, the nodes do not meet: see their logs."
             yield Finding("no-leader", "critical", what, remedy)
         return
-    names = f"{', '.join(node.name for node in silent)} {'does' if len(silent) == 1 else 'do'} not answer"
-    causes = "".join(f" {node.name}: {node.trouble}." for node in silent if node.trouble)
+    names = f"{', '.join(node.name for node in unreachable)} {'does' if len(unreachable) == 1 else 'do'} not answer"
+    causes = "".join(f" {node.name}: {node.trouble}." for node in unreachable if node.trouble)
     remedy = f"Start what has stopped; its log says why it ended.{causes}"
-    about = silent[0].name if len(silent) == 1 else ""
-    if heard < needed:
-        what = f"{names}: nothing is sent or received before {needed - heard} more can be reached"
+    about = unreachable[0].name if len(unreachable) == 1 else ""
+    if reachable < needed:
+        what = f"{names}: nothing is sent or received before {needed - reachable} more can be reached"
         yield Finding("no-majority", "critical", what, remedy)
-    elif heard == needed and len(voters) > 1:
+    elif reachable == needed and len(voters) > 1:
         what = f"{names}: if one more fails, nothing is sent or received"
         yield Finding("bare-majority", "warning", what, f"{remedy} Stop no other node meanwhile.", node=about)
     else:

@@ -7,7 +7,7 @@ from typing import Literal
 
 import msgspec
 
-from trimaran.cluster.client.errors import ALONE, NO_SHARD
+from trimaran.cluster.client.errors import NO_MAJORITY, NO_SHARD
 from trimaran.cluster.client.links import Links
 from trimaran.cluster.network.wire import MemberReport, ScrubReport
 from trimaran.storage.levels import LEVEL_MIN
@@ -104,7 +104,7 @@ def _shard_status(links: Links) -> ShardStatus:
         return ShardStatus(0, None, 0, 0, 0, NO_SHARD)
     trouble = report.trouble
     if trouble is None and not report.has_quorum:
-        trouble = ALONE
+        trouble = NO_MAJORITY
     return ShardStatus(
         0, report.leader, report.term, report.commit_index, report.applied_index, trouble, report.shortage
     )

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections import OrderedDict, deque
 
-from trimaran.cluster.leader.dispatcher import Request
+from trimaran.cluster.leader.dispatcher import GatewayRequest
 from trimaran.storage.limits import ENTRY_COST_MAX
 from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.settle import Ack, Extend, Nack
@@ -26,7 +26,7 @@ class CostlyRequests:
     """The costly requests that wait for an entry, each with its cost, in a line for each queue."""
 
     def __init__(self) -> None:
-        self._lines: OrderedDict[str, deque[tuple[Request, int]]] = OrderedDict()
+        self._lines: OrderedDict[str, deque[tuple[GatewayRequest, int]]] = OrderedDict()
         self._unapplied: set[int] = set()
 
     @property
@@ -39,18 +39,18 @@ class CostlyRequests:
         """The bytes that the next entry should leave free for the request whose turn it is."""
         return len(next(iter(self._lines.values()))[0][0].raw) if self.is_due else 0
 
-    def line_of(self, request: Request, cost: int) -> str | None:
+    def line_of(self, request: GatewayRequest, cost: int) -> str | None:
         """Name the line in which a request must wait: it is costly, or follows one that is. None: it need not wait."""
         if cost <= CHEAP_COST_MAX and not self._lines:
             return None
-        operation = request.asked
+        operation = request.inner
         if type(operation) is Transaction and operation.steps:
             operation = operation.steps[0]
         if not isinstance(operation, Send | Ack | Nack | Extend):
             return None
         return operation.queue if cost > CHEAP_COST_MAX or operation.queue in self._lines else None
 
-    def add(self, line: str, request: Request, cost: int) -> None:
+    def add(self, line: str, request: GatewayRequest, cost: int) -> None:
         """Put a request at the end of its line."""
         self._lines.setdefault(line, deque()).append((request, cost))
 
@@ -62,7 +62,7 @@ class CostlyRequests:
             if not line:
                 del self._lines[name]
 
-    def fill(self, entry: list[Request], index: int, cost_left: int, bytes_left: int) -> None:
+    def fill(self, entry: list[GatewayRequest], index: int, cost_left: int, bytes_left: int) -> None:
         """Append requests to the entry at `index`, from the queues in turn.
 
         The first one may exceed `cost_left`: otherwise a steady flow of cheap requests would keep it out.

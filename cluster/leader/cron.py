@@ -89,7 +89,7 @@ class Cron:
         if ms >= _END_MS:
             return None
         after = _EPOCH + timedelta(seconds=ms // 1000)
-        found = self._fixed_after(after) if self._is_fixed else self._shown_after(after)
+        found = self._fixed_after(after) if self._is_fixed else self._wildcard_after(after)
         return None if found is None else (found - _EPOCH) // _SECOND * 1000
 
     @property
@@ -99,20 +99,20 @@ class Cron:
     def _fixed_after(self, after: datetime) -> datetime | None:
         for local in self._calendar(self._local(after)):
             moments = self._moments(local)
-            first = moments[0] if moments else self._put_forward_over(local)
+            first = moments[0] if moments else self._gap_end(local)
             if first > after:
                 return first
         return None
 
-    def _shown_after(self, after: datetime) -> datetime | None:
-        found = self._first_shown(self._local(after), after)
-        put_back = self._put_back_soon_after(after)
-        if put_back is None:
+    def _wildcard_after(self, after: datetime) -> datetime | None:
+        found = self._first_match(self._local(after), after)
+        fall_back = self._next_fall_back(after)
+        if fall_back is None:
             return found
-        again = self._first_shown(self._local(put_back) - _SECOND, put_back - _SECOND)
+        again = self._first_match(self._local(fall_back) - _SECOND, fall_back - _SECOND)
         return again if found is None else found if again is None else min(found, again)
 
-    def _first_shown(self, start: datetime, after: datetime) -> datetime | None:
+    def _first_match(self, start: datetime, after: datetime) -> datetime | None:
         """The first moment after `after` that shows a time of the calendar behind the local time `start`."""
         for local in self._calendar(start):
             for moment in self._moments(local):
@@ -134,12 +134,12 @@ class Cron:
         both = {local.replace(tzinfo=self.zone, fold=fold).astimezone(UTC) for fold in (0, 1)}
         return [moment for moment in sorted(both) if self._local(moment) == local]
 
-    def _put_forward_over(self, local: datetime) -> datetime:
+    def _gap_end(self, local: datetime) -> datetime:
         """Return the moment at which local clocks are put forward over a time that they never show."""
         before, after = sorted(local.replace(tzinfo=self.zone, fold=fold).astimezone(UTC) for fold in (0, 1))
         return self._change_between(before, after)
 
-    def _put_back_soon_after(self, moment: datetime) -> datetime | None:
+    def _next_fall_back(self, moment: datetime) -> datetime | None:
         """Return the moment, if it is soon, at which local clocks are put back and show the same times again."""
         later = moment + _SHIFT_MAX
         if self._local(later) - self._local(moment) >= _SHIFT_MAX:
@@ -184,7 +184,7 @@ def parse_every(every_ms: int) -> Every:
     return Every(every_ms)
 
 
-def unwrap_weekdays(expression: str) -> str:
+def unwrap_ranges(expression: str) -> str:
     """Rewrite ranges of weekdays that pass Saturday, such as SAT-SUN or FRI-MON, as lists, which any leader reads."""
 
     def unwrap(found: re.Match[str]) -> str:
@@ -245,8 +245,8 @@ def _ever_fires(cron: Cron) -> bool:
 
 def _zone(name: str) -> ZoneInfo:
     if name not in _zones():
-        alike = get_close_matches(name[:CRON_CHARACTERS_MAX], _zones(), 1)
-        hint = f"; {alike[0]} is one" if alike else ""
+        similar = get_close_matches(name[:CRON_CHARACTERS_MAX], _zones(), 1)
+        hint = f"; {similar[0]} is one" if similar else ""
         raise ScheduleError("time_zone", 0, f"this is no IANA time zone{hint}")
     return ZoneInfo(name) if _is_system_data_newer(zoneinfo.TZPATH) else _packaged_zone(name)
 

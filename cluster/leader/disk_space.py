@@ -26,15 +26,15 @@ from trimaran.storage.operations.transactions import Transaction
 STORE_FULL = "store_full"
 """Refusal by the leader: the data would not leave enough free space on enough replicas."""
 
-NEWS_S = 0.3
+SETTLE_S = 0.3
 """Time that a leader waits before it acts on its own lack of space, or on another replica's new space. By then it knows
 of all replicas. They hold the same, so they often run out of space, and have it again, at the same time."""
 
-RELIEF_S = 10.0
+HANDOVER_BACKOFF_S = 10.0
 """Time for which a leader without space leads on after it was handed over to, or has tried to hand over. So leadership
 stays where it is for a while when space comes and goes on several disks."""
 
-RELUCTANCE_S = 0.1
+ELECTION_DELAY_S = 0.1
 """Delay with which a replica without space campaigns after others. One with space and the whole log has won by then."""
 
 REMEDY = "Drain queues, or give the node more disk. Messages are refused while a majority of the nodes has no room."
@@ -44,7 +44,7 @@ _log = structlog.get_logger()
 _ADDING = (Send, Publish, PutQueue, PutTopic, PutSubscription, PutSchedule, StartRedrive, RetryDeadLetter)
 
 
-def adds(operation: Operation) -> bool:
+def adds_data(operation: Operation) -> bool:
     """Whether an operation is refused while there is little room."""
     if type(operation) is Keyed:
         operation = operation.operation
@@ -75,66 +75,68 @@ class DiskSpace:
     def __init__(self, reserve_bytes: int) -> None:
         """`reserve_bytes`: so much must stay free of a store."""
         self.reserve_bytes = reserve_bytes
-        self.is_here = True
+        self.has_local_space = True
         """Whether this replica has enough."""
         self._since_s = 0.0
-        self._others: dict[str, bool] = {}
-        self._again_s: dict[str, float] = {}
+        self._peers: dict[str, bool] = {}
+        self._recovered_s: dict[str, float] = {}
         """Time since which others have space that had none."""
-        self.crowded: frozenset[str] = frozenset()
+        self.full_peers: frozenset[str] = frozenset()
         """The others that have too little space."""
 
     @property
     def election_delay_s(self) -> float:
         """Delay with which this replica campaigns after others."""
-        return 0.0 if self.is_here else RELUCTANCE_S
+        return 0.0 if self.has_local_space else ELECTION_DELAY_S
 
     def measured(self, free_bytes: int, now_s: float) -> None:
         """Note how many bytes are free for this replica's store."""
-        was_here, self.is_here = self.is_here, free_bytes >= self.reserve_bytes
-        if was_here is not self.is_here:
+        had_space, self.has_local_space = self.has_local_space, free_bytes >= self.reserve_bytes
+        if had_space is not self.has_local_space:
             self._since_s = now_s
-            if was_here:
+            if had_space:
                 _log.warning("this node's disk is full", free_bytes=free_bytes, remedy=REMEDY)
             else:
                 _log.info("this node's disk has room again", free_bytes=free_bytes)
 
-    def is_scarce(self, now_s: float) -> bool:
+    def is_confirmed_full(self, now_s: float) -> bool:
         """Whether this replica has too little, and has had time to hear of the others."""
-        return not self.is_here and now_s - self._since_s >= NEWS_S
+        return not self.has_local_space and now_s - self._since_s >= SETTLE_S
 
-    def heard(self, node: str, has_room: bool, now_s: float) -> None:
+    def update_peer(self, node: str, has_space: bool, now_s: float) -> None:
         """Note whether another replica has enough."""
-        known = self._others.get(node)
-        if known is not has_room:
-            self._others[node] = has_room
+        known = self._peers.get(node)
+        if known is not has_space:
+            self._peers[node] = has_space
             if known is not None:
-                self._again_s[node] = now_s
-            self.crowded = frozenset(name for name, has_some in self._others.items() if not has_some)
+                self._recovered_s[node] = now_s
+            self.full_peers = frozenset(name for name, peer_has_space in self._peers.items() if not peer_has_space)
 
-    def silent(self, node: str) -> None:
+    def disconnected(self, node: str) -> None:
         """Forget `node`, which is not heard any more."""
-        self._others.pop(node, None)
-        self._again_s.pop(node, None)
-        self.crowded -= {node}
+        self._peers.pop(node, None)
+        self._recovered_s.pop(node, None)
+        self.full_peers -= {node}
 
-    def suffices(self, voters: Collection[str], now_s: float) -> bool:
+    def may_accept_data(self, voters: Collection[str], now_s: float) -> bool:
         """Whether this replica, as leader, may take operations that add data."""
-        if self.is_here and not self.crowded:
+        if self.has_local_space and not self.full_peers:
             return True
-        if self.is_scarce(now_s):
+        if self.is_confirmed_full(now_s):
             return False
-        rooms = [self.is_here, *(self._others[name] for name in voters if name in self._others)]
+        spaces = [self.has_local_space, *(self._peers[name] for name in voters if name in self._peers)]
         # Without a majority nothing is committed, but not for lack of room.
-        return 2 * len(rooms) <= len(voters) or 2 * sum(rooms) > len(voters)
+        return 2 * len(spaces) <= len(voters) or 2 * sum(spaces) > len(voters)
 
-    def heir(self, voters: Collection[str], able: Mapping[str, int], now_s: float) -> str | None:
+    def transfer_target(self, voters: Collection[str], candidates: Mapping[str, int], now_s: float) -> str | None:
         """Return the replica that should lead instead of this one, so that data can be added; None: there is none.
 
-        `able`: replicas that could lead, and up to where each holds the log.
+        `candidates`: replicas that could lead, and up to where each holds the log.
         """
-        old_s = now_s - NEWS_S
-        roomy = {name for name in voters if self._others.get(name) and self._again_s.get(name, -inf) <= old_s}
-        if 2 * len(roomy) <= len(voters):
+        settled_s = now_s - SETTLE_S
+        with_space = {
+            name for name in voters if self._peers.get(name) and self._recovered_s.get(name, -inf) <= settled_s
+        }
+        if 2 * len(with_space) <= len(voters):
             return None
-        return max(roomy & able.keys(), key=lambda name: (able[name], name), default=None)
+        return max(with_space & candidates.keys(), key=lambda name: (candidates[name], name), default=None)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from trimaran.cluster.leader.dispatcher import Request
+from trimaran.cluster.leader.dispatcher import GatewayRequest
 from trimaran.cluster.leader.matching import Matching
 from trimaran.storage.base.protocols import State
 from trimaran.storage.filters.budget import Resumable
@@ -30,35 +30,35 @@ class Indexing:
         self._state, self._matching = state, matching
         self._indexer = Indexer(state)
         self._found: StepIndexing | None = None
-        self._is_under_way = False
+        self._is_in_flight = False
 
     @property
     def is_due(self) -> bool:
         """Whether there is something to look at."""
-        return not self._is_under_way and self._indexer.is_due
+        return not self._is_in_flight and self._indexer.is_due
 
-    def look(self) -> None:
+    def start_search(self) -> None:
         """Have the next step looked for, if there is one and none is under way."""
         if self.is_due and not self._matching.has_line(_LINE):
-            self._matching.add(_LINE, self._look())
+            self._matching.add(_LINE, self._search())
 
-    def _look(self) -> Resumable[None]:
+    def _search(self) -> Resumable[None]:
         self._found = self._indexer.next(self._matching.budget)
         return
         yield
 
-    def next(self) -> list[bytes]:
+    def take_step(self) -> list[bytes]:
         """The step that was found, as an item to propose."""
         if self._found is None:
             return []
-        found, self._found, self._is_under_way = self._found, None, True
+        found, self._found, self._is_in_flight = self._found, None, True
         return [encode_item(0, 0, found)]
 
     def done(self) -> None:
         """The step that was under way was taken, or is somebody else's concern by now."""
-        self._is_under_way = False
+        self._is_in_flight = False
 
-    def logged(self, request: Request) -> bytes | memoryview:
+    def log_item(self, request: GatewayRequest) -> bytes | memoryview:
         """A request as it is logged: the number of a filter index takes the place of the filter, if it is known."""
         receive = request.receive
         if receive is None or not receive.filter:
@@ -68,11 +68,11 @@ class Indexing:
         if filter_index is None:
             return request.raw
         short = msgspec.structs.replace(receive, filter="", filter_index=filter_index.number)
-        asked = request.operation
-        whole = msgspec.structs.replace(asked, operation=short) if type(asked) is Keyed else short
-        return encode_item(request.session, request.seq, whole)
+        original = request.operation
+        operation = msgspec.structs.replace(original, operation=short) if type(original) is Keyed else short
+        return encode_item(request.session, request.seq, operation)
 
-    def is_behind(self, request: Request) -> bool:
+    def is_behind(self, request: GatewayRequest) -> bool:
         """Whether messages that were there when a receive's time was over are still to be put to its filter."""
         receive = request.receive
         if receive is None or not receive.filter:
@@ -82,7 +82,7 @@ class Indexing:
             request.next_id = 1 if queue is None else queue.next_id
         return is_unindexed(self._state, receive, request.next_id)
 
-    def nothing(self, request: Request) -> Received:
+    def empty_outcome(self, request: GatewayRequest) -> Received:
         """Return the empty outcome for a receive whose time is over."""
         receive = request.receive
         assert receive is not None

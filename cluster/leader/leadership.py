@@ -15,18 +15,18 @@ from math import inf
 
 import msgspec
 
-from trimaran.cluster.leader.completion_waiters import Endings, deadline_s
+from trimaran.cluster.leader.completion_waiters import CompletionWaiters, deadline_s
 from trimaran.cluster.leader.costly_requests import CostlyRequests
-from trimaran.cluster.leader.disk_space import RELIEF_S, STORE_FULL, DiskSpace, adds, without_notes
-from trimaran.cluster.leader.dispatcher import Request
+from trimaran.cluster.leader.disk_space import HANDOVER_BACKOFF_S, STORE_FULL, DiskSpace, adds_data, without_notes
+from trimaran.cluster.leader.dispatcher import GatewayRequest
 from trimaran.cluster.leader.filter_indexes import Indexing
 from trimaran.cluster.leader.matching import Matching
-from trimaran.cluster.leader.member_changes import Changes
+from trimaran.cluster.leader.member_changes import MemberChanges
 from trimaran.cluster.leader.outbox import Outbox
 from trimaran.cluster.leader.reads import Reads
 from trimaran.cluster.leader.receives import Receives
 from trimaran.cluster.leader.router import Router
-from trimaran.cluster.leader.scheduled_work import Duties
+from trimaran.cluster.leader.scheduled_work import ScheduledWork
 from trimaran.cluster.leader.schedules import Occurrences
 from trimaran.cluster.metrics import ReplicaMetrics
 from trimaran.cluster.raft.clock import ClusterClock
@@ -63,12 +63,12 @@ from trimaran.storage.queries import redrive, topics
 from trimaran.storage.queries.answer import answer
 from trimaran.storage.queries.deliveries import Deliverer
 
-_FLOW = frozenset({Send, Receive, Ack, Nack, Extend, Publish, Transaction})
+_DATA_OPERATIONS = frozenset({Send, Receive, Ack, Nack, Extend, Publish, Transaction})
 """Operations that move messages, and change nothing else that a replica has to look after at once."""
 
 
 class _Proposal(msgspec.Struct):
-    requests: list[Request | None]
+    requests: list[GatewayRequest | None]
     """The request behind each of the entry's operations; None: the leader itself proposed it."""
     proposed_s: float
 
@@ -95,118 +95,120 @@ class Leadership:
         self._engine, self._store, self._clock = engine, store, clock
         self._outbox, self._disk_space = outbox, disk_space
         self._monotonic, self._metrics, self._tuning = monotonic, metrics, tuning
-        self._pending: OrderedDict[tuple[int, int], Request] = OrderedDict()
+        self._pending: OrderedDict[tuple[int, int], GatewayRequest] = OrderedDict()
         """Requests that wait for an entry, by session and seq. One that is asked again replaces itself."""
         self._costly = CostlyRequests()
         self._forgets: dict[int, bytes | memoryview] = {}
         self._proposals: dict[int, _Proposal] = {}
-        self._flowing: set[int] = set()
+        self._data_entries: set[int] = set()
         """Those of the proposals that only move messages."""
-        self._looked_index = 0
+        self._refreshed_index = 0
         """The applied index at which the duties were last looked up."""
         self._due_ms = inf
         self.lingers_until_s = -inf
         """Time until which nothing is proposed, unless the entries under way are applied before (`Tuning.linger_s`)."""
-        self._relief_s = monotonic() + RELIEF_S if engine.was_handover_target else -inf
+        self._next_handover_s = monotonic() + HANDOVER_BACKOFF_S if engine.was_handover_target else -inf
         """Time from which on this replica hands over if its disk is nearly full."""
         self._matching = Matching(monotonic)
         self._router = Router(store, self._matching)
         self._indexing = Indexing(store, self._matching)
         occurrences = Occurrences(store, self._router, self._matching)
-        self._duties = Duties(store, occurrences, self._indexing, self._matching)
+        self._scheduled_work = ScheduledWork(store, occurrences, self._indexing, self._matching)
         self._reads = Reads(engine, outbox, monotonic, self._answer)
         self.receives = Receives(store, clock, monotonic, self._indexing)
-        self.endings = Endings()
-        self.changes = Changes(engine)
+        self.completion_waiters = CompletionWaiters()
+        self.changes = MemberChanges(engine)
 
-    def take(self, requests: Iterable[Request]) -> None:
+    def submit(self, requests: Iterable[GatewayRequest]) -> None:
         """Take the requests of a gateway."""
         for request in requests:
             if type(request.operation) is Forget:
                 self._forgets[request.session] = request.raw
             elif is_query(request.operation):
-                self._reads.ask(request)
+                self._reads.add(request)
                 self.lingers_until_s = -inf  # it needs a tick now
             else:
-                self._wait(request)
+                self._enqueue(request)
                 if len(request.raw) >= self._tuning.batch_bytes:
                     self.lingers_until_s = -inf  # it is worth an entry of its own
 
-    def _wait(self, request: Request) -> None:
+    def _enqueue(self, request: GatewayRequest) -> None:
         self._pending[request.session, request.seq] = request
 
     def cancel(self, session: int, seq: int) -> None:
         """Drop a receive for which its gateway does not wait any more, unless it is proposed by now."""
-        if not self.receives.lines.cancel(session, seq) and self.endings.cancel(session, seq) is None:
+        if not self.receives.dispatcher.cancel(session, seq) and self.completion_waiters.cancel(session, seq) is None:
             self._reads.cancel(session, seq)
             self._matching.cancel((session, seq))
             self._pending.pop((session, seq), None)
             self._costly.cancel(session, seq)
 
-    def make_way(self, now_s: float) -> None:
+    def hand_over_if_disk_full(self, now_s: float) -> None:
         """Hand over to a replica with free disk space if this one has none: messages then wait and are not refused."""
-        if now_s < self._relief_s or not self._disk_space.is_scarce(now_s):
+        if now_s < self._next_handover_s or not self._disk_space.is_confirmed_full(now_s):
             return
-        heir = self._disk_space.heir(self._engine.membership.voters, self._engine.handover_candidates, now_s)
-        if heir is not None:
-            self._relief_s = now_s + RELIEF_S
-            self._engine.transfer(heir, cause="no_room")
+        target = self._disk_space.transfer_target(
+            self._engine.membership.voters, self._engine.handover_candidates, now_s
+        )
+        if target is not None:
+            self._next_handover_s = now_s + HANDOVER_BACKOFF_S
+            self._engine.transfer(target, cause="no_room")
 
     # --- the entry ----------------------------------------------------------------------------------------------------
 
     @property
-    def only_flows(self) -> bool:
+    def has_only_data_entries(self) -> bool:
         """Whether all entries that are not applied yet only move messages, so that short ticks may apply them."""
-        return self._engine.last_index - self._engine.applied_index == len(self._flowing)
+        return self._engine.last_index - self._engine.applied_index == len(self._data_entries)
 
-    def review_duties(self) -> None:
+    def refresh_scheduled_work(self) -> None:
         """Look up the duties again: short ticks note new timers, but not what else moving messages has changed."""
-        if self._looked_index != self._engine.applied_index:
-            self._looked_index = self._engine.applied_index
-            self._duties.changed()
+        if self._refreshed_index != self._engine.applied_index:
+            self._refreshed_index = self._engine.applied_index
+            self._scheduled_work.invalidate()
 
     def propose(self, now_s: float) -> None:
         """Put all that can be done now into one entry, with what is due by the clock."""
         if now_s < self.lingers_until_s:
             return
         at_ms = self._clock.now_ms()
-        if not (self._is_asked or self._duties.next_ms() <= at_ms or self.receives.are_due(now_s, at_ms)):
+        if not (self._has_pending or self._scheduled_work.next_ms() <= at_ms or self.receives.are_due(now_s, at_ms)):
             return
-        is_full = not self._disk_space.suffices(self._engine.membership.voters, now_s)
+        is_full = not self._disk_space.may_accept_data(self._engine.membership.voters, now_s)
         requests = self._due_requests(now_s, at_ms, is_full)
-        items: list[bytes | memoryview] = [*self._duties.due(at_ms, STORE_FULL if is_full else "")]
+        items: list[bytes | memoryview] = [*self._scheduled_work.due(at_ms, STORE_FULL if is_full else "")]
         if not (requests or items):
             return
-        is_flow = not items and _FLOW.issuperset([type(request.asked) for request in requests])
+        is_data_entry = not items and _DATA_OPERATIONS.issuperset([type(request.inner) for request in requests])
         items.extend(self._forgets.values())
         self._forgets.clear()
-        owners: list[Request | None] = [None] * len(items)
-        items.extend(map(self._indexing.logged, requests))
+        owners: list[GatewayRequest | None] = [None] * len(items)
+        items.extend(map(self._indexing.log_item, requests))
         owners.extend(requests)
         index = self._engine.propose(encode_entry(at_ms, items))
         self._proposals[index] = _Proposal(owners, self._monotonic())
-        if is_flow:
-            self._flowing.add(index)
-        if not self._is_asked:
+        if is_data_entry:
+            self._data_entries.add(index)
+        if not self._has_pending:
             self.lingers_until_s = now_s + self._tuning.linger_s
 
     @property
-    def _is_asked(self) -> bool:
+    def _has_pending(self) -> bool:
         """Whether requests wait for an entry, or for the matching before it."""
         return bool(self._pending or self._costly.is_due or self._matching.is_due or self._router.routed)
 
-    def _due_requests(self, now_s: float, at_ms: int, is_full: bool) -> list[Request]:
+    def _due_requests(self, now_s: float, at_ms: int, is_full: bool) -> list[GatewayRequest]:
         """Return the requests to propose now, in order of arrival.
 
         Receives for which nothing is ready wait instead, and costly requests wait for their turn.
         """
-        chosen = self.receives.woken(ENTRY_COST_MAX)
+        chosen = self.receives.wake(ENTRY_COST_MAX)
         reserved_bytes = self._costly.next_bytes
         bytes_left = ENTRY_BYTES_MAX - reserved_bytes - sum([len(request.raw) for request in chosen])
         cost_left = ENTRY_COST_MAX - len(chosen)
         while self._pending:
             request = next(iter(self._pending.values()))
-            cost = cost_of(request.operation, self._takes_singly, self._spread)
+            cost = cost_of(request.operation, self._handles_messages_singly, self._spread)
             line = self._costly.line_of(request, cost)
             if line is None and chosen and (bytes_left < len(request.raw) or cost_left < cost):
                 break
@@ -217,15 +219,15 @@ class Leadership:
             if request.is_damaged:
                 self._outbox.reply(request, Refused(refusals.DAMAGED))
                 continue
-            if is_full and adds(request.operation):
+            if is_full and adds_data(request.operation):
                 self._outbox.reply(request, Refused(STORE_FULL, self._disk_space.reserve_bytes))
                 continue
-            if is_full and (light := without_notes(request.operation)) is not request.operation:
-                request.operation, request.raw = light, encode_item(request.session, request.seq, light)
+            if is_full and (stripped := without_notes(request.operation)) is not request.operation:
+                request.operation, request.raw = stripped, encode_item(request.session, request.seq, stripped)
             receive = request.receive
             if receive is not None and self.receives.must_wait(request, receive, now_s):
                 continue
-            if self._router.take(request):
+            if self._router.submit(request):
                 continue
             if line is not None:
                 self._costly.add(line, request, cost)
@@ -233,11 +235,11 @@ class Leadership:
             chosen.append(request)
             bytes_left -= len(request.raw)
             cost_left -= cost
-        self._duties.look(at_ms)
-        self._matching.go_on()
+        self._scheduled_work.start_searches(at_ms)
+        self._matching.run()
         routed = self._router.routed
         while routed:
-            cost = cost_of(routed[0][0].operation, self._takes_singly, self._spread)
+            cost = cost_of(routed[0][0].operation, self._handles_messages_singly, self._spread)
             if chosen and (bytes_left < len(routed[0][0].raw) or cost_left < cost):
                 break
             request, refused = routed.popleft()
@@ -248,14 +250,14 @@ class Leadership:
             bytes_left -= len(request.raw)
             cost_left -= cost
         self._costly.fill(chosen, self._engine.last_index + 1, cost_left, bytes_left + reserved_bytes)
-        if self.receives.lines:
-            sends = [asked for request in chosen if type(asked := request.asked) is Send]
+        if self.receives.dispatcher:
+            sends = [inner for request in chosen if type(inner := request.inner) is Send]
             chosen += self.receives.served_by(sends, cost_left)
-        if self.receives.lines.may_give_up(now_s):
-            self._reads.ask_all(self.receives.lines.given_up(now_s))
+        if self.receives.dispatcher.may_time_out(now_s):
+            self._reads.add_all(self.receives.dispatcher.pop_timed_out(now_s))
         return chosen
 
-    def _takes_singly(self, name: str) -> bool:
+    def _handles_messages_singly(self, name: str) -> bool:
         """Whether a queue compares each message with earlier ones, or may have to make room for each."""
         queue = find_queue(self._store, name)
         if queue is None:
@@ -270,17 +272,17 @@ class Leadership:
         """Answer the requests in an applied entry, and the receives that waited for a queue that it deleted."""
         self._conclude(index, term, result)
         for queue in result.deleted:
-            for request in self.receives.lines.take_all(queue):
+            for request in self.receives.dispatcher.take_all(queue):
                 self._outbox.reply(request, Refused(refusals.QUEUE_NOT_FOUND))
 
     def _conclude(self, index: int, term: int, result: Result) -> None:
         self.receives.applied(result.more_ready)
-        if result.ended and self.endings:
-            self._reads.ask_all(self.endings.ended(result.ended))
-        if index not in self._flowing or self._indexing.is_due:
-            self._duties.changed()
-        self._duties.timer_set(result.timer_ms)
-        self._flowing.discard(index)
+        if result.ended and self.completion_waiters:
+            self._reads.add_all(self.completion_waiters.pop_completed(result.ended))
+        if index not in self._data_entries or self._indexing.is_due:
+            self._scheduled_work.invalidate()
+        self._scheduled_work.timer_set(result.timer_ms)
+        self._data_entries.discard(index)
         self._costly.applied(index)
         proposal = self._proposals.pop(index, None)
         if not self._proposals:
@@ -292,26 +294,26 @@ class Leadership:
         deliverer = Deliverer(self._store)
         for request, applied in zip(proposal.requests, result.applied, strict=True):
             if request is None:
-                self._duties.done(applied.item.operation)
+                self._scheduled_work.done(applied.item.operation)
                 continue
             receive, outcome = request.receive, applied.outcome
             if request.origin is not None and type(outcome) is Refused and outcome.code == refusals.TARGETS_CHANGED:
-                self._router.take(request.origin)
+                self._router.submit(request.origin)
                 continue
             if receive is not None:
-                self.receives.concluded(receive)
+                self.receives.release_claim(receive)
             if receive is None or type(outcome) is not Received:
                 self._outbox.reply_encoded(request, applied.encoded, b"")
             elif outcome.deliveries:
                 held, block = deliverer.received(receive.queue, outcome)
                 encoded = applied.encoded if held is outcome else encode_outcome(held)
                 self._outbox.reply_encoded(request, encoded, block)
-                for again in self.receives.lines.asked_again(request.key):
-                    self._wait(again)
+                for retry in self.receives.dispatcher.pop_by_key(request.key):
+                    self._enqueue(retry)
             else:
                 self.receives.park(request, receive)
         for nack in deliverer.garbled:
-            self._duties.give_up(nack)
+            self._scheduled_work.dead_letter(nack)
 
     # --- reads --------------------------------------------------------------------------------------------------------
 
@@ -322,26 +324,26 @@ class Leadership:
 
     def answer_reads(self) -> None:
         """Answer queries, and whoever has waited for long enough."""
-        if self.endings:
-            self._reads.ask_all(self.endings.given_up(self._monotonic()))
+        if self.completion_waiters:
+            self._reads.add_all(self.completion_waiters.pop_timed_out(self._monotonic()))
         self._reads.answer()
 
-    def _answer(self, request: Request) -> bool:
+    def _answer(self, request: GatewayRequest) -> bool:
         """Answer from what is applied. False: what is to be answered is not known yet."""
         receive, operation = request.receive, request.operation
         if (decided := self._check_level(operation)) is not None:
             self._outbox.reply(request, decided)
         elif isinstance(operation, PreviewPublish | PreviewRedrive):
             line = f"look {operation.topic if isinstance(operation, PreviewPublish) else operation.queue}"
-            self._matching.add(line, self._look(request, operation), (request.session, request.seq))
+            self._matching.add(line, self._dry_run(request, operation), (request.session, request.seq))
         elif receive is None:
             assert is_query(request.operation)
             outcome, block = answer(self._store, request.operation)
             if type(outcome) is MessageFate and not outcome.is_end and self._monotonic() < deadline_s(request):
-                self.endings.park(request, outcome.message_id)
+                self.completion_waiters.park(request, outcome.message_id)
                 return True
             if type(outcome) is PartyList:
-                waiting = self.receives.lines.waiting()
+                waiting = self.receives.dispatcher.count_by_consumer()
                 outcome = PartyList(outcome.parties, [waiting[party.id] for party in outcome.parties])
             self._outbox.reply_encoded(request, encode_outcome(outcome), block)
         elif self.receives.awaits_indexing(request, receive):
@@ -349,20 +351,20 @@ class Leadership:
         elif find_queue(self._store, receive.queue) is None:
             self._outbox.reply(request, Refused(refusals.QUEUE_NOT_FOUND))
         elif self.receives.may_take(receive) or self.receives.is_remembered(request):
-            self._wait(request)
-        elif receive.filter and self.receives.lines.is_claimed(receive.queue, receive.filter_id):
+            self._enqueue(request)
+        elif receive.filter and self.receives.dispatcher.is_claimed(receive.queue, receive.filter_id):
             self.receives.park(request, receive)  # what was indexed meanwhile is another's, who may leave some
         else:
-            self._outbox.reply(request, self._indexing.nothing(request))
+            self._outbox.reply(request, self._indexing.empty_outcome(request))
         return True
 
-    def _look(self, request: Request, query: PreviewPublish | PreviewRedrive) -> Resumable[None]:
+    def _dry_run(self, request: GatewayRequest, query: PreviewPublish | PreviewRedrive) -> Resumable[None]:
         """Answer a query that puts messages to filters, when it is its turn."""
         budget = self._matching.budget
         if isinstance(query, PreviewPublish):
             pieces = topics.preview_publish(self._store, query, budget)
             try:
-                outcome = yield from self._matching.in_time(pieces, request.arrived_s)
+                outcome = yield from self._matching.with_timeout(pieces, request.arrived_s)
             except MatchingTooLongError:
                 outcome = Refused(refusals.MATCHING_TOO_LONG, PUBLISH_STEPS_MAX)
         else:
@@ -371,18 +373,18 @@ class Leadership:
 
     # --- when to go on ------------------------------------------------------------------------------------------------
 
-    def look_ahead(self) -> None:
+    def compute_next_due(self) -> None:
         """Find out when something is due by the clock. This reads the store, where damage may be met."""
-        self._due_ms = min(self._duties.next_ms(), self.receives.next_ms)
+        self._due_ms = min(self._scheduled_work.next_ms(), self.receives.next_ms)
 
     def next_wakeup(self) -> float:
         """Monotonic time in seconds at which there is something to do even if nothing arrives."""
         now_s = self._monotonic()
         if self._reads.are_due:
             return now_s
-        if self._is_asked and self._engine.may_propose and self._engine.confirmed_since() > -inf:
+        if self._has_pending and self._engine.may_propose and self._engine.confirmed_since() > -inf:
             return max(now_s, self.lingers_until_s)
-        wakeup_s = min(self.receives.lines.next_deadline_s, self.endings.next_deadline_s)
+        wakeup_s = min(self.receives.dispatcher.next_deadline_s, self.completion_waiters.next_deadline_s)
         if self._due_ms < inf and self._clock.anchored:
             wakeup_s = min(wakeup_s, now_s + max(self._due_ms - self._clock.now_ms(), 0) / 1000)
         return max(wakeup_s, self.lingers_until_s)

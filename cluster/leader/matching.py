@@ -22,17 +22,17 @@ MATCHING_MS_MAX = 5
 TURNS = 4
 """Number of lines that can share a tick: a turn takes this part of its steps."""
 
-PATIENCE_S = 5.0
+TIMEOUT_S = 5.0
 """Longest time for one request. Its gateway waits longer, so that the user is told why nothing came of it."""
 
 T = TypeVar("T")
-Asked = tuple[int, int]
+RequestId = tuple[int, int]
 """Session and number of a gateway's request."""
 
 
-class _Work(NamedTuple):
+class _Job(NamedTuple):
     pieces: Resumable[None]
-    asked: Asked | None
+    request_id: RequestId | None
 
 
 class Matching:
@@ -42,11 +42,11 @@ class Matching:
         self._monotonic = monotonic
         self._end_s = 0.0
         self.budget = Budget(0, lambda: self._monotonic() >= self._end_s)
-        self._new: dict[str, deque[_Work]] = {}
+        self._new: dict[str, deque[_Job]] = {}
         """Lines that have not had a turn yet, in order of arrival."""
-        self._waiting: dict[str, deque[_Work]] = {}
+        self._waiting: dict[str, deque[_Job]] = {}
         """The others, in order of turn."""
-        self._asked = Counter[Asked]()
+        self._jobs_per_request = Counter[RequestId]()
         """Counts the work in all lines for each request that a gateway waits for."""
 
     @property
@@ -58,25 +58,25 @@ class Matching:
         """Whether anything waits in a line."""
         return line in self._new or line in self._waiting
 
-    def add(self, line: str, pieces: Resumable[None], asked: Asked | None = None) -> None:
+    def add(self, line: str, pieces: Resumable[None], request_id: RequestId | None = None) -> None:
         """Have something done, behind what waits in the same line."""
         waiting = self._waiting.get(line) or self._new.setdefault(line, deque())
-        waiting.append(_Work(pieces, asked))
-        if asked is not None:
-            self._asked[asked] += 1
+        waiting.append(_Job(pieces, request_id))
+        if request_id is not None:
+            self._jobs_per_request[request_id] += 1
 
-    def cancel(self, asked: Asked) -> None:
+    def cancel(self, request_id: RequestId) -> None:
         """Drop the work for a request for which nobody waits any more."""
-        if not self._asked.pop(asked, 0):  # as of receives, which are cancelled by thousands
+        if not self._jobs_per_request.pop(request_id, 0):  # as of receives, which are cancelled by thousands
             return
         for lines in (self._new, self._waiting):
             for line, waiting in list(lines.items()):
-                if any(work.asked == asked for work in waiting):
-                    lines[line] = deque(work for work in waiting if work.asked != asked)
+                if any(job.request_id == request_id for job in waiting):
+                    lines[line] = deque(job for job in waiting if job.request_id != request_id)
                     if not lines[line]:
                         del lines[line]
 
-    def in_time(self, pieces: Resumable[T], arrived_s: float) -> Resumable[T]:
+    def with_timeout(self, pieces: Resumable[T], arrived_s: float) -> Resumable[T]:
         """Do the same work, but raise `MatchingTooLongError` when the request that arrived then takes too long."""
         while True:
             try:
@@ -84,11 +84,11 @@ class Matching:
             except StopIteration as done:
                 result: T = done.value
                 return result
-            if self._monotonic() > arrived_s + PATIENCE_S:
+            if self._monotonic() > arrived_s + TIMEOUT_S:
                 raise MatchingTooLongError
             yield
 
-    def go_on(self) -> None:
+    def run(self) -> None:
         """Do what fits into a tick."""
         self._end_s = self._monotonic() + MATCHING_MS_MAX / 1000
         steps_left = MATCHING_STEPS_MAX
@@ -97,7 +97,7 @@ class Matching:
         while self.is_due and steps_left > 0 and self._monotonic() < self._end_s:
             steps_left -= self._turn(self._new or self._waiting, steps_left)
 
-    def _turn(self, lines: dict[str, deque[_Work]], steps_max: int) -> int:
+    def _turn(self, lines: dict[str, deque[_Job]], steps_max: int) -> int:
         """Let the first of these lines have its turn. Returns the steps it took."""
         line = next(iter(lines))
         waiting, steps = lines.pop(line), min(steps_max, MATCHING_STEPS_MAX // TURNS)
@@ -113,8 +113,8 @@ class Matching:
             self._waiting[line] = waiting
         return max(1, steps - self.budget.left)
 
-    def _done(self, work: _Work) -> None:
-        if work.asked is not None:
-            self._asked[work.asked] -= 1
-            if not self._asked[work.asked]:
-                del self._asked[work.asked]
+    def _done(self, job: _Job) -> None:
+        if job.request_id is not None:
+            self._jobs_per_request[job.request_id] -= 1
+            if not self._jobs_per_request[job.request_id]:
+                del self._jobs_per_request[job.request_id]

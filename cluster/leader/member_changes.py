@@ -15,71 +15,71 @@ from trimaran.cluster.raft.membership import ChangeRefusedError, Membership
 
 
 @dataclass(slots=True, eq=False)
-class _Wish:
-    asker: object
-    question: MemberChangeRequest
+class _QueuedChange:
+    gateway: object
+    request: MemberChangeRequest
     index: int = 0
-    has_made_way: bool = False
+    has_started_handover: bool = False
 
 
-class Changes:
+class MemberChanges:
     """The changes that one leader was asked for. Used within its ticks."""
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
-        self._wishes: deque[_Wish] = deque()
+        self._queue: deque[_QueuedChange] = deque()
 
-    def ask(self, asker: object, question: MemberChangeRequest) -> None:
+    def add(self, gateway: object, request: MemberChangeRequest) -> None:
         """Take the wish of a gateway."""
-        self._wishes.append(_Wish(asker, question))
+        self._queue.append(_QueuedChange(gateway, request))
 
-    def forget_gateway(self, asker: object) -> None:
+    def forget_gateway(self, gateway: object) -> None:
         """Drop the wishes of a gateway that has gone. What was appended stays."""
-        self._wishes = deque(wish for wish in self._wishes if wish.asker is not asker)
+        self._queue = deque(change for change in self._queue if change.gateway is not gateway)
 
     def advance(self) -> list[tuple[object, MemberChangeResponse]]:
         """Do what can be done now, in order. Returns who is to be answer what once this tick is durable."""
-        answers = []
-        for wish in list(self._wishes):
-            answer = self._advance(wish)
-            if answer is not None:
-                self._wishes.remove(wish)
-                answers.append((wish.asker, answer))
-        return answers
+        responses = []
+        for change in list(self._queue):
+            response = self._advance(change)
+            if response is not None:
+                self._queue.remove(change)
+                responses.append((change.gateway, response))
+        return responses
 
-    def _advance(self, wish: _Wish) -> MemberChangeResponse | None:
-        engine, number = self._engine, wish.question.number
-        if wish.index:
-            return MemberChangeResponse(number) if engine.applied_index >= wish.index else None
+    def _advance(self, change: _QueuedChange) -> MemberChangeResponse | None:
+        engine, number = self._engine, change.request.number
+        if change.index:
+            return MemberChangeResponse(number) if engine.applied_index >= change.index else None
         try:
-            wanted = _wanted(engine.membership, wish.question)
+            wanted = _wanted(engine.membership, change.request)
             if wanted == engine.membership:
                 return None if engine.memberships.pending_index else MemberChangeResponse(number)
             if engine.name not in wanted.voters:
-                self._make_way(wish)
+                self._hand_over(change)
             elif engine.may_change:
-                wish.index = engine.change_membership(wanted)
+                change.index = engine.change_membership(wanted)
         except ChangeRefusedError as refused:
             return MemberChangeResponse(number, refused.code, refused.detail)
         return None
 
-    def _make_way(self, wish: _Wish) -> None:
+    def _hand_over(self, change: _QueuedChange) -> None:
         """Hand over first, because the leader itself is to be removed."""
         engine = self._engine
-        if not wish.has_made_way:
+        if not change.has_started_handover:
             engine.transfer(cause="removal")
-            wish.has_made_way = True
+            change.has_started_handover = True
         elif engine.may_propose:
             raise ChangeRefusedError(
                 "no_heir", f"{engine.name} leads, and no other voter has all it has: nobody could take over from it"
             )
 
 
-def _wanted(membership: Membership, question: MemberChangeRequest) -> Membership:
-    match question.verb:
+def _wanted(membership: Membership, request: MemberChangeRequest) -> Membership:
+    match request.verb:
         case "add":
-            return membership.with_learner(question.name, question.address)
+            return membership.with_learner(request.name, request.address)
         case "remove":
-            return membership.without(question.name)
+            return membership.without(request.name)
         case "move":
-            return membership.moved(question.name, question.address)
+            return membership.moved(request.name, request.address)

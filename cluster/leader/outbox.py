@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from trimaran.cluster.leader.dispatcher import Request
+from trimaran.cluster.leader.dispatcher import GatewayRequest
 from trimaran.cluster.network.wire import FRAME_BYTES_MAX, MemberChangeResponse
 from trimaran.cluster.raft.messages import Message
 from trimaran.storage.operations.entry import ITEM_HEADER, Outcome, encode_outcome
@@ -38,17 +38,17 @@ class Outbox:
         else:
             self._messages.append((node, message))
 
-    def reply(self, request: Request, outcome: Outcome) -> None:
+    def reply(self, request: GatewayRequest, outcome: Outcome) -> None:
         """Answer a request."""
         self.reply_encoded(request, encode_outcome(outcome), b"")
 
-    def reply_encoded(self, request: Request, outcome: bytes, block: bytes) -> None:
+    def reply_encoded(self, request: GatewayRequest, outcome: bytes, block: bytes) -> None:
         """Answer a request, with the messages that belong to its outcome."""
         header = ITEM_HEADER.pack(request.session, request.seq, len(outcome), len(block))
         self._answers.setdefault(request.gateway, []).append((header, outcome, block))
         self.answer_bytes += len(outcome) + len(block)
 
-    def tell(self, answers: Iterable[tuple[object, MemberChangeResponse]]) -> None:
+    def reply_to_changes(self, answers: Iterable[tuple[object, MemberChangeResponse]]) -> None:
         """Answer those who asked for changes of the members."""
         self._changes.extend(answers)
 
@@ -58,8 +58,8 @@ class Outbox:
         for node, message in messages:
             self._post(node, message)
         changes, self._changes = self._changes, []
-        for asker, answer in changes:
-            self._tell(asker, answer)
+        for gateway, answer in changes:
+            self._tell(gateway, answer)
 
     @property
     def has_outcomes(self) -> bool:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from math import inf
 
-from trimaran.cluster.leader.dispatcher import Request
+from trimaran.cluster.leader.dispatcher import GatewayRequest
 from trimaran.cluster.leader.outbox import Outbox
 from trimaran.cluster.raft.engine import Engine
 from trimaran.cluster.raft.tuning import TICK_S
@@ -27,29 +27,29 @@ class Reads:
         engine: Engine,
         outbox: Outbox,
         monotonic: Callable[[], float],
-        answer: Callable[[Request], bool],
+        answer: Callable[[GatewayRequest], bool],
     ) -> None:
         """answer(request) is called when a request may be answered. It returns False to have it wait longer."""
         self._engine, self._outbox, self._monotonic, self._answer = engine, outbox, monotonic, answer
-        self._waiting: dict[tuple[int, int], Request] = {}
+        self._waiting: dict[tuple[int, int], GatewayRequest] = {}
         """Requests by session and seq, since thousands may be cancelled at once."""
-        self._is_put_off = False
-        self._asked_s = -inf
+        self._is_deferred = False
+        self._confirmation_requested_s = -inf
         self._awaited_s = inf
 
     @property
     def are_due(self) -> bool:
         """Whether some wait only because the last tick had answered enough, or were confirmed since."""
-        return self._is_put_off or (self._awaited_s < inf and self._awaited_s <= self._engine.confirmed_since())
+        return self._is_deferred or (self._awaited_s < inf and self._awaited_s <= self._engine.confirmed_since())
 
-    def ask(self, request: Request) -> None:
+    def add(self, request: GatewayRequest) -> None:
         """Take a request that reads."""
         self._waiting[request.session, request.seq] = request
 
-    def ask_all(self, requests: Iterable[Request]) -> None:
+    def add_all(self, requests: Iterable[GatewayRequest]) -> None:
         """Take several requests that read."""
         for request in requests:
-            self.ask(request)
+            self.add(request)
 
     def cancel(self, session: int, seq: int) -> None:
         """Drop a request for which nobody waits any more."""
@@ -57,26 +57,26 @@ class Reads:
 
     def answer(self) -> None:
         """Answer those that may be, and have a majority asked for the others."""
-        self._is_put_off, self._awaited_s = False, inf
+        self._is_deferred, self._awaited_s = False, inf
         if not self._waiting:
             return
         confirmed_s, applied_index = self._engine.confirmed_since(), self._engine.applied_index
-        give_up_s = self._monotonic() + TICK_S
+        deadline_s = self._monotonic() + TICK_S
         bytes_max = min(ENTRY_RECEIVE_BYTES_MAX, self._outbox.answer_bytes + TICK_BYTES_MAX)
-        asked, self._waiting = self._waiting, {}
-        waiting: list[Request] = []
-        for request in asked.values():
+        requests, self._waiting = self._waiting, {}
+        waiting: list[GatewayRequest] = []
+        for request in requests.values():
             if request.arrived_s > confirmed_s:
                 waiting.append(request)
                 self._awaited_s = min(self._awaited_s, request.arrived_s)
             elif request.index > applied_index:
                 waiting.append(request)
-            elif self._outbox.answer_bytes > bytes_max or self._monotonic() > give_up_s:
+            elif self._outbox.answer_bytes > bytes_max or self._monotonic() > deadline_s:
                 waiting.append(request)
-                self._is_put_off = True
+                self._is_deferred = True
             elif not self._answer(request):
                 waiting.append(request)
-        self.ask_all(waiting)
-        if any(request.arrived_s > self._asked_s for request in waiting):
-            self._asked_s = self._monotonic()
+        self.add_all(waiting)
+        if any(request.arrived_s > self._confirmation_requested_s for request in waiting):
+            self._confirmation_requested_s = self._monotonic()
             self._engine.confirm_leadership()

@@ -10,7 +10,7 @@ from collections import deque
 
 import msgspec
 
-from trimaran.cluster.leader.dispatcher import Request
+from trimaran.cluster.leader.dispatcher import GatewayRequest
 from trimaran.cluster.leader.matching import Matching
 from trimaran.storage.base.protocols import State
 from trimaran.storage.block import BadChecksumError, is_whole, join, messages_between
@@ -38,47 +38,47 @@ class Router:
         self._tables: dict[int, SubscriptionTable] = {}
         """Subscriptions by number of the topic; the topic asked about last is last."""
         self._bytes = 0
-        self.routed: deque[tuple[Request, Refused | None]] = deque()
+        self.routed: deque[tuple[GatewayRequest, Refused | None]] = deque()
         """Requests that may be proposed now, or are refused."""
 
-    def take(self, request: Request) -> bool:
+    def submit(self, request: GatewayRequest) -> bool:
         """Have a request routed that publishes. False: it does not."""
-        asked = request.operation
-        publish = asked.operation if type(asked) is Keyed else asked
+        original = request.operation
+        publish = original.operation if type(original) is Keyed else original
         if type(publish) is not Publish:
             return False
         self._matching.add(f"publish {publish.topic}", self._route(request, publish), (request.session, request.seq))
         return True
 
-    def _route(self, request: Request, publish: Publish) -> Resumable[None]:
+    def _route(self, request: GatewayRequest, publish: Publish) -> Resumable[None]:
         sent = block_of(request.raw)
         try:
-            found = yield from self._matching.in_time(self._look(publish, sent), request.arrived_s)
-            routed, block = _slimmed(found, sent)
+            found = yield from self._matching.with_timeout(self._match(publish, sent), request.arrived_s)
+            routed, block = _drop_unused_form(found, sent)
         except MatchingTooLongError:
             self.routed.append((request, Refused(MATCHING_TOO_LONG, PUBLISH_STEPS_MAX)))
             return
         except BadChecksumError:
             self.routed.append((request, Refused(MALFORMED)))
             return
-        asked = request.operation
-        operation = msgspec.structs.replace(asked, operation=routed) if type(asked) is Keyed else routed
+        original = request.operation
+        operation = msgspec.structs.replace(original, operation=routed) if type(original) is Keyed else routed
         raw = encode_item(request.session, request.seq, operation, block)
         self.routed.append((msgspec.structs.replace(request, operation=operation, raw=raw, origin=request), None))
 
     def with_targets(self, publish: Publish, block: memoryview) -> Resumable[Publish | Refused]:
         """The publish with which subscriptions want which of its messages."""
         try:
-            found = yield from self._look(publish, block)
+            found = yield from self._match(publish, block)
         except MatchingTooLongError:
             return Refused(MATCHING_TOO_LONG, PUBLISH_STEPS_MAX)
         except BadChecksumError:
             return Refused(MALFORMED)
         return found
 
-    def _look(self, publish: Publish, block: memoryview) -> Resumable[Publish]:
-        is_sound = len(publish.routing_keys) in (0, publish.count)
-        if not (is_sound and is_whole(block, publish.count * (1 + publish.enveloped))):
+    def _match(self, publish: Publish, block: memoryview) -> Resumable[Publish]:
+        has_valid_keys = len(publish.routing_keys) in (0, publish.count)
+        if not (has_valid_keys and is_whole(block, publish.count * (1 + publish.enveloped))):
             raise BadChecksumError
         table = yield from self._table(publish.topic)
         if table is None:
@@ -102,7 +102,7 @@ class Router:
         return table
 
 
-def _slimmed(publish: Publish, block: memoryview) -> tuple[Publish, bytes | memoryview]:
+def _drop_unused_form(publish: Publish, block: memoryview) -> tuple[Publish, bytes | memoryview]:
     """A publish without the form of its messages that nobody takes: the log keeps what it is given."""
     if not publish.enveloped:
         return publish, block

@@ -31,7 +31,7 @@ _LINE = "redrives"
 _log = structlog.get_logger()
 
 
-class Duties:
+class ScheduledWork:
     """Knows the duties of one leader, and which of them are under way."""
 
     def __init__(self, state: State, occurrences: Occurrences, indexing: Indexing, matching: Matching) -> None:
@@ -43,7 +43,7 @@ class Duties:
         self._next_ms: float | None = None
         """When the next duty is due; None: the state must be asked again."""
 
-    def changed(self) -> None:
+    def invalidate(self) -> None:
         """Take note that an entry was applied."""
         self._next_ms = None
 
@@ -52,7 +52,7 @@ class Duties:
         if self._next_ms is not None and due_ms < self._next_ms and not self._running_timers:
             self._next_ms = due_ms
 
-    def give_up(self, nack: Nack) -> None:
+    def dead_letter(self, nack: Nack) -> None:
         """Have garbled messages given up. If this leader goes before, the next meets them when their lease ends."""
         _log.error(
             "messages were damaged before they were stored, and are given up",
@@ -63,16 +63,16 @@ class Duties:
         self._nacks.append(nack)
         self._next_ms = None
 
-    def look(self, now_ms: int) -> None:
+    def start_searches(self, now_ms: int) -> None:
         """Begin the search for messages to index and to redrive, where it is due."""
         if now_ms < self.next_ms():
             return
-        self._indexing.look()
+        self._indexing.start_search()
         due_ms = None if self._redriving else redrive.next_step_ms(self._state)
         if due_ms is not None and due_ms <= now_ms and not self._matching.has_line(_LINE):
-            self._matching.add(_LINE, self._look(now_ms))
+            self._matching.add(_LINE, self._find_redrive_step(now_ms))
 
-    def _look(self, now_ms: int) -> Resumable[None]:
+    def _find_redrive_step(self, now_ms: int) -> Resumable[None]:
         self._step = redrive.next_step(self._state, now_ms, self._matching.budget)
         return
         yield
@@ -92,7 +92,7 @@ class Duties:
         if self._step is not None:
             items.append(encode_item(0, 0, self._step))
             self._step, self._redriving = None, True
-        items.extend(self._indexing.next())
+        items.extend(self._indexing.take_step())
         return items
 
     def next_ms(self) -> float:

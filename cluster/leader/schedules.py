@@ -41,7 +41,7 @@ class Occurrences:
 
     def __init__(self, state: State, router: Router, matching: Matching) -> None:
         self._state, self._router, self._matching = state, router, matching
-        self._is_under_way = False
+        self._is_in_flight = False
         self._routing: set[str] = set()
         """Schedules that publish, of whose messages it is being found out where they go, or just was."""
         self._routed: deque[tuple[str, bytes]] = deque()
@@ -49,7 +49,7 @@ class Occurrences:
 
     def next_ms(self) -> int | None:
         """Return the cluster time at which something is due; None: never, or not before what is under way is done."""
-        return None if self._is_under_way else next_alarm_ms(self._state)
+        return None if self._is_in_flight else next_alarm_ms(self._state)
 
     def due(self, now_ms: int, trouble: str) -> list[bytes]:
         """Items to propose now. `trouble`: why nothing can be sent, or empty."""
@@ -78,7 +78,7 @@ class Occurrences:
                 self._matching.add(f"publish {schedule.plan.topic}", self._route(schedule, operation, block))
             else:
                 items.append(encode_item(0, 0, operation, block))
-        self._is_under_way = bool(items)
+        self._is_in_flight = bool(items)
         return items
 
     def _route(self, schedule: Schedule, operation: Occur, block: bytes) -> Resumable[None]:
@@ -93,7 +93,7 @@ class Occurrences:
 
     def done(self) -> None:
         """Go on: what was proposed is applied, or its fate is unknown."""
-        self._is_under_way = False
+        self._is_in_flight = False
 
 
 def occurrence(schedule: Schedule, now_ms: int, trouble: str = "") -> tuple[Occur, int]:

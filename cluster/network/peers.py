@@ -29,7 +29,7 @@ from trimaran.cluster.network.wire import (
     hello_decoder,
 )
 from trimaran.cluster.raft.messages import Message, encode_message
-from trimaran.cluster.runtime.aligned_timers import next_beat
+from trimaran.cluster.runtime.aligned_timers import sleep_until_aligned
 from trimaran.cluster.runtime.process import forever
 
 PING_S = 0.125
@@ -260,7 +260,7 @@ class Peers:
 
     async def _ping(self) -> None:
         while True:
-            await next_beat(PING_S)
+            await sleep_until_aligned(PING_S)
             now_s, spoken_to, self._spoken_to = time.monotonic(), self._spoken_to, set()
             for name, connection in list(self._dialled.items()):
                 if name not in spoken_to:

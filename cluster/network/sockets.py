@@ -19,7 +19,7 @@ import structlog
 
 from trimaran.cluster.network.tls import Tls, describe_error
 from trimaran.cluster.network.wire import HELLO_TIMEOUT_S, Connection
-from trimaran.cluster.runtime.process import Rarely, forever
+from trimaran.cluster.runtime.process import RateLimitedWarning, forever
 
 UNIDENTIFIED_MAX = 64
 """Strangers at a time: about as many as gateways and replicas dial at once after a start. Each may come to cost the
@@ -177,7 +177,7 @@ class ShardListener(Listener):
     def __init__(self, make: Callable[[], Connection], tls: Tls | None = None) -> None:
         super().__init__(UNIDENTIFIED_MAX)
         self._make, self._tls = make, tls
-        self._refusals = Rarely("connections refused")
+        self._refusals = RateLimitedWarning("connections refused")
 
     def listen_unix(self, path: str) -> None:
         """Listen on a Unix socket, for this user alone, in the place of whatever is there. Raises `OSError`."""

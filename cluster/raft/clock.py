@@ -40,7 +40,7 @@ STAND_S = 180.0
 """Time that wall clocks must run steadily before they are believed: longer than NTP takes after a start."""
 STEADY_MS = 10_000
 """Wall clocks that move by more than this against the monotonic one have been set."""
-YOUNG_S = 3600.0
+SLICE_S = 3600.0
 """Age up to which a replica counts as just started."""
 BRAKE = 0.5
 """Share by which cluster time slows down when it is far ahead."""
@@ -136,7 +136,7 @@ class ClusterClock:
         since_s, stood_ms = self._stands
         if since_s == inf or abs(offset_ms - stood_ms) > STEADY_MS:
             self._stands = since_s, _ = now_s, offset_ms
-        is_young = now_s - self._born_s < YOUNG_S
+        is_young = now_s - self._born_s < SLICE_S
         return now_s - since_s >= STAND_S and (ahead_ms <= LEAP_MS or is_young)
 
     def _exact_ms(self) -> float:

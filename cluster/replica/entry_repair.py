@@ -20,10 +20,10 @@ BATCH_ENTRIES = 128
 BATCH_BYTES = 1024 * 1024
 """Limits of one question: its entries are read between two ticks. A larger entry goes alone."""
 
-ANSWER_S = 3.0
+RESPONSE_TIMEOUT_S = 3.0
 """Time after which the next replica is asked. An answer that comes later is still used."""
 
-REST_S = 1.0
+RETRY_S = 1.0
 """Pause after a pass through all entries that has left some."""
 
 PASSES_MAX = 10
@@ -31,13 +31,13 @@ PASSES_MAX = 10
 and learn that nobody needs the entries any more."""
 
 
-def answer(holes: EntryRepair | None, question: PatchRequest) -> PatchResponse:
+def read_patches(holes: EntryRepair | None, request: PatchRequest) -> PatchResponse:
     """Read what this replica has of the entries that another one asks for. `holes`: None without a store."""
-    patches = [] if holes is None else [holes.read_patch(hole) for hole in question.holes]
-    return PatchResponse(question.number, [patch for patch in patches if patch is not None])
+    patches = [] if holes is None else [holes.read_patch(hole) for hole in request.holes]
+    return PatchResponse(request.number, [patch for patch in patches if patch is not None])
 
 
-class Mending:
+class EntryRepairer:
     """Asks for the damaged entries of one open store until all are in order. Call it between ticks."""
 
     def __init__(self, holes: EntryRepair, entries: Iterable[int], post: Callable[[str, Message], None]) -> None:
@@ -47,9 +47,9 @@ class Mending:
         self._waiting = deque[int]()
         """The rest of this pass."""
         self._batch: list[DamagedEntry] = []
-        self._unasked: list[str] = []
+        self._untried: list[str] = []
         """Replicas that may still be asked for this batch."""
-        self._reached: set[str] = set()
+        self._connected: set[str] = set()
         self._number = self._passes = 0
         self.next_s = -inf
         """Monotonic time at which there is something to do, even if nothing arrives."""
@@ -59,33 +59,33 @@ class Mending:
         """Whether nobody who is reached has what is left. It is still asked for."""
         return self._passes > PASSES_MAX
 
-    def take(self, node: str, message: Message, now_s: float) -> None:
+    def on_message(self, node: str, message: Message, now_s: float) -> None:
         """Take an answer."""
         if type(message) is PatchResponse:
-            self._mend([patch for patch in message.patches if patch.entry in self.entries])
+            self._apply_patches([patch for patch in message.patches if patch.entry in self.entries])
             if message.number == self._number:
                 self.next_s = now_s
 
-    def step(self, reached: Set[str], now_s: float) -> bool:
+    def step(self, connected: Set[str], now_s: float) -> bool:
         """Ask the next question, if it is time. Returns whether all is mended."""
-        if reached != self._reached:
-            self._reached, self._passes = set(reached), 0
+        if connected != self._connected:
+            self._connected, self._passes = set(connected), 0
         if self.entries and now_s >= self.next_s:
-            self._go_on(now_s)
+            self._send_next(now_s)
         return not self.entries
 
-    def _go_on(self, now_s: float) -> None:
+    def _send_next(self, now_s: float) -> None:
         if not self._batch:
             self._begin_batch()
         self._batch = [hole for hole in self._batch if hole.entry in self.entries]
-        self._unasked = [node for node in self._unasked if node in self._reached]
+        self._untried = [node for node in self._untried if node in self._connected]
         self._number += 1
-        if self._batch and self._unasked:
-            self._post(self._unasked.pop(), PatchRequest(self._number, self._batch))
-            self.next_s = now_s + ANSWER_S
+        if self._batch and self._untried:
+            self._post(self._untried.pop(), PatchRequest(self._number, self._batch))
+            self.next_s = now_s + RESPONSE_TIMEOUT_S
         else:
             self._batch = []
-            self.next_s = now_s if self._waiting else now_s + REST_S
+            self.next_s = now_s if self._waiting else now_s + RETRY_S
 
     def _begin_batch(self) -> None:
         if not self._waiting:
@@ -99,10 +99,10 @@ class Mending:
                 break
             self._waiting.popleft()
             self._batch.append(hole)
-        self._unasked = sorted(self._reached)
-        self._mend([Patch(hole.entry, hole.fingerprint, []) for hole in self._batch if not hole.ranges])
+        self._untried = sorted(self._connected)
+        self._apply_patches([Patch(hole.entry, hole.fingerprint, []) for hole in self._batch if not hole.ranges])
 
-    def _mend(self, patches: list[Patch]) -> None:
-        if patches and (mended := self._holes.apply_patches(patches)):
-            self.entries.difference_update(mended)
+    def _apply_patches(self, patches: list[Patch]) -> None:
+        if patches and (repaired := self._holes.apply_patches(patches)):
+            self.entries.difference_update(repaired)
             self._passes = 0

@@ -63,19 +63,19 @@ def read(directory: Path) -> Identity:
         raise IdentityError(f"{path} is damaged: {error}; restore it, or start with an empty directory") from error
 
 
-def found(node: str, peers: Mapping[str, str]) -> Identity:
+def initial_identity(node: str, peers: Mapping[str, str]) -> Identity:
     """The identity of `node` in a new cluster of these peers (name → address)."""
     text = ",".join(f"{name}={address}" for name, address in sorted(peers.items()))
     return Identity(node, hashlib.blake2b(text.encode(), digest_size=8).hexdigest(), sorted(peers))
 
 
-def founded(numbers: Mapping[str, str]) -> str:
+def new_cluster_id(data_ids: Mapping[str, str]) -> str:
     """The identity of a cluster that is founded by nodes with these random numbers (name → number)."""
-    text = ",".join(f"{name}={number}" for name, number in sorted(numbers.items()))
+    text = ",".join(f"{name}={data_id}" for name, data_id in sorted(data_ids.items()))
     return hashlib.blake2b(text.encode(), digest_size=8).hexdigest()
 
 
-def take_directory(directory: Path, node: str, peers: Mapping[str, str]) -> Identity:
+def claim_directory(directory: Path, node: str, peers: Mapping[str, str]) -> Identity:
     """Check that `directory` is this node's, or make it so if it is new. Raises `IdentityError`.
 
     Whether the peers may be others than at its first start is for the shard to say, which knows the cluster's record.
@@ -84,7 +84,7 @@ def take_directory(directory: Path, node: str, peers: Mapping[str, str]) -> Iden
     try:
         ensure_private_folder(directory)
         if not os.path.lexists(path):
-            write_atomically(path, msgspec.json.encode(found(node, peers)))
+            write_atomically(path, msgspec.json.encode(initial_identity(node, peers)))
     except OSError as error:
         raise IdentityError(f"the data directory {directory} cannot be used: {error.strerror}") from error
     identity = read(directory)

@@ -29,20 +29,20 @@ from trimaran.cluster.raft.engine import SnapshotInstalledError
 from trimaran.cluster.raft.membership import Membership
 from trimaran.cluster.raft.messages import Message, PatchRequest, PatchResponse, SnapshotChunk
 from trimaran.cluster.raft.trust import mark_lost
-from trimaran.cluster.replica.entry_repair import Mending, answer
+from trimaran.cluster.replica.entry_repair import EntryRepairer, read_patches
 from trimaran.cluster.replica.replica import Replica
 from trimaran.cluster.replica.reset import (
     REPLICA_DAMAGED,
-    Note,
-    Patient,
+    DamageRecord,
+    RepairStub,
+    read_damage_record,
     read_members,
-    read_note,
-    remove_note,
+    remove_damage_record,
+    write_damage_record,
     write_members,
-    write_note,
 )
-from trimaran.cluster.replica.resync import Renewal
-from trimaran.cluster.replica.scrub import Tally
+from trimaran.cluster.replica.resync import StateResync
+from trimaran.cluster.replica.scrub import ScrubCounters
 from trimaran.storage.base.disk import DAMAGED_FOLDER, remove_damaged_store, set_aside
 from trimaran.storage.base.protocols import DamageError, StorageFailure
 from trimaran.storage.block import BadChecksumError
@@ -50,21 +50,21 @@ from trimaran.storage.database.disk_store import DiskStore
 from trimaran.storage.log.preallocation import is_disk_full
 from trimaran.storage.operations.refusals import Refused
 
-DOUBT_S = 60.0
+CHECKSUM_RETRY_WINDOW_S = 60.0
 """Time after the store was read anew because of a bad message, in which another one ends the process."""
 
-RENEWAL_REST_S = 60.0
+RESYNC_BACKOFF_S = 60.0
 """Time after a state was taken, or could not be, in which no other is: what is damaged still needs more than that."""
 
 _log = structlog.get_logger()
 
 
-class Change(Enum):
+class TickResult(Enum):
     """The outcome of a tick: the replica is the same, has the state of another one, or begins again after damage."""
 
     NONE = auto()
     INSTALLED = auto()
-    FORGOTTEN = auto()
+    RESTARTED = auto()
 
 
 class Lifecycle:
@@ -77,7 +77,7 @@ class Lifecycle:
         directory: Path,
         *,
         open_store: Callable[[], DiskStore],
-        make: Callable[[Membership, DiskStore, Tally, str | None], Replica],
+        create_replica: Callable[[Membership, DiskStore, ScrubCounters, str | None], Replica],
         post: Callable[[str, Message], None],
         monotonic: Callable[[], float],
     ) -> None:
@@ -90,123 +90,136 @@ class Lifecycle:
         Raises what `open_store` raises, but `DamageError` only when there are no others to get everything from.
         """
         self._name, self._directory = name, directory
-        self._configured, self._remembered = membership, read_members(directory)
-        self._membership = self._remembered or membership
-        self._open_store, self._make, self._post, self._monotonic = open_store, make, post, monotonic
-        self.tally = Tally()
+        self._configured, self._persisted = membership, read_members(directory)
+        self._membership = self._persisted or membership
+        self._open_store, self._create_replica, self._post, self._monotonic = (
+            open_store,
+            create_replica,
+            post,
+            monotonic,
+        )
+        self.counters = ScrubCounters()
         self.store: DiskStore | None = None
-        self._note = read_note(directory)
+        self._record = read_damage_record(directory)
         self._was_lost = False
-        self._doubted_s: float | None = None
-        self._suspicion: DamageError | BadChecksumError | None = None
-        self._cure: Mending | Renewal | None = None
+        self._checksum_error_s: float | None = None
+        self._pending_error: DamageError | BadChecksumError | None = None
+        self._repair: EntryRepairer | StateResync | None = None
         self._inbox: list[tuple[str, Message]] = []
-        self._obstacles = frozenset[int]()
+        self._blocking_entries = frozenset[int]()
         """The damaged entries because of which a stand-in has the replica's place."""
-        self._renewals, self._renews_from_s = 0, -inf
+        self._resync_attempts, self._next_resync_s = 0, -inf
         self._is_state_aside = False
         self.replica = self._open()
 
     # --- opening ------------------------------------------------------------------------------------------------------
 
-    def _open(self, obstacle: DamageError | None = None) -> Replica | Patient:
-        """Open the store and build the replica on it. A stand-in is returned if that fails, or for an `obstacle`."""
+    def _open(self, blocking_error: DamageError | None = None) -> Replica | RepairStub:
+        """Open the store and build the replica on it. Return a stub if that fails, or for a `blocking_error`."""
         self._close()
         try:
             store = self.store = self._open_store()
-            self._admit(store)
+            self._mark_lost_if_needed(store)
         except DamageError as error:
             self._close()
-            return self._stand_in(error)
+            return self._create_stub(error)
         if (damage := store.damage) is not None:
-            self._notice(str(damage), damage.entries)
+            self._record_damage(str(damage), damage.entries)
             unapplied = [index for index in damage.entries if index > store.checkpoint_index]
             if unapplied or not damage.entries:
-                obstacle = DamageError(str(damage), unapplied)
-        if obstacle is not None:
-            return self._stand_in(obstacle)
+                blocking_error = DamageError(str(damage), unapplied)
+        if blocking_error is not None:
+            return self._create_stub(blocking_error)
         try:
-            replica = self._make(self._known, store, self.tally, self._note.cause if self._note is not None else None)
+            replica = self._create_replica(
+                self._latest_membership, store, self.counters, self._record.cause if self._record is not None else None
+            )
         except DamageError as error:
             return self._open(error)
         self._was_lost, self._is_state_aside = replica.engine.is_lost, False
         return replica
 
-    def _admit(self, store: DiskStore) -> None:
+    def _mark_lost_if_needed(self, store: DiskStore) -> None:
         """Write down that the replica may have lost what it had promised, if so. Raises `DamageError` if it is alone
         with its damage."""
         if self._is_alone and (store.has_lost_data or store.damage is not None):
             raise store.damage or DamageError("the log has lost entries that were acknowledged")
-        is_empty = self._note is not None and store.checkpoint_index == 0 and store.last_index <= 1
+        is_empty = self._record is not None and store.checkpoint_index == 0 and store.last_index <= 1
         is_new = is_empty or (store.is_stateless and not self._is_alone)
         if not (is_new or store.has_lost_data):
             return
-        if self._note is None and store.damage is None:
-            self.tally.damages += 1
+        if self._record is None and store.damage is None:
+            self.counters.damages += 1
             event = "the log has lost entries" if store.has_lost_data else "the state is gone"
             _log.critical(event, remedy="the others vouch for this replica when it has all again")
         store.begin()
         mark_lost(store)
         store.commit(store.committed_index)
         if is_new and store.damage is None:
-            self._drop_note()
+            self._remove_record()
 
     @property
     def _is_alone(self) -> bool:
         return self._membership.voters.keys() == {self._name}
 
     @property
-    def _known(self) -> Membership:
+    def _latest_membership(self) -> Membership:
         """The latest known membership with this node in it. All the configured nodes may have gone."""
         return self._membership if self._name in self._membership.members else self._configured
 
-    def _stand_in(self, error: DamageError) -> Patient:
+    def _create_stub(self, error: DamageError) -> RepairStub:
         """Make a stand-in that asks the others to be spared. Raises `error` when there are no others."""
-        note = self._notice(str(error), error.entries)
+        record = self._record_damage(str(error), error.entries)
         if self._is_alone:
             self._close()
             raise error
-        self._obstacles = error.entries
-        return Patient(self._name, note.cause, self._membership, self.tally, post=self._post, monotonic=self._monotonic)
+        self._blocking_entries = error.entries
+        return RepairStub(
+            self._name, record.cause, self._membership, self.counters, post=self._post, monotonic=self._monotonic
+        )
 
-    def _notice(self, cause: str, entries: frozenset[int]) -> Note:
+    def _record_damage(self, cause: str, entries: frozenset[int]) -> DamageRecord:
         """Write down that the store is damaged, before anything is done about it. Damage to the state comes first."""
-        note = self._note
-        if note is None:
-            self.tally.damages += 1
+        record = self._record
+        if record is None:
+            self.counters.damages += 1
             _log.critical("the store is damaged", cause=cause, remedy="it is repaired from the others")
-        elif not note.entries or (entries and entries <= note.entries):
-            return note
+        elif not record.entries or (entries and entries <= record.entries):
+            return record
         elif entries:
-            entries |= note.entries
-        return self._set_note(Note(cause, entries))
+            entries |= record.entries
+        return self._set_record(DamageRecord(cause, entries))
 
-    def _set_note(self, note: Note) -> Note:
-        self._note, self._cure = note, None
-        if not self._write_note(note):
+    def _set_record(self, record: DamageRecord) -> DamageRecord:
+        self._record, self._repair = record, None
+        if not self._write_record(record):
             _log.error("the disk is too full to note the damage", remedy="make room: a repair needs some")
-        return note
+        return record
 
-    def _write_note(self, note: Note) -> bool:
+    def _write_record(self, record: DamageRecord) -> bool:
         """Returns False on a full disk. That ends nothing: after a restart the damage is found again."""
         try:
-            write_note(self._directory, note)
+            write_damage_record(self._directory, record)
         except OSError as error:
             if not is_disk_full(error):
                 raise StorageFailure(f"damage cannot be noted: {error}") from error
             return False
         return True
 
-    def _drop_note(self) -> None:
-        remove_note(self._directory)
-        self._note = None
+    def _remove_record(self) -> None:
+        remove_damage_record(self._directory)
+        self._record = None
 
     # --- ticking ------------------------------------------------------------------------------------------------------
 
     def deliver(self, node: str, message: Message) -> None:
         """Handle a message of another replica in the next tick."""
         kind = type(message)
-        if kind is PatchRequest or kind is PatchResponse or (kind is SnapshotChunk and isinstance(self._cure, Renewal)):
+        if (
+            kind is PatchRequest
+            or kind is PatchResponse
+            or (kind is SnapshotChunk and isinstance(self._repair, StateResync))
+        ):
             self._inbox.append((node, message))
         else:
             self.replica.deliver(node, message)
@@ -214,74 +227,79 @@ class Lifecycle:
     def next_wakeup(self) -> float:
         """Monotonic time in seconds at which `tick` must run even if nothing arrives."""
         wakeup_s = self.replica.next_wakeup()
-        return wakeup_s if self._cure is None else min(wakeup_s, self._cure.next_s)
+        return wakeup_s if self._repair is None else min(wakeup_s, self._repair.next_s)
 
     def short_tick(self) -> float:
         """See `Replica.short_tick`. -inf: there may be damage, and a whole tick must follow before anything else."""
-        if isinstance(self.replica, Replica) and not self._inbox and self._suspicion is None and self._note is None:
+        if (
+            isinstance(self.replica, Replica)
+            and not self._inbox
+            and self._pending_error is None
+            and self._record is None
+        ):
             try:
                 return self.replica.short_tick()
             except (BadChecksumError, DamageError) as error:
-                self.suspect(error)
+                self.report_damage(error)
         return -inf
 
-    def tick(self) -> Change:
+    def tick(self) -> TickResult:
         """Have the replica tick, and replace it if it must be. Raises `StorageFailure` when the disk has failed."""
         try:
-            if self._suspicion is not None:
-                raise self._suspicion
+            if self._pending_error is not None:
+                raise self._pending_error
             self.replica.tick()
             if isinstance(self.replica, Replica):
-                self._look_after(self.replica)
+                self._monitor(self.replica)
             if self._inbox:
                 self._read_inbox()
-            if not (self._make_space() if self._note is None else self._treat(self._note)):
-                return Change.NONE
+            if not (self._make_space() if self._record is None else self._step_repair(self._record)):
+                return TickResult.NONE
         except SnapshotInstalledError:
             # The others count a replica that has asked to be spared as damaged until it reconnects.
-            has_asked = isinstance(self.replica, Replica) and self.replica.space_request is not None
+            has_polled = isinstance(self.replica, Replica) and self.replica.space_reset_poll is not None
             self.replica = self._open()
-            return Change.FORGOTTEN if has_asked else Change.INSTALLED
+            return TickResult.RESTARTED if has_polled else TickResult.INSTALLED
         except BadChecksumError as error:
-            self._doubt(error)
+            self._on_bad_checksum(error)
         except DamageError as error:
-            self._retire(error)
-        return Change.FORGOTTEN
+            self._on_damage(error)
+        return TickResult.RESTARTED
 
     def _read_inbox(self) -> None:
         inbox, self._inbox = self._inbox, []
         for node, message in inbox:
             if type(message) is PatchRequest:
-                self._post(node, answer(self.store, message))
-            elif self._cure is not None:
-                self._cure.take(node, message, self._monotonic())
+                self._post(node, read_patches(self.store, message))
+            elif self._repair is not None:
+                self._repair.on_message(node, message, self._monotonic())
 
-    def _look_after(self, replica: Replica) -> None:
+    def _monitor(self, replica: Replica) -> None:
         if replica.scrub.damage is not None:
-            self._notice(replica.scrub.damage, replica.scrub.damaged_entries)
-        elif replica.ailing is not None and self._note is None:
-            self._diverge(replica.ailing)
+            self._record_damage(replica.scrub.damage, replica.scrub.damaged_entries)
+        elif replica.damage is not None and self._record is None:
+            self._record_divergence(replica.damage)
         is_lost = replica.engine.is_lost
         if is_lost and not self._was_lost:
             self._was_lost = True
-            self.tally.damages += 1
+            self.counters.damages += 1
             _log.critical(
                 "the log lacks entries that this replica had acknowledged",
                 remedy="the others vouch for it when it has all again; see whether its disk keeps what is synced",
             )
         elif self._was_lost and not is_lost:
             self._was_lost = False
-            self.tally.repairs += 1
+            self.counters.repairs += 1
             _log.warning("the replica is repaired", applied_index=replica.engine.applied_index)
         if replica.engine.is_trusted and self._membership is not replica.engine.membership:
-            self._remember(replica.engine.membership)
+            self._persist_membership(replica.engine.membership)
 
-    def _remember(self, membership: Membership) -> None:
+    def _persist_membership(self, membership: Membership) -> None:
         """Write down the membership in force, as a replica knows it that has forgotten nothing."""
         self._membership = membership
-        if membership == self._remembered:
+        if membership == self._persisted:
             return
-        self._remembered = membership
+        self._persisted = membership
         try:
             write_members(self._directory, membership)
         except OSError as error:
@@ -297,101 +315,107 @@ class Lifecycle:
         Returns whether the replica was replaced. It also is when the space is no longer needed, to end its request.
         """
         replica = self.replica
-        if not isinstance(replica, Replica) or replica.space_request is None:
+        if not isinstance(replica, Replica) or replica.space_reset_poll is None:
             return False
         if replica.engine.needs_old_space:
-            if not replica.space_request.is_spared:
+            if not replica.space_reset_poll.is_reset_approved:
                 return False
             _log.warning("deleting the outdated store to make space for a snapshot: the other nodes have all its data")
             self._close()
             set_aside(self._directory)
             remove_damaged_store(self._directory)
-            self._note = Note(replica.space_request.cause)  # so that the empty store is marked as lost
+            self._record = DamageRecord(replica.space_reset_poll.cause)  # so that the empty store is marked as lost
         self.replica = self._open()
         return True
 
     # --- damage -------------------------------------------------------------------------------------------------------
 
-    def _doubt(self, error: BadChecksumError) -> None:
+    def _on_bad_checksum(self, error: BadChecksumError) -> None:
         """Go on after a message was read that is not what was logged.
 
         Its entry is mended. If that is right at a second look, or nobody can be asked, the whole store is read anew.
         """
         if not self._is_alone and (damage := self._damage_of(error.entry)) is not None:
-            self._retire(damage)
+            self._on_damage(damage)
             return
         now_s = self._monotonic()
-        if self._doubted_s is not None and now_s - self._doubted_s < DOUBT_S:
+        if self._checksum_error_s is not None and now_s - self._checksum_error_s < CHECKSUM_RETRY_WINDOW_S:
             raise error
-        self._doubted_s = now_s
+        self._checksum_error_s = now_s
         _log.error("a message does not match its checksum: the store is read anew", cause=str(error))
-        self._open_and_check()
+        self._open_and_verify()
 
     def _damage_of(self, index: int | None) -> DamageError | None:
         if index is None or self.store is None:
             return None
         try:
             hole = self.store.damaged_entry(index)
-            is_sound = not hole.ranges or self.store.read_patch(hole) is not None
+            is_intact = not hole.ranges or self.store.read_patch(hole) is not None
         except DamageError as error:
             return error
-        return None if is_sound else DamageError(f"log entry {index} does not match its checksum", [index])
+        return None if is_intact else DamageError(f"log entry {index} does not match its checksum", [index])
 
-    def _open_and_check(self) -> None:
+    def _open_and_verify(self) -> None:
         self.replica = self._open()
         if isinstance(self.replica, Replica):
-            self.replica.scrub.check()
+            self.replica.scrub.verify_log()
 
-    def _retire(self, error: DamageError) -> None:
+    def _on_damage(self, error: DamageError) -> None:
         """Go on after damage was met within a tick, which is undone. Each time that the same is met, do with less: as
         an ailing replica, as a stand-in, and without the store."""
         if self._is_alone:
             raise error
-        known = self._note
-        if self._notice(str(error), error.entries) is not known:
+        known = self._record
+        if self._record_damage(str(error), error.entries) is not known:
             self.replica = self._open()
         elif isinstance(self.replica, Replica):
             self.replica = self._open(error)
         else:
             self._close()
-            self.replica = self._stand_in(error)
+            self.replica = self._create_stub(error)
 
-    def _treat(self, note: Note) -> bool:
+    def _step_repair(self, record: DamageRecord) -> bool:
         """Take the next step against the damage. Returns whether the replica was replaced."""
         replica, now_s = self.replica, self._monotonic()
-        if self._cure is None and self.store is not None:
-            if note.entries:
-                self._cure = Mending(self.store, note.entries, self._post)
-            elif now_s >= self._renews_from_s and isinstance(replica, Patient):
-                self._cure = Renewal(self.store, self._renewals, self._post, now_s, note)
-            elif now_s >= self._renews_from_s and isinstance(replica, Replica) and replica.may_pause:
-                self.replica = self._open(DamageError(note.cause))
+        if self._repair is None and self.store is not None:
+            if record.entries:
+                self._repair = EntryRepairer(self.store, record.entries, self._post)
+            elif now_s >= self._next_resync_s and isinstance(replica, RepairStub):
+                self._repair = StateResync(self.store, self._resync_attempts, self._post, now_s, record)
+            elif now_s >= self._next_resync_s and isinstance(replica, Replica) and replica.may_resync:
+                self.replica = self._open(DamageError(record.cause))
                 return True
-        cure = self._cure
-        is_cured = cure is not None and cure.step(replica.reached, now_s)
-        if isinstance(cure, Renewal) and (is_cured or cure.has_failed):
-            self._renewals, self._renews_from_s = self._renewals + 1, now_s + RENEWAL_REST_S
-        if is_cured and isinstance(cure, Renewal) and cure.missing_entries:
-            self._set_note(Note("the new state needs message bodies that this replica lacks", cure.missing_entries))
+        repair = self._repair
+        is_repaired = repair is not None and repair.step(replica.connected_peers, now_s)
+        if isinstance(repair, StateResync) and (is_repaired or repair.has_failed):
+            self._resync_attempts, self._next_resync_s = self._resync_attempts + 1, now_s + RESYNC_BACKOFF_S
+        if is_repaired and isinstance(repair, StateResync) and repair.missing_entries:
+            self._set_record(
+                DamageRecord("the new state needs message bodies that this replica lacks", repair.missing_entries)
+            )
             self.replica = self._open()
-        elif is_cured:
-            self._recover(note)
-        elif isinstance(cure, Renewal) and cure.has_failed:
+        elif is_repaired:
+            self._finish_repair(record)
+        elif isinstance(repair, StateResync) and repair.has_failed:
             self.replica = self._open()
-        elif isinstance(cure, Mending) and self._obstacles and self._obstacles.isdisjoint(cure.entries):
-            self._note = Note(note.cause, frozenset(cure.entries))
+        elif (
+            isinstance(repair, EntryRepairer)
+            and self._blocking_entries
+            and self._blocking_entries.isdisjoint(repair.entries)
+        ):
+            self._record = DamageRecord(record.cause, frozenset(repair.entries))
             self.replica = self._open()  # as a follower it may learn that nobody needs the rest
-        elif replica.is_spared and (cure is None or cure.has_failed) and self._write_note(note):
+        elif replica.is_reset_approved and (repair is None or repair.has_failed) and self._write_record(record):
             self._set_aside()
         return self.replica is not replica
 
-    def _recover(self, note: Note) -> None:
+    def _finish_repair(self, record: DamageRecord) -> None:
         """Begin again as a sound replica, and read the log: where there was some damage there may be more."""
-        self._drop_note()
-        self._open_and_check()
+        self._remove_record()
+        self._open_and_verify()
         if not self._was_lost:  # else it is repaired when a leader vouches for it
-            self.tally.repairs += 1
-            _log.warning("the replica is repaired", mended_entries=len(note.entries), new_state=not note.entries)
+            self.counters.repairs += 1
+            _log.warning("the replica is repaired", mended_entries=len(record.entries), new_state=not record.entries)
 
     def _set_aside(self) -> None:
         keeps_log = self._is_state_aside = self.store is None and not self._is_state_aside
@@ -400,46 +424,46 @@ class Lifecycle:
         )
         last = self.replica.engine.membership
         if last.cluster == self._membership.cluster and last.age > self._membership.age:
-            self._remember(last)
+            self._persist_membership(last)
         self._close()
         set_aside(self._directory, keeps_log)
         self.replica = self._open()
 
     def resync(self, source: str) -> None:
         """Stop serving, and replace the state with a snapshot from `source`, as the operator has asked."""
-        if source == self._name or (self._note is not None and self._note.source == source):
+        if source == self._name or (self._record is not None and self._record.source == source):
             return
         cause = f"the operator has chosen the state of {source}"
-        self._diverge(cause, source)
+        self._record_divergence(cause, source)
         if isinstance(self.replica, Replica):
-            self.replica.damaged(cause)
+            self.replica.mark_damaged(cause)
 
-    def _diverge(self, cause: str, source: str = "") -> None:
+    def _record_divergence(self, cause: str, source: str = "") -> None:
         """Note that the state is not the one that was chosen for the cluster."""
-        self.tally.damages += self._note is None
+        self.counters.damages += self._record is None
         _log.warning("the state will be replaced with a snapshot", cause=cause)
-        self._set_note(Note(cause, is_diverged=True, source=source))
-        self._renews_from_s = -inf
+        self._set_record(DamageRecord(cause, is_diverged=True, source=source))
+        self._next_resync_s = -inf
 
-    def suspect(self, error: DamageError | BadChecksumError) -> None:
+    def report_damage(self, error: DamageError | BadChecksumError) -> None:
         """Have the next tick deal with damage that was met between ticks."""
-        self._suspicion = error
+        self._pending_error = error
 
     # --- between ticks ------------------------------------------------------------------------------------------------
 
-    def read_local(self, question: LocalReadRequest) -> LocalReadResponse:
+    def read_local(self, request: LocalReadRequest) -> LocalReadResponse:
         """Answer a query from what the replica has applied, unless it is damaged."""
         if isinstance(self.replica, Replica):
             try:
-                return self.replica.read_local(question)
+                return self.replica.read_local(request)
             except (BadChecksumError, DamageError) as error:
-                self.suspect(error)
-        return LocalReadResponse(question.number, Refused(REPLICA_DAMAGED), b"", 0, None)
+                self.report_damage(error)
+        return LocalReadResponse(request.number, Refused(REPLICA_DAMAGED), b"", 0, None)
 
     @property
     def damaged_entries(self) -> int:
         """Number of log entries that are known to be damaged, and not mended yet."""
-        known = self._cure if isinstance(self._cure, Mending) else self._note
+        known = self._repair if isinstance(self._repair, EntryRepairer) else self._record
         return 0 if known is None else len(known.entries)
 
     def measure(self, process: ProcessMetrics, connected: Container[str]) -> ShardMetrics:
@@ -447,7 +471,7 @@ class Lifecycle:
         try:
             return self.replica.measure(process, connected)
         except DamageError as error:
-            self.suspect(error)
+            self.report_damage(error)
             return ShardMetrics(process, ReplicaMetrics(), {})
 
     def close(self) -> None:
@@ -457,5 +481,5 @@ class Lifecycle:
     def _close(self) -> None:
         if self.store is not None:
             self.store.close()
-        self.store = self._cure = self._suspicion = None
-        self._obstacles = frozenset()
+        self.store = self._repair = self._pending_error = None
+        self._blocking_entries = frozenset()

@@ -33,18 +33,18 @@ from trimaran.cluster.raft.journal import Journal
 from trimaran.cluster.raft.membership import Membership, Memberships, configured, encode_membership
 from trimaran.cluster.raft.trust import is_trusted, mark_initialized
 from trimaran.cluster.replica.identity import Identity, read, store_name
-from trimaran.cluster.replica.reset import read_members, read_note, remove_note, write_members
+from trimaran.cluster.replica.reset import read_damage_record, read_members, remove_damage_record, write_members
 from trimaran.storage.base.disk import STORE
 from trimaran.storage.base.protocols import Store
 from trimaran.storage.database.disk_store import DiskStore
 from trimaran.storage.queries.shard import clock_ms
 
 _CACHE_BYTES = 1024 * 1024
-_ROOM_BYTES = 4 << 30
+_HEADROOM_BYTES = 4 << 30
 """Room that a store gets beyond what it has: next to nothing is written, and address space may be scarce."""
 
 
-class Found(NamedTuple):
+class StoreSummary(NamedTuple):
     """The contents of a store. Of several survivors, the one with the greatest (last_term, last_index) lost least."""
 
     membership: Membership
@@ -54,20 +54,20 @@ class Found(NamedTuple):
     applied_index: int
     clock_ms: int
     """The cluster's time when the last operation was entered here; 0 if there is none."""
-    is_whole: bool
+    is_complete: bool
     """False: it may lack what its node once acknowledged, for its disk or some of its log was lost."""
     is_removed: bool
     """The cluster had removed this node: what it holds is old."""
 
 
-class NothingFoundError(Exception):
+class NotRecoverableError(Exception):
     """Nothing can be recovered. The message says why."""
 
 
-def look(store: Store, founders: Membership) -> Found:
-    """Read what the store holds, and change nothing. Raises `NothingFoundError`."""
+def summarize(store: Store, founders: Membership) -> StoreSummary:
+    """Read what the store holds, and change nothing. Raises `NotRecoverableError`."""
     if store.last_index <= 1:
-        raise NothingFoundError(
+        raise NotRecoverableError(
             "it holds nothing but an empty log: recover another node; if none holds more, nothing was ever "
             "acknowledged, and all can begin anew with empty directories"
         )
@@ -77,7 +77,7 @@ def look(store: Store, founders: Membership) -> Found:
     journal = Journal(store, _CACHE_BYTES)
     applied_index = journal.applied_index
     term, _ = journal.hard()
-    return Found(
+    return StoreSummary(
         Memberships(store, journal, applied_index, founders).latest,
         max(term, journal.last_term),
         journal.last_term,
@@ -90,21 +90,21 @@ def look(store: Store, founders: Membership) -> Found:
 
 
 def recover(store: Store, founders: Membership, node: str, address: str, cluster: str) -> Membership:
-    """Make `node`, which this store belongs to, the only member of a new `cluster`. Raises `NothingFoundError`."""
-    found = look(store, founders)
-    gone = {*found.membership.removed, *found.membership.members} - {node}
-    alone = Membership(cluster, {node: address}, {}, tuple(sorted(gone)))
+    """Make `node`, which this store belongs to, the only member of a new `cluster`. Raises `NotRecoverableError`."""
+    summary = summarize(store, founders)
+    removed = {*summary.membership.removed, *summary.membership.members} - {node}
+    membership_after = Membership(cluster, {node: address}, {}, tuple(sorted(removed)))
     store.begin()
     journal = Journal(store, _CACHE_BYTES)
-    journal.append(journal.last_index + 1, found.term + 1, encode_membership(alone))
-    journal.set_hard(found.term + 1, None)
+    journal.append(journal.last_index + 1, summary.term + 1, encode_membership(membership_after))
+    journal.set_hard(summary.term + 1, None)
     mark_initialized(store)
     store.set_meta(REMOVED_META, b"")
     store.commit()
-    return alone
+    return membership_after
 
 
-class Shard(NamedTuple):
+class SurvivorShard(NamedTuple):
     """One of the survivor's stores, open. `damage`: why it is known not to be what was written, or None."""
 
     number: int
@@ -117,7 +117,7 @@ class Survivor(NamedTuple):
     """A stopped node's data directory with all its stores open: `with survivor(directory) as node`."""
 
     identity: Identity
-    shards: list[Shard]
+    shards: list[SurvivorShard]
 
     @property
     def founders(self) -> Membership:
@@ -127,47 +127,47 @@ class Survivor(NamedTuple):
     @property
     def address(self) -> str | None:
         """The address at which others reached the node, if it is remembered: no entry has it before a change."""
-        known = [read_members(self.shards[0].directory), look(self.shards[0].store, self.founders).membership]
+        known = [read_members(self.shards[0].directory), summarize(self.shards[0].store, self.founders).membership]
         addresses = [membership.members.get(self.identity.node) for membership in known if membership is not None]
         return addresses[-1] or addresses[0]
 
-    def look(self) -> list[Found]:
-        """Read what each shard holds. Raises `NothingFoundError`, `StorageFailure`."""
-        return [look(shard.store, self.founders) for shard in self.shards]
+    def summarize(self) -> list[StoreSummary]:
+        """Read what each shard holds. Raises `NotRecoverableError`, `StorageFailure`."""
+        return [summarize(shard.store, self.founders) for shard in self.shards]
 
     def recover(self, address: str, cluster: str) -> Membership:
         """Make the node the only member of a new `cluster`, in every shard. Raises `StorageFailure`, `OSError`."""
         for shard in self.shards:
-            alone = recover(shard.store, self.founders, self.identity.node, address, cluster)
-            write_members(shard.directory, alone)
-            note = read_note(shard.directory)
-            if note is not None and note.is_diverged:
-                remove_note(shard.directory)  # the state is intact, and the one that was to replace it is gone
-        return alone
+            membership_after = recover(shard.store, self.founders, self.identity.node, address, cluster)
+            write_members(shard.directory, membership_after)
+            record = read_damage_record(shard.directory)
+            if record is not None and record.is_diverged:
+                remove_damage_record(shard.directory)  # the state is intact, and the one that was to replace it is gone
+        return membership_after
 
 
 @contextmanager
 def survivor(data: Path) -> Iterator[Survivor]:
     """Open what a stopped node has in its directory `data`.
 
-    Raises `IdentityError`, `NothingFoundError`, `UnusableError` (also when the node runs), `StorageFailure`.
+    Raises `IdentityError`, `NotRecoverableError`, `UnusableError` (also when the node runs), `StorageFailure`.
     """
     identity = read(data)
     directories = sorted(path for path in data.glob("shard-[0-9]*") if path.is_dir())
     if not directories or any(not (path / STORE).exists() for path in directories):
-        raise NothingFoundError("it holds no log, or not that of every shard")
+        raise NotRecoverableError("it holds no log, or not that of every shard")
     with ExitStack() as stack:
         shards = []
         for directory in directories:
             number = int(directory.name.removeprefix("shard-"))
             store = DiskStore(
                 directory,
-                bytes_max=sum(path.stat().st_size for path in (directory / STORE).glob("*/*")) + _ROOM_BYTES,
+                bytes_max=sum(path.stat().st_size for path in (directory / STORE).glob("*/*")) + _HEADROOM_BYTES,
                 identity=store_name(number, identity.node, identity.cluster),
             )
             stack.callback(store.close)
             if store.damage is not None:
                 raise store.damage
-            note = read_note(directory)
-            shards.append(Shard(number, directory, store, note.cause if note is not None else None))
+            record = read_damage_record(directory)
+            shards.append(SurvivorShard(number, directory, store, record.cause if record is not None else None))
         yield Survivor(identity, shards)

@@ -21,7 +21,7 @@ from math import inf
 
 from trimaran import __version__
 from trimaran.cluster.leader.disk_space import DiskSpace
-from trimaran.cluster.leader.dispatcher import Request
+from trimaran.cluster.leader.dispatcher import GatewayRequest
 from trimaran.cluster.leader.leadership import Leadership
 from trimaran.cluster.leader.outbox import Outbox
 from trimaran.cluster.metrics import PeerMetrics, ProcessMetrics, ReplicaMetrics, ShardMetrics
@@ -41,8 +41,8 @@ from trimaran.cluster.replica.health import Health
 from trimaran.cluster.replica.levels import Levels
 from trimaran.cluster.replica.migration import MigrationAgreement
 from trimaran.cluster.replica.readiness import not_ready_reason
-from trimaran.cluster.replica.reset import REPLICA_DAMAGED, Repair
-from trimaran.cluster.replica.scrub import Scrub, ScrubSettings, Tally
+from trimaran.cluster.replica.reset import REPLICA_DAMAGED, ResetPoll
+from trimaran.cluster.replica.scrub import Scrub, ScrubCounters, ScrubSettings
 from trimaran.cluster.replica.staleness import Staleness
 from trimaran.storage import machine
 from trimaran.storage.base.protocols import Store
@@ -56,7 +56,7 @@ from trimaran.storage.queries.shard import clock_ms, given_up_count, queue_count
 
 NO_SCRUB = ScrubSettings(interval_ms=0)
 
-STEER_S = 0.1
+POLL_S = 0.1
 """Pause between two looks at the wall clocks (by a leader) and at the free disk space (by every replica)."""
 
 
@@ -81,8 +81,8 @@ class Replica:
         contradicted: Callable[[str, str], None] | None = None,
         tell: Callable[[object, MemberChangeResponse], None] = lambda asker, answer: None,
         scrub: ScrubSettings = NO_SCRUB,
-        tally: Tally | None = None,
-        ailing: str | None = None,
+        counters: ScrubCounters | None = None,
+        damage: str | None = None,
         metrics: ReplicaMetrics | None = None,
         level_max: int = LEVEL_MAX,
         auto_finish_upgrade: bool = False,
@@ -103,7 +103,7 @@ class Replica:
         """How much of the inbox only continues the log."""
         self._leadership: Leadership | None = None
         self._access_index = 0
-        self._steered_s = -inf
+        self._polled_s = -inf
         self.engine = Engine(
             name,
             members,
@@ -116,28 +116,28 @@ class Replica:
             stamp=self.clock.stamp_ms,
             observe=self.clock.observe,
             wall_ms=wall_ms,
-            has_space=lambda: self._disk_space.is_here,
+            has_space=lambda: self._disk_space.has_local_space,
             heard=self._heard,
             cluster=cluster,
             belong=belong,
             contradicted=contradicted,
-            marked=lambda index, payload: self.scrub.marked(index, payload),
+            marked=lambda index, payload: self.scrub.on_marker(index, payload),
             doubted=self._doubt,
         )
         self._levels = Levels(store, self.engine, self._connected, level_max=level_max, auto_finish=auto_finish_upgrade)
         self._migration = MigrationAgreement(store, self.engine, self._connected)
         self._upgrade_entry = (0, 0)
         """Term and index of the last entry that this replica proposed to raise the level or to adopt a migration."""
-        self._health = Health(name, self.engine, post=post, connected=self._connected, cause=ailing)
+        self._health = Health(name, self.engine, post=post, connected=self._connected, cause=damage)
         self.scrub = Scrub(
             name,
             store,
             scrub,
-            tally or Tally(),
+            counters or ScrubCounters(),
             voters=lambda: self.engine.membership.voters,
             connected=lambda: self._connected,
-            ailing=lambda: self._health.known,
-            tell=post,
+            damaged_nodes=lambda: self._health.damaged_nodes,
+            send=post,
             term=lambda: self.engine.current_term,
         )
 
@@ -148,34 +148,34 @@ class Replica:
     ) -> None:
         """Begin to speak with another replica in the next tick. The arguments are from its hello."""
 
-        def gain() -> None:
+        def on_connect() -> None:
             self._connected.add(node)
             self._levels.announced(node, level_max)
             self._migration.announced(node, migrated_index)
             self.engine.connected(node, initialized)
             self.scrub.connected(node)
 
-        self._inbox.append(gain)
+        self._inbox.append(on_connect)
 
     def disconnected(self, node: str) -> None:
         """Stop speaking with another replica in the next tick: its connection is gone."""
 
         def lose() -> None:
             self._connected.discard(node)
-            self._health.silent(node)
+            self._health.disconnected(node)
             self.engine.disconnected(node)
             self.clock.silent(node)
-            self._disk_space.silent(node)
+            self._disk_space.disconnected(node)
 
         self._inbox.append(lose)
 
-    def retire(self) -> None:
+    def mark_removed(self) -> None:
         """Remember that this replica was removed: a member says so."""
         self.engine.mark_removed()
 
-    def damaged(self, cause: str) -> None:
+    def mark_damaged(self, cause: str) -> None:
         """Stop serving from this state, and ask the others for a repair."""
-        self._health.damaged(cause)
+        self._health.mark_damaged(cause)
 
     def receive_now(self, node: str, message: Message) -> bool:
         """Take a message of another replica at once, between two ticks, if it needs none (`Engine.receive_now`).
@@ -193,31 +193,31 @@ class Replica:
             return False
         if self._leadership is None:
             self._outbox.release()
-            self._learn(node, message)
+            self._track_commit_index(node, message)
         self._update_staleness()
         return True
 
     def deliver(self, node: str, message: Message) -> None:
         """Handle a message of another replica in the next tick."""
 
-        def take() -> None:
+        def handle() -> None:
             match message:
                 case Digest():
-                    self.scrub.heard(node, message, self._monotonic())
+                    self.scrub.on_digest(node, message, self._monotonic())
                     return
                 case ResetRequest():
-                    self._health.asked(node, message)
+                    self._health.on_reset_request(node, message)
                     return
                 case ResetApproved():
-                    self._health.spared(node, message)
+                    self._health.on_reset_approved(node, message)
                     return
             self.engine.receive(node, message)
-            self._learn(node, message)
+            self._track_commit_index(node, message)
 
-        self._inbox.append(take)
+        self._inbox.append(handle)
         self._appends += self.engine.continues_log(node, message)
 
-    def _learn(self, node: str, message: Message) -> None:
+    def _track_commit_index(self, node: str, message: Message) -> None:
         """Learn from the leader what is committed."""
         if type(message) is AppendEntries and message.term == self.engine.current_term and node == self.engine.leader:
             self._staleness.committed(message.commit_index, self._monotonic())
@@ -229,15 +229,15 @@ class Replica:
         """
         arrived_s, index = self._monotonic(), self.engine.commit_index
         requests = [
-            Request(
+            GatewayRequest(
                 *(gateway, item.session, item.seq, item.operation, raw, arrived_s, index),
                 is_damaged=not is_intact(item.operation, item.block),
             )
             for item, raw in decode_items(items)
         ]
-        if self._leadership is None or self._health.is_unfit:
+        if self._leadership is None or self._health.must_step_down:
             return False
-        self._leadership.take(requests)
+        self._leadership.submit(requests)
         return True
 
     @property
@@ -245,34 +245,34 @@ class Replica:
         """Monotonic time at which the requests that were taken need a tick."""
         return -inf if self._leadership is None else self._leadership.lingers_until_s
 
-    def read_local(self, question: LocalReadRequest) -> LocalReadResponse:
+    def read_local(self, request: LocalReadRequest) -> LocalReadResponse:
         """Answer a query from what is applied here, whether this replica leads or not: cheap, and perhaps stale."""
-        refusal = Refused(REPLICA_DAMAGED) if self._health.cause is not None else self._levels.check(question.query)
+        refusal = Refused(REPLICA_DAMAGED) if self._health.cause is not None else self._levels.check(request.query)
         if refusal is not None:
-            return LocalReadResponse(question.number, refusal, b"", 0, None)
-        outcome, block = answer(self._store, question.query)
+            return LocalReadResponse(request.number, refusal, b"", 0, None)
+        outcome, block = answer(self._store, request.query)
         since_s = self._staleness.since_s
         staleness_ms = None if since_s == -inf else max(0, round(1000 * (self._monotonic() - since_s)))
-        return LocalReadResponse(question.number, outcome, block, self.engine.applied_index, staleness_ms)
+        return LocalReadResponse(request.number, outcome, block, self.engine.applied_index, staleness_ms)
 
     def cancel(self, session: int, seq: int) -> None:
         """Drop a receive for which its gateway does not wait any more."""
         if self._leadership is not None:
             self._leadership.cancel(session, seq)
 
-    def change(self, gateway: object, question: MemberChangeRequest) -> bool:
+    def change_members(self, gateway: object, request: MemberChangeRequest) -> bool:
         """Take a change of the members. Returns False, and drops it, if this replica does not lead."""
         if self._leadership is None:
             return False
-        self._leadership.changes.ask(gateway, question)
+        self._leadership.changes.add(gateway, request)
         return True
 
     def forget_gateway(self, gateway: object) -> None:
         """Drop what a gateway waited for: it has gone."""
         if self._leadership is not None:
             self._leadership.changes.forget_gateway(gateway)
-            self._leadership.receives.lines.forget_gateway(gateway)
-            self._leadership.endings.forget_gateway(gateway)
+            self._leadership.receives.dispatcher.forget_gateway(gateway)
+            self._leadership.completion_waiters.forget_gateway(gateway)
 
     # --- the tick -----------------------------------------------------------------------------------------------------
 
@@ -281,26 +281,26 @@ class Replica:
         engine, now_s = self.engine, self._monotonic()
         self._outbox.release_outcomes()
         self._store.begin()
-        if now_s - self._steered_s >= STEER_S:
-            self._steer(now_s)
+        if now_s - self._polled_s >= POLL_S:
+            self._poll_clock_and_disk(now_s)
         self._read_inbox()
         engine.tick()
         if (damage := self._migration.damage) is not None:
-            self._health.damaged(damage)
-        is_fit, leadership = not self._health.is_unfit, self._led()
-        if leadership is not None and is_fit:
+            self._health.mark_damaged(damage)
+        is_healthy, leadership = not self._health.must_step_down, self._update_leadership()
+        if leadership is not None and is_healthy:
             self._lead(leadership, now_s)
         self._update_staleness()
         engine.replicate()
-        access_index = access_changed_index(self._store) if is_fit else self._access_index
+        access_index = access_changed_index(self._store) if is_healthy else self._access_index
         # Gateways are told of changed keys after this tick. Whoever changed them hears of it only then, in the next.
         if access_index == self._access_index:
             self._outbox.release_outcomes()
         self._access_index = access_index
-        if leadership is not None and is_fit:
-            leadership.look_ahead()
+        if leadership is not None and is_healthy:
+            leadership.compute_next_due()
         self._commit()
-        self.scrub.committed(self.clock.now_ms(), now_s)
+        self.scrub.after_commit(self.clock.now_ms(), now_s)
         self._health.after_tick(now_s, self.scrub.damage)
         engine.election_delay_s = max(self._health.election_delay_s, self._disk_space.election_delay_s)
 
@@ -322,24 +322,26 @@ class Replica:
             self._commit()
             return due_s
         # A leader without room hands over before it refuses anything, and that takes a whole tick.
-        if self._holds_requests or not (self._is_serving and leadership.only_flows and self._disk_space.is_here):
+        if self._holds_requests or not (
+            self._is_serving and leadership.has_only_data_entries and self._disk_space.has_local_space
+        ):
             return now_s
         self._store.begin()
         engine.commit()
         self._outbox.release_outcomes()
         if engine.is_leader:
-            self._keep_flowing(leadership, now_s)
+            self._lead_short_tick(leadership, now_s)
         self._commit()
         if engine.commit_index > engine.applied_index or not engine.is_leader:
             return now_s
         return min(due_s, leadership.next_wakeup())
 
-    def _keep_flowing(self, leadership: Leadership, now_s: float) -> None:
+    def _lead_short_tick(self, leadership: Leadership, now_s: float) -> None:
         leadership.propose(now_s)
         leadership.answer_reads()
         self.engine.replicate()
         self._outbox.release_outcomes()
-        leadership.look_ahead()
+        leadership.compute_next_due()
 
     @property
     def _is_serving(self) -> bool:
@@ -353,8 +355,8 @@ class Replica:
 
     def _read_inbox(self) -> None:
         inbox, self._inbox, self._appends = self._inbox, [], 0
-        for arrive in inbox:
-            arrive()
+        for handle in inbox:
+            handle()
 
     def _commit(self) -> None:
         """Make the tick durable, and only then let go of what promises that."""
@@ -365,7 +367,7 @@ class Replica:
         engine.synced()
         self._outbox.release()
 
-    def _led(self) -> Leadership | None:
+    def _update_leadership(self) -> Leadership | None:
         """Return the leadership of the current term, if it is this replica's. Drops that of an earlier term."""
         engine = self.engine
         term = self._leadership.term if self._leadership is not None else 0
@@ -388,20 +390,20 @@ class Replica:
 
     def _lead(self, leadership: Leadership, now_s: float) -> None:
         if not self.clock.anchored:
-            self._steer(now_s)
+            self._poll_clock_and_disk(now_s)
         if self._is_serving:
             self._propose_upgrade(now_s)
         if self._holds_requests:
             return
-        leadership.make_way(now_s)
-        leadership.review_duties()
+        leadership.hand_over_if_disk_full(now_s)
+        leadership.refresh_scheduled_work()
         if self._is_serving:
             leadership.propose(now_s)
             mark = self.scrub.due(self.clock.now_ms(), now_s)
             if mark is not None:
                 self.scrub.proposed(self.engine.propose(mark), mark)
         leadership.answer_reads()
-        self._outbox.tell(leadership.changes.advance())
+        self._outbox.reply_to_changes(leadership.changes.advance())
 
     def _propose_upgrade(self, now_s: float) -> None:
         """Propose a raise of the level, or the decision after a migration, if one is due and none is in flight."""
@@ -432,8 +434,8 @@ class Replica:
         if self._leadership is not None:
             self._leadership.applied(index, term, result)
 
-    def _steer(self, now_s: float) -> None:
-        self._steered_s = now_s
+    def _poll_clock_and_disk(self, now_s: float) -> None:
+        self._polled_s = now_s
         room_bytes = self._store.available_bytes()
         self._disk_space.measured(room_bytes, now_s)
         self.engine.is_low_on_space = room_bytes < 2 * self._disk_space.reserve_bytes
@@ -447,13 +449,13 @@ class Replica:
         if self.engine.confirmed_since() == -inf:
             # Nothing is stamped before a majority has confirmed, so this hears how far a majority has come.
             self.clock.catch_up(clock_ms)
-        self._disk_space.heard(node, has_space, self._monotonic())
-        self.engine.last_choice = self._disk_space.crowded
+        self._disk_space.update_peer(node, has_space, self._monotonic())
+        self.engine.last_choice = self._disk_space.full_peers
 
     def _doubt(self) -> None:
         """Read the whole store again now, so that nobody gets a copy of a damaged one."""
-        self.scrub.check()
-        self.scrub.ask()
+        self.scrub.verify_log()
+        self.scrub.request_pass()
 
     # --- what the caller sees -----------------------------------------------------------------------------------------
 
@@ -468,34 +470,36 @@ class Replica:
         return self._migration.applied_index
 
     @property
-    def ailing(self) -> str | None:
+    def damage(self) -> str | None:
         """The damage of this replica's store, or None."""
         return self._health.cause
 
     @property
-    def is_spared(self) -> bool:
+    def is_reset_approved(self) -> bool:
         """Whether the others can spare this ailing replica, so that its store may be set aside now."""
-        return self._health.is_spared
+        return self._health.is_reset_approved
 
     @property
-    def space_request(self) -> Repair | None:
+    def space_reset_poll(self) -> ResetPoll | None:
         """The request to delete the store to make space for a snapshot, once this replica has made one."""
-        return self._health.space_request
+        return self._health.space_reset_poll
 
     @property
-    def may_pause(self) -> bool:
+    def may_resync(self) -> bool:
         """Whether the cluster goes on while this ailing replica takes a state."""
-        return self._health.may_pause
+        return self._health.may_resync
 
     @property
-    def reached(self) -> Set[str]:
+    def connected_peers(self) -> Set[str]:
         """The replicas that can be asked now."""
         return self._connected
 
     def report(self) -> Report:
         """Return the report for gateways. It does not read the store, where damage may be met."""
-        engine, health, room = self.engine, self._health, self._disk_space
-        serving = engine.is_leader and not health.is_unfit and engine.confirmed_since() > -inf and self.clock.anchored
+        engine, health, disk_space = self.engine, self._health, self._disk_space
+        serving = (
+            engine.is_leader and not health.must_step_down and engine.confirmed_since() > -inf and self.clock.anchored
+        )
         return Report(
             self.name,
             engine.leader,
@@ -508,11 +512,11 @@ class Replica:
             engine.membership.cluster,
             engine.memberships.version,
             is_removed=engine.is_removed,
-            scrub=self.scrub.tally.report(self.scrub.disagreement, health.known),
+            scrub=self.scrub.counters.report(self.scrub.disagreement, health.damaged_nodes),
             access_index=self._access_index,
             shortage=None
-            if room.is_here
-            else f"the disk is full: less than {room.reserve_bytes} bytes are free for this node's store",
+            if disk_space.has_local_space
+            else f"the disk is full: less than {disk_space.reserve_bytes} bytes are free for this node's store",
             release=__version__,
             level=self._levels.level,
             level_max=self._levels.level_max,
@@ -540,7 +544,7 @@ class Replica:
             queues=queue_count(self._store),
             given_up=given_up_count(self._store),
             clock_ms=clock_ms(self._store),
-            waiting_receives=len(self._leadership.receives.lines) if self._leadership is not None else 0,
+            waiting_receives=len(self._leadership.receives.dispatcher) if self._leadership is not None else 0,
             taking_trouble=engine.snapshot_error is not None,
         )
 
@@ -567,6 +571,6 @@ class Replica:
         if self._outbox.has_outcomes:
             return self._monotonic()
         wakeup_s = min(self.engine.next_wakeup(), self._health.next_s, self._store.due_s)
-        if self._leadership is None or self._health.is_unfit or self._holds_requests:
+        if self._leadership is None or self._health.must_step_down or self._holds_requests:
             return wakeup_s
         return min(wakeup_s, self._leadership.next_wakeup())

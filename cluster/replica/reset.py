@@ -33,7 +33,7 @@ above needs only that a replica spares no other once it has begun to ask, and th
 deleted as soon as it is set aside. It writes no note, for which there may be no space: after a crash it has either its
 old store or an empty one, and `cluster.raft.trust` covers both.
 
-If a store cannot even be opened, or fails an ailing replica again, no replica can be built on it. A `Patient` stands in
+If a store cannot even be opened, or fails an ailing replica again, no replica can be built on it. A stub stands in
 for it, which says nothing but its question. An error of the disk itself is not repaired here: the process ends.
 
     ailing.json  = the cause and the damaged entries, from when damage is found until it is mended or set aside
@@ -55,7 +55,7 @@ from trimaran.cluster.metrics import PeerMetrics, ProcessMetrics, ReplicaMetrics
 from trimaran.cluster.network.wire import MemberChangeRequest, MemberReport, Report
 from trimaran.cluster.raft.membership import Membership
 from trimaran.cluster.raft.messages import Message, ResetApproved, ResetRequest
-from trimaran.cluster.replica.scrub import Tally
+from trimaran.cluster.replica.scrub import ScrubCounters
 from trimaran.storage.base.disk import sync_directory
 from trimaran.storage.base.private_files import write_atomically
 from trimaran.storage.levels import LEVEL_MAX
@@ -63,17 +63,17 @@ from trimaran.storage.levels import LEVEL_MAX
 ROUND_S = 1.0
 """How often an ailing replica asks: answers of an earlier round count for nothing."""
 
-RELUCTANCE_S = 2.0
+ELECTION_DELAY_S = 2.0
 """How much later than others an ailing replica campaigns: longer than any of them waits."""
 
 REPLICA_DAMAGED = "replica_damaged"
 """Refusal of local reads by a replica that does not trust its own store."""
 
-_NOTE = "ailing.json"
-_MEMBERS = "members.json"
+_DAMAGE_FILE = "ailing.json"
+_MEMBERS_FILE = "members.json"
 
 
-class Note(msgspec.Struct, frozen=True):
+class DamageRecord(msgspec.Struct, frozen=True):
     """A note about a damaged store, kept beside it."""
 
     cause: str
@@ -85,41 +85,41 @@ class Note(msgspec.Struct, frozen=True):
     """The only replica whose state may replace this one, if the operator has named one."""
 
 
-def read_note(directory: Path) -> Note | None:
+def read_damage_record(directory: Path) -> DamageRecord | None:
     """Read the note about the store in `directory`; None if it is not known to be damaged."""
     try:
-        return msgspec.json.decode((directory / _NOTE).read_bytes(), type=Note)
+        return msgspec.json.decode((directory / _DAMAGE_FILE).read_bytes(), type=DamageRecord)
     except FileNotFoundError:
         return None
     except msgspec.MsgspecError as error:
-        return Note(f"{_NOTE} is damaged: {error}")
+        return DamageRecord(f"{_DAMAGE_FILE} is damaged: {error}")
 
 
-def write_note(directory: Path, note: Note) -> None:
+def write_damage_record(directory: Path, record: DamageRecord) -> None:
     """Remember, through crashes too, that the store in `directory` is damaged. Raises `OSError`."""
-    write_atomically(directory / _NOTE, msgspec.json.encode(note))
+    write_atomically(directory / _DAMAGE_FILE, msgspec.json.encode(record))
 
 
-def remove_note(directory: Path) -> None:
+def remove_damage_record(directory: Path) -> None:
     """Remove the note: the damaged store was mended, or set aside."""
-    (directory / _NOTE).unlink(missing_ok=True)
+    (directory / _DAMAGE_FILE).unlink(missing_ok=True)
     sync_directory(directory)
 
 
 def read_members(directory: Path) -> Membership | None:
     """Read the membership that was in force when the store could last be read; None if it is not known."""
     try:
-        return msgspec.json.decode((directory / _MEMBERS).read_bytes(), type=Membership)
+        return msgspec.json.decode((directory / _MEMBERS_FILE).read_bytes(), type=Membership)
     except (FileNotFoundError, msgspec.MsgspecError):
         return None
 
 
 def write_members(directory: Path, membership: Membership) -> None:
     """Remember whom to ask should the store not open one day. Raises `OSError`."""
-    write_atomically(directory / _MEMBERS, msgspec.json.encode(membership))
+    write_atomically(directory / _MEMBERS_FILE, msgspec.json.encode(membership))
 
 
-class Repair:
+class ResetPoll:
     """Asks whether one ailing replica can be spared, and counts the answers."""
 
     def __init__(
@@ -128,38 +128,38 @@ class Repair:
         cause: str,
         *,
         voters: Callable[[], Iterable[str]],
-        tell: Callable[[Message], None],
+        broadcast: Callable[[Message], None],
         index: Callable[[], int] = lambda: 0,
         term: Callable[[], int] = lambda: 0,
     ) -> None:
-        """`tell` sends to all others; `index` is what they must hold at least."""
+        """`broadcast` sends to all others; `index` is what they must hold at least."""
         self._name, self.cause = name, cause
-        self._voters, self._tell, self._index, self._term = voters, tell, index, term
+        self._voters, self._send_to_all, self._index, self._term = voters, broadcast, index, term
         self.round = 0
         self.next_s = -inf
-        self._sparing: set[str] = set()
+        self._approvals: set[str] = set()
 
     def step(self, now_s: float) -> None:
         """Ask again if it is time."""
         if now_s >= self.next_s:
             self.next_s = now_s + ROUND_S
             self.round += 1
-            self._sparing = set()
-            self._tell(ResetRequest(self._term(), self.round, self._index(), self.cause))
+            self._approvals = set()
+            self._send_to_all(ResetRequest(self._term(), self.round, self._index(), self.cause))
 
-    def heard(self, node: str, answer: ResetApproved) -> None:
+    def on_approval(self, node: str, approval: ResetApproved) -> None:
         """Count `node` among those that can spare this replica, if it answers the present round."""
-        if answer.round == self.round:
-            self._sparing.add(node)
+        if approval.round == self.round:
+            self._approvals.add(node)
 
     @property
-    def is_spared(self) -> bool:
+    def is_reset_approved(self) -> bool:
         """Whether a majority of the voters, this replica not counted, has said so in the present round."""
         voters = set(self._voters())
-        return 2 * len(self._sparing & voters - {self._name}) > len(voters)
+        return 2 * len(self._approvals & voters - {self._name}) > len(voters)
 
 
-class Absent:
+class EngineStub:
     """Stands in for the engine of a store that cannot be used. It only knows who the members are."""
 
     is_leader = is_blank = False
@@ -183,7 +183,7 @@ class Absent:
         self.memberships = self._Memberships(membership, [membership], self.memberships.version + 1)
 
 
-class Patient:
+class RepairStub:
     """Stands in for a replica whose store cannot be used. It has the replica's methods, and only asks to be spared."""
 
     has_work = False
@@ -194,31 +194,33 @@ class Patient:
         name: str,
         cause: str,
         membership: Membership,
-        tally: Tally,
+        counters: ScrubCounters,
         *,
         post: Callable[[str, Message], None],
         monotonic: Callable[[], float],
     ) -> None:
-        self.name, self._cause, self._tally = name, cause, tally
-        self.engine = Absent(membership)
+        self.name, self._cause, self._counters = name, cause, counters
+        self.engine = EngineStub(membership)
         self.initialized = self.engine.initialized
-        self.reached: set[str] = set()
+        self.connected_peers: set[str] = set()
         """The replicas that can be asked now."""
         self._post, self._monotonic = post, monotonic
-        self._repair = Repair(name, cause, voters=lambda: self.engine.membership.voters, tell=self._broadcast)
+        self._reset_poll = ResetPoll(
+            name, cause, voters=lambda: self.engine.membership.voters, broadcast=self._broadcast
+        )
 
     def _broadcast(self, message: Message) -> None:
         for node in sorted(self.engine.membership.members.keys() - {self.name}):
             self._post(node, message)
 
     @property
-    def is_spared(self) -> bool:
+    def is_reset_approved(self) -> bool:
         """Whether the store may be set aside."""
-        return self._repair.is_spared
+        return self._reset_poll.is_reset_approved
 
     def tick(self) -> None:
         """Ask to be spared."""
-        self._repair.step(self._monotonic())
+        self._reset_poll.step(self._monotonic())
 
     def receive_now(self, node: str, message: Message) -> bool:
         """Take nothing between ticks."""
@@ -230,17 +232,17 @@ class Patient:
             theirs, known = message.membership, self.engine.membership
             if theirs is not None and theirs.cluster == known.cluster and theirs.age > known.age:
                 self.engine.learn(theirs)
-            self._repair.heard(node, message)
+            self._reset_poll.on_approval(node, message)
 
     def connected(
         self, node: str, initialized: bool, level_max: int = LEVEL_MAX, migrated_index: int | None = None
     ) -> None:
         """Note that another replica can be asked."""
-        self.reached.add(node)
+        self.connected_peers.add(node)
 
     def disconnected(self, node: str) -> None:
         """Note that another replica has gone: it is asked again when it is back."""
-        self.reached.discard(node)
+        self.connected_peers.discard(node)
 
     @property
     def requests_due_s(self) -> float:
@@ -251,11 +253,11 @@ class Patient:
         """Refuse operations."""
         return False
 
-    def change(self, asker: object, question: MemberChangeRequest) -> bool:
+    def change_members(self, gateway: object, request: MemberChangeRequest) -> bool:
         """Refuse changes of the membership."""
         return False
 
-    def retire(self) -> None:
+    def mark_removed(self) -> None:
         """Remember that this replica was removed."""
         self.engine.is_removed = True
 
@@ -278,11 +280,11 @@ class Patient:
     def report(self) -> Report:
         """Return the report for gateways."""
         trouble = f"this replica's store cannot be used, and waits for the others to repair it: {self._cause}"
-        scrub = self._tally.report(None, {self.name: self._cause})
+        scrub = self._counters.report(None, {self.name: self._cause})
         cluster = self.engine.membership.cluster
         report = Report(self.name, None, 0, 0, 0, False, True, trouble, cluster, scrub=scrub)
         return msgspec.structs.replace(report, release=__version__, level_max=LEVEL_MAX)
 
     def next_wakeup(self) -> float:
         """Monotonic time in seconds at which `tick` must run."""
-        return self._repair.next_s
+        return self._reset_poll.next_s

@@ -40,17 +40,17 @@ from trimaran.storage.levels import read_level
 SPAN_RECORDS = 20_000
 """Records of a span: they are read in a third of a second, for so long no page of that commit is used again."""
 
-SHARE = 0.1
+CPU_SHARE = 0.1
 """Share of one core that a scrub may take."""
 
-PATIENCE_S = 10.0
+DIGEST_TIMEOUT_S = 10.0
 """Time for which the next mark waits for replicas that have not told their digest, and for which digests may differ
 before a missing majority is reported."""
 
 DIGESTS_KEPT = 8
 """Marks of which the digests are remembered, and as many disputed ones: replicas may be so many spans apart."""
 
-_MARK = struct.Struct("<BQ")
+_MARKER = struct.Struct("<BQ")
 _log = structlog.get_logger()
 
 
@@ -63,7 +63,7 @@ class ScrubSettings:
 
 
 @dataclass(slots=True)
-class Tally:
+class ScrubCounters:
     """Counts what was scrubbed, found and repaired since the process began, through however many replicas in turn.
 
     `began_ms` and `ended_ms`: cluster times of the last pass that has ended here, 0 for none.
@@ -90,16 +90,16 @@ class Tally:
         )
 
 
-class _Mark(NamedTuple):
+class _Marker(NamedTuple):
     pass_ms: int
     start: bytes
 
     def encode(self) -> bytes:
-        return _MARK.pack(MARK_KIND, self.pass_ms) + self.start
+        return _MARKER.pack(MARK_KIND, self.pass_ms) + self.start
 
 
-def _decode(payload: bytes) -> _Mark:
-    return _Mark(_MARK.unpack_from(payload)[1], bytes(payload[_MARK.size :]))
+def _decode(payload: bytes) -> _Marker:
+    return _Marker(_MARKER.unpack_from(payload)[1], bytes(payload[_MARKER.size :]))
 
 
 @dataclass(slots=True)
@@ -124,35 +124,35 @@ class Scrub:
         name: str,
         store: Store,
         settings: ScrubSettings,
-        tally: Tally,
+        counters: ScrubCounters,
         *,
         voters: Callable[[], Iterable[str]],
         connected: Callable[[], Iterable[str]],
-        ailing: Callable[[], Iterable[str]],
-        tell: Callable[[str, Message], None],
+        damaged_nodes: Callable[[], Iterable[str]],
+        send: Callable[[str, Message], None],
         term: Callable[[], int],
     ) -> None:
         """tell(node, message) sends. Digests of voters() count, connected() are told, ailing() are not waited for."""
-        self._name, self._store, self._settings, self.tally = name, store, settings, tally
-        self._voters, self._connected, self._ailing = voters, connected, ailing
-        self._tell, self._term = tell, term
-        self._pace = Pace(settings.bytes_per_s, SHARE)
+        self._name, self._store, self._settings, self.counters = name, store, settings, counters
+        self._voters, self._connected, self._damaged_nodes = voters, connected, damaged_nodes
+        self._send, self._term = send, term
+        self._pace = Pace(settings.bytes_per_s, CPU_SHARE)
         found = store.meta("scrub")
-        self._mark = _decode(found) if found is not None else None
-        self._mark_index = 0
+        self._marker = _decode(found) if found is not None else None
+        self._marker_index = 0
         self._format = FORMAT_MIN
         """The store's format at the last mark."""
         self._marked_s = -inf
-        self._is_new = False
-        self._sweep: BackgroundRead | None = None
-        self._swept_mark = (0, 0)
-        self._swept: SpanDigest | None = None
-        self._check: BackgroundRead | None = None
-        self._check_ms = -1
-        self._checked_ms = -1
+        self._has_new_marker = False
+        self._digesting: BackgroundRead | None = None
+        self._digested_marker = (0, 0)
+        self._digested: SpanDigest | None = None
+        self._log_check: BackgroundRead | None = None
+        self._log_check_ms = -1
+        self._log_checked_ms = -1
         self._votes: dict[int, _Votes] = {}
         self._awaited_index = 0
-        self._is_asked = False
+        self._is_requested = False
         self.damage: str | None = None
         """The damage of this replica's store, or None."""
         self.damaged_entries = frozenset[int]()
@@ -162,79 +162,84 @@ class Scrub:
 
     # --- on every replica ---------------------------------------------------------------------------------------------
 
-    def marked(self, index: int, payload: bytes) -> None:
+    def on_marker(self, index: int, payload: bytes) -> None:
         """Remember an applied mark. Nothing is applied after it in this transaction."""
         self._store.set_meta("scrub", payload)
         self._store.request_checkpoint()  # what is digested is a saved state: that of exactly this index
-        self._mark, self._mark_index, self._swept = _decode(payload), index, None
+        self._marker, self._marker_index, self._digested = _decode(payload), index, None
         self._format = format_of(read_level(self._store))
-        self._is_new = True
+        self._has_new_marker = True
         if index >= self._awaited_index:
             self._awaited_index = 0
 
-    def committed(self, now_ms: int, now_s: float) -> None:
+    def after_commit(self, now_ms: int, now_s: float) -> None:
         """Begin what a mark has asked for, and take what is done. Call this when the tick's transaction is durable."""
         if self.damage is not None:
             return
-        if self._is_new:
-            self._is_new = False
-            self._begin(now_s)
+        if self._has_new_marker:
+            self._has_new_marker = False
+            self._start_digest(now_s)
         try:
-            self._see_to_sweep(now_s)
-            self._see_to_check()
+            self._poll_digest(now_s)
+            self._poll_log_check()
         except DamageError as error:
             self.damage, self.damaged_entries = str(error), error.entries
             return
-        self._judge(now_s)
-        self._see_to_pass(now_ms)
+        self._compare_digests(now_s)
+        self._count_finished_pass(now_ms)
 
-    def _begin(self, now_s: float) -> None:
-        assert self._mark is not None
+    def _start_digest(self, now_s: float) -> None:
+        assert self._marker is not None
         self._marked_s = now_s
-        if self._sweep is None:
-            self._sweep = self._store.start_digest(Span(self._mark.start, SPAN_RECORDS), self._pace)
-            self._swept_mark = (self._mark_index, self._mark.pass_ms)
+        if self._digesting is None:
+            self._digesting = self._store.start_digest(Span(self._marker.start, SPAN_RECORDS), self._pace)
+            self._digested_marker = (self._marker_index, self._marker.pass_ms)
 
     @property
     def is_reading(self) -> bool:
         """Whether something is read beside the ticks, of which the next tick may hear the end."""
-        return self._sweep is not None or self._check is not None
+        return self._digesting is not None or self._log_check is not None
 
-    def check(self) -> None:
+    def verify_log(self) -> None:
         """Read the journal again now, beside whatever pass there is."""
-        if self._check is None:
-            self._check, self._check_ms = self._store.start_check(self._pace), -1
+        if self._log_check is None:
+            self._log_check, self._log_check_ms = self._store.start_check(self._pace), -1
 
-    def _see_to_sweep(self, now_s: float) -> None:
-        if self._sweep is None or not self._sweep.ready:
+    def _poll_digest(self, now_s: float) -> None:
+        if self._digesting is None or not self._digesting.ready:
             return
-        swept, self._sweep = self._sweep.result, None
-        index, pass_ms = self._swept_mark
-        self.tally.bytes += swept.bytes
-        if index == self._mark_index:
-            self._swept = swept
-        self._vote(index, pass_ms, self._name, swept.digest, now_s)
+        digested, self._digesting = self._digesting.result, None
+        index, pass_ms = self._digested_marker
+        self.counters.bytes += digested.bytes
+        if index == self._marker_index:
+            self._digested = digested
+        self._vote(index, pass_ms, self._name, digested.digest, now_s)
         for node in self._connected() if index in self._votes else ():  # else it is too old for anybody
-            self._tell_digest(node, index)
+            self._send_digest(node, index)
 
-    def _see_to_check(self) -> None:
-        if self._check is not None and self._check.ready:
-            self.tally.bytes += self._check.result.bytes
-            self._check, self._checked_ms = None, self._check_ms
-        if self._check is None and self._mark is not None and self._mark_index and self._check_ms != self._mark.pass_ms:
-            self._check, self._check_ms = self._store.start_check(self._pace), self._mark.pass_ms
+    def _poll_log_check(self) -> None:
+        if self._log_check is not None and self._log_check.ready:
+            self.counters.bytes += self._log_check.result.bytes
+            self._log_check, self._log_checked_ms = None, self._log_check_ms
+        if (
+            self._log_check is None
+            and self._marker is not None
+            and self._marker_index
+            and self._log_check_ms != self._marker.pass_ms
+        ):
+            self._log_check, self._log_check_ms = self._store.start_check(self._pace), self._marker.pass_ms
 
-    def _see_to_pass(self, now_ms: int) -> None:
+    def _count_finished_pass(self, now_ms: int) -> None:
         """Count a pass as ended here when both the last span and the journal have been read."""
-        mark, swept = self._mark, self._swept
-        if mark is None or swept is None or swept.next_key or self._checked_ms != mark.pass_ms:
+        marker, digested = self._marker, self._digested
+        if marker is None or digested is None or digested.next_key or self._log_checked_ms != marker.pass_ms:
             return
-        if self.tally.began_ms != mark.pass_ms:
-            self.tally.began_ms, self.tally.ended_ms = mark.pass_ms, now_ms
-            self.tally.passes += 1
-            _log.info("scrub ended", took_ms=now_ms - mark.pass_ms)
+        if self.counters.began_ms != marker.pass_ms:
+            self.counters.began_ms, self.counters.ended_ms = marker.pass_ms, now_ms
+            self.counters.passes += 1
+            _log.info("scrub ended", took_ms=now_ms - marker.pass_ms)
             # What the last pass could not decide was looked at again in this one.
-            self._votes = {index: votes for index, votes in self._votes.items() if votes.pass_ms >= mark.pass_ms}
+            self._votes = {index: votes for index, votes in self._votes.items() if votes.pass_ms >= marker.pass_ms}
 
     # --- digests ------------------------------------------------------------------------------------------------------
 
@@ -242,16 +247,16 @@ class Scrub:
         """Tell `node` the digests again, which it may not have heard."""
         for index, votes in self._votes.items():
             if self._name in votes.digests:
-                self._tell_digest(node, index)
+                self._send_digest(node, index)
 
-    def heard(self, node: str, message: Digest, now_s: float) -> None:
+    def on_digest(self, node: str, message: Digest, now_s: float) -> None:
         """Take the digest of another replica."""
         if message.format <= FORMAT_MAX:
             self._vote(message.index, message.pass_ms, node, message.digest, now_s)
 
-    def _tell_digest(self, node: str, index: int) -> None:
+    def _send_digest(self, node: str, index: int) -> None:
         votes = self._votes[index]
-        self._tell(node, Digest(self._term(), index, votes.pass_ms, self._format, votes.digests[self._name]))
+        self._send(node, Digest(self._term(), index, votes.pass_ms, self._format, votes.digests[self._name]))
 
     def _vote(self, index: int, pass_ms: int, node: str, digest: bytes, now_s: float) -> None:
         if index not in self._votes:
@@ -262,7 +267,7 @@ class Scrub:
             for old in known[:-DIGESTS_KEPT]:
                 del self._votes[old]
 
-    def _judge(self, now_s: float) -> None:
+    def _compare_digests(self, now_s: float) -> None:
         disputed = [(index, votes) for index, votes in self._votes.items() if votes.is_disputed]
         if not disputed:
             self.disagreement = None
@@ -273,15 +278,15 @@ class Scrub:
             counts = Counter(digest for node, digest in votes.digests.items() if node in voters)
             digest, count = counts.most_common(1)[0] if counts else (b"", 0)
             if 2 * count > len(voters):
-                self._tell_apart(index, votes, digest)
-            elif now_s - votes.since_s > PATIENCE_S or self.disagreement is not None:
-                said = ", ".join(f"{node}: {found.hex()}" for node, found in sorted(votes.digests.items()))
-                disagreement = f"the replicas' states differ at entry {index}, and no majority agrees ({said})"
+                self._apply_majority(index, votes, digest)
+            elif now_s - votes.since_s > DIGEST_TIMEOUT_S or self.disagreement is not None:
+                listed = ", ".join(f"{node}: {found.hex()}" for node, found in sorted(votes.digests.items()))
+                disagreement = f"the replicas' states differ at entry {index}, and no majority agrees ({listed})"
         if disagreement is not None and disagreement != self.disagreement:
             _log.error("the replicas differ", cause=disagreement)
         self.disagreement = disagreement
 
-    def _tell_apart(self, index: int, votes: _Votes, digest: bytes) -> None:
+    def _apply_majority(self, index: int, votes: _Votes, digest: bytes) -> None:
         """Say who is damaged, given that a majority has `digest`."""
         own = votes.digests.get(self._name)
         if own is not None and own != digest:
@@ -293,37 +298,40 @@ class Scrub:
 
     # --- on the leader ------------------------------------------------------------------------------------------------
 
-    def ask(self) -> None:
+    def request_pass(self) -> None:
         """Begin a pass as soon as the one under way has ended."""
-        self._is_asked = True
+        self._is_requested = True
 
     def due(self, now_ms: int, now_s: float) -> bytes | None:
         """Return the mark to propose now, or None. Call `proposed` with it when it is in the log."""
-        mark, swept = self._mark, self._swept
-        if self.damage is not None or self._awaited_index or self._sweep is not None or self._is_new:
+        marker, digested = self._marker, self._digested
+        if self.damage is not None or self._awaited_index or self._digesting is not None or self._has_new_marker:
             return None
-        if mark is None or (swept is not None and not swept.next_key):
-            is_due = mark is None or now_ms - mark.pass_ms >= self._settings.interval_ms
-            if self._is_asked or (self._settings.interval_ms and is_due):
-                return _Mark(now_ms, b"").encode()
+        if marker is None or (digested is not None and not digested.next_key):
+            is_due = marker is None or now_ms - marker.pass_ms >= self._settings.interval_ms
+            if self._is_requested or (self._settings.interval_ms and is_due):
+                return _Marker(now_ms, b"").encode()
             return None
-        if swept is None:
-            return mark.encode()  # whoever led before has not said where its span ended
+        if digested is None:
+            return marker.encode()  # whoever led before has not said where its span ended
         waited_s = now_s - self._marked_s
-        if waited_s < swept.bytes / self._settings.bytes_per_s:
+        if waited_s < digested.bytes / self._settings.bytes_per_s:
             return None
-        votes = self._votes.get(self._mark_index)
-        heard = votes.digests.keys() if votes is not None else set()
-        if waited_s < PATIENCE_S and set(self._connected()) & set(self._voters()) - set(self._ailing()) - heard:
+        votes = self._votes.get(self._marker_index)
+        reported = votes.digests.keys() if votes is not None else set()
+        if (
+            waited_s < DIGEST_TIMEOUT_S
+            and set(self._connected()) & set(self._voters()) - set(self._damaged_nodes()) - reported
+        ):
             return None
-        return _Mark(mark.pass_ms, swept.next_key).encode()
+        return _Marker(marker.pass_ms, digested.next_key).encode()
 
     def proposed(self, index: int, payload: bytes) -> None:
         """Wait for the mark that was due, which is the entry `index`."""
         self._awaited_index = index
         if not _decode(payload).start:
-            self._is_asked = False
+            self._is_requested = False
 
     def stop_leading(self) -> None:
         """Forget the proposed mark: a later leader decides whether it is applied."""
-        self._awaited_index, self._is_asked = 0, False
+        self._awaited_index, self._is_requested = 0, False

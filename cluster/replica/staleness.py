@@ -19,7 +19,7 @@ CAUGHT_UP_S = 2.0
 """A replica has caught up when its state is at most this stale."""
 
 
-class _Heard(msgspec.Struct, frozen=True):
+class _CommitReport(msgspec.Struct, frozen=True):
     commit_index: int
     at_s: float
 
@@ -35,12 +35,12 @@ class Staleness:
         self.commit_index = 0
         """The last commit index that was heard. A follower's own ends with its log."""
         # The first goal not reached yet is kept while newer ones arrive: under load the newest is never reached.
-        self._goal: _Heard | None = None
-        self._newest: _Heard | None = None
+        self._goal: _CommitReport | None = None
+        self._newest: _CommitReport | None = None
 
     def committed(self, commit_index: int, at_s: float) -> None:
         """Note that at `at_s` everything up to `commit_index` was committed, and nothing else."""
-        self._newest = _Heard(commit_index, at_s)
+        self._newest = _CommitReport(commit_index, at_s)
         self.commit_index = commit_index
         self._goal = self._goal or self._newest
 

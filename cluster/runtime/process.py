@@ -41,7 +41,7 @@ def worker(module: str, *arguments: str) -> tuple[str, ...]:
     return python("trimaran.cluster.runtime.launcher", module, *arguments)
 
 
-def die_with(parent: int) -> None:
+def die_with_parent(parent: int) -> None:
     """Have the kernel kill this process when its parent dies, even by SIGKILL. `parent` is the parent's pid."""
     ctypes.CDLL(None, use_errno=True).prctl(PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
     if os.getppid() != parent:  # it died before the kernel was asked
@@ -56,7 +56,7 @@ def reuse_memory() -> None:
         mallopt(M_TRIM_THRESHOLD, REUSED_BYTES)
 
 
-def allow_descriptors(wanted: int) -> int:
+def raise_descriptor_limit(wanted: int) -> int:
     """Raise the number of files and sockets this process may have open towards `wanted`. Returns what it is then."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft == resource.RLIM_INFINITY or soft >= wanted:
@@ -89,16 +89,16 @@ def configure_logging(log_format: str, level: str, **context: Any) -> None:
     structlog.contextvars.bind_contextvars(**context)
 
 
-class Rarely:
-    """A warning that outsiders can cause as often as they like: said every `SAID_S` at most, with how often it was due.
+class RateLimitedWarning:
+    """A warning that remote clients can trigger at will. It is logged at most every `INTERVAL_S`, with a count.
 
-    The log is not theirs to fill.
+    This keeps them from flooding the log.
     """
 
-    SAID_S = 10.0
+    INTERVAL_S = 10.0
 
     def __init__(self, event: str) -> None:
-        self._event, self._count, self._said_s = event, 0, -inf
+        self._event, self._count, self._logged_s = event, 0, -inf
         self.total = 0
         """Number of times that it was due since the process began."""
 
@@ -107,9 +107,9 @@ class Rarely:
         self._count += 1
         self.total += 1
         now_s = time.monotonic()
-        if now_s - self._said_s > self.SAID_S:
+        if now_s - self._logged_s > self.INTERVAL_S:
             structlog.get_logger().warning(self._event, count=self._count, **context)
-            self._count, self._said_s = 0, now_s
+            self._count, self._logged_s = 0, now_s
 
 
 def fail(event: str, error: BaseException, *, code: int = EXIT_FAILED, with_traceback: bool = True) -> NoReturn:
@@ -119,7 +119,7 @@ def fail(event: str, error: BaseException, *, code: int = EXIT_FAILED, with_trac
     os._exit(code)
 
 
-def fail_on_surprise(loop: asyncio.AbstractEventLoop) -> None:
+def exit_on_unhandled_error(loop: asyncio.AbstractEventLoop) -> None:
     """An exception that nobody caught in a callback or task ends the process instead of being logged and forgotten."""
 
     def handle(_: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
@@ -137,11 +137,11 @@ def forever(coroutine: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
     """
     task = asyncio.ensure_future(coroutine)
 
-    def over(task: asyncio.Task[None]) -> None:
+    def on_done(task: asyncio.Task[None]) -> None:
         if not task.cancelling():
             error = None if task.cancelled() else task.exception()
             message = f"{task.get_coro()} has ended"
             task.get_loop().call_exception_handler({"message": message, "exception": error or RuntimeError(message)})
 
-    task.add_done_callback(over)
+    task.add_done_callback(on_done)
     return task

@@ -1,7 +1,7 @@
 """The first process of a node: starts its shards and gateways, watches them, and stops them in order.
 
 Crash-only: a child that ends unasked takes the whole node with it, and whatever started the node starts it again. If
-the supervisor itself dies, even by SIGKILL, the kernel ends its children (`cluster.runtime.process.die_with`).
+the supervisor itself dies, even by SIGKILL, the kernel ends its children (`cluster.runtime.process.die_with_parent`).
 """
 
 from __future__ import annotations
@@ -37,28 +37,28 @@ async def supervise(children: Sequence[Child], *, stop_s: float) -> int:
     running: dict[str, asyncio.subprocess.Process] = {}
     try:
         for child in children:
-            running[child.name] = await asyncio.create_subprocess_exec(*child.argv, preexec_fn=_leave_ctrl_c_to_us)
+            running[child.name] = await asyncio.create_subprocess_exec(*child.argv, preexec_fn=_ignore_ctrl_c)
         code = await _watch(running, stopping)
     finally:
         await asyncio.gather(*(_stop(name, process, stop_s) for name, process in running.items()))
     return code
 
 
-def _leave_ctrl_c_to_us() -> None:
+def _ignore_ctrl_c() -> None:
     """A child that is still being started would answer Ctrl-C with a traceback; it is told to stop in its turn."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
 
 
 async def _watch(running: dict[str, asyncio.subprocess.Process], stopping: asyncio.Event) -> int:
-    ends = {asyncio.create_task(process.wait()): name for name, process in running.items()}
-    asked = asyncio.create_task(stopping.wait())
-    await asyncio.wait([*ends, asked], return_when=asyncio.FIRST_COMPLETED)
+    exits = {asyncio.create_task(process.wait()): name for name, process in running.items()}
+    stop_requested = asyncio.create_task(stopping.wait())
+    await asyncio.wait([*exits, stop_requested], return_when=asyncio.FIRST_COMPLETED)
     code = 0
-    for end, name in ends.items():
-        if end.done() and not asked.done():
-            code = end.result() if end.result() > 0 else 1
-            _log.error("a process of this node has ended: stopping the node", process=name, code=end.result())
-    for task in [*ends, asked]:
+    for exited, name in exits.items():
+        if exited.done() and not stop_requested.done():
+            code = exited.result() if exited.result() > 0 else 1
+            _log.error("a process of this node has ended: stopping the node", process=name, code=exited.result())
+    for task in [*exits, stop_requested]:
         task.cancel()
     return code
 

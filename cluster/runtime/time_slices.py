@@ -9,22 +9,22 @@ from __future__ import annotations
 import asyncio
 import time
 
-YOUNG_S = 0.02
+SLICE_S = 0.02
 """So old may a pass be when further work begins in it; what has begun takes 30 ms at worst."""
 
 
-class Passes:
+class TimeSlice:
     """Tells when this process's loop should turn to others. Between crowds it may guess wrong, which costs one pass."""
 
     def __init__(self) -> None:
         self._since_s = 0.0
         """A moment in the latest pass of which anything is known."""
 
-    def is_late(self) -> bool:
+    def is_used_up(self) -> bool:
         """Whether this pass has taken long already: `await next()` then, and begin."""
-        return time.monotonic() - self._since_s > YOUNG_S
+        return time.monotonic() - self._since_s > SLICE_S
 
-    async def next(self) -> None:
+    async def wait_for_next(self) -> None:
         """Go on in a pass that is young; who came first does so first."""
         while True:
             known_s = self._since_s
@@ -32,8 +32,8 @@ class Passes:
             if self._since_s == known_s:  # nobody has come to this pass before
                 self._since_s = time.monotonic()
                 return
-            if not self.is_late():
+            if not self.is_used_up():
                 return
 
 
-passes = Passes()
+time_slice = TimeSlice()

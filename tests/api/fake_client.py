@@ -18,14 +18,14 @@ from trimaran.api.http.memory_budget import Traffic
 from trimaran.api.http.request import HttpSettings
 from trimaran.api.http.server import GuardedServer
 from trimaran.cluster.audit import AuditLog, ChangeRecord
-from trimaran.cluster.client.client import Client
+from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.control import ShardDigest
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.merging import Merging
 from trimaran.cluster.client.problems import Finding
 from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.client.status import NodeStatus, ShardStatus, Status
-from trimaran.cluster.leader.dispatcher import Request
+from trimaran.cluster.leader.dispatcher import GatewayRequest
 from trimaran.cluster.metrics import GatewayMetrics, PeerMetrics, ProcessMetrics, ReplicaMetrics, ShardMetrics
 from trimaran.cluster.network.wire import LocalReadResponse, MetricsResponse, ScrubReport
 from trimaran.storage.database.memory_store import MemoryStore
@@ -47,7 +47,7 @@ from trimaran.storage.queries.shard import given_up_count, queue_count
 START_MS = 1_700_000_000_000
 
 
-class FakeClient(Client):
+class FakeClient(ClusterClient):
     """`fails_with`: what the next operations run into. `asked`: every operation, in order. `now_ms`: cluster time."""
 
     has_old_idempotency_keys = False
@@ -126,7 +126,7 @@ class FakeClient(Client):
     def _apply(self, operation: Operation, block: bytes = b"") -> Reply:
         index = self.store.last_index + 1
         raw = encode_item(self._session, index, operation, block)
-        request = Request("gateway", self._session, index, operation, raw, 0.0, 0)
+        request = GatewayRequest("gateway", self._session, index, operation, raw, 0.0, 0)
         found = routed(self.store, request)
         if isinstance(found, Refused):
             return Reply(found, memoryview(b""))
@@ -179,7 +179,7 @@ class FakeClient(Client):
             raise self.fails_with
         return self.now_ms
 
-    async def change(self, verb: str, name: str, address: str = "", *, timeout_ms: int) -> None:
+    async def change_members(self, verb: str, name: str, address: str = "", *, timeout_ms: int) -> None:
         if self.fails_with is not None:
             raise self.fails_with
         self.changed.append((verb, name, address))
@@ -201,10 +201,10 @@ class FakeClient(Client):
         )
         return MetricsResponse(1, shard, self.others | {name: own})
 
-    async def note_changes(self, records: list[ChangeRecord], *, timeout_ms: int) -> None:
+    async def append_audit_records(self, records: list[ChangeRecord], *, timeout_ms: int) -> None:
         self.audit.append(msgspec.structs.replace(record, node="n1") for record in records)
 
-    async def changes(self, limit: int, *, timeout_ms: int) -> tuple[list[ChangeRecord], list[str]]:
+    async def audit_records(self, limit: int, *, timeout_ms: int) -> tuple[list[ChangeRecord], list[str]]:
         return self.audit.latest(limit), self.silent
 
     def problems(self) -> list[Finding]:

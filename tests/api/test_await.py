@@ -10,7 +10,7 @@ import pytest
 
 from tests.processes.nodes import eventually
 from trimaran import Conflict, NotFound, Refused
-from trimaran.cluster.leader.completion_waiters import Endings
+from trimaran.cluster.leader.completion_waiters import CompletionWaiters
 from trimaran.testing import AsyncTestClient, node
 
 JOBS = "/v1/queues/jobs"
@@ -24,7 +24,7 @@ async def client() -> AsyncIterator[AsyncTestClient]:
         yield client
 
 
-def endings(client: AsyncTestClient) -> Endings:
+def endings(client: AsyncTestClient) -> CompletionWaiters:
     leadership = client.node._shard._replica._leadership
     assert leadership is not None
     return leadership.endings

@@ -27,7 +27,7 @@ from trimaran.cli.loadgen import connection as bench_client
 from trimaran.cli.terminal import client as commands
 from trimaran.cli.terminal.authorities import trusting
 from trimaran.cli.terminal.output import CA_VARIABLE
-from trimaran.cluster.client.client import Client
+from trimaran.cluster.client.client import ClusterClient
 from trimaran.node.certificates import CA_CERT, NODE_CERT, NODE_KEY, issue, make_authority
 
 PATIENCE_S = 10.0
@@ -140,7 +140,7 @@ async def test_a_certificate_is_replaced_and_no_request_is_lost(place: Place) ->
 
 async def test_bad_files_leave_the_old_certificate_and_are_told(place: Place, log: list[dict[str, object]]) -> None:
     trusting = place.trusting()
-    client = Client("n1", "unix:/nowhere", None, [place.certificate])
+    client = ClusterClient("n1", "unix:/nowhere", None, [place.certificate])
     async with served(place) as port:
         first = await serial(port, trusting)
         assert client.status().warnings == []
@@ -205,7 +205,7 @@ async def test_commands_believe_the_authority_that_they_are_told(
         trusting.cache_clear()
         monkeypatch.setenv(CA_VARIABLE, str(ca or ""))
         try:
-            return str(await asyncio.to_thread(commands.Client(url).request, "GET", "/healthz"))
+            return str(await asyncio.to_thread(commands.ClusterClient(url).request, "GET", "/healthz"))
         except commands.Unavailable as trouble:
             return str(trouble)
 

@@ -20,7 +20,7 @@ from trimaran.cluster.network.wire import (
     MemberChangeResponse,
     control_response_decoder,
 )
-from trimaran.cluster.replica.identity import take_directory
+from trimaran.cluster.replica.identity import claim_directory
 from trimaran.cluster.shard import Shard
 from trimaran.cluster.shard_config import ShardConfig
 from trimaran.node.config import Config, load
@@ -31,7 +31,7 @@ PEERS = "n1=127.0.0.1:7800,n2=127.0.0.1:7801"
 
 def shard(config: Config) -> ShardConfig:
     """What the node's shard is told."""
-    child, *_ = _children(config, take_directory(config.data, config.node, config.members))
+    child, *_ = _children(config, claim_directory(config.data, config.node, config.members))
     return msgspec.json.decode(child.argv[-1], type=ShardConfig)
 
 
@@ -58,7 +58,7 @@ async def test_who_wants_to_join_a_node_without_such_a_port_is_told_what_to_do(t
     lone = Shard(shard(load({"data": str(tmp_path)})))
     gateway = Connection(lambda *_: None, lambda _: None)
     gateway.transport = sent = Mock()
-    lone._gateways._on_question(gateway, MemberChangeRequest(1, "add", "n2", "127.0.0.1:7801"))
+    lone._gateways._on_control_request(gateway, MemberChangeRequest(1, "add", "n2", "127.0.0.1:7801"))
     told = control_response_decoder.decode(sent.write.call_args.args[0][HEADER.size :])
     assert isinstance(told, MemberChangeResponse)
     assert (told.code, "start it with --raft" in told.detail) == ("no_raft_port", True)

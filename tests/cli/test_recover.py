@@ -14,9 +14,9 @@ from trimaran.cli.main import run
 from trimaran.cluster.raft.engine import REMOVED_META
 from trimaran.cluster.raft.journal import Journal
 from trimaran.cluster.raft.membership import Membership
-from trimaran.cluster.replica.identity import take_directory
+from trimaran.cluster.replica.identity import claim_directory
 from trimaran.cluster.replica.recovery import survivor
-from trimaran.cluster.replica.reset import Note, read_members, write_members, write_note
+from trimaran.cluster.replica.reset import DamageRecord, read_members, write_damage_record, write_members
 from trimaran.storage.base.disk import lock_directory
 from trimaran.storage.database.disk_store import DiskStore
 from trimaran.storage.operations.entry import encode_entry
@@ -35,7 +35,7 @@ class Terminal(io.StringIO):
 @pytest.fixture
 def data(tmp_path: Path) -> Path:
     """What n1 has: two shards, each with two entries, none of them known to be acknowledged."""
-    identity = take_directory(tmp_path, "n1", PEERS)
+    identity = claim_directory(tmp_path, "n1", PEERS)
     for shard in range(2):
         name = f"shard {shard} of node n1 of cluster {identity.cluster}"
         store = DiskStore(tmp_path / f"shard-{shard}", bytes_max=2**26, identity=name)
@@ -58,7 +58,7 @@ def recover(
 
 def memberships(data: Path) -> list[Membership]:
     with survivor(data) as node:
-        return [found.membership for found in node.look()]
+        return [found.membership for found in node.summarize()]
 
 
 def test_it_shows_what_there_is_and_changes_nothing(
@@ -99,7 +99,7 @@ def test_a_pipe_is_nobody_who_means_it(
 def test_what_may_be_lost_is_said_before_it_is_asked(
     data: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    write_note(data / "shard-1", Note("a checksum is wrong"))
+    write_damage_record(data / "shard-1", DamageRecord("a checksum is wrong"))
     with survivor(data) as node:
         node.shards[0].store.begin()
         node.shards[0].store.set_meta(REMOVED_META, b"1")
@@ -167,6 +167,6 @@ def test_what_cannot_be_recovered_is_refused_with_a_reason(
     assert (code, "--address: 'nowhere' is not an address" in said) == (2, True)
     empty = tmp_path_factory.mktemp("empty")
     assert recover(empty, capsys, monkeypatch)[0] == 1
-    take_directory(empty, "n1", PEERS)
+    claim_directory(empty, "n1", PEERS)
     code, _, said = recover(empty, capsys, monkeypatch)
     assert (code, "holds no log" in said) == (1, True)

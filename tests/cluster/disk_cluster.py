@@ -6,10 +6,10 @@ import threading
 from pathlib import Path
 from typing import cast
 
-from tests.cluster.memory_cluster import STEP_S, Trio
+from tests.cluster.memory_cluster import STEP_S, MemoryCluster
 from trimaran.cluster.raft.membership import configured
 from trimaran.cluster.raft.messages import BodiesHeader, Message, PatchResponse, SnapshotChunk
-from trimaran.cluster.replica.lifecycle import Change, Lifecycle
+from trimaran.cluster.replica.lifecycle import Lifecycle, TickResult
 from trimaran.cluster.replica.replica import Replica
 from trimaran.cluster.replica.scrub import ScrubSettings
 from trimaran.storage.database.disk_store import DiskStore
@@ -17,7 +17,7 @@ from trimaran.storage.database.disk_store import DiskStore
 STORE_BYTES = 64 * 1024 * 1024
 
 
-class Ward(Trio):
+class DiskCluster(MemoryCluster):
     """A trio on LMDB stores, with a lifecycle for each replica. `replicas` also holds those who stand in for one."""
 
     def __init__(self, directory: Path, names: str = "abc", scrub: ScrubSettings | None = None) -> None:
@@ -40,7 +40,9 @@ class Ward(Trio):
             configured(self.names, "c"),
             self.path(name),
             open_store=lambda: self.open_store(name),
-            make=lambda membership, store, tally, ailing: self._replica(name, store, tally, ailing, membership),
+            create_replica=lambda membership, store, counters, damage: self._replica(
+                name, store, counters, damage, membership
+            ),
             post=lambda node, message: self._mail.append((name, node, message)),
             monotonic=lambda: self.now_s,
         )
@@ -52,11 +54,11 @@ class Ward(Trio):
         for thread in threading.enumerate():
             if thread.name.startswith(("store-", "log-giving", "log-taking")):
                 thread.join()  # time does not pass by itself here
-        if change is Change.NONE:
+        if change is TickResult.NONE:
             return
         self.replicas[name] = cast(Replica, lifecycle.replica)
         others = [other for other in self.replicas if other != name]
-        if change is Change.FORGOTTEN:
+        if change is TickResult.RESTARTED:
             self._mail = type(self._mail)(mail for mail in self._mail if name not in mail[:2])
             for other in others:
                 self.replicas[other].disconnected(name)
@@ -93,13 +95,13 @@ class Ward(Trio):
 
     def scrub_now(self) -> None:
         """Have a pass done, and wait until everybody who is up has read everything, or is known to be damaged."""
-        before = {name: lifecycle.tally.passes for name, lifecycle in self.lifecycles.items()}
-        self.replicas[self.leader].scrub.ask()
+        before = {name: lifecycle.counters.passes for name, lifecycle in self.lifecycles.items()}
+        self.replicas[self.leader].scrub.request_pass()
         self.run_until(lambda: all(self._is_through(name, before[name]) for name in self.lifecycles))
 
     def _is_through(self, name: str, passes: int) -> bool:
         lifecycle = self.lifecycles[name]
-        return lifecycle.tally.passes > passes or bool(lifecycle.tally.damages)
+        return lifecycle.counters.passes > passes or bool(lifecycle.counters.damages)
 
     def digests(self) -> set[tuple[int, bytes]]:
         """Applied index and digest of everybody who is up."""

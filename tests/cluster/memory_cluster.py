@@ -9,7 +9,7 @@ from trimaran.cluster.raft.membership import Membership, configured
 from trimaran.cluster.raft.messages import Message
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.replica.replica import NO_SCRUB, Replica
-from trimaran.cluster.replica.scrub import ScrubSettings, Tally
+from trimaran.cluster.replica.scrub import ScrubCounters, ScrubSettings
 from trimaran.storage.base.protocols import Store
 from trimaran.storage.database.memory_store import MemoryStore
 from trimaran.storage.levels import LEVEL_MAX
@@ -19,7 +19,7 @@ START_MS = 1_700_000_000_000
 STEP_S = 0.02
 
 
-class Trio:
+class MemoryCluster:
     """Replicas a, b and c. `wrong_ms`: how far each one's wall clock is off; `replicas` holds those that are up."""
 
     def __init__(self, names: str = "abc", scrub: ScrubSettings = NO_SCRUB) -> None:
@@ -59,8 +59,8 @@ class Trio:
         self,
         name: str,
         store: Store,
-        tally: Tally | None = None,
-        ailing: str | None = None,
+        counters: ScrubCounters | None = None,
+        damage: str | None = None,
         membership: Membership | None = None,
     ) -> Replica:
         membership = membership or configured(self.names)
@@ -77,8 +77,8 @@ class Trio:
             tuning=self.tuning,
             room_reserve_bytes=0,
             scrub=self.scrub,
-            tally=tally,
-            ailing=ailing,
+            counters=counters,
+            damage=damage,
             level_max=self.level_max[name],
             auto_finish_upgrade=self.auto_finish_upgrade,
         )

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from trimaran.cluster.leader.dispatcher import Request
+from trimaran.cluster.leader.dispatcher import GatewayRequest
 from trimaran.cluster.leader.matching import Matching
 from trimaran.cluster.leader.router import Router
 from trimaran.cluster.leader.schedules import Occurrences
@@ -10,14 +10,14 @@ from trimaran.storage.base.protocols import State
 from trimaran.storage.operations.refusals import Refused
 
 
-def routed(state: State, request: Request) -> Request | Refused:
+def routed(state: State, request: GatewayRequest) -> GatewayRequest | Refused:
     """The request as it is logged, or why it is refused."""
     matching = Matching(lambda: 0.0)
     router = Router(state, matching)
-    if not router.take(request):
+    if not router.submit(request):
         return request
     while not router.routed:
-        matching.go_on()
+        matching.run()
     found, refused = router.routed.popleft()
     return refused or found
 
@@ -28,7 +28,7 @@ def due(state: State, now_ms: int) -> list[bytes]:
     occurrences = Occurrences(state, Router(state, matching), matching)
     items = occurrences.due(now_ms, "")
     while matching.is_due:
-        matching.go_on()
+        matching.run()
     if not items:
         items = occurrences.due(now_ms, "")
     return items

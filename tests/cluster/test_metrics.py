@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from tests.cluster.memory_cluster import Trio
+from tests.cluster.memory_cluster import MemoryCluster
 from trimaran.cluster.metrics import LAG_PROBE_S, ProcessMeter, ProcessMetrics
 from trimaran.storage.operations.queues import PutQueue
 from trimaran.storage.settings import QueueSettings
@@ -13,7 +13,7 @@ PROCESS = ProcessMetrics(7, 1.0)
 
 
 def test_a_leader_tells_its_peers_and_its_entries() -> None:
-    trio = Trio()
+    trio = MemoryCluster()
     trio.start()
     trio.run(3.0)
     before = trio.replicas[trio.leader].metrics.replications.count
@@ -38,7 +38,7 @@ def test_a_leader_tells_its_peers_and_its_entries() -> None:
 
 
 def test_ticks_in_which_nothing_is_written_are_not_taken_for_fast_commits() -> None:
-    trio = Trio()
+    trio = MemoryCluster()
     trio.start()
     trio.run(3.0)
     trio.do(PutQueue("q", QueueSettings(), True))
@@ -49,7 +49,7 @@ def test_ticks_in_which_nothing_is_written_are_not_taken_for_fast_commits() -> N
 
 
 def test_a_follower_tells_its_role_and_nothing_of_what_others_hold() -> None:
-    trio = Trio()
+    trio = MemoryCluster()
     trio.start()
     trio.run(3.0)
     follower = min(set("abc") - {trio.leader})

@@ -9,7 +9,7 @@ from unittest.mock import Mock, patch
 import pytest
 
 from tests.api.test_serve import shard as shard_config
-from tests.cluster.disk_cluster import Ward
+from tests.cluster.disk_cluster import DiskCluster
 from trimaran.cluster.network.wire import LocalReadRequest, LocalReadResponse
 from trimaran.cluster.raft.tuning import TICK_S
 from trimaran.cluster.shard import Shard
@@ -24,8 +24,8 @@ BLOCK = encode_block([(b"x", b"")])
 
 
 @pytest.fixture
-def ward(tmp_path: Path) -> Iterator[Ward]:
-    ward = Ward(tmp_path)
+def ward(tmp_path: Path) -> Iterator[DiskCluster]:
+    ward = DiskCluster(tmp_path)
     with patch("time.monotonic", lambda: ward.now_s):
         ward.start()
         ward.run_until(lambda: any(replica.report().serving for replica in ward.replicas.values()))
@@ -35,13 +35,13 @@ def ward(tmp_path: Path) -> Iterator[Ward]:
 
 
 @pytest.fixture
-def shard(ward: Ward, tmp_path: Path) -> Iterator[Shard]:
+def shard(ward: DiskCluster, tmp_path: Path) -> Iterator[Shard]:
     """The process around the leader, after a whole tick. The test is its loop."""
     with (
         patch("trimaran.cluster.shard.Lifecycle", return_value=ward.lifecycles[ward.leader]),
         patch("trimaran.cluster.shard.asyncio"),
         patch.object(Shard, "_check_members"),
-        patch.object(Shard, "_follow"),
+        patch.object(Shard, "_follow_members"),
     ):
         (tmp_path / "node" / "shard-0").mkdir(parents=True)
         shard = Shard(shard_config(load({"data": str(tmp_path / "node")})))
@@ -50,7 +50,7 @@ def shard(ward: Ward, tmp_path: Path) -> Iterator[Shard]:
         yield shard
 
 
-def test_after_a_slow_sync_a_leader_hears_its_followers_before_it_misses_them(ward: Ward, shard: Shard) -> None:
+def test_after_a_slow_sync_a_leader_hears_its_followers_before_it_misses_them(ward: DiskCluster, shard: Shard) -> None:
     leader = ward.replicas[ward.leader]
     commit = leader._store.commit
 
@@ -70,7 +70,7 @@ def test_after_a_slow_sync_a_leader_hears_its_followers_before_it_misses_them(wa
     assert isinstance(ward.answer(seq), Sent)
 
 
-def test_damage_in_a_slow_short_tick_is_dealt_with_before_anything_arrives(ward: Ward, shard: Shard) -> None:
+def test_damage_in_a_slow_short_tick_is_dealt_with_before_anything_arrives(ward: DiskCluster, shard: Shard) -> None:
     leader = ward.replicas[ward.leader]
 
     def badly(index: int) -> None:
@@ -79,10 +79,10 @@ def test_damage_in_a_slow_short_tick_is_dealt_with_before_anything_arrives(ward:
 
     with patch.object(leader._store, "commit", badly):
         shard._tick()
-    assert shard._lifecycle.tally.damages == 1
+    assert shard._lifecycle.counters.damages == 1
 
 
-def test_local_reads_that_a_tick_has_left_are_answered_in_the_next(ward: Ward, shard: Shard) -> None:
+def test_local_reads_that_a_tick_has_left_are_answered_in_the_next(ward: DiskCluster, shard: Shard) -> None:
     gateway, read = Mock(), shard._lifecycle.read_local
 
     def slowly(question: LocalReadRequest) -> LocalReadResponse:
@@ -90,7 +90,7 @@ def test_local_reads_that_a_tick_has_left_are_answered_in_the_next(ward: Ward, s
         return read(question)
 
     for number in (1, 2):
-        shard._gateways._on_question(gateway, LocalReadRequest(number, GetQueue("jobs")))
+        shard._gateways._on_control_request(gateway, LocalReadRequest(number, GetQueue("jobs")))
     shard._tick_soon()
     with (
         patch.object(shard._lifecycle, "read_local", slowly),

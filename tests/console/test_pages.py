@@ -19,7 +19,7 @@ from trimaran.api.console import visit
 from trimaran.api.console.pages import FILES, PAGES
 from trimaran.api.console.visit import PLACE
 from trimaran.api.http.request import HttpSettings
-from trimaran.cluster.client.client import Client
+from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.problems import Finding
 
 WIRE_BYTES_MAX = 150_000
@@ -115,7 +115,7 @@ async def test_a_leader_that_falls_silent_is_not_waited_for_in_vain() -> None:
 
 
 async def test_it_opens_when_the_nodes_own_replica_is_gone() -> None:
-    server = HttpServer(Client("n1", "unix:/nowhere"), HttpSettings())
+    server = HttpServer(ClusterClient("n1", "unix:/nowhere"), HttpSettings())
     port = await server.start("127.0.0.1", 0)
     async with ClientSession(f"http://127.0.0.1:{port}") as http:
         for path, status in (("", 200), ("/queues", 503), ("/queues/jobs", 503)):

@@ -21,7 +21,7 @@ import trimaran.storage.rules.settle
 from tests.simulation import broken_engines as engines
 from tests.simulation.disk import Disk, DiskStore, SlowCopy, WornStore
 from tests.simulation.oracle import Watched
-from trimaran.cluster.client.client import Client
+from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.leader.dispatcher import Dispatcher
 from trimaran.cluster.leader.leadership import Leadership
 from trimaran.cluster.leader.outbox import Outbox
@@ -32,7 +32,7 @@ from trimaran.cluster.raft.messages import Message
 from trimaran.cluster.raft.replication import Progress
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.replica.levels import Levels
-from trimaran.cluster.replica.reset import Repair
+from trimaran.cluster.replica.reset import ResetPoll
 from trimaran.storage import keys
 from trimaran.storage.base.protocols import LogEntry
 from trimaran.storage.database.memory_store import MemoryStore
@@ -201,21 +201,21 @@ def _index_untold(work: UnitOfWork, operation: Any) -> Any:
 class IndexesForever(Watched):
     """A leader that loses its office while a step is under way waits for that step when it leads again."""
 
-    is_under_way = False
+    is_in_flight = False
 
-    def _led(self) -> Leadership | None:
-        before, now = self._leadership, super()._led()
+    def _update_leadership(self) -> Leadership | None:
+        before, now = self._leadership, super()._update_leadership()
         if before is not None and before is not now:
-            self.is_under_way |= before._indexing._is_under_way
+            self.is_in_flight |= before._indexing._is_in_flight
         if now is not None and before is not now:
-            now._indexing._is_under_way = self.is_under_way
+            now._indexing._is_in_flight = self.is_in_flight
         return now
 
 
-_abandon = Client._abandon
+_abandon = ClusterClient._abandon
 
 
-def _abandon_all_alike(client: Client, call: Any) -> None:
+def _abandon_all_alike(client: ClusterClient, call: Any) -> None:
     call.is_keyed = False
     _abandon(client, call)
 
@@ -252,7 +252,7 @@ BROKEN: dict[str, Variant] = {
     "welcomes-at-once": Variant(engine=engines.WelcomesAtOnce),
     "mixes-parts": Variant(engine=engines.MixesParts),
     "heaps-parts": Variant(engine=engines.HeapsParts),
-    "spares-itself": Variant(patches={Repair: {"is_spared": True}}),
+    "spares-itself": Variant(patches={ResetPoll: {"is_reset_approved": True}}),
     "gives-no-patches": Variant(patches={DiskStore: {"read_patch": lambda self, hole: None}}),
     "compacts-too-much": Variant(engine=engines.CompactsWhatIsNotSaved),
     "walks-back-by-one": Variant(patches={Progress: {"refused": _refused_by_one}}),
@@ -268,7 +268,7 @@ BROKEN: dict[str, Variant] = {
         }
     ),
     "believes-stale-receipts": Variant(patches={trimaran.storage.rules.settle: {"_settle_chunk": _settle_anybodys}}),
-    "gives-back-under-a-key": Variant(patches={Client: {"_abandon": _abandon_all_alike}}),
+    "gives-back-under-a-key": Variant(patches={ClusterClient: {"_abandon": _abandon_all_alike}}),
     "believes-the-fastest-clock": Variant(
         patches={
             trimaran.cluster.raft.clock: {"statistics": SimpleNamespace(**{**vars(statistics), "median_low": max})}
@@ -283,7 +283,7 @@ BROKEN: dict[str, Variant] = {
     ),
     "tells-nobody-of-marks": Variant(patches={trimaran.storage.machine: {"step_indexing": _index_untold}}),
     "indexes-for-ever": Variant(replica=IndexesForever),
-    "leads-without-room": Variant(patches={Leadership: {"make_way": lambda self, now_s: None}}),
+    "leads-without-room": Variant(patches={Leadership: {"hand_over_if_disk_full": lambda self, now_s: None}}),
     "raises-unchecked": Variant(patches={Levels: {"_not_ready": lambda self, level: []}}),
     "no-leader-gate": Variant(patches={Levels: {"check": _check_only_raises}}),
     "no-gateway-gate": Variant(patches={trimaran.cluster.client.client: {"level_of": lambda operation: LEVEL_MIN}}),

@@ -149,15 +149,15 @@ class Disk:
         if self.trouble is not None:
             self.trouble.step()
 
-    def read_note(self) -> Any:
+    def read_damage_record(self) -> Any:
         return self._note
 
-    def write_note(self, note: Any) -> None:
+    def write_damage_record(self, note: Any) -> None:
         self._step()
         self._note = note
         self._step()
 
-    def remove_note(self) -> None:
+    def remove_damage_record(self) -> None:
         self._step()
         self._note = None
         self._step()

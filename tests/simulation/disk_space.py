@@ -10,8 +10,8 @@ from collections.abc import Callable
 
 from trimaran.cluster.replica.replica import Replica
 
-RELIEF_S = 1.0
-"""What `cluster.leader.disk_space.RELIEF_S` is here: disks are full for some seconds only."""
+HANDOVER_BACKOFF_S = 1.0
+"""What `cluster.leader.disk_space.HANDOVER_BACKOFF_S` is here: disks are full for some seconds only."""
 PATIENCE_S = 5.0
 """So long a leader may refuse sends that it need not refuse: several attempts to hand over."""
 QUICK_S = 0.15
@@ -29,7 +29,7 @@ class DiskSpaces:
         """A replica has ticked. `has_room(name)`: what is true of the disks, whatever the replicas believe."""
         engine, now_s = replica.engine, replica._monotonic()
         voters = engine.membership.voters
-        if not engine.is_leader or replica.ailing is not None or replica._disk_space.suffices(voters, now_s):
+        if not engine.is_leader or replica.damage is not None or replica._disk_space.may_accept_data(voters, now_s):
             self._since_s.pop(replica, None)
             return
         followers = engine._replication.followers

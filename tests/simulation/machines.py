@@ -1,6 +1,6 @@
 """A world of machines on which the product's own processes run: a shard and a gateway each.
 
-`Shard`, `Replica`, `Engine`, `Peers` and `Client` are the real ones; what is replaced under them, for as long as a
+`Shard`, `Replica`, `Engine`, `Peers` and `ClusterClient` are real; what is replaced under them, for as long as a
 world stands (`World.standing`), is the clock, chance, the store's disk, the sockets, and the way a process ends.
 """
 
@@ -41,13 +41,13 @@ from tests.simulation.broken import Variant
 from tests.simulation.clockwork import Clockwork, Killed, Process
 from tests.simulation.cluster_time import EPOCH_MS
 from tests.simulation.disk import Disk, DiskStore
-from tests.simulation.disk_space import RELIEF_S
+from tests.simulation.disk_space import HANDOVER_BACKOFF_S
 from tests.simulation.levels import level_of
 from tests.simulation.network import Network, Socket
 from tests.simulation.oracle import Oracle
 from tests.simulation.plan import Plan
 from tests.storage.naive_filter_indexes import FILTER_INDEXES_MAX, WINDOW_MS
-from trimaran.cluster.client.client import Client
+from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.links import NO_QUORUM_S
 from trimaran.cluster.client.merging import Merged
@@ -62,8 +62,8 @@ from trimaran.cluster.replica import identity
 from trimaran.cluster.replica.levels import UnsupportedLevelError
 from trimaran.cluster.replica.lifecycle import Lifecycle
 from trimaran.cluster.replica.replica import Replica
-from trimaran.cluster.replica.reset import Patient
-from trimaran.cluster.runtime.time_slices import Passes
+from trimaran.cluster.replica.reset import RepairStub
+from trimaran.cluster.runtime.time_slices import TimeSlice
 from trimaran.cluster.shard import Shard
 from trimaran.cluster.shard_config import ShardConfig
 from trimaran.storage import machine as rules
@@ -83,7 +83,14 @@ LINE_MAX = 240
 """Characters of a line of the transcript."""
 DRAIN_S = 20.0
 """How long a stopping gateway waits for what it was asked."""
-BESIDE = ("read_note", "write_note", "remove_note", "read_members", "write_members", "set_aside")
+BESIDE = (
+    "read_damage_record",
+    "write_damage_record",
+    "remove_damage_record",
+    "read_members",
+    "write_members",
+    "set_aside",
+)
 """Functions on the files beside a store, by which a lifecycle repairs it: each is the disk's."""
 PASSING = ("change_under_way", "no_majority_left", "no_heir", "too_many_members")
 """Refusals of a change that may come about later."""
@@ -136,7 +143,7 @@ class Failed(Killed):
         self.error = error
 
 
-class ToldClient(Client):
+class ToldClient(ClusterClient):
     """Tells under which id a task's operation left. It has none of its own if it left together with others."""
 
     def __init__(self, node: str, own: str, oracle: Oracle) -> None:
@@ -150,11 +157,11 @@ class ToldClient(Client):
             self.seqs[asyncio.current_task()] = call.seq
         return call
 
-    def _conclude(self, call: Any, reply: Reply) -> None:
-        if isinstance(call.answer, Merged):
-            self._oracle.count("merged", len(call.answer.parts) - 1)
+    def _complete(self, call: Any, reply: Reply) -> None:
+        if isinstance(call.future, Merged):
+            self._oracle.count("merged", len(call.future.parts) - 1)
             self._oracle.answered(self._session, call.seq, call.operation, reply)
-        super()._conclude(call, reply)
+        super()._complete(call, reply)
 
 
 class Machine:
@@ -280,8 +287,8 @@ class World:
             put(trimaran.cluster.network.peers, PING_S=PING_S * ease, SILENCE_S=SILENCE_S * ease)
             put(trimaran.cluster.gateways, REPORT_S=REPORT_S * ease)
             put(trimaran.cluster.client.links, NO_QUORUM_S=NO_QUORUM_S * ease, SILENCE_S=SILENCE_S * ease)
-            put(trimaran.cluster.leader.leadership, RELIEF_S=RELIEF_S)
-            put(trimaran.cluster.client.client, passes=Passes())  # that of this process knows another clock
+            put(trimaran.cluster.leader.leadership, HANDOVER_BACKOFF_S=HANDOVER_BACKOFF_S)
+            put(trimaran.cluster.client.client, time_slice=TimeSlice())  # that of this process knows another clock
             put(trimaran.cluster.metrics, LAG_PROBE_S=LAG_PROBE_S * 100)
             put(trimaran.cluster.replica.lifecycle, **{name: partial(self._beside, name) for name in BESIDE})
             put(trimaran.cluster.runtime.process, fail=self._fail)
@@ -291,7 +298,7 @@ class World:
             put(trimaran.cluster.client.client, level_of=level_of)
             put(trimaran.cluster.replica.levels, level_of=level_of)
             put(trimaran.cluster.client.links, Hello=self._of_own_release(Hello))
-            put(Patient, report=self._of_own_release(Patient.report))
+            put(RepairStub, report=self._of_own_release(RepairStub.report))
             for module, values in self.variant.patches.items():
                 put(module, **values)
             stack.enter_context(self._logging())
@@ -406,7 +413,7 @@ class World:
         config = ShardConfig(
             parent=0,
             node=name,
-            cluster=identity.found(name, peers).cluster,
+            cluster=identity.initial_identity(name, peers).cluster,
             shard=0,
             directory=f"/simulated/{name}",
             socket=f"/simulated/{name}/socket",
@@ -436,7 +443,7 @@ class World:
         process.loop.create_task(shard.run()).add_done_callback(over)
 
     async def _run_gateway(self, machine: Machine) -> None:
-        trimaran.cluster.runtime.process.fail_on_surprise(asyncio.get_running_loop())
+        trimaran.cluster.runtime.process.exit_on_unhandled_error(asyncio.get_running_loop())
         name = machine.name
         client = ToldClient(name, f"unix:/simulated/{name}/socket", self.oracle)
         await client.start()
@@ -568,7 +575,7 @@ class World:
         while True:
             at = self.rng.choice([other for other in self.members() if other != name])
             try:
-                await self.through(at, lambda client: client.change(verb, name, address(name), timeout_ms=2000))
+                await self.through(at, lambda client: client.change_members(verb, name, address(name), timeout_ms=2000))
             except ChangeRefusedError as refused:
                 self.say("", f"--- {verb} {name} is refused: {refused}")
                 self.oracle.count(f"refused {refused.code}")

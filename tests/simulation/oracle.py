@@ -429,8 +429,8 @@ class Watched(Replica):
     def _lead(self, leadership: Leadership, now_s: float) -> None:
         self._watch_proposals(super()._lead, leadership, now_s)
 
-    def _keep_flowing(self, leadership: Leadership, now_s: float) -> None:
-        self._watch_proposals(super()._keep_flowing, leadership, now_s)
+    def _lead_short_tick(self, leadership: Leadership, now_s: float) -> None:
+        self._watch_proposals(super()._lead_short_tick, leadership, now_s)
         self.oracle.time.stamped(self, self.clock.now_ms())
 
     def _watch_proposals(self, lead: Callable[[Leadership, float], None], leadership: Leadership, now_s: float) -> None:

@@ -289,7 +289,7 @@ def needed(world: World, leader: Machine, follower: Machine, others: list[str], 
     def spoil() -> None:
         if follower.replica is None or follower.lifecycle is None or not world.remember():
             return
-        follower.lifecycle._renews_from_s = inf
+        follower.lifecycle._next_resync_s = inf
         follower.replica.scrub.damage = "its state is wrong again"
         after(world, 3.0, lambda: world.spawn(ask()))
 
@@ -322,7 +322,7 @@ def moths(world: World, leader: Machine, follower: Machine, others: list[str], e
         for number, machine in enumerate(machines):
             machine.disk.spoil(shared[number :: len(machines)])
             if machine.shard is not None and machine.replica is not None:
-                machine.shard.dispatch(machine.replica.scrub.check)
+                machine.shard.dispatch(machine.replica.scrub.verify_log)
 
     after(world, 2.0, spoil)
 
@@ -333,7 +333,7 @@ def muddle(world: World, leader: Machine, follower: Machine, others: list[str], 
     if world.remember() and all(machine.disk.is_sound for machine in world.machines.values()):
         for machine in (leader, follower):
             if machine.lifecycle is not None:
-                machine.lifecycle.suspect(DamageError("a record does not match its checksum"))
+                machine.lifecycle.report_damage(DamageError("a record does not match its checksum"))
 
 
 @story(10.0)

@@ -105,7 +105,7 @@ def test_where_both_lives_have_one_identity_who_is_wrong_is_left_and_nobody_ends
     order: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """As clusters have it that were founded by the first releases."""
-    monkeypatch.setattr(trimaran.cluster.replica.handshake, "founded", lambda numbers: "the digest of the peers")
+    monkeypatch.setattr(trimaran.cluster.replica.handshake, "new_cluster_id", lambda numbers: "the digest of the peers")
     old, life = earlier_disk(restarts=3), Life(2)
     life.world.has_strangers = True
     with life.world.standing():

@@ -16,7 +16,7 @@ from pathlib import Path
 
 from trimaran.api.access.sealing import SEAL_KEY, make
 from trimaran.cli.terminal.output import complain, say
-from trimaran.cluster.runtime.process import die_with, python
+from trimaran.cluster.runtime.process import die_with_parent, python
 from trimaran.storage.base.private_files import ensure_private_folder
 
 RAFT_PORT_OFFSET = 100
@@ -55,7 +55,7 @@ class LocalNode:
         parent = os.getpid()
         with self.log.open("ab") as log:
             self.process = await asyncio.create_subprocess_exec(
-                *self._argv, stderr=log, start_new_session=True, preexec_fn=lambda: die_with(parent)
+                *self._argv, stderr=log, start_new_session=True, preexec_fn=lambda: die_with_parent(parent)
             )
 
     async def stop(self) -> None:

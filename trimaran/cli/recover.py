@@ -13,7 +13,7 @@ from trimaran.cli.terminal.files import UserPath
 from trimaran.cli.terminal.output import CommandError, Exit, Json, UsageError, complain, say_json, say_table
 
 if TYPE_CHECKING:
-    from trimaran.cluster.replica.recovery import Found, Survivor
+    from trimaran.cluster.replica.recovery import StoreSummary, Survivor
 
 
 def recover(
@@ -43,13 +43,13 @@ def recover(
     comes back is refused, not merged: empty its directory, give it another name, and add it.
     """
     from trimaran.cluster.replica.identity import IdentityError
-    from trimaran.cluster.replica.recovery import NothingFoundError, survivor
+    from trimaran.cluster.replica.recovery import NotRecoverableError, survivor
     from trimaran.storage.base.disk import UnusableError
     from trimaran.storage.base.protocols import StorageFailure
 
     try:
         with survivor(data) as node:
-            name, found = node.identity.node, node.look()
+            name, found = node.identity.node, node.summarize()
             _show(node, found, json=json)
             if not force:
                 return Exit.DONE
@@ -62,7 +62,7 @@ def recover(
             alone = node.recover(own, secrets.token_hex(8))
     except (IdentityError, UnusableError) as error:
         raise CommandError(str(error)) from error
-    except (NothingFoundError, StorageFailure) as error:
+    except (NotRecoverableError, StorageFailure) as error:
         raise CommandError(f"{data}: {error}") from error
     except OSError as error:
         raise CommandError(f"{data}: {error.strerror}: mend that, and run this again") from error
@@ -82,7 +82,7 @@ def _check_address(text: str) -> None:
         raise UsageError(f"--address: {error}") from error
 
 
-def _show(node: Survivor, found: list[Found], *, json: bool) -> None:
+def _show(node: Survivor, found: list[StoreSummary], *, json: bool) -> None:
     facts = [
         {
             "shard": shard.number,
@@ -93,7 +93,7 @@ def _show(node: Survivor, found: list[Found], *, json: bool) -> None:
             "last_index": each.last_index,
             "applied_index": each.applied_index,
             "last_entry_at": timestamp(each.clock_ms) if each.clock_ms else None,
-            "complete": each.is_whole,
+            "complete": each.is_complete,
             "damage": shard.damage,
             "removed": each.is_removed,
         }
@@ -110,7 +110,7 @@ def _said(value: Any) -> Any:
     return ", ".join(value) if isinstance(value, list) else value
 
 
-def _warn(node: Survivor, found: list[Found]) -> None:
+def _warn(node: Survivor, found: list[StoreSummary]) -> None:
     name = node.identity.node
     others = sorted({other for each in found for other in each.membership.members} - {name})
     doubts = []
@@ -127,7 +127,7 @@ def _warn(node: Survivor, found: list[Found]) -> None:
                 f"{of}{each.last_index - each.applied_index} entries here are not known to be acknowledged. They are "
                 "kept: what clients were told is unknown may turn out to have happened."
             )
-        if not each.is_whole:
+        if not each.is_complete:
             doubts.append(
                 f"{of}this copy is NOT COMPLETE: the node had lost data, and may not have got everything back. "
                 "Recover another node if there is one."

@@ -20,16 +20,16 @@ from trimaran.api.input.addresses import Address
 from trimaran.api.overview.flow_history import FlowHistory
 from trimaran.api.overview.flow_recorder import FlowRecorder
 from trimaran.api.overview.problems import keep_dates
-from trimaran.cluster.client.client import Client
+from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.network.tls import Tls, TlsError
-from trimaran.cluster.runtime.garbage_collection import keep_pauses_short, look_again_when_quiet, look_in_time
+from trimaran.cluster.runtime.garbage_collection import collect_all_when_idle, collect_periodically, configure_collector
 from trimaran.cluster.runtime.process import (
-    allow_descriptors,
     configure_logging,
-    die_with,
+    die_with_parent,
+    exit_on_unhandled_error,
     fail,
-    fail_on_surprise,
     forever,
+    raise_descriptor_limit,
     reuse_memory,
 )
 from trimaran.node import without_seal_key
@@ -47,7 +47,7 @@ _log = structlog.get_logger()
 async def run(config: Config, gateway: GatewayConfig) -> None:
     """Serve until SIGTERM. Raises `OSError` when the address cannot be had."""
     if not config.otlp_url:
-        await _serve(config, gateway, Client)
+        await _serve(config, gateway, ClusterClient)
         return
     from trimaran.api.monitoring import otlp, spans  # they need the extra `tracing`
 
@@ -55,9 +55,9 @@ async def run(config: Config, gateway: GatewayConfig) -> None:
         await _serve(config, gateway, spans.TracingClient, spans.Spans(tracer, config.trace_percent).middleware)
 
 
-async def _serve(config: Config, gateway: GatewayConfig, client_type: type[Client], *around: Middleware) -> None:
+async def _serve(config: Config, gateway: GatewayConfig, client_type: type[ClusterClient], *around: Middleware) -> None:
     loop = asyncio.get_running_loop()
-    fail_on_surprise(loop)
+    exit_on_unhandled_error(loop)
     files = tls_files(config, gateway.unsealed)
     tls = Tls(files, config.node) if files is not None else None
     certificate = https(config)
@@ -86,12 +86,12 @@ async def _serve(config: Config, gateway: GatewayConfig, client_type: type[Clien
         around,
     )
     prepare()
-    keep_pauses_short()
+    configure_collector()
     reuse_memory()
     address = Address.parse(config.http)
     await server.start(address.host, address.port)
-    duties = [forever(look_again_when_quiet(lambda: client.submitted)), forever(keep_dates(client))]
-    duties.append(forever(look_in_time()))
+    duties = [forever(collect_all_when_idle(lambda: client.submitted)), forever(keep_dates(client))]
+    duties.append(forever(collect_periodically()))
     if gateway.number == 0:
         duties.append(forever(FlowRecorder(client, FlowHistory(config.data / FLOW_FILE), server.tables).run()))
         duties.append(forever(SelfChecker(client, server.keys, config, gateway.derived_from).run()))
@@ -111,7 +111,7 @@ async def _serve(config: Config, gateway: GatewayConfig, client_type: type[Clien
     _log.info("gateway stopped")
 
 
-async def _stop_at_access_key(client: Client, config: Config) -> None:
+async def _stop_at_access_key(client: ClusterClient, config: Config) -> None:
     """End this process, and so the node, if a cluster without a seal key turns out to have access keys."""
     await without_seal_key.wait_for_access_key(client, config.request_timeout_ms)
     remedy = "start it with --seal-key, naming the file that the access keys were made with"
@@ -125,7 +125,7 @@ def _connections_max(config: Config) -> tuple[int, int]:
     More would be cut off without an answer. Those of one address are then fewer in proportion.
     """
     per_address = config.connections_per_address_max or max(1, config.connections_max // 2)
-    most = max(1, allow_descriptors(config.connections_max + OWN_DESCRIPTORS) - OWN_DESCRIPTORS)
+    most = max(1, raise_descriptor_limit(config.connections_max + OWN_DESCRIPTORS) - OWN_DESCRIPTORS)
     if most < config.connections_max:
         per_address = max(1, per_address * most // config.connections_max)
         _log.warning(
@@ -141,7 +141,7 @@ def _connections_max(config: Config) -> tuple[int, int]:
 def main() -> None:
     """Run the gateway that the first argument describes, as JSON."""
     gateway = msgspec.json.decode(sys.argv[1], type=GatewayConfig)
-    die_with(gateway.parent)
+    die_with_parent(gateway.parent)
     config = Config.from_json(gateway.config)
     configure_logging(config.log_format, config.log_level, node=config.node, process="gateway")
     try:

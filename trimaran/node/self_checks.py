@@ -13,7 +13,7 @@ from trimaran.api.access.authentication import KeyRing
 from trimaran.api.access.reset import AccessReset
 from trimaran.api.access.seal_check import check_seal_key
 from trimaran.api.access.sealing import SealError, fingerprint, read
-from trimaran.cluster.client.client import Client
+from trimaran.cluster.client.client import ClusterClient
 from trimaran.node.config import Config
 from trimaran.node.errors import CertificateError
 from trimaran.node.serve import TLS_FOLDER
@@ -26,7 +26,7 @@ _log = structlog.get_logger()
 class SelfChecker:
     """Repeats the checks of one node."""
 
-    def __init__(self, client: Client, ring: KeyRing, config: Config, derived_from: bytes) -> None:
+    def __init__(self, client: ClusterClient, ring: KeyRing, config: Config, derived_from: bytes) -> None:
         """derived_from: the fingerprint of the seal key from which the node derived its certificate, if it did."""
         self._client, self._ring, self._config, self._derived_from = client, ring, config, derived_from
         self._reset = AccessReset(client, ring.seal_file, config.data, config.request_timeout_ms)

@@ -15,7 +15,7 @@ from trimaran.api.access.sealing import REMEDY, SEAL_KEY, SealError, fingerprint
 from trimaran.api.http.https import Certificate
 from trimaran.api.input.addresses import Address
 from trimaran.cluster.network.tls import Tls, TlsError, TlsFiles, warn_if_world_readable
-from trimaran.cluster.replica.identity import Identity, IdentityError, take_directory
+from trimaran.cluster.replica.identity import Identity, IdentityError, claim_directory
 from trimaran.cluster.runtime.process import configure_logging, worker
 from trimaran.cluster.runtime.supervisor import Child, supervise
 from trimaran.cluster.shard_config import ShardConfig
@@ -94,7 +94,7 @@ def serve(config: Config) -> int:
     try:
         if not config.data.exists():
             _check_ports(config)  # a start that is refused leaves nothing behind
-        identity = take_directory(config.data, config.node, config.members)
+        identity = claim_directory(config.data, config.node, config.members)
         _check_ports(config)
         ensure_private_folder(config.data / "shard-0")
         (config.data / "shard-0").chmod(0o700)  # whoever gets to its socket can do everything

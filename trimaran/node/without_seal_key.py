@@ -12,7 +12,7 @@ import asyncio
 from contextlib import suppress
 
 from trimaran.api.input.addresses import Address
-from trimaran.cluster.client.client import Client
+from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.node.config import Config
 from trimaran.storage.operations.access_keys import AccessKeyList, ListAccessKeys
@@ -30,7 +30,7 @@ def is_allowed(config: Config) -> bool:
     return config.tls_insecure or all(Address.parse(address).is_loopback for address in addresses)
 
 
-async def wait_for_access_key(client: Client, timeout_ms: int) -> None:
+async def wait_for_access_key(client: ClusterClient, timeout_ms: int) -> None:
     """Return as soon as this node's replica holds an access key."""
     checked_index = None
     while True:

@@ -18,7 +18,7 @@ from trimaran.client.blocking import Client as BlockingClient
 from trimaran.client.client import AsyncClient
 from trimaran.client.options import Duration, milliseconds
 from trimaran.cluster.audit import AuditLog
-from trimaran.cluster.client.client import Client as Gateway
+from trimaran.cluster.client.client import ClusterClient as Gateway
 from trimaran.cluster.client.links import Leader
 from trimaran.cluster.metrics import ProcessMetrics
 from trimaran.cluster.network.wire import (
@@ -97,7 +97,7 @@ class _Shard(Gateway):
         elif kind == CANCEL:
             self._replica.cancel(*CANCEL_PAYLOAD.unpack(payload))
         elif kind == CONTROL_REQUEST:
-            self._on_answer(self._answer(payload))
+            self._on_response(self._answer(payload))
         self._wake_in(0)
 
     def _answer(self, payload: memoryview) -> ControlResponse:

@@ -9,7 +9,7 @@ from pathlib import Path
 import msgspec
 
 from tests.storage.harness import at_level
-from trimaran.cluster.client.client import Client
+from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.network.wire import (
     CONTROL_REQUEST,
     CONTROL_RESPONSE,
@@ -146,9 +146,9 @@ class RulesShard(Shard):
         connection.send(OUTCOMES, ITEM_HEADER.pack(item.session, item.seq, len(encoded), len(block)), encoded, block)
 
 
-async def connected(path: Path) -> Client:
+async def connected(path: Path) -> ClusterClient:
     """A client of the shard at this path, which knows by now that it leads."""
-    client = Client("n1", f"unix:{path}")
+    client = ClusterClient("n1", f"unix:{path}")
     await client.start()
     async with asyncio.timeout(30):
         while client.status().shards[0].leader is None:  # noqa: ASYNC110

@@ -10,8 +10,8 @@ import msgspec
 import pytest
 
 from tests.cluster.client.fake_shard import Shard, connected
-from trimaran.cluster.client.client import Client
-from trimaran.cluster.client.errors import ALONE, ClusterError
+from trimaran.cluster.client.client import ClusterClient
+from trimaran.cluster.client.errors import NO_MAJORITY, ClusterError
 from trimaran.cluster.network.wire import (
     OUTCOMES,
     REPORT,
@@ -39,19 +39,21 @@ async def shard(tmp_path: Path) -> AsyncIterator[Shard]:
 
 
 @pytest.fixture
-async def client(shard: Shard, tmp_path: Path) -> AsyncIterator[Client]:
+async def client(shard: Shard, tmp_path: Path) -> AsyncIterator[ClusterClient]:
     """Connected: what is not answered soon has been sent at least."""
     client = await connected(tmp_path / "s")
     yield client
     await client.close()
 
 
-async def test_an_operation_is_answered(shard: Shard, client: Client) -> None:
+async def test_an_operation_is_answered(shard: Shard, client: ClusterClient) -> None:
     assert (await client.submit(PurgeQueue("q"), timeout_ms=5000)).outcome == Done()
 
 
 @pytest.mark.parametrize("trouble", ["lose", "elect"])
-async def test_what_was_not_answered_is_sent_again_under_its_id(shard: Shard, client: Client, trouble: str) -> None:
+async def test_what_was_not_answered_is_sent_again_under_its_id(
+    shard: Shard, client: ClusterClient, trouble: str
+) -> None:
     shard.on_operation = getattr(shard, trouble)
     assert (await client.submit(PurgeQueue("q"), timeout_ms=5000)).outcome == Done()
     assert len(shard.seen) == 2
@@ -59,14 +61,14 @@ async def test_what_was_not_answered_is_sent_again_under_its_id(shard: Shard, cl
 
 
 async def test_who_waits_is_told_when_the_majority_is_lost(
-    shard: Shard, client: Client, monkeypatch: pytest.MonkeyPatch
+    shard: Shard, client: ClusterClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("trimaran.cluster.client.links.NO_QUORUM_S", 0.01)
     client._links._tasks.pop("").cancel()  # it began without a majority, and may not have seen one yet
     client._links._tasks[""] = asyncio.create_task(client._links._watch())
     alone = msgspec.msgpack.encode(Report("n1", None, 1, 1, 1, False, False, "no leader is known"))
     shard.on_operation = lambda connection, item: connection.send(REPORT, alone)
-    with pytest.raises(ClusterError, match=ALONE):
+    with pytest.raises(ClusterError, match=NO_MAJORITY):
         await client.submit(PurgeQueue("q"), timeout_ms=5000)
 
 
@@ -88,12 +90,12 @@ async def test_a_follower_without_a_majority_does_not_wait_for_its_silent_leader
     monkeypatch.setattr(own, "report", report)
     shard.on_operation = lambda connection, item: report(gateways[0], has_quorum=False)
     await own.start(tmp_path / "own")
-    client = Client("n2", f"unix:{tmp_path / 'own'}")
+    client = ClusterClient("n2", f"unix:{tmp_path / 'own'}")
     await client.start()
     try:
         while client._links.leader is None:  # noqa: ASYNC110
             await asyncio.sleep(0)
-        with pytest.raises(ClusterError, match=ALONE):
+        with pytest.raises(ClusterError, match=NO_MAJORITY):
             await client.submit(PurgeQueue("q"), timeout_ms=2000)
     finally:
         await client.close()
@@ -101,7 +103,7 @@ async def test_a_follower_without_a_majority_does_not_wait_for_its_silent_leader
 
 
 async def test_a_silent_connection_is_dialled_again(
-    shard: Shard, client: Client, monkeypatch: pytest.MonkeyPatch
+    shard: Shard, client: ClusterClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """As when a machine loses its power: no goodbye comes, and its next life does not know the connection."""
     monkeypatch.setattr("trimaran.cluster.client.links.DISCONNECT_AFTER_S", 0.1)
@@ -114,7 +116,7 @@ async def test_a_silent_connection_is_dialled_again(
     assert len(shard.seen) == 2
 
 
-async def test_what_was_sent_and_not_answered_is_unknown(shard: Shard, client: Client) -> None:
+async def test_what_was_sent_and_not_answered_is_unknown(shard: Shard, client: ClusterClient) -> None:
     shard.on_operation = lambda connection, item: None
     with pytest.raises(ClusterError) as trouble:
         await client.submit(PurgeQueue("q"), timeout_ms=50)
@@ -122,7 +124,7 @@ async def test_what_was_sent_and_not_answered_is_unknown(shard: Shard, client: C
 
 
 async def test_what_was_never_sent_is_not_done(tmp_path: Path) -> None:
-    client = Client("n1", f"unix:{tmp_path / 'nobody'}")
+    client = ClusterClient("n1", f"unix:{tmp_path / 'nobody'}")
     await client.start()
     with pytest.raises(ClusterError) as trouble:
         await client.submit(PurgeQueue("q"), timeout_ms=50)
@@ -132,7 +134,7 @@ async def test_what_was_never_sent_is_not_done(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("is_keyed", [False, True])
 async def test_a_lease_that_comes_too_late_is_given_back_unless_it_can_be_asked_for_again(
-    is_keyed: bool, shard: Shard, client: Client
+    is_keyed: bool, shard: Shard, client: ClusterClient
 ) -> None:
     receive, asked = Receive("q", 1, 1000, 7), list[tuple[Connection, Item]]()
     shard.on_operation = lambda connection, item: asked.append((connection, item))
@@ -155,7 +157,7 @@ async def test_a_lease_that_comes_too_late_is_given_back_unless_it_can_be_asked_
 
 
 async def test_a_lease_whose_consumer_goes_in_the_moment_of_the_answer_is_given_back(
-    shard: Shard, client: Client
+    shard: Shard, client: ClusterClient
 ) -> None:
     settled = list[Operation]()
     leased = encode_outcome(Received(7, 1, [Delivery(4, 1, 1, 0)]))
@@ -168,7 +170,7 @@ async def test_a_lease_whose_consumer_goes_in_the_moment_of_the_answer_is_given_
     shard.on_operation = give
     async with asyncio.timeout(30):
         consumer = asyncio.create_task(client.submit(Receive("q", 1, 1000, 7), timeout_ms=1000))
-        while client.under_way or not settled:  # noqa: ASYNC110
+        while client.in_flight or not settled:  # noqa: ASYNC110
             await asyncio.sleep(0)
         assert consumer.cancel(), "it has not gone on yet"
         await asyncio.wait([consumer])
@@ -177,14 +179,14 @@ async def test_a_lease_whose_consumer_goes_in_the_moment_of_the_answer_is_given_
     assert isinstance(settled[1], Nack)
 
 
-async def test_the_own_replica_is_asked_for_what_it_has(shard: Shard, client: Client) -> None:
+async def test_the_own_replica_is_asked_for_what_it_has(shard: Shard, client: ClusterClient) -> None:
     await client.submit(PurgeQueue("q"), timeout_ms=5000)  # it is connected then
     told = await client.read_local(GetQueue("q"), timeout_ms=5000)
     assert (told.outcome, told.block, told.applied_index, told.staleness_ms) == (Done(), b"x", 7, None)
     assert shard.seen == [(shard.seen[0][0], 1)], "nothing more went to the leader"
 
 
-async def test_a_question_to_a_replica_that_goes_away_is_given_up_at_once(shard: Shard, client: Client) -> None:
+async def test_a_question_to_a_replica_that_goes_away_is_given_up_at_once(shard: Shard, client: ClusterClient) -> None:
     await client.submit(PurgeQueue("q"), timeout_ms=5000)
     shard.on_question = lambda connection, question: connection.close()
     with pytest.raises(ClusterError, match="does not answer") as trouble:

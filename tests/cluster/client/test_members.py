@@ -10,7 +10,7 @@ import msgspec
 import pytest
 from structlog.testing import capture_logs
 
-from trimaran.cluster.client.client import Client
+from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.network.wire import (
     CONTROL_REQUEST,
@@ -119,15 +119,15 @@ async def members(tmp_path: Path) -> AsyncIterator[list[Member]]:
 
 
 @pytest.fixture
-async def client(members: list[Member]) -> AsyncIterator[Client]:
-    client = Client("n1", members[0].address)
+async def client(members: list[Member]) -> AsyncIterator[ClusterClient]:
+    client = ClusterClient("n1", members[0].address)
     await client.start()
     await members[0].until(lambda: members[0].gateways)
     yield client
     await client.close()
 
 
-async def test_it_finds_the_members_that_its_own_replica_names(members: list[Member], client: Client) -> None:
+async def test_it_finds_the_members_that_its_own_replica_names(members: list[Member], client: ClusterClient) -> None:
     one, two, three, _ = members
     one.say(one, two)
     await two.until(lambda: two.gateways)
@@ -139,7 +139,7 @@ async def test_it_finds_the_members_that_its_own_replica_names(members: list[Mem
     assert [node.name for node in client.status().nodes] == ["n1", "n3"]
 
 
-async def test_the_leader_knows_better_than_its_own_replica(members: list[Member], client: Client) -> None:
+async def test_the_leader_knows_better_than_its_own_replica(members: list[Member], client: ClusterClient) -> None:
     one, two, three, four = members
     one.say(one, two)
     await two.until(lambda: two.gateways)
@@ -148,17 +148,19 @@ async def test_the_leader_knows_better_than_its_own_replica(members: list[Member
     assert [(node.name, node.role) for node in client.status().nodes][-2:] == [("n3", "voter"), ("n4", "learner")]
     one.say(one, two)
     two.say(one, two, three, four, leads=3)
-    await client.change("remove", "x", timeout_ms=5000)
+    await client.change_members("remove", "x", timeout_ms=5000)
     assert four.gateways, "what a replica that lags says changes nothing"
 
 
-async def test_a_change_is_asked_of_the_leader_and_of_the_next_one_again(members: list[Member], client: Client) -> None:
+async def test_a_change_is_asked_of_the_leader_and_of_the_next_one_again(
+    members: list[Member], client: ClusterClient
+) -> None:
     one, two, three, _ = members
     one.say(one, two, three)
     await three.until(lambda: three.gateways)
     two.answers = False
     two.say(leads=3)
-    change = asyncio.ensure_future(client.change("add", "n9", "nine:1", timeout_ms=10_000))
+    change = asyncio.ensure_future(client.change_members("add", "n9", "nine:1", timeout_ms=10_000))
     await two.until(lambda: two.asked)
     three.say(leads=4)
     await change
@@ -166,34 +168,34 @@ async def test_a_change_is_asked_of_the_leader_and_of_the_next_one_again(members
     assert (asked.verb, asked.name, asked.address) == ("add", "n9", "nine:1")
 
 
-async def test_a_refusal_is_raised(members: list[Member], client: Client) -> None:
+async def test_a_refusal_is_raised(members: list[Member], client: ClusterClient) -> None:
     one = members[0]
     one.told = MemberChangeResponse(0, "last_voter", "n1 is the only voter")
     one.say(one, leads=1)
     with pytest.raises(ChangeRefusedError, match="the only voter") as refused:
-        await client.change("remove", "n1", timeout_ms=5000)
+        await client.change_members("remove", "n1", timeout_ms=5000)
     assert refused.value.code == "last_voter"
 
 
 @pytest.mark.parametrize("outcome", ["unknown", "not_done"])
-async def test_what_a_change_has_come_to_is_said(members: list[Member], client: Client, outcome: str) -> None:
+async def test_what_a_change_has_come_to_is_said(members: list[Member], client: ClusterClient, outcome: str) -> None:
     one = members[0]
     one.answers = False
     one.say(one, leads=1 if outcome == "unknown" else 0)
     with pytest.raises(ClusterError) as trouble:
-        await client.change("remove", "n2", timeout_ms=200)
+        await client.change_members("remove", "n2", timeout_ms=200)
     assert trouble.value.outcome == outcome
 
 
-async def test_a_removed_node_does_nothing_for_anybody(members: list[Member], client: Client) -> None:
+async def test_a_removed_node_does_nothing_for_anybody(members: list[Member], client: ClusterClient) -> None:
     one = members[0]
     one.say(one, leads=1)
-    await client.change("remove", "n2", timeout_ms=5000)
+    await client.change_members("remove", "n2", timeout_ms=5000)
     one.say(is_removed=True)
 
     async def refused() -> None:
         while True:
-            await client.change("remove", "n2", timeout_ms=5000)
+            await client.change_members("remove", "n2", timeout_ms=5000)
 
     with pytest.raises(ClusterError, match="n1 was removed from the cluster"):
         await refused()
@@ -204,7 +206,7 @@ async def test_a_removed_node_does_nothing_for_anybody(members: list[Member], cl
 
 @pytest.mark.parametrize("kind", [REFUSED, REMOVED])
 async def test_a_gateway_that_is_refused_says_why_and_dials_more_and_more_seldom(
-    members: list[Member], client: Client, kind: int
+    members: list[Member], client: ClusterClient, kind: int
 ) -> None:
     """What is no trouble is dialled again at once, and twenty handshakes a second are a burden to the members."""
     one, two, *_ = members

@@ -10,14 +10,14 @@ from pathlib import Path
 import pytest
 
 from tests.cluster.client.fake_shard import RulesShard, connected
-from trimaran.cluster.client.client import Client, _Call
+from trimaran.cluster.client.client import ClusterClient, _Call
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.merging import (
+    IN_FLIGHT_MAX,
     MERGED_BYTES_MAX,
     MERGED_MESSAGES_MAX,
     REQUEST_BYTES_MAX,
-    UNDER_WAY_MAX,
-    Part,
+    MergePart,
 )
 from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.network.wire import Connection
@@ -43,7 +43,7 @@ async def shard(tmp_path: Path) -> AsyncIterator[RulesShard]:
 
 
 @pytest.fixture
-async def client(shard: RulesShard, tmp_path: Path) -> AsyncIterator[Client]:
+async def client(shard: RulesShard, tmp_path: Path) -> AsyncIterator[ClusterClient]:
     client = await connected(tmp_path / "s")
     await client.submit(PutQueue("q", QueueSettings()), timeout_ms=5000)
     shard.asked.clear()
@@ -57,20 +57,20 @@ async def until(condition: Callable[[], object]) -> None:
             await asyncio.sleep(0)
 
 
-def send(client: Client, *bodies: bytes, timeout_ms: int = 5000) -> asyncio.Task[Reply]:
+def send(client: ClusterClient, *bodies: bytes, timeout_ms: int = 5000) -> asyncio.Task[Reply]:
     block = encode_block([(body, b"") for body in bodies])
     return asyncio.create_task(client.submit(Send("q", len(bodies)), block, timeout_ms=timeout_ms))
 
 
-def ask(client: Client, operation: Operation, timeout_ms: int = 5000) -> asyncio.Task[Reply]:
+def ask(client: ClusterClient, operation: Operation, timeout_ms: int = 5000) -> asyncio.Task[Reply]:
     return asyncio.create_task(client.submit(operation, timeout_ms=timeout_ms))
 
 
-async def fill(shard: RulesShard, client: Client) -> list[asyncio.Task[Reply]]:
+async def fill(shard: RulesShard, client: ClusterClient) -> list[asyncio.Task[Reply]]:
     """Have as many sends under way as there may be, so that the next ones wait for each other."""
     shard.is_holding = True
     sends = []
-    for number in range(UNDER_WAY_MAX):
+    for number in range(IN_FLIGHT_MAX):
         sends.append(send(client, b"first %d" % number))
         await until(lambda: len(shard.held) == len(sends))
     return sends
@@ -80,7 +80,7 @@ async def outcomes(tasks: list[asyncio.Task[Reply]]) -> list[Outcome]:
     return [reply.outcome for reply in await asyncio.gather(*tasks)]
 
 
-async def received(client: Client, count: int) -> dict[int, bytes]:
+async def received(client: ClusterClient, count: int) -> dict[int, bytes]:
     """Body of each message by its id."""
     reply = await client.submit(Receive("q", count, 0, 99), timeout_ms=5000)
     assert isinstance(reply.outcome, Received)
@@ -90,25 +90,27 @@ async def received(client: Client, count: int) -> dict[int, bytes]:
 
 
 async def test_sends_that_wait_for_each_other_leave_together_and_each_learns_its_own_ids(
-    shard: RulesShard, client: Client
+    shard: RulesShard, client: ClusterClient
 ) -> None:
     first = await fill(shard, client)
     sent = [send(client, b"a"), send(client, b"b", b"c"), send(client, b"d")]
-    await until(lambda: client.under_way == len(first) + len(sent))
+    await until(lambda: client.in_flight == len(first) + len(sent))
     shard.release()
     told = await outcomes(sent)
-    assert shard.asked[UNDER_WAY_MAX:] == [Send("q", 4)]
+    assert shard.asked[IN_FLIGHT_MAX:] == [Send("q", 4)]
     assert [(each.message_id, each.count) for each in told if isinstance(each, Sent)] == [(3, 1), (4, 2), (6, 1)]
     await asyncio.gather(*first)
     bodies = await received(client, 10)
     assert [bodies[number] for number in range(3, 7)] == [b"a", b"b", b"c", b"d"]
 
 
-async def test_if_one_of_them_is_refused_the_others_are_sent_all_the_same(shard: RulesShard, client: Client) -> None:
+async def test_if_one_of_them_is_refused_the_others_are_sent_all_the_same(
+    shard: RulesShard, client: ClusterClient
+) -> None:
     await client.submit(PutQueue("q", QueueSettings(body_bytes_max=10)), timeout_ms=5000)
     first = await fill(shard, client)
     sent = [send(client, b"a"), send(client, b"b" * 11), send(client, b"c", b"d" * 11), send(client, b"e")]
-    await until(lambda: client.under_way == len(first) + len(sent))
+    await until(lambda: client.in_flight == len(first) + len(sent))
     shard.release()
     a, b, c, e = await outcomes(sent)
     assert b == Refused(BODY_TOO_LARGE, 10, 0)
@@ -122,11 +124,11 @@ async def test_if_one_of_them_is_refused_the_others_are_sent_all_the_same(shard:
 
 @pytest.mark.parametrize("was_done", [True, False])
 async def test_what_was_merged_takes_effect_once_when_the_leader_is_lost(
-    shard: RulesShard, client: Client, was_done: bool
+    shard: RulesShard, client: ClusterClient, was_done: bool
 ) -> None:
     first = await fill(shard, client)
     sent = [send(client, b"%d" % number) for number in range(5)]
-    await until(lambda: client.under_way == len(first) + len(sent))
+    await until(lambda: client.in_flight == len(first) + len(sent))
 
     def lose(connection: Connection, item: Item) -> None:
         """The leader dies before it answers; its followers have the entry, or not."""
@@ -145,11 +147,11 @@ async def test_what_was_merged_takes_effect_once_when_the_leader_is_lost(
 
 
 async def test_who_goes_before_it_is_sent_has_sent_nothing_and_who_goes_later_keeps_nobody(
-    shard: RulesShard, client: Client
+    shard: RulesShard, client: ClusterClient
 ) -> None:
     first = await fill(shard, client)
     early, late, other = sent = [send(client, b"early"), send(client, b"late"), send(client, b"other")]
-    await until(lambda: client.under_way == len(first) + len(sent))
+    await until(lambda: client.in_flight == len(first) + len(sent))
     early.cancel()
     shard.on_operation = lambda connection, item: shard.held.append((connection, item))
     shard.release()
@@ -163,7 +165,7 @@ async def test_who_goes_before_it_is_sent_has_sent_nothing_and_who_goes_later_ke
 
 
 async def test_who_waits_too_long_learns_whether_it_may_have_happened_and_those_who_come_later_are_served(
-    shard: RulesShard, client: Client
+    shard: RulesShard, client: ClusterClient
 ) -> None:
     first = await fill(shard, client)
     waiting = send(client, b"never", timeout_ms=20)
@@ -180,29 +182,31 @@ async def test_who_waits_too_long_learns_whether_it_may_have_happened_and_those_
     await asyncio.gather(*sent, return_exceptions=True)
     shard.release()
     assert isinstance((await send(client, b"last")).outcome, Sent)
-    assert client.under_way == 0
+    assert client.in_flight == 0
     assert b"never" not in (await received(client, 100)).values()
 
 
 async def test_those_who_wait_when_there_is_no_majority_any_more_learn_that_nothing_was_done(
-    shard: RulesShard, client: Client
+    shard: RulesShard, client: ClusterClient
 ) -> None:
     first = await fill(shard, client)
     waiting = send(client, b"never")
-    await until(lambda: client.under_way == len(first) + 1)
-    client._on_lonely()
+    await until(lambda: client.in_flight == len(first) + 1)
+    client._on_isolated()
     told = await asyncio.gather(*first, waiting, return_exceptions=True)
     assert [each.outcome for each in told if isinstance(each, ClusterError)] == ["unknown"] * len(first) + ["not_done"]
     shard.release()
     assert isinstance((await send(client, b"last")).outcome, Sent)
 
 
-async def test_each_request_learns_which_of_its_messages_were_duplicates(shard: RulesShard, client: Client) -> None:
+async def test_each_request_learns_which_of_its_messages_were_duplicates(
+    shard: RulesShard, client: ClusterClient
+) -> None:
     settings = QueueSettings(dedup_by="content", dedup_window_ms=60_000)
     await client.submit(PutQueue("q", settings), timeout_ms=5000)
     first = await fill(shard, client)
     sent = [send(client, b"a"), send(client, b"b", b"a", b"first 0"), send(client, b"c")]
-    await until(lambda: client.under_way == len(first) + len(sent))
+    await until(lambda: client.in_flight == len(first) + len(sent))
     shard.release()
     found = [
         [(run.message_id, run.duplicate) for run in each.runs]
@@ -213,11 +217,11 @@ async def test_each_request_learns_which_of_its_messages_were_duplicates(shard: 
     await asyncio.gather(*first)
 
 
-async def test_each_request_learns_which_of_its_acks_were_stale(shard: RulesShard, client: Client) -> None:
+async def test_each_request_learns_which_of_its_acks_were_stale(shard: RulesShard, client: ClusterClient) -> None:
     await send(client, *[b"%d" % number for number in range(8)])
     assert len(await received(client, 8)) == 8
     shard.is_holding = True
-    first = [ask(client, Ack("q", [Claim(99, 1, 1)])) for _ in range(UNDER_WAY_MAX)]
+    first = [ask(client, Ack("q", [Claim(99, 1, 1)])) for _ in range(IN_FLIGHT_MAX)]
     await until(lambda: shard.held)
     claims = [
         [Claim(99, 2, 1)],
@@ -226,7 +230,7 @@ async def test_each_request_learns_which_of_its_acks_were_stale(shard: RulesShar
         [Claim(99, 6, 1)],
     ]
     acks = [ask(client, Ack("q", each)) for each in claims]
-    await until(lambda: client.under_way == len(first) + len(acks))
+    await until(lambda: client.in_flight == len(first) + len(acks))
     shard.release()
     assert await outcomes(acks) == [Settled([]), Settled([2]), Settled([4, 1], [1, 0, 1]), Settled([])]
     await asyncio.gather(*first)
@@ -241,7 +245,7 @@ ALONE = {
 
 
 @pytest.mark.parametrize("kind", ALONE)
-async def test_what_is_special_goes_alone_and_at_once(shard: RulesShard, client: Client, kind: str) -> None:
+async def test_what_is_special_goes_alone_and_at_once(shard: RulesShard, client: ClusterClient, kind: str) -> None:
     operation, block = ALONE[kind]
     first = await fill(shard, client)
     alone = asyncio.create_task(client.submit(operation, block, timeout_ms=5000))
@@ -251,7 +255,9 @@ async def test_what_is_special_goes_alone_and_at_once(shard: RulesShard, client:
     await asyncio.gather(alone, *first)
 
 
-async def test_what_a_consumer_leaves_with_its_ack_is_not_lost_among_others(shard: RulesShard, client: Client) -> None:
+async def test_what_a_consumer_leaves_with_its_ack_is_not_lost_among_others(
+    shard: RulesShard, client: ClusterClient
+) -> None:
     shard.is_holding = True
     asked = [Ack("q", [Claim(1, each, 1)], notes={each: f"result {each}"}) for each in range(1, 6)]
     acks = [ask(client, each) for each in asked]
@@ -263,11 +269,11 @@ async def test_what_a_consumer_leaves_with_its_ack_is_not_lost_among_others(shar
 
 @pytest.mark.parametrize(("requests", "size"), [(3 * MERGED_MESSAGES_MAX, 10), (60, REQUEST_BYTES_MAX - 100)])
 async def test_one_operation_is_never_large_and_who_comes_first_is_first(
-    shard: RulesShard, client: Client, requests: int, size: int
+    shard: RulesShard, client: ClusterClient, requests: int, size: int
 ) -> None:
     first = await fill(shard, client)
     sent = [send(client, b"x" * size) for _ in range(requests)]
-    await until(lambda: client.under_way == len(first) + requests)
+    await until(lambda: client.in_flight == len(first) + requests)
     shard.release()
     told = await outcomes(sent)
     assert [each.message_id for each in told if isinstance(each, Sent)] == list(range(3, 3 + requests))
@@ -278,27 +284,29 @@ async def test_one_operation_is_never_large_and_who_comes_first_is_first(
     await asyncio.gather(*first)
 
 
-async def test_nothing_is_left_of_those_who_were_answered_or_have_gone(shard: RulesShard, client: Client) -> None:
+async def test_nothing_is_left_of_those_who_were_answered_or_have_gone(
+    shard: RulesShard, client: ClusterClient
+) -> None:
     for number in range(20):
         assert (await client.submit(Ack(f"none-{number}", [Claim(1, 1, 1)]), timeout_ms=5000)).outcome == Refused(
             QUEUE_NOT_FOUND
         )
     first = await fill(shard, client)
     gone = [send(client, b"gone") for _ in range(3)]
-    await until(lambda: client.under_way == len(first) + len(gone))
+    await until(lambda: client.in_flight == len(first) + len(gone))
     for each in gone:
         each.cancel()
     await asyncio.wait(gone)
     shard.release()
     await asyncio.gather(*first)
-    await until(lambda: not client._merging._lines)
-    assert not client.under_way
+    await until(lambda: not client._merging._merge_queues)
+    assert not client.in_flight
 
 
 # --- receives ---------------------------------------------------------------------------------------------------------
 
 
-async def backlog(client: Client, count: int) -> None:
+async def backlog(client: ClusterClient, count: int) -> None:
     """Have a backlog, and let the client know of it."""
     await client.submit(
         Send("q", count), encode_block([(b"%d" % number, b"") for number in range(count)]), timeout_ms=5000
@@ -306,10 +314,10 @@ async def backlog(client: Client, count: int) -> None:
     assert (await client.submit(Receive("q", 1, 0, 1), timeout_ms=5000)).outcome != Received(1, 0, [])
 
 
-async def fill_receives(shard: RulesShard, client: Client) -> list[asyncio.Task[Reply]]:
+async def fill_receives(shard: RulesShard, client: ClusterClient) -> list[asyncio.Task[Reply]]:
     """Have as many receives under way as there may be."""
     shard.is_holding, first = True, []
-    for number in range(UNDER_WAY_MAX):
+    for number in range(IN_FLIGHT_MAX):
         first.append(ask(client, Receive("q", 1, 0, 10 + number)))
         await until(lambda: len(shard.held) == len(first))
     return first
@@ -324,12 +332,12 @@ def told(reply: Reply) -> tuple[int, int, bytes]:
 
 
 async def test_receives_from_a_backlog_leave_together_and_each_has_a_token_of_its_own(
-    shard: RulesShard, client: Client
+    shard: RulesShard, client: ClusterClient
 ) -> None:
     await backlog(client, BACKLOG_MESSAGES + 20)
     first = await fill_receives(shard, client)
     receives = [ask(client, Receive("q", 1, 0, 100 + number, 20_000)) for number in range(5)]
-    await until(lambda: client.under_way == len(first) + len(receives))
+    await until(lambda: client.in_flight == len(first) + len(receives))
     shard.release()
     assert [told(each) for each in await asyncio.gather(*receives)] == [
         (100 + number, 4 + number, b"%d" % (3 + number)) for number in range(5)
@@ -340,11 +348,11 @@ async def test_receives_from_a_backlog_leave_together_and_each_has_a_token_of_it
     assert stale.outcome == Settled([5], [1, 0]), "no receipt is good for a neighbour's message"
 
 
-async def test_who_gets_nothing_together_waits_alone(shard: RulesShard, client: Client) -> None:
+async def test_who_gets_nothing_together_waits_alone(shard: RulesShard, client: ClusterClient) -> None:
     await backlog(client, BACKLOG_MESSAGES + 1)
     first = await fill_receives(shard, client)
     receives = [ask(client, Receive("q", 1, 0, 100 + number, 20_000)) for number in range(5)]
-    await until(lambda: client.under_way == len(first) + len(receives))
+    await until(lambda: client.in_flight == len(first) + len(receives))
     rest = BACKLOG_MESSAGES - len(first) - 2
     shard.apply(Item(99, 1, Receive("q", rest, 0, 99), memoryview(b""), 0))
     shard.release()
@@ -356,12 +364,12 @@ async def test_who_gets_nothing_together_waits_alone(shard: RulesShard, client: 
 
 @pytest.mark.parametrize("when", ["before the answer", "with the answer"])
 async def test_the_message_of_a_consumer_that_has_gone_is_given_back_and_the_others_keep_theirs(
-    shard: RulesShard, client: Client, when: str
+    shard: RulesShard, client: ClusterClient, when: str
 ) -> None:
     await backlog(client, BACKLOG_MESSAGES + 20)
     first = await fill_receives(shard, client)
     receives = [ask(client, Receive("q", 1, 0, 100 + number)) for number in range(3)]
-    await until(lambda: client.under_way == len(first) + len(receives))
+    await until(lambda: client.in_flight == len(first) + len(receives))
     if when == "before the answer":
         shard.on_operation = lambda connection, item: shard.held.append((connection, item))
         shard.release()
@@ -371,7 +379,7 @@ async def test_the_message_of_a_consumer_that_has_gone_is_given_back_and_the_oth
         shard.release()
     else:
         shard.release()
-        await until(lambda: not client.under_way)
+        await until(lambda: not client.in_flight)
         assert receives[1].cancel(), "it has not gone on yet"
     await until(lambda: isinstance(shard.asked[-1], Nack))
     nack = shard.asked[-1]
@@ -381,11 +389,11 @@ async def test_the_message_of_a_consumer_that_has_gone_is_given_back_and_the_oth
     await asyncio.gather(*first)
 
 
-async def test_if_all_have_gone_all_their_messages_are_given_back(shard: RulesShard, client: Client) -> None:
+async def test_if_all_have_gone_all_their_messages_are_given_back(shard: RulesShard, client: ClusterClient) -> None:
     await backlog(client, BACKLOG_MESSAGES + 20)
     first = await fill_receives(shard, client)
     receives = [ask(client, Receive("q", 1, 0, 100 + number)) for number in range(3)]
-    await until(lambda: client.under_way == len(first) + len(receives))
+    await until(lambda: client.in_flight == len(first) + len(receives))
     shard.on_operation = lambda connection, item: shard.held.append((connection, item))
     shard.release()
     await until(lambda: shard.held)
@@ -396,31 +404,31 @@ async def test_if_all_have_gone_all_their_messages_are_given_back(shard: RulesSh
     shard.release()
     await until(lambda: len([each for each in shard.asked if isinstance(each, Nack)]) == 3)
     await asyncio.gather(*first)
-    await until(lambda: not client.under_way)
+    await until(lambda: not client.in_flight)
 
 
 @pytest.mark.parametrize("is_keyed", [False, True])
 async def test_who_leaves_just_as_its_message_comes_gives_it_back_unless_it_may_ask_again(
-    shard: RulesShard, client: Client, monkeypatch: pytest.MonkeyPatch, is_keyed: bool
+    shard: RulesShard, client: ClusterClient, monkeypatch: pytest.MonkeyPatch, is_keyed: bool
 ) -> None:
     await send(client, b"a")
     receive = Receive("q", 1, 0, 7)
     task = ask(client, Keyed(bytes(16), bytes(16), receive) if is_keyed else receive)
     monkeypatch.setattr(client._links, "_on_outcomes", lambda *frame: (task.cancel(), client._on_outcomes(*frame)))
     await asyncio.wait([task])
-    await asyncio.gather(*client._givebacks)
+    await asyncio.gather(*client._release_tasks)
     assert await received(client, 9) == ({} if is_keyed else {1: b"a"})
 
 
 @pytest.mark.parametrize("size", [1, REQUEST_BYTES_MAX + 1], ids=["merged", "alone"])
 @pytest.mark.parametrize("end", ["answered", "cancelled", "timed out"])
 async def test_a_request_that_has_ended_is_forgotten_without_the_garbage_collector(
-    shard: RulesShard, client: Client, end: str, size: int
+    shard: RulesShard, client: ClusterClient, end: str, size: int
 ) -> None:
     """A request holds its body, an answer all that arrived with it; a busy gateway looks for cycles once an hour."""
 
     def kept() -> int:
-        return sum(type(each) in (Part, _Call) for each in gc.get_objects())
+        return sum(type(each) in (MergePart, _Call) for each in gc.get_objects())
 
     async def request() -> str:
         block = encode_block([(bytes(size), b"")])
@@ -449,7 +457,7 @@ async def test_a_request_that_has_ended_is_forgotten_without_the_garbage_collect
         gc.enable()
 
 
-async def test_merged_acks_touch_a_bounded_number_of_chunks(shard: RulesShard, client: Client) -> None:
+async def test_merged_acks_touch_a_bounded_number_of_chunks(shard: RulesShard, client: ClusterClient) -> None:
     acks = [Ack("q", [Claim(1, 1 + number * CHUNK_MESSAGES_MAX, 1)]) for number in range(3 * SPANS_MAX)]
     told = await outcomes([ask(client, ack) for ack in acks])
     assert told == [Settled([ack.claims[0].message_id]) for ack in acks]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from structlog.testing import capture_logs
 
-from trimaran.cluster.client.problems import Dates, Finding, find_problems, worst_first
+from trimaran.cluster.client.problems import Finding, FindingTracker, find_problems, sort_by_severity
 from trimaran.cluster.client.status import NodeStatus, ShardStatus
 from trimaran.cluster.leader.disk_space import DiskSpace
 
@@ -57,15 +57,15 @@ def test_what_is_wrong_is_said_in_words(nodes: list[NodeStatus], leader: str | N
 
 def test_a_problem_is_dated_when_it_is_first_seen_and_begins_anew_when_it_comes_back() -> None:
     now_ms = iter(range(1000, 9000, 1000))
-    dates = Dates(lambda: next(now_ms))
+    dates = FindingTracker(lambda: next(now_ms))
     silent, behind = Finding("node-silent", "warning", "n3", ""), Finding("node-behind", "warning", "n2 lacks 7", "")
-    assert [each.since_ms for each in dates.date([silent])] == [1000]
-    assert [each.since_ms for each in dates.date([silent, behind])] == [1000, 2000]
+    assert [each.since_ms for each in dates.stamp([silent])] == [1000]
+    assert [each.since_ms for each in dates.stamp([silent, behind])] == [1000, 2000]
     longer = Finding("node-behind", "warning", "n2 lacks 8", "")
-    assert [each.since_ms for each in dates.date([longer])] == [2000], (
+    assert [each.since_ms for each in dates.stamp([longer])] == [2000], (
         "it is the same one, though it says another number"
     )
-    assert [each.since_ms for each in dates.date([silent])] == [4000]
+    assert [each.since_ms for each in dates.stamp([silent])] == [4000]
 
 
 def test_the_worst_comes_first_and_of_equals_the_oldest() -> None:
@@ -77,7 +77,7 @@ def test_the_worst_comes_first_and_of_equals_the_oldest() -> None:
         Finding("b", "warning", "", "", since_ms=2),
         Finding("d", "warning", "", ""),
     ]
-    assert [(each.code, each.since_ms) for each in worst_first(found)] == [
+    assert [(each.code, each.since_ms) for each in sort_by_severity(found)] == [
         ("a", 9),
         ("b", 2),
         ("b", 3),

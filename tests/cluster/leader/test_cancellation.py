@@ -6,7 +6,7 @@ import time
 from typing import cast
 
 from tests.costs import calls
-from trimaran.cluster.leader.dispatcher import Request
+from trimaran.cluster.leader.dispatcher import GatewayRequest
 from trimaran.cluster.leader.matching import Matching
 from trimaran.cluster.leader.outbox import Outbox
 from trimaran.cluster.leader.reads import Reads
@@ -38,7 +38,7 @@ def _nothing() -> Resumable[None]:
 def _cost(others: int) -> int:
     matching = Matching(time.monotonic)
     reads = Reads(cast(Engine, None), cast(Outbox, None), time.monotonic, lambda _: True)
-    reads.ask_all(cast(Request, Asked(seq)) for seq in range(others + 1))
+    reads.add_all(cast(GatewayRequest, Asked(seq)) for seq in range(others + 1))
     for seq in range(others):
         matching.add("a topic", _nothing(), (2, seq))
 

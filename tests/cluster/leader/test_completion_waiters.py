@@ -2,22 +2,22 @@
 
 from __future__ import annotations
 
-from trimaran.cluster.leader.completion_waiters import Endings
-from trimaran.cluster.leader.dispatcher import Request
+from trimaran.cluster.leader.completion_waiters import CompletionWaiters
+from trimaran.cluster.leader.dispatcher import GatewayRequest
 from trimaran.storage.operations.messages import AwaitFate
 
 
-def waiting(endings: Endings, message_id: int, gateway: str = "g") -> Request:
-    request = Request(gateway, 1, 5, AwaitFate("q", 0, "k", 1000), b"", arrived_s=0.0, index=0)
-    endings.park(request, message_id)
+def waiting(completion_waiters: CompletionWaiters, message_id: int, gateway: str = "g") -> GatewayRequest:
+    request = GatewayRequest(gateway, 1, 5, AwaitFate("q", 0, "k", 1000), b"", arrived_s=0.0, index=0)
+    completion_waiters.park(request, message_id)
     return request
 
 
 def test_who_asks_again_by_a_key_that_another_message_has_by_now_waits_for_that_one_alone() -> None:
-    endings = Endings()
-    waiting(endings, 1)
-    again = waiting(endings, 2, "the same, connected anew")
-    assert endings.ended({"q": [range(1, 2)]}) == []
-    assert endings.ended({"q": [range(2, 3)]}) == [again]
-    assert endings.given_up(10.0) == []
-    assert (len(endings), endings._waiting) == (0, {})
+    completion_waiters = CompletionWaiters()
+    waiting(completion_waiters, 1)
+    again = waiting(completion_waiters, 2, "the same, connected anew")
+    assert completion_waiters.pop_completed({"q": [range(1, 2)]}) == []
+    assert completion_waiters.pop_completed({"q": [range(2, 3)]}) == [again]
+    assert completion_waiters.pop_timed_out(10.0) == []
+    assert (len(completion_waiters), completion_waiters._waiting) == (0, {})

@@ -14,7 +14,7 @@ from cronsim import CronSim
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from trimaran.cluster.leader.cron import NAMES, Cron, ScheduleError, next_runs, parse_cron, parse_every, unwrap_weekdays
+from trimaran.cluster.leader.cron import NAMES, Cron, ScheduleError, next_runs, parse_cron, parse_every, unwrap_ranges
 from trimaran.storage.limits import CRON_CHARACTERS_MAX, SCHEDULE_EVERY_MS_MAX, SCHEDULE_EVERY_MS_MIN
 
 
@@ -370,5 +370,5 @@ def test_in_utc_it_is_cronsim_itself() -> None:
     [("SAT-SUN", "SAT,SUN"), ("wed,fri-mon", "wed,FRI,SAT,SUN,MON"), ("5-1/2", "FRI,SUN"), ("MON-FRI", "MON-FRI")],
 )
 def test_weekday_ranges_that_wrap_around_become_lists(days: str, stored: str) -> None:
-    assert parse_cron(unwrap_weekdays(f"0 9 * * {days}")).expression == f"0 9 * * {stored}"
-    assert unwrap_weekdays(f"0 5-1 * * {days}") == f"0 5-1 * * {stored}"
+    assert parse_cron(unwrap_ranges(f"0 9 * * {days}")).expression == f"0 9 * * {stored}"
+    assert unwrap_ranges(f"0 5-1 * * {days}") == f"0 5-1 * * {stored}"

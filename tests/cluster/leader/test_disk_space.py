@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from tests.cluster.memory_cluster import STEP_S, Trio
-from trimaran.cluster.leader.disk_space import NEWS_S, RELIEF_S, STORE_FULL, DiskSpace, adds
+from tests.cluster.memory_cluster import STEP_S, MemoryCluster
+from trimaran.cluster.leader.disk_space import HANDOVER_BACKOFF_S, SETTLE_S, STORE_FULL, DiskSpace, adds_data
 from trimaran.storage.block import encode_block
 from trimaran.storage.operations.entry import Keyed, Operation, Outcome
 from trimaran.storage.operations.messages import AwaitFate, MessageFate
@@ -21,7 +21,7 @@ VOTERS = ["a", "b", "c"]
 
 
 @pytest.mark.parametrize(
-    ("here", "others", "suffices"),
+    ("here", "others", "may_accept_data"),
     [
         (True, {}, True),  # without a majority nothing is committed, but not for lack of room
         (True, {"b": False}, False),
@@ -32,46 +32,46 @@ VOTERS = ["a", "b", "c"]
         (True, {"d": False}, True),  # it has no vote
     ],
 )
-def test_the_leader_and_a_majority_must_have_room(here: bool, others: dict[str, bool], suffices: bool) -> None:
+def test_the_leader_and_a_majority_must_have_room(here: bool, others: dict[str, bool], may_accept_data: bool) -> None:
     space = DiskSpace(100)
     space.measured(100 if here else 99, 0.0)
     for node, has_room in others.items():
-        space.heard(node, has_room, 0.0)
-    assert space.suffices(VOTERS, NEWS_S) is suffices
+        space.update_peer(node, has_room, 0.0)
+    assert space.may_accept_data(VOTERS, SETTLE_S) is may_accept_data
 
 
 def test_a_leader_hears_of_the_others_before_it_minds_its_own_lack_of_room() -> None:
     space = DiskSpace(100)
     space.measured(99, 0.0)
     for node in "bc":
-        space.heard(node, True, 0.0)
+        space.update_peer(node, True, 0.0)
     space.measured(98, 0.1)
-    assert space.suffices(VOTERS, 0.2)
-    assert not space.suffices(VOTERS, NEWS_S)
-    assert not space.suffices(["a"], 0.2), "there is nobody to hear of"
-    space.heard("c", False, 0.2)
-    assert not space.suffices(VOTERS, 0.2)
+    assert space.may_accept_data(VOTERS, 0.2)
+    assert not space.may_accept_data(VOTERS, SETTLE_S)
+    assert not space.may_accept_data(["a"], 0.2), "there is nobody to hear of"
+    space.update_peer("c", False, 0.2)
+    assert not space.may_accept_data(VOTERS, 0.2)
 
 
 def test_who_has_room_again_is_handed_over_to_when_it_has_had_it_for_a_while() -> None:
     space, able = DiskSpace(100), {"b": 7, "c": 8}
     space.measured(99, 0.0)
-    space.heard("b", True, 0.0)
-    space.heard("c", True, 0.0)
-    assert space.heir(VOTERS, able, 0.0) == "c", "it holds most"
-    assert space.heir(VOTERS, {"b": 7}, 0.0) == "b"
-    space.heard("c", False, 1.0)
-    assert space.heir(VOTERS, able, 1.0) is None, "whoever leads could take nothing"
-    space.heard("c", True, 2.0)
-    assert space.heir(VOTERS, able, 2.2) is None
-    assert space.heir(VOTERS, able, 2.0 + 2 * NEWS_S) == "c"
+    space.update_peer("b", True, 0.0)
+    space.update_peer("c", True, 0.0)
+    assert space.transfer_target(VOTERS, able, 0.0) == "c", "it holds most"
+    assert space.transfer_target(VOTERS, {"b": 7}, 0.0) == "b"
+    space.update_peer("c", False, 1.0)
+    assert space.transfer_target(VOTERS, able, 1.0) is None, "whoever leads could take nothing"
+    space.update_peer("c", True, 2.0)
+    assert space.transfer_target(VOTERS, able, 2.2) is None
+    assert space.transfer_target(VOTERS, able, 2.0 + 2 * SETTLE_S) == "c"
 
 
 def test_who_is_not_heard_any_more_has_no_say() -> None:
     space = DiskSpace(100)
-    space.heard("b", False, 0.0)
-    space.silent("b")
-    assert space.suffices(VOTERS, 0.0)
+    space.update_peer("b", False, 0.0)
+    space.disconnected("b")
+    assert space.may_accept_data(VOTERS, 0.0)
 
 
 @pytest.mark.parametrize(
@@ -88,14 +88,14 @@ def test_who_is_not_heard_any_more_has_no_say() -> None:
     ],
 )
 def test_what_adds_is_told_from_what_makes_room(operation: Operation, expected: bool) -> None:
-    assert adds(operation) is expected
+    assert adds_data(operation) is expected
 
 
 # --- a replica that has none, among others ----------------------------------------------------------------------------
 
 
-def serving(names: str = "abc") -> Trio:
-    trio = Trio(names)
+def serving(names: str = "abc") -> MemoryCluster:
+    trio = MemoryCluster(names)
     trio.start()
     trio.run(1.0)
     trio.do(PutQueue("q", QueueSettings()))
@@ -103,11 +103,11 @@ def serving(names: str = "abc") -> Trio:
     return trio
 
 
-def send(trio: Trio) -> Outcome:
+def send(trio: MemoryCluster) -> Outcome:
     return trio.do(Send("q", 1), encode_block([(b"x", b"")]))
 
 
-def followers(trio: Trio) -> list[str]:
+def followers(trio: MemoryCluster) -> list[str]:
     return [name for name in trio.names if name != trio.leader]
 
 
@@ -124,7 +124,7 @@ def test_a_leader_without_room_has_somebody_lead_who_has_some() -> None:
         assert held_s <= 0.05
     assert trio.leader != leader
     assert isinstance(send(trio), Sent)
-    trio.run(2 * RELIEF_S)
+    trio.run(2 * HANDOVER_BACKOFF_S)
     assert trio.leader != leader
     assert isinstance(send(trio), Sent)
     trio.run(2 * trio.tuning.heartbeat_s)
@@ -161,20 +161,20 @@ def test_without_room_on_a_majority_nobody_hands_over_and_only_what_adds_is_refu
     received = trio.do(Receive("q", 1, 10_000, 1))
     assert isinstance(received, Received)
     assert isinstance(trio.do(Ack("q", [Claim(1, 1, 1)])), Settled)
-    trio.run(2 * RELIEF_S)
+    trio.run(2 * HANDOVER_BACKOFF_S)
     assert (trio.leader, trio.replicas[leader].engine.current_term) == (leader, term)
 
 
 def test_a_follower_without_room_keeps_nobody_from_sending_and_keeps_up() -> None:
     trio = serving()
-    leader, (crowded, _) = trio.leader, followers(trio)
-    trio.fill(crowded)
+    leader, (full_peers, _) = trio.leader, followers(trio)
+    trio.fill(full_peers)
     trio.run(0.3)
     for _ in range(10):
         assert isinstance(send(trio), Sent)
     trio.run(0.2)
     assert trio.leader == leader
-    assert trio.replicas[crowded].engine.applied_index == trio.replicas[leader].engine.applied_index
+    assert trio.replicas[full_peers].engine.applied_index == trio.replicas[leader].engine.applied_index
 
 
 def test_leadership_does_not_bounce_among_disks_that_have_little_room_in_turn() -> None:
@@ -186,7 +186,7 @@ def test_leadership_does_not_bounce_among_disks_that_have_little_room_in_turn() 
     assert second != first
     trio.make_room(first)
     trio.fill(second)
-    trio.run(RELIEF_S - 1.0)
+    trio.run(HANDOVER_BACKOFF_S - 1.0)
     assert trio.leader == second, "it was handed over to a moment ago"
     assert isinstance(send(trio), Refused)
     trio.run(1.0)
@@ -201,7 +201,7 @@ def test_a_hand_over_that_came_to_nothing_is_not_tried_again_at_once() -> None:
     for name in (deaf, other):
         trio.replicas[name].engine.mark_removed()  # it never campaigns
     trio.fill(leader)
-    trio.run(RELIEF_S - 0.5)
+    trio.run(HANDOVER_BACKOFF_S - 0.5)
     assert engine.handovers == {"no_room": 1}
     assert isinstance(send(trio), Refused), "it leads on"
     trio.run(1.0)
@@ -211,30 +211,30 @@ def test_a_hand_over_that_came_to_nothing_is_not_tried_again_at_once() -> None:
 def test_whoever_was_elected_without_room_hands_over_at_once() -> None:
     """Only it had everything."""
     trio = serving()
-    leader, (crowded, other) = trio.leader, followers(trio)
-    trio.fill(crowded)
+    leader, (full_peers, other) = trio.leader, followers(trio)
+    trio.fill(full_peers)
     trio.run(0.3)
     trio.block(other)
     assert isinstance(send(trio), Sent)
     trio.heal()
     trio.crash(leader)
     trio.run(1.5)
-    assert trio.leader == crowded
+    assert trio.leader == full_peers
     trio.start(leader)
     trio.run(1.0)
-    assert trio.leader != crowded
+    assert trio.leader != full_peers
     assert isinstance(send(trio), Sent)
 
 
 @pytest.mark.parametrize("position", [0, 1])
 def test_a_replica_without_room_lets_others_campaign_first(position: int) -> None:
     trio = serving()
-    crowded = followers(trio)[position]
-    trio.fill(crowded)
+    full_peers = followers(trio)[position]
+    trio.fill(full_peers)
     trio.run(1.0)
     trio.crash(trio.leader)
     trio.run(1.0)
-    assert trio.leader != crowded
+    assert trio.leader != full_peers
 
 
 def test_replicas_without_room_lead_when_nobody_else_can() -> None:
@@ -250,12 +250,12 @@ def test_a_planned_stop_hands_over_to_who_has_room() -> None:
     """Of all who have everything."""
     trio = serving("abcde")
     leader = trio.leader
-    crowded = followers(trio)[2:]
-    trio.fill(*crowded)
+    full_peers = followers(trio)[2:]
+    trio.fill(*full_peers)
     trio.run(1.0)
     trio.replicas[leader].engine.transfer()
     trio.run(0.2)
-    assert trio.leader in set(trio.names) - set(crowded) - {leader}
+    assert trio.leader in set(trio.names) - set(full_peers) - {leader}
 
 
 def test_without_room_what_is_done_is_done_and_its_notes_are_not_kept() -> None:
@@ -264,7 +264,7 @@ def test_without_room_what_is_done_is_done_and_its_notes_are_not_kept() -> None:
     trio.do(Receive("q", 4, 60_000, 5))
     trio.do(Extend("q", [Claim(5, 1, 1)], 60_000, notes={1: "half"}))
     trio.fill(*trio.names)
-    trio.run(2 * NEWS_S)
+    trio.run(2 * SETTLE_S)
     last_id = 4
     for operation in (
         Extend("q", [Claim(5, 1, 1)], 60_000, notes={1: "n" * 60_000}),

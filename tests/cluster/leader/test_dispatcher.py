@@ -4,17 +4,17 @@ from __future__ import annotations
 
 import pytest
 
-from trimaran.cluster.leader.dispatcher import Dispatcher, Request
+from trimaran.cluster.leader.dispatcher import Dispatcher, GatewayRequest
 from trimaran.storage.operations.entry import Keyed
 from trimaran.storage.operations.receive import Receive
 
 
-def request(seq: int, *, messages_max: int = 1, gateway: object = "g") -> Request:
-    return Request(gateway, 7, seq, Receive("q", messages_max, 0, seq, 1000), b"", 0.0, 0)
+def request(seq: int, *, messages_max: int = 1, gateway: object = "g") -> GatewayRequest:
+    return GatewayRequest(gateway, 7, seq, Receive("q", messages_max, 0, seq, 1000), b"", 0.0, 0)
 
 
-def keyed(seq: int, key: bytes) -> Request:
-    return Request("g", 7, seq, Keyed(key, b"", Receive("q", 1, 0, seq, 1000)), b"", 0.0, 0)
+def keyed(seq: int, key: bytes) -> GatewayRequest:
+    return GatewayRequest("g", 7, seq, Keyed(key, b"", Receive("q", 1, 0, seq, 1000)), b"", 0.0, 0)
 
 
 @pytest.fixture
@@ -35,8 +35,8 @@ def test_one_ready_message_wakes_exactly_one_and_the_first(dispatcher: Dispatche
 def test_one_waits_until_its_time_is_over(dispatcher: Dispatcher) -> None:
     waiting = request(1)
     dispatcher.park("q", waiting, 10.0)
-    assert dispatcher.given_up(9.9) == []
-    assert dispatcher.given_up(10.0) == [waiting]
+    assert dispatcher.pop_timed_out(9.9) == []
+    assert dispatcher.pop_timed_out(10.0) == [waiting]
     assert len(dispatcher) == 0
 
 
@@ -44,9 +44,9 @@ def test_nobody_is_told_that_nothing_is_there_while_it_is_only_claimed(dispatche
     dispatcher.claim("q", 1)
     waiting = request(1)
     dispatcher.park("q", waiting, 10.0)
-    assert dispatcher.given_up(11.0) == []
+    assert dispatcher.pop_timed_out(11.0) == []
     dispatcher.unclaim("q", 1)
-    assert dispatcher.given_up(11.0) == [waiting]
+    assert dispatcher.pop_timed_out(11.0) == [waiting]
 
 
 def test_one_that_is_asked_again_takes_its_own_place(dispatcher: Dispatcher) -> None:
@@ -54,9 +54,9 @@ def test_one_that_is_asked_again_takes_its_own_place(dispatcher: Dispatcher) -> 
     dispatcher.park("q", old, 10.0)
     dispatcher.park("q", new, 20.0)
     assert len(dispatcher) == 1
-    assert dispatcher.given_up(10.0) == []
+    assert dispatcher.pop_timed_out(10.0) == []
     assert dispatcher.wake("q", 5) == [new]
-    assert dispatcher.given_up(30.0) == []
+    assert dispatcher.pop_timed_out(30.0) == []
 
 
 def test_who_has_gone_is_not_woken(dispatcher: Dispatcher) -> None:
@@ -66,14 +66,14 @@ def test_who_has_gone_is_not_woken(dispatcher: Dispatcher) -> None:
     dispatcher.cancel(7, 2)
     dispatcher.cancel(7, 2)
     assert dispatcher.wake("q", 5) == []
-    assert dispatcher.given_up(10.0) == []
+    assert dispatcher.pop_timed_out(10.0) == []
 
 
 def test_what_is_woken_at_once_leaves_nothing_behind(dispatcher: Dispatcher) -> None:
     for seq in range(10_000):
         dispatcher.park("q", request(seq), 1e9)
         dispatcher.unclaim("q", len(dispatcher.wake("q", 1)))
-    assert dispatcher.remembered < 5_000
+    assert dispatcher.deadline_count < 5_000
 
 
 @pytest.mark.parametrize("seqs", [range(100), range(99, -1, -1)], ids=["upwards", "downwards"])
@@ -84,7 +84,7 @@ def test_those_whose_time_is_over_at_once_give_up_in_the_order_of_their_times(
     requests = [request(seq) for seq in range(100)]
     for deadline_s, seq in enumerate(seqs):
         dispatcher.park("q", requests[seq], float(deadline_s))
-    assert [found.seq for found in dispatcher.given_up(100.0)] == list(seqs)
+    assert [found.seq for found in dispatcher.pop_timed_out(100.0)] == list(seqs)
 
 
 def test_whoever_waits_under_a_key_is_found_by_it_for_as_long_as_it_waits(dispatcher: Dispatcher) -> None:
@@ -92,9 +92,9 @@ def test_whoever_waits_under_a_key_is_found_by_it_for_as_long_as_it_waits(dispat
     for each in (first, second, other, request(4)):
         dispatcher.park("q", each, 10.0)
     assert dispatcher.wake("q", 1) == [first]
-    assert dispatcher.asked_again(b"k") == [second]
-    assert dispatcher.asked_again(b"k") == []
+    assert dispatcher.pop_by_key(b"k") == [second]
+    assert dispatcher.pop_by_key(b"k") == []
     assert dispatcher.cancel(7, 3)
-    assert dispatcher.asked_again(b"l") == []
-    assert dispatcher.asked_again(b"") == [], "who has no key asks nothing again"
+    assert dispatcher.pop_by_key(b"l") == []
+    assert dispatcher.pop_by_key(b"") == [], "who has no key asks nothing again"
     assert len(dispatcher) == 1

@@ -7,8 +7,8 @@ from collections import Counter
 import pytest
 
 from tests.cluster.leader.test_long_polling import WAIT_MS, written
-from tests.cluster.memory_cluster import STEP_S, Trio
-from trimaran.cluster.leader.dispatcher import Dispatcher, Request
+from tests.cluster.memory_cluster import STEP_S, MemoryCluster
+from trimaran.cluster.leader.dispatcher import Dispatcher, GatewayRequest
 from trimaran.storage import limits
 from trimaran.storage.block import StoredMessage, encode_block
 from trimaran.storage.filters import indexer
@@ -28,15 +28,15 @@ RED, BLUE = b"\x81\xa1a\x81\xa6colour\xa3red", b"\x81\xa1a\x81\xa6colour\xa4blue
 WANTED, UNWANTED = '{"colour": ["red"]}', '{"colour": ["green"]}'
 
 
-def ready(settings: QueueSettings | None = None) -> Trio:
-    trio = Trio()
+def ready(settings: QueueSettings | None = None) -> MemoryCluster:
+    trio = MemoryCluster()
     trio.start()
     trio.run(1.0)
     trio.do(PutQueue("q", settings or QueueSettings()))
     return trio
 
 
-def send(trio: Trio, *properties: bytes) -> None:
+def send(trio: MemoryCluster, *properties: bytes) -> None:
     trio.do(Send("q", len(properties)), encode_block([(b"x", each) for each in properties]))
 
 
@@ -49,7 +49,7 @@ def ids(outcome: object) -> list[int]:
     return [each.message_id + n for each in outcome.deliveries for n in range(each.count)]
 
 
-def logged(trio: Trio, since: int) -> Counter[str]:
+def logged(trio: MemoryCluster, since: int) -> Counter[str]:
     """Operations in the log after entry `since`."""
     store, kinds = trio.stores[trio.leader], Counter[str]()
     for index in range(since + 1, store.last_index + 1):
@@ -182,15 +182,15 @@ def test_consumers_with_and_without_a_filter_share_a_queue() -> None:
 
 def test_who_waits_with_a_filter_gives_up_in_time_whoever_else_is_served() -> None:
     dispatcher = Dispatcher()
-    waiting = Request("g", 7, 1, asked(1), b"", 0.0, 0)
+    waiting = GatewayRequest("g", 7, 1, asked(1), b"", 0.0, 0)
     dispatcher.park("q", waiting, 10.0)
     dispatcher.claim("q", 5)
-    assert dispatcher.given_up(10.0) == [waiting]
+    assert dispatcher.pop_timed_out(10.0) == [waiting]
     dispatcher.park("q", waiting, 10.0)
     dispatcher.claim("q", 1, waiting.filter_id)
-    assert dispatcher.given_up(10.0) == []
+    assert dispatcher.pop_timed_out(10.0) == []
     dispatcher.unclaim("q", 1, waiting.filter_id)
-    assert dispatcher.given_up(10.0) == [waiting]
+    assert dispatcher.pop_timed_out(10.0) == [waiting]
 
 
 def test_many_who_wait_are_served_from_one_batch_at_once() -> None:
@@ -238,7 +238,7 @@ def test_a_leader_whose_step_came_to_nothing_goes_on_when_it_leads_again(monkeyp
 
 def test_who_asks_for_much_with_a_filter_keeps_nobody_from_the_rest() -> None:
     dispatcher = Dispatcher()
-    plain = Request("g", 7, 1, Receive("q", 1, 0, 1, WAIT_MS), b"", 0.0, 0)
+    plain = GatewayRequest("g", 7, 1, Receive("q", 1, 0, 1, WAIT_MS), b"", 0.0, 0)
     dispatcher.claim("q", 1000, asked(2).filter_id)
     dispatcher.park("q", plain, 10.0)
     assert dispatcher.wake("q", 5) == [plain]

@@ -6,7 +6,7 @@ from math import inf
 
 import pytest
 
-from tests.cluster.memory_cluster import Trio
+from tests.cluster.memory_cluster import MemoryCluster
 from tests.storage.test_access import ADMIN
 from trimaran.storage.block import encode_block
 from trimaran.storage.operations.access_keys import CreateAccessKey
@@ -16,27 +16,27 @@ from trimaran.storage.settings import QueueSettings
 
 
 @pytest.fixture
-def trio() -> Trio:
-    trio = Trio()
+def trio() -> MemoryCluster:
+    trio = MemoryCluster()
     trio.start()
     trio.run(3.0)
     trio.do(PutQueue("jobs", QueueSettings()))
     return trio
 
 
-def send(trio: Trio, size: int = 1) -> int:
+def send(trio: MemoryCluster, size: int = 1) -> int:
     """Have the leader take a send, and tick. No follower hears of it yet."""
     seq = trio.ask(Send("jobs", 1), encode_block([(b"x" * size, b"")]))
     trio.replicas[trio.leader].tick()
     return seq
 
 
-def under_way(trio: Trio) -> int:
+def under_way(trio: MemoryCluster) -> int:
     engine = trio.replicas[trio.leader].engine
     return engine.last_index - engine.commit_index
 
 
-def acknowledge(trio: Trio) -> None:
+def acknowledge(trio: MemoryCluster) -> None:
     """Have the followers answer what they were sent, and the leader tick. No time passes."""
     trio._deliver()
     for name in sorted(trio.replicas.keys() - {trio.leader}):
@@ -45,7 +45,7 @@ def acknowledge(trio: Trio) -> None:
     trio.replicas[trio.leader].tick()
 
 
-def test_the_first_goes_at_once_and_the_others_together_when_it_is_committed(trio: Trio) -> None:
+def test_the_first_goes_at_once_and_the_others_together_when_it_is_committed(trio: MemoryCluster) -> None:
     first, *others = [send(trio) for _ in range(5)]
     assert under_way(trio) == 1
     acknowledge(trio)
@@ -55,7 +55,7 @@ def test_the_first_goes_at_once_and_the_others_together_when_it_is_committed(tri
     assert [type(trio.answer(seq)) for seq in others] == [Sent] * 4
 
 
-def test_on_slow_links_several_entries_are_under_way(trio: Trio) -> None:
+def test_on_slow_links_several_entries_are_under_way(trio: MemoryCluster) -> None:
     leader = trio.replicas[trio.leader]
     send(trio)
     send(trio)
@@ -65,19 +65,21 @@ def test_on_slow_links_several_entries_are_under_way(trio: Trio) -> None:
     assert under_way(trio) == 2
 
 
-def test_a_large_request_does_not_linger(trio: Trio) -> None:
+def test_a_large_request_does_not_linger(trio: MemoryCluster) -> None:
     send(trio)
     send(trio, trio.tuning.batch_bytes)
     assert under_way(trio) == 2
 
 
-def test_a_query_does_not_linger(trio: Trio) -> None:
+def test_a_query_does_not_linger(trio: MemoryCluster) -> None:
     send(trio)
     trio.ask(GetQueue("jobs"))
     assert trio.replicas[trio.leader].requests_due_s == -inf
 
 
-def test_an_outcome_does_not_wait_for_the_sync_of_the_next_entry(trio: Trio, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_outcome_does_not_wait_for_the_sync_of_the_next_entry(
+    trio: MemoryCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
     seqs, store = [send(trio), send(trio)], trio.stores[trio.leader]
     commit, answered = store.commit, []
 
@@ -90,7 +92,7 @@ def test_an_outcome_does_not_wait_for_the_sync_of_the_next_entry(trio: Trio, mon
     assert answered == [True, False]
 
 
-def test_gateways_can_be_told_of_a_new_key_before_its_maker_is_answered(trio: Trio) -> None:
+def test_gateways_can_be_told_of_a_new_key_before_its_maker_is_answered(trio: MemoryCluster) -> None:
     leader, seq = trio.replicas[trio.leader], trio.ask(CreateAccessKey(ADMIN, b"sealed", ["admin"], ["*"]))
     leader.tick()
     acknowledge(trio)

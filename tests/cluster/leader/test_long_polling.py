@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.cluster.memory_cluster import STEP_S, Trio
+from tests.cluster.memory_cluster import STEP_S, MemoryCluster
 from trimaran.storage.block import encode_block
 from trimaran.storage.operations.entry import Keyed
 from trimaran.storage.operations.parties import GetParty, ListParties, PartyList, PutParty
@@ -18,8 +18,8 @@ from trimaran.storage.settings import QueueSettings, Rate
 WAIT_MS = 20_000
 
 
-def ready(settings: QueueSettings, messages: int) -> Trio:
-    trio = Trio()
+def ready(settings: QueueSettings, messages: int) -> MemoryCluster:
+    trio = MemoryCluster()
     trio.start()
     trio.run(1.0)
     trio.do(PutQueue("q", settings))
@@ -28,7 +28,7 @@ def ready(settings: QueueSettings, messages: int) -> Trio:
     return trio
 
 
-def written(trio: Trio, seconds: float) -> int:
+def written(trio: MemoryCluster, seconds: float) -> int:
     """How many entries the log grows by."""
     engine = trio.replicas[trio.leader].engine
     before = engine.last_index
@@ -183,13 +183,13 @@ def test_a_receive_that_is_given_up_before_the_leader_has_seen_to_it_takes_nothi
     assert [(delivery.message_id, delivery.attempt) for delivery in outcome.deliveries] == [(1, 1)]
 
 
-def waiting_for(trio: Trio, *tokens: int) -> list[int]:
+def waiting_for(trio: MemoryCluster, *tokens: int) -> list[int]:
     asked = [trio.ask(Receive("q", 1, 0, token, WAIT_MS)) for token in tokens]
     trio.run(0.1)
     return asked
 
 
-def bodies(trio: Trio, asked: list[int]) -> list[int]:
+def bodies(trio: MemoryCluster, asked: list[int]) -> list[int]:
     """Of each receive how many messages it has got; -1: it still waits."""
     outcomes = [trio.answer(each) for each in asked]
     return [len(outcome.deliveries) if isinstance(outcome, Received) else -1 for outcome in outcomes]

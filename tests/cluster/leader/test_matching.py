@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.cluster.memory_cluster import STEP_S, Trio
+from tests.cluster.memory_cluster import STEP_S, MemoryCluster
 from trimaran.cluster.leader import matching
 from trimaran.cluster.leader.matching import Matching
 from trimaran.storage import limits
@@ -45,11 +45,11 @@ def test_a_tick_has_one_budget_and_newcomers_with_little_to_ask_go_first() -> No
     for number in range(50):
         asked.add(f"heavy {number}", work(done, "heavy", 10_000, asked.budget))
     for _ in range(20):
-        asked.go_on()
+        asked.run()
     for tick in range(20):
         done.clear()
         asked.add("light", work(done, f"light {tick}", 1, asked.budget))
-        asked.go_on()
+        asked.run()
         assert f"light {tick}" in done
         assert len(done) <= limits.MATCHING_STEPS_MAX // PIECE + 1
 
@@ -58,12 +58,12 @@ def test_everybody_gets_on_however_many_newcomers_there_are() -> None:
     done: list[str] = []
     asked = Matching(lambda: 0.0)
     asked.add("old", work(done, "old", 1000, asked.budget))
-    asked.go_on()
+    asked.run()
     done.clear()
     for tick in range(10):
         for number in range(100):
             asked.add(f"new {tick} {number}", work(done, "new", 1000, asked.budget))
-        asked.go_on()
+        asked.run()
     assert done.count("old") > 20
 
 
@@ -72,10 +72,10 @@ def test_what_waits_in_one_line_is_done_in_order_and_what_nobody_waits_for_is_no
     asked = Matching(lambda: 0.0)
     for seq in range(3):
         asked.add("line", work(done, str(seq), 100, asked.budget), (7, seq))
-    asked.go_on()
+    asked.run()
     asked.cancel((7, 1))
     while asked.is_due:
-        asked.go_on()
+        asked.run()
     assert done == ["0"] * 100 + ["2"] * 100
 
 
@@ -92,15 +92,15 @@ def test_a_tick_ends_when_its_time_is_over(monkeypatch: pytest.MonkeyPatch) -> N
 
     asked = Matching(lambda: now_s)
     asked.add("slow", slow(asked.budget))
-    asked.go_on()
+    asked.run()
     assert len(done) <= 5
 
 
 # --- whole replicas ---------------------------------------------------------------------------------------------------
 
 
-def started(subscriptions: int = 0, wanted: str = "") -> Trio:
-    trio = Trio()
+def started(subscriptions: int = 0, wanted: str = "") -> MemoryCluster:
+    trio = MemoryCluster()
     trio.start()
     trio.run(1.0)
     trio.do(PutQueue("q", QueueSettings()))
@@ -110,7 +110,7 @@ def started(subscriptions: int = 0, wanted: str = "") -> Trio:
     return trio
 
 
-def ready(trio: Trio) -> int:
+def ready(trio: MemoryCluster) -> int:
     info = trio.do(GetQueue("q"))
     assert isinstance(info, QueueInfo)
     return info.ready
@@ -143,22 +143,22 @@ def test_a_schedule_reaches_a_subscription_that_is_changed_meanwhile() -> None:
     assert ready(trio) in (8, 9)
 
 
-def heavy_publish(trio: Trio) -> int:
+def heavy_publish(trio: MemoryCluster) -> int:
     return trio.ask(Publish("t", 10), encode_block([(COSTLY, b"")] * 10))
 
 
-def heavy_dry_run(trio: Trio) -> int:
+def heavy_dry_run(trio: MemoryCluster) -> int:
     return trio.ask(PreviewPublish("t", [Sample("", COSTLY, b"")] * 10))
 
 
-def heavy_preview(trio: Trio) -> int:
+def heavy_preview(trio: MemoryCluster) -> int:
     return trio.ask(PreviewRedrive("q", "q", RedriveFilter(body=HEAVY)))
 
 
 @pytest.mark.parametrize(
     ("ask", "told"), [(heavy_publish, Published), (heavy_dry_run, Verdicts)], ids=["publish", "dry run"]
 )
-def test_who_asks_for_much_matching_waits_and_others_do_not(ask: Callable[[Trio], int], told: type) -> None:
+def test_who_asks_for_much_matching_waits_and_others_do_not(ask: Callable[[MemoryCluster], int], told: type) -> None:
     trio = started(20, HEAVY)
     heavy = ask(trio)
     for _ in range(5):
@@ -181,7 +181,7 @@ def test_a_publish_that_would_take_all_too_long_is_refused(monkeypatch: pytest.M
 
 
 def test_who_would_wait_for_too_long_is_told_why(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(matching, "PATIENCE_S", 0.1)
+    monkeypatch.setattr(matching, "TIMEOUT_S", 0.1)
     trio = started(20, HEAVY)
     asked = [heavy_publish(trio), heavy_dry_run(trio)]
     trio.run(1.0)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from tests.cluster.raft.harness import EngineHarness
-from trimaran.cluster.leader.member_changes import Changes
+from trimaran.cluster.leader.member_changes import MemberChanges
 from trimaran.cluster.network.wire import MemberChangeRequest, MemberChangeResponse
 from trimaran.cluster.raft.messages import TimeoutNow
 from trimaran.cluster.raft.tuning import Tuning
@@ -17,12 +17,12 @@ class Leader:
     def __init__(self) -> None:
         self.harness = EngineHarness({"a": "A", "b": "B", "c": "C"})
         self.harness.lead()
-        self.changes = Changes(self.harness.engine)
+        self.changes = MemberChanges(self.harness.engine)
         self.count = 0
 
     def ask(self, verb: Any, name: str, address: str = "", asker: object = "g") -> int:
         self.count += 1
-        self.changes.ask(asker, MemberChangeRequest(self.count, verb, name, address))
+        self.changes.add(asker, MemberChangeRequest(self.count, verb, name, address))
         return self.count
 
     def advance(self, *, acked: bool = False) -> list[tuple[object, MemberChangeResponse]]:

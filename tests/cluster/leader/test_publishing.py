@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.cluster.memory_cluster import STEP_S, Trio
+from tests.cluster.memory_cluster import STEP_S, MemoryCluster
 from trimaran.storage.block import encode_block, messages_in
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.entry import Outcome, encode_item
@@ -20,9 +20,9 @@ ALL, RED = b"\x80", b"\x81\xa1a\x81\xa6colour\xa3red"
 """Properties of messages: none, and a colour."""
 
 
-def started() -> Trio:
+def started() -> MemoryCluster:
     """Queues `all` and `red` that take what is published on `t`: all of it, and what is red."""
-    trio = Trio()
+    trio = MemoryCluster()
     trio.start()
     trio.run(1.0)
     for queue in ("all", "red"):
@@ -33,7 +33,7 @@ def started() -> Trio:
     return trio
 
 
-def bodies(trio: Trio, queue: str) -> list[bytes]:
+def bodies(trio: MemoryCluster, queue: str) -> list[bytes]:
     """What is in a queue, as every replica has it."""
     found = []
     trio.run(0.2)  # until followers have applied it as well
@@ -45,7 +45,7 @@ def bodies(trio: Trio, queue: str) -> list[bytes]:
     return found[0]
 
 
-def again(trio: Trio, seq: int, operation: Publish, block: bytes) -> Outcome:
+def again(trio: MemoryCluster, seq: int, operation: Publish, block: bytes) -> Outcome:
     """Ask under the number of an earlier request, as a gateway does that has had no answer."""
     assert trio.replicas[trio.leader].request("gateway", memoryview(encode_item(7, seq, operation, block)))
     trio.run(0.2)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.cluster.leader.test_long_polling import written
-from tests.cluster.memory_cluster import Trio
+from tests.cluster.memory_cluster import MemoryCluster
 from trimaran.storage.block import encode_block
 from trimaran.storage.operations.messages import Browse, MessageList
 from trimaran.storage.operations.queues import PutQueue
@@ -16,8 +16,8 @@ from trimaran.storage.settings import QueueSettings, Rate
 BATCH, BATCHES = 5, 40
 
 
-def with_dead_letters() -> Trio:
-    trio = Trio()
+def with_dead_letters() -> MemoryCluster:
+    trio = MemoryCluster()
     trio.start()
     trio.run(1.0)
     trio.do(PutQueue("dead", QueueSettings()))
@@ -30,13 +30,13 @@ def with_dead_letters() -> Trio:
     return trio
 
 
-def told(trio: Trio, task: int) -> RedriveTask:
+def told(trio: MemoryCluster, task: int) -> RedriveTask:
     found = trio.do(GetRedrive("dead", task))
     assert isinstance(found, RedriveTask)
     return found
 
 
-def ids(trio: Trio, queue: str) -> list[int]:
+def ids(trio: MemoryCluster, queue: str) -> list[int]:
     page = trio.do(Browse(queue, 0, 1000))
     assert isinstance(page, MessageList)
     return [message.message_id for message in page.messages]

@@ -8,7 +8,7 @@ import pytest
 
 from tests.cluster.routing import routed
 from tests.storage.harness import at_level
-from trimaran.cluster.leader.dispatcher import Request
+from trimaran.cluster.leader.dispatcher import GatewayRequest
 from trimaran.storage.block import encode_block, messages_in
 from trimaran.storage.database.memory_store import MemoryStore
 from trimaran.storage.machine import apply
@@ -37,7 +37,7 @@ def store(enveloped: Iterable[bool]) -> MemoryStore:
 
 def found(opened: MemoryStore, block: bytes) -> tuple[Publish, list[bytes]] | Refused:
     operation = Keyed(bytes(16), bytes(16), Publish("t", 2, enveloped=True))
-    request = Request("gateway", 7, 1, operation, encode_item(7, 1, operation, block), 0.0, 0)
+    request = GatewayRequest("gateway", 7, 1, operation, encode_item(7, 1, operation, block), 0.0, 0)
     request_or_refused = routed(opened, request)
     if isinstance(request_or_refused, Refused):
         return request_or_refused

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.cluster.memory_cluster import START_MS, STEP_S, Trio
+from tests.cluster.memory_cluster import START_MS, STEP_S, MemoryCluster
 from trimaran.cluster.leader import schedules as occurrences
 from trimaran.cluster.leader.cron import parse_cron, parse_every
 from trimaran.cluster.leader.schedules import last_until
@@ -27,20 +27,20 @@ from trimaran.storage.settings import QueueSettings
 SECOND_MS = 1000
 
 
-def started() -> Trio:
-    trio = Trio()
+def started() -> MemoryCluster:
+    trio = MemoryCluster()
     trio.start()
     trio.run(1.0)
     trio.do(PutQueue("q", QueueSettings()))
     return trio
 
 
-def put(trio: Trio, name: str = "s", **plan: Any) -> None:
+def put(trio: MemoryCluster, name: str = "s", **plan: Any) -> None:
     plan = {"queue": "q", "body": b"x", "every_ms": SECOND_MS} | plan
     assert isinstance(trio.do(PutSchedule(name, Plan(**plan))), SchedulePut)
 
 
-def sent(trio: Trio, queue: str = "q") -> list[int]:
+def sent(trio: MemoryCluster, queue: str = "q") -> list[int]:
     """The times for which messages are in the queue, in order of the messages, as every replica has them."""
     while len({replica.engine.applied_index for replica in trio.replicas.values()}) > 1:  # until the next heartbeat
         trio.run(STEP_S)
@@ -53,13 +53,13 @@ def sent(trio: Trio, queue: str = "q") -> list[int]:
     return pages[0]
 
 
-def standing(trio: Trio, name: str = "s") -> Schedule:
+def standing(trio: MemoryCluster, name: str = "s") -> Schedule:
     told = trio.do(GetSchedule(name))
     assert isinstance(told, ScheduleInfo)
     return told.schedule
 
 
-def wait_for(trio: Trio, seconds: float) -> None:
+def wait_for(trio: MemoryCluster, seconds: float) -> None:
     """Let time pass on the wall clocks while nobody is up."""
     for name in list(trio.replicas):
         trio.crash(name)

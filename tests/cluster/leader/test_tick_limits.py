@@ -6,10 +6,10 @@ from unittest.mock import patch
 
 import pytest
 
-from tests.cluster.memory_cluster import STEP_S, Trio
+from tests.cluster.memory_cluster import STEP_S, MemoryCluster
 from tests.cluster.raft.harness import EngineHarness
 from trimaran.cluster.leader import reads
-from trimaran.cluster.leader.dispatcher import Dispatcher, Request
+from trimaran.cluster.leader.dispatcher import Dispatcher, GatewayRequest
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.storage import machine
 from trimaran.storage.block import encode_block
@@ -41,8 +41,8 @@ WAIT_MS = 20_000
 
 
 @pytest.fixture
-def trio() -> Trio:
-    trio = Trio("a")
+def trio() -> MemoryCluster:
+    trio = MemoryCluster("a")
     trio.start()
     trio.run(1.0)
     trio.do(PutQueue("q", QueueSettings(lease_ms=1000)))
@@ -68,7 +68,7 @@ def batch(count: int) -> bytes:
 
 
 def test_a_crowd_that_is_woken_by_one_batch_is_served_over_several_entries(
-    trio: Trio, entries: list[machine.Result]
+    trio: MemoryCluster, entries: list[machine.Result]
 ) -> None:
     crowd = [trio.ask(Receive("q", 1, 60_000, token, WAIT_MS)) for token in range(1, BATCH_MESSAGES_MAX + 1)]
     trio.run(STEP_S)
@@ -79,7 +79,7 @@ def test_a_crowd_that_is_woken_by_one_batch_is_served_over_several_entries(
     assert max(len(entry.applied) for entry in entries) <= ENTRY_COST_MAX
 
 
-def test_dear_operations_fill_an_entry_sooner(trio: Trio, entries: list[machine.Result]) -> None:
+def test_dear_operations_fill_an_entry_sooner(trio: MemoryCluster, entries: list[machine.Result]) -> None:
     keyed = [Run(1, Options(key=str(number))) for number in range(100)]
     asked = [trio.ask(Send("q", 100, keyed), batch(100)) for _ in range(5)]
     trio.run(1.0)
@@ -89,7 +89,7 @@ def test_dear_operations_fill_an_entry_sooner(trio: Trio, entries: list[machine.
 
 @pytest.mark.parametrize(("settle", "key", "together"), [(Ack, "", 5), (Ack, "k", 2), (Nack, "", 1)])
 def test_a_claim_costs_as_much_as_the_records_that_it_changes(
-    trio: Trio, entries: list[machine.Result], settle: type[Ack | Nack], key: str, together: int
+    trio: MemoryCluster, entries: list[machine.Result], settle: type[Ack | Nack], key: str, together: int
 ) -> None:
     trio.do(Send("q", 500, [Run(500, Options(key=key))]), batch(500))
     trio.do(Receive("q", 500, 60_000, 1))
@@ -104,7 +104,7 @@ def scattered_claims(count: int) -> list[Claim]:
     return [Claim(1, 1 + number * CHUNK_MESSAGES_MAX, 1) for number in range(count)]
 
 
-def test_scattered_acks_cost_more_than_neighbouring_ones(trio: Trio, entries: list[machine.Result]) -> None:
+def test_scattered_acks_cost_more_than_neighbouring_ones(trio: MemoryCluster, entries: list[machine.Result]) -> None:
     for claims, together in (([Claim(1, 1 + 2 * n, 1) for n in range(32)], 6), (scattered_claims(32), 2)):
         entries.clear()
         asked = [trio.ask(Ack("q", claims)) for _ in range(6)]
@@ -115,7 +115,7 @@ def test_scattered_acks_cost_more_than_neighbouring_ones(trio: Trio, entries: li
 
 @pytest.mark.parametrize("claims", [1, 40], ids=["cheap neighbour", "costly neighbour"])
 def test_costly_requests_to_one_queue_delay_another_queue_by_three_entries_at_most(claims: int) -> None:
-    trio = Trio()
+    trio = MemoryCluster()
     trio.start()
     trio.run(2.0)
     for name in ("q", "other"):
@@ -132,14 +132,14 @@ def test_costly_requests_to_one_queue_delay_another_queue_by_three_entries_at_mo
     assert [seq for seq in order if seq != neighbour] == burst
 
 
-def test_cheap_send_does_not_overtake_a_costly_send_to_the_same_queue(trio: Trio) -> None:
+def test_cheap_send_does_not_overtake_a_costly_send_to_the_same_queue(trio: MemoryCluster) -> None:
     keyed = [Run(1, Options(key=str(number))) for number in range(200)]
     asked = [*(trio.ask(Send("q", 200, keyed), batch(200)) for _ in range(3)), trio.ask(Send("q", 1), batch(1))]
     trio.run(0.2)
     assert [trio.answer(seq).message_id for seq in asked] == [1, 201, 401, 601]
 
 
-def test_cancelled_costly_request_is_never_proposed(trio: Trio) -> None:
+def test_cancelled_costly_request_is_never_proposed(trio: MemoryCluster) -> None:
     asked = [trio.ask(Ack("q", scattered_claims(SPANS_MAX))) for _ in range(3)]
     trio.replicas["a"].tick()
     trio.replicas["a"].cancel(7, asked[-1])
@@ -147,7 +147,7 @@ def test_cancelled_costly_request_is_never_proposed(trio: Trio) -> None:
     assert [trio.answer(seq) is not None for seq in asked] == [True, True, False]
 
 
-def test_large_notes_are_told_over_several_ticks(trio: Trio, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_large_notes_are_told_over_several_ticks(trio: MemoryCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(reads, "TICK_S", 60.0)
     trio.do(Send("q", 1), batch(1))
     trio.do(Receive("q", 1, 60_000, 1))
@@ -161,7 +161,7 @@ def test_large_notes_are_told_over_several_ticks(trio: Trio, monkeypatch: pytest
     assert max(sum(map(len, call.args[1])) for call in frames.call_args_list) < 1.1 * reads.TICK_BYTES_MAX
 
 
-def test_leases_that_end_together_end_bit_by_bit(trio: Trio, entries: list[machine.Result]) -> None:
+def test_leases_that_end_together_end_bit_by_bit(trio: MemoryCluster, entries: list[machine.Result]) -> None:
     trio.do(Send("q", BATCH_MESSAGES_MAX), batch(BATCH_MESSAGES_MAX))
     for token in range(1, BATCH_MESSAGES_MAX + 1):
         trio.ask(Receive("q", 1, 1000, token))
@@ -173,7 +173,7 @@ def test_leases_that_end_together_end_bit_by_bit(trio: Trio, entries: list[machi
     assert CHUNK_MESSAGES_MAX <= max(steps) <= TIMER_STEPS_MAX
 
 
-def test_queries_beyond_a_ticks_time_wait_for_the_next(trio: Trio, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_queries_beyond_a_ticks_time_wait_for_the_next(trio: MemoryCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     asked = [trio.ask(GetQueue("q")) for _ in range(5)]
     monkeypatch.setattr(reads, "TICK_S", -1.0)
     trio.run(1.0)
@@ -185,13 +185,13 @@ def test_queries_beyond_a_ticks_time_wait_for_the_next(trio: Trio, monkeypatch: 
 
 def test_who_waits_holds_on_to_nothing_but_its_own_bytes() -> None:
     frame = bytes(1 << 20)
-    waiting = Request("g", 7, 1, Receive("q", 1, 0, 1, 1000), memoryview(frame)[10:20], 0.0, 0)
+    waiting = GatewayRequest("g", 7, 1, Receive("q", 1, 0, 1, 1000), memoryview(frame)[10:20], 0.0, 0)
     Dispatcher().park("q", waiting, 10.0)
     assert waiting.raw == frame[10:20]
     assert not isinstance(waiting.raw, memoryview)
 
 
-def test_a_message_that_was_damaged_on_its_way_is_refused_and_harms_nobody(trio: Trio) -> None:
+def test_a_message_that_was_damaged_on_its_way_is_refused_and_harms_nobody(trio: MemoryCluster) -> None:
     whole, damaged = batch(2), bytearray(batch(2))
     damaged[-1] ^= 1
     assert trio.do(Send("q", 2), bytes(damaged)) == Refused(DAMAGED)
@@ -204,7 +204,7 @@ def test_a_message_that_was_damaged_on_its_way_is_refused_and_harms_nobody(trio:
     assert info.ready == 0
 
 
-def test_who_is_not_waited_for_any_more_is_never_proposed(trio: Trio) -> None:
+def test_who_is_not_waited_for_any_more_is_never_proposed(trio: MemoryCluster) -> None:
     trio.do(Send("q", 1), batch(1))
     leader = trio.replicas["a"]
     leader.request("gateway", memoryview(encode_item(8, 1, Receive("q", 1, 0, 1))))
@@ -215,14 +215,14 @@ def test_who_is_not_waited_for_any_more_is_never_proposed(trio: Trio) -> None:
     assert (info.ready, info.leased) == (1, 0)
 
 
-def fill_ring(trio: Trio, name: str, count: int, delay_ms: int = 0) -> None:
+def fill_ring(trio: MemoryCluster, name: str, count: int, delay_ms: int = 0) -> None:
     """Fill a queue that drops its oldest messages, with a chunk for each."""
     trio.do(PutQueue(name, QueueSettings(messages_max=count, overflow="drop_oldest")))
     runs = [Run(1, Options(key=str(number), delay_ms=delay_ms)) for number in range(count)]
     assert isinstance(trio.do(Send(name, count, runs), batch(count)), Sent)
 
 
-def test_the_sends_of_an_entry_share_one_budget_for_making_room(trio: Trio) -> None:
+def test_the_sends_of_an_entry_share_one_budget_for_making_room(trio: MemoryCluster) -> None:
     fill_ring(trio, "stuck", 1000, delay_ms=600_000)
     fill_ring(trio, "ordinary", 10)
     with patch.object(UnitOfWork, "chunk", autospec=True, side_effect=UnitOfWork.chunk) as opened:
@@ -232,7 +232,7 @@ def test_the_sends_of_an_entry_share_one_budget_for_making_room(trio: Trio) -> N
     assert opened.call_count <= GIVE_WAY_STEPS_MAX + len(seqs) * GIVE_WAY_OWN_CHUNKS
 
 
-def test_large_sends_that_make_room_have_an_entry_each(trio: Trio) -> None:
+def test_large_sends_that_make_room_have_an_entry_each(trio: MemoryCluster) -> None:
     for name in "ab":
         fill_ring(trio, name, 1000)
     seqs = [trio.ask(Send(name, 1000), batch(1000)) for name in "ab"]

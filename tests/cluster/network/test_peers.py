@@ -135,7 +135,7 @@ async def test_members_come_and_go(mine: Mine, other: Other) -> None:
 
 async def test_a_message_stands_for_one_ping(other: Other, monkeypatch: pytest.MonkeyPatch) -> None:
     beats, mine = asyncio.Queue[None](), Mine()
-    monkeypatch.setattr(peers, "next_beat", lambda period_s: beats.get())
+    monkeypatch.setattr(peers, "sleep_until_aligned", lambda period_s: beats.get())
     mine.peers.start()
     mine.peers.follow({"n2": (other.address,)})
     await mine.next()

@@ -22,7 +22,7 @@ from trimaran.cluster.network import sockets
 from trimaran.cluster.network.sockets import UNIDENTIFIED_MAX, ShardListener, dial
 from trimaran.cluster.network.tls import Tls
 from trimaran.cluster.network.wire import HELLO, PING, VERSION, Connection, Hello, frame, hello_decoder
-from trimaran.cluster.runtime.process import Rarely
+from trimaran.cluster.runtime.process import RateLimitedWarning
 
 PATIENCE_S = 10.0
 
@@ -328,7 +328,7 @@ async def test_strangers_do_not_fill_the_log(log: list[dict[str, object]]) -> No
             await visit(port, GARBAGE["HTTP"])
         await until(lambda: not served.port_._strangers)
         assert [(line["event"], line["count"]) for line in log] == [("connections refused", 1)]
-        served.port_._refusals._said_s -= Rarely.SAID_S + 1
+        served.port_._refusals._logged_s -= RateLimitedWarning.INTERVAL_S + 1
         await visit(port, GARBAGE["HTTP"])
         await until(lambda: not served.port_._strangers)
         assert [line["count"] for line in log] == [1, 20]

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.disk_cluster import Ward
+from tests.cluster.disk_cluster import DiskCluster
 from tests.storage.harness import quick_directory
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.storage.block import encode_block, messages_in
@@ -29,10 +29,10 @@ BODY_BYTES = 5000
 
 
 @pytest.fixture
-def ward() -> Iterator[Ward]:
+def ward() -> Iterator[DiskCluster]:
     """A ward whose log does not go back to its beginning: 60 messages wait that were sent in 20 entries."""
     with quick_directory() as directory:
-        ward = Ward(Path(directory))
+        ward = DiskCluster(Path(directory))
         ward.tuning = SHORT
         ward.start()
         ward.run_until(lambda: any(replica.report().serving for replica in ward.replicas.values()))
@@ -52,23 +52,23 @@ def body(number: int) -> bytes:
     return (b"%d " % number).ljust(BODY_BYTES, b".")
 
 
-def send(ward: Ward, first: int) -> None:
+def send(ward: DiskCluster, first: int) -> None:
     sent = ward.do(Send("q", 3), encode_block([(body(first + number), b"") for number in range(3)]))
     assert isinstance(sent, Sent)
 
 
-def wipe(ward: Ward, name: str) -> None:
+def wipe(ward: DiskCluster, name: str) -> None:
     ward.stop(name)
     shutil.rmtree(ward.path(name))
     ward.start(name)
 
 
-def is_back(ward: Ward, name: str) -> bool:
+def is_back(ward: DiskCluster, name: str) -> bool:
     engine = ward.replicas[name].engine
     return engine.is_trusted and engine.applied_index == ward.replicas[ward.leader].engine.applied_index
 
 
-def check_it_serves(ward: Ward, name: str, count: int) -> None:
+def check_it_serves(ward: DiskCluster, name: str, count: int) -> None:
     """Have `name` lead, and give out all messages, with their bodies."""
     ward.replicas[ward.leader].engine.transfer(name)
     ward.run_until(lambda: ward.replicas[name].report().serving)
@@ -78,7 +78,7 @@ def check_it_serves(ward: Ward, name: str, count: int) -> None:
     assert [bytes(message.body) for message in messages_in(ward.last_block, count)] == list(map(body, range(count)))
 
 
-def test_a_wiped_replica_gets_every_message_from_a_follower(ward: Ward) -> None:
+def test_a_wiped_replica_gets_every_message_from_a_follower(ward: DiskCluster) -> None:
     wiped = next(name for name in ward.names if name != ward.leader)
     wipe(ward, wiped)
     ward.run_until(lambda: is_back(ward, wiped))
@@ -86,7 +86,7 @@ def test_a_wiped_replica_gets_every_message_from_a_follower(ward: Ward) -> None:
     check_it_serves(ward, wiped, 60)
 
 
-def test_it_dies_at_every_step_and_gets_there(ward: Ward) -> None:
+def test_it_dies_at_every_step_and_gets_there(ward: DiskCluster) -> None:
     """Whatever has come stays, so that it comes further in each life."""
     wiped = next(name for name in ward.names if name != ward.leader)
     wipe(ward, wiped)
@@ -101,7 +101,7 @@ def test_it_dies_at_every_step_and_gets_there(ward: Ward) -> None:
     check_it_serves(ward, wiped, 60)
 
 
-def test_two_go_on_though_one_has_bodies_of_which_the_other_does_not_know_that_they_count(ward: Ward) -> None:
+def test_two_go_on_though_one_has_bodies_of_which_the_other_does_not_know_that_they_count(ward: DiskCluster) -> None:
     """The giver dies. The next leader needs the taker to commit its last entry, and the taker a state with that one."""
     giver = ward.leader
     taker, heir = (name for name in ward.names if name != giver)
@@ -130,7 +130,7 @@ def test_two_go_on_though_one_has_bodies_of_which_the_other_does_not_know_that_t
     check_it_serves(ward, taker, 69)
 
 
-def test_messages_come_and_go_meanwhile(ward: Ward) -> None:
+def test_messages_come_and_go_meanwhile(ward: DiskCluster) -> None:
     wiped = next(name for name in ward.names if name != ward.leader)
     wipe(ward, wiped)
     sent, token = 60, 1000

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.disk_cluster import Ward
+from tests.cluster.disk_cluster import DiskCluster
 from tests.storage.harness import quick_directory
 from trimaran.cluster.raft import snapshot_receiver
 from trimaran.cluster.raft.messages import ResetApproved, ResetRequest
@@ -24,7 +24,7 @@ MIB = 1024 * 1024
 MESSAGES = 6
 
 
-class SmallDisk(Ward):
+class SmallDisk(DiskCluster):
     """The node `small` has space for `capacity` bytes of store. Answers of `silent` nodes to its request are lost."""
 
     small, capacity, silent = "", 1 << 40, frozenset()
@@ -55,7 +55,7 @@ class SmallDisk(Ward):
         return self.replicas[self.small].report().trouble is None and self.has_queue("new")
 
     def reported_damage(self):
-        return self.replicas[self.leader]._health.known
+        return self.replicas[self.leader]._health.damaged_nodes
 
 
 @pytest.fixture
@@ -91,7 +91,7 @@ def test_follower_without_space_for_a_snapshot_deletes_its_old_store_and_catches
     ward.run_until(ward.is_back)
     ward.run(0.2)
     assert len(ward.digests()) == 1
-    assert ward.lifecycles[ward.small].tally.repairs == 1
+    assert ward.lifecycles[ward.small].counters.repairs == 1
     assert not (ward.path(ward.small) / DAMAGED_FOLDER).exists()
     assert ward.reported_damage() == {}
 
@@ -103,7 +103,7 @@ def test_follower_without_space_keeps_its_store_and_spares_no_other_until_a_majo
     assert "deletes its outdated messages" in ward.replicas[ward.small].report().trouble
 
     ward._mail.clear()
-    ward.replicas[ward.small]._health.asked(other, ResetRequest(0, 1, 0, "damaged"))
+    ward.replicas[ward.small]._health.on_reset_request(other, ResetRequest(0, 1, 0, "damaged"))
     assert not ward._mail
 
     ward.silent = set()
@@ -115,7 +115,7 @@ def test_follower_that_gets_more_space_while_it_asks_keeps_its_vote_and_is_healt
     wait_for_request(ward)
     ward.capacity *= 10
     ward.run_until(ward.is_back)
-    assert ward.lifecycles[ward.small].tally.repairs == 0
+    assert ward.lifecycles[ward.small].counters.repairs == 0
     assert ward.reported_damage() == {}
 
 

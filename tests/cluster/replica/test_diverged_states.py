@@ -4,15 +4,15 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.disk_cluster import Ward
+from tests.cluster.disk_cluster import DiskCluster
 from tests.cluster.replica.test_entry_repair import BODIES, check_all_is_at, restart, start
 from tests.cluster.replica.test_repair import is_well
 from tests.storage.harness import quick_directory, tick
 from trimaran.cluster.raft.membership import configured
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.replica import migration
-from trimaran.cluster.replica.recovery import Shard, Survivor
-from trimaran.cluster.replica.reset import read_note
+from trimaran.cluster.replica.recovery import Survivor, SurvivorShard
+from trimaran.cluster.replica.reset import read_damage_record
 from trimaran.storage import keys, machine, records
 from trimaran.storage.base.disk import DAMAGED_FOLDER
 from trimaran.storage.block import encode_block
@@ -29,7 +29,7 @@ from trimaran.storage.settings import QueueSettings
 def ward():
     """Three stopped replicas with the queue q, whose messages lie in an older log file."""
     with quick_directory() as directory:
-        ward = Ward(Path(directory))
+        ward = DiskCluster(Path(directory))
         ward.tuning = Tuning(log_retention_s=0.1, cache_bytes=0)
         start(ward)
         ward.do(PutQueue("q", QueueSettings()))
@@ -66,7 +66,7 @@ def surviving_states(ward):
 
 
 def repairs(ward):
-    return {name: lifecycle.tally.repairs for name, lifecycle in ward.lifecycles.items()}
+    return {name: lifecycle.counters.repairs for name, lifecycle in ward.lifecycles.items()}
 
 
 @pytest.mark.parametrize("indexes", [(5, 4, 3), (3, 5, 4), (4, 3, 5), (4, 4, 5), (5, 5, 4), (5, 5, 5)])
@@ -122,14 +122,16 @@ def test_migration_of_one_member_yields_to_a_cluster_that_release_0_1_0_migrated
 def test_migration_loser_that_is_recovered_by_force_adopts_its_own_state(ward):
     migrate(ward, a=3, b=4, c=5)
     ward.start("a", "b")
-    ward.run_until(lambda: read_note(ward.path("a")))
+    ward.run_until(lambda: read_damage_record(ward.path("a")))
     ward.stop("a", "b")
     store = ward.open_store("a")
 
     class Recovered(Survivor):
         founders = configured(ward.names, "c")
 
-    Recovered(type("Identity", (), {"node": "a"}), [Shard(0, ward.path("a"), store, None)]).recover("a:1", "new")
+    Recovered(type("Identity", (), {"node": "a"}), [SurvivorShard(0, ward.path("a"), store, None)]).recover(
+        "a:1", "new"
+    )
     store.close()
     ward.start("a")
     ward.run_until(lambda: ward.replicas["a"].report().serving and ward.replicas["a"].report().trouble is None)
@@ -161,7 +163,7 @@ def test_resync_copies_the_chosen_state_with_bodies_that_the_others_have_dropped
         ward.lifecycles[name].resync("c")
     ward.stop("b")
     ward.start("b")
-    assert read_note(ward.path("b")).source == "c", "the request survives a restart"
+    assert read_damage_record(ward.path("b")).source == "c", "the request survives a restart"
     ward.run_until(lambda: repairs(ward) == {"a": 1, "b": 1, "c": 0} and is_well(ward), 60)
 
     assert ward.given_bytes >= 2 * sum(map(len, BODIES)), "both had dropped the bodies"

@@ -10,12 +10,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.cluster.disk_cluster import Ward
+from tests.cluster.disk_cluster import DiskCluster
 from tests.cluster.replica.test_repair import cut_short, damages, flip, follower, is_well, spoil, state_of
 from tests.storage.harness import quick_directory
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.replica import entry_repair, health
-from trimaran.cluster.replica.reset import Patient, read_note
+from trimaran.cluster.replica.reset import RepairStub, read_damage_record
 from trimaran.storage.base.disk import DAMAGED_FOLDER, LOG, STORE, set_aside
 from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.block import ROW_BYTES, encode_block, messages_in
@@ -32,10 +32,10 @@ BODIES = [mark.ljust(BODY_BYTES, b".") for mark in MARKS]
 
 
 @pytest.fixture
-def ward() -> Iterator[Ward]:
+def ward() -> Iterator[DiskCluster]:
     """Three replicas whose messages lie in an older file, and are not replicated any more."""
     with quick_directory() as directory:
-        ward = Ward(Path(directory))
+        ward = DiskCluster(Path(directory))
         ward.tuning = Tuning(log_retention_s=0.1, cache_bytes=0)
         start(ward)
         ward.do(PutQueue("q", QueueSettings()))
@@ -51,18 +51,18 @@ def ward() -> Iterator[Ward]:
         ward.close()
 
 
-def start(ward: Ward) -> None:
+def start(ward: DiskCluster) -> None:
     ward.start()
     ward.run_until(lambda: is_well(ward))
 
 
-def restart(ward: Ward) -> None:
+def restart(ward: DiskCluster) -> None:
     ward.run_until(lambda: is_well(ward))
     ward.stop(*ward.names)
     start(ward)
 
 
-def check_all_is_at(ward: Ward, name: str) -> None:
+def check_all_is_at(ward: DiskCluster, name: str) -> None:
     """Have `name` lead, and receive every message from it."""
     if ward.leader != name:
         ward.replicas[ward.leader].engine.transfer(name)
@@ -72,21 +72,21 @@ def check_all_is_at(ward: Ward, name: str) -> None:
     ward.run(0.2)
 
 
-def wait_for_repairs(ward: Ward, *names: str) -> None:
-    ward.run_until(lambda: all(ward.lifecycles[name].tally.repairs for name in names) and is_well(ward))
-    assert not any(read_note(ward.path(name)) for name in names)
+def wait_for_repairs(ward: DiskCluster, *names: str) -> None:
+    ward.run_until(lambda: all(ward.lifecycles[name].counters.repairs for name in names) and is_well(ward))
+    assert not any(read_damage_record(ward.path(name)) for name in names)
 
 
-def is_aside(ward: Ward) -> bool:
+def is_aside(ward: DiskCluster) -> bool:
     return any((ward.path(name) / DAMAGED_FOLDER).exists() for name in ward.names)
 
 
-def file_with(ward: Ward, name: str, mark: bytes) -> Path:
+def file_with(ward: DiskCluster, name: str, mark: bytes) -> Path:
     (path,) = (path for path in (ward.path(name) / STORE / LOG).glob("*.log") if mark in path.read_bytes())
     return path
 
 
-def test_three_replicas_that_are_damaged_in_different_places_all_come_back(ward: Ward) -> None:
+def test_three_replicas_that_are_damaged_in_different_places_all_come_back(ward: DiskCluster) -> None:
     """Of three messages there is one sound copy each."""
     for number, name in enumerate(ward.names):
         flip(ward.path(name), MARKS[number])
@@ -103,7 +103,7 @@ def test_three_replicas_that_are_damaged_in_different_places_all_come_back(ward:
 
 
 def test_a_file_that_is_gone_is_mended_in_batches_from_the_one_other_replica(
-    ward: Ward, monkeypatch: pytest.MonkeyPatch
+    ward: DiskCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(entry_repair, "BATCH_BYTES", 3 * BODY_BYTES)
     wrong, away = (name for name in ward.names if name != ward.leader)
@@ -117,7 +117,7 @@ def test_a_file_that_is_gone_is_mended_in_batches_from_the_one_other_replica(
     check_all_is_at(ward, wrong)
 
 
-def test_a_message_that_has_become_zeros_is_not_delivered_as_an_empty_one(ward: Ward) -> None:
+def test_a_message_that_has_become_zeros_is_not_delivered_as_an_empty_one(ward: DiskCluster) -> None:
     """The leader meets it in a receive, and then looks for more."""
     leader = ward.leader
     path = file_with(ward, leader, MARKS[0])
@@ -132,7 +132,7 @@ def test_a_message_that_has_become_zeros_is_not_delivered_as_an_empty_one(ward: 
     check_all_is_at(ward, leader)
 
 
-def test_two_replicas_that_cannot_run_mend_each_other_without_a_leader(ward: Ward) -> None:
+def test_two_replicas_that_cannot_run_mend_each_other_without_a_leader(ward: DiskCluster) -> None:
     """Their last entries are not applied, and each has lost another one."""
     leader = ward.leader
     wrong = [name for name in ward.names if name != leader]
@@ -152,13 +152,13 @@ def test_two_replicas_that_cannot_run_mend_each_other_without_a_leader(ward: War
         store.close()
         flip(ward.path(name), mark)
     ward.start(*wrong)
-    assert all(isinstance(replica, Patient) for replica in ward.replicas.values())
+    assert all(isinstance(replica, RepairStub) for replica in ward.replicas.values())
     ward.run_until(lambda: any(replica.report().serving for replica in ward.replicas.values()))
     ward.do(Receive("q", 100, 100, 1))
     assert [bytes(message.body) for message in messages_in(ward.last_block, len(BODIES) + 2)] == BODIES + marks
 
 
-def test_what_is_damaged_everywhere_has_nothing_set_aside(ward: Ward, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_what_is_damaged_everywhere_has_nothing_set_aside(ward: DiskCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(entry_repair, "PASSES_MAX", 1)
     for name in ward.names:
         flip(ward.path(name), MARKS[0])
@@ -173,7 +173,7 @@ def test_what_is_damaged_everywhere_has_nothing_set_aside(ward: Ward, monkeypatc
 
 def test_a_single_replica_is_sound_again_when_the_damaged_message_is_gone(tmp_path: Path) -> None:
     """It lies in the file that is being written, which the scrub reads as well."""
-    ward = Ward(tmp_path, "a")
+    ward = DiskCluster(tmp_path, "a")
     start(ward)
     ward.do(PutQueue("q", QueueSettings()))
     ward.do(Send("q", 1), encode_block([(BODIES[0], b"")]))
@@ -187,13 +187,13 @@ def test_a_single_replica_is_sound_again_when_the_damaged_message_is_gone(tmp_pa
     ward.close()
 
 
-def test_a_state_that_differs_is_replaced_without_bodies_and_the_word_counts(ward: Ward) -> None:
+def test_a_state_that_differs_is_replaced_without_bodies_and_the_word_counts(ward: DiskCluster) -> None:
     wrong = follower(ward)
     spoil(ward, wrong)
     ward.scrub_now()
-    while not ward.lifecycles[wrong].tally.repairs:
+    while not ward.lifecycles[wrong].counters.repairs:
         replica = ward.lifecycles[wrong].replica
-        assert isinstance(replica, Patient) or replica.engine.is_trusted
+        assert isinstance(replica, RepairStub) or replica.engine.is_trusted
         assert ward.now_s < 1060.0
         ward.run(0.02)
     wait_for_repairs(ward, wrong)
@@ -201,29 +201,29 @@ def test_a_state_that_differs_is_replaced_without_bodies_and_the_word_counts(war
     check_all_is_at(ward, wrong)
 
 
-def test_two_damaged_states_and_a_damaged_log_all_come_back(ward: Ward) -> None:
+def test_two_damaged_states_and_a_damaged_log_all_come_back(ward: DiskCluster) -> None:
     flip(ward.path("c"), MARKS[0])
-    ward.replicas["c"].scrub.check()
+    ward.replicas["c"].scrub.verify_log()
     for name in "ab":
-        ward.lifecycles[name].suspect(DamageError("a record does not match its checksum"))
+        ward.lifecycles[name].report_damage(DamageError("a record does not match its checksum"))
     wait_for_repairs(ward, *ward.names)
     assert (ward.given_bytes < 2 * BODY_BYTES, is_aside(ward)) == (True, False)
     for name in ward.names:
         check_all_is_at(ward, name)
 
 
-def test_nobody_waits_for_ever_for_the_turn_of_another(ward: Ward, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_nobody_waits_for_ever_for_the_turn_of_another(ward: DiskCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     """The first by name cannot open its state, and must be spared by the second."""
     monkeypatch.setattr(health, "TURN_ROUNDS", 2)
     first, second = (name for name in ward.names if name != ward.leader)
     ward.stop(first)
     cut_short(state_of(ward.path(first)))
-    ward.lifecycles[second].suspect(DamageError("a record does not match its checksum"))
+    ward.lifecycles[second].report_damage(DamageError("a record does not match its checksum"))
     ward.start(first)
     wait_for_repairs(ward, first, second)
 
 
-def test_a_damaged_size_does_not_get_into_the_state(ward: Ward) -> None:
+def test_a_damaged_size_does_not_get_into_the_state(ward: DiskCluster) -> None:
     wrong = follower(ward)
     flip(ward.path(wrong), encode_block([(BODIES[0], b"")])[:ROW_BYTES])
     ward.do(ChangeMessage("q", 1, properties=b"\x80"))
@@ -232,7 +232,7 @@ def test_a_damaged_size_does_not_get_into_the_state(ward: Ward) -> None:
 
 @pytest.mark.parametrize(("harm", "was_wiped"), [(cut_short, False), (Path.unlink, False), (cut_short, True)])
 def test_without_its_state_a_replica_is_lost_but_keeps_its_bodies(
-    ward: Ward, harm: Callable[[Path], None], was_wiped: bool
+    ward: DiskCluster, harm: Callable[[Path], None], was_wiped: bool
 ) -> None:
     wrong = follower(ward)
     if was_wiped:  # then its bodies lie in files that count only with the state for which they were taken
@@ -245,8 +245,8 @@ def test_without_its_state_a_replica_is_lost_but_keeps_its_bodies(
     ward.stop(wrong)
     harm(state_of(ward.path(wrong)))
     ward.start(wrong)
-    assert isinstance(ward.replicas[wrong], Patient)
-    ward.run_until(lambda: not isinstance(ward.replicas[wrong], Patient))
+    assert isinstance(ward.replicas[wrong], RepairStub)
+    ward.run_until(lambda: not isinstance(ward.replicas[wrong], RepairStub))
     assert ward.replicas[wrong].engine.is_lost
     wait_for_repairs(ward, wrong)
     assert damages(ward)[wrong] == (1, 1)
@@ -254,7 +254,7 @@ def test_without_its_state_a_replica_is_lost_but_keeps_its_bodies(
     check_all_is_at(ward, wrong)
 
 
-def test_a_replica_without_its_state_and_its_bodies_gets_everything_anew(ward: Ward) -> None:
+def test_a_replica_without_its_state_and_its_bodies_gets_everything_anew(ward: DiskCluster) -> None:
     wrong = follower(ward)
     ward.stop(wrong)
     cut_short(state_of(ward.path(wrong)))
@@ -265,7 +265,7 @@ def test_a_replica_without_its_state_and_its_bodies_gets_everything_anew(ward: W
     check_all_is_at(ward, wrong)
 
 
-def test_a_last_frame_that_was_acknowledged_and_looks_torn_is_missed_by_the_leader(ward: Ward) -> None:
+def test_a_last_frame_that_was_acknowledged_and_looks_torn_is_missed_by_the_leader(ward: DiskCluster) -> None:
     wrong, crashed = follower(ward), ward.directory / "crashed"
     store = ward.lifecycles[wrong].store
     assert store is not None

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.cluster.raft.harness import EngineHarness
 from trimaran.cluster.raft.messages import RequestVote
-from trimaran.cluster.replica.identity import founded
+from trimaran.cluster.replica.identity import new_cluster_id
 
 START = (1, 0)
 
@@ -54,6 +54,6 @@ def test_who_holds_something_keeps_the_identity_that_it_was_founded_with() -> No
 
 
 def test_founders_come_to_the_same_identity_and_other_disks_to_another() -> None:
-    first = founded({"n1": "a", "n2": "b"})
-    assert first == founded({"n2": "b", "n1": "a"})
-    assert len({first, founded({"n1": "a", "n2": "c"}), founded({"n1": "b", "n2": "a"})}) == 3
+    first = new_cluster_id({"n1": "a", "n2": "b"})
+    assert first == new_cluster_id({"n2": "b", "n1": "a"})
+    assert len({first, new_cluster_id({"n1": "a", "n2": "c"}), new_cluster_id({"n1": "b", "n2": "a"})}) == 3

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 import trimaran.cluster.leader.reads
-from tests.cluster.memory_cluster import STEP_S, Trio
+from tests.cluster.memory_cluster import STEP_S, MemoryCluster
 from tests.cluster.raft.harness import EngineHarness
 from trimaran.cluster.network.wire import LocalReadRequest
 from trimaran.cluster.raft.messages import AppendEntries, AppendResponse, Digest, Message, PreVote
@@ -215,7 +215,7 @@ def test_the_answers_that_make_a_leader_serve_have_a_tick() -> None:
 # --- whole replicas ---------------------------------------------------------------------------------------------------
 
 
-class Lazy(Trio):
+class Lazy(MemoryCluster):
     """A trio whose replicas tick when they must, as their processes have them do. `ticks` counts."""
 
     def __init__(self, scrub: ScrubSettings | None = None) -> None:
@@ -312,7 +312,7 @@ def test_who_has_nothing_to_do_knows_how_fresh_it_is() -> None:
         assert told.staleness_ms <= 1000 * (HEARTBEAT_S + STEP_S)
 
 
-def idle(trio: Trio) -> tuple[str, str, AppendEntries]:
+def idle(trio: MemoryCluster) -> tuple[str, str, AppendEntries]:
     """A leader, its follower, and a heartbeat that the follower would take between two ticks."""
     leader = trio.leader
     engine = trio.replicas[leader].engine
@@ -356,7 +356,7 @@ def test_while_the_store_is_read_beside_the_ticks_they_go_on() -> None:
     trio = Lazy()
     leader, name, beat = idle(trio)
     follower = trio.replicas[name]
-    follower.scrub.check()
+    follower.scrub.verify_log()
     assert not follower.receive_now(leader, beat)
     follower.tick()
     assert follower.receive_now(leader, beat)

@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.disk_cluster import Ward
-from tests.cluster.memory_cluster import STEP_S, Trio
+from tests.cluster.disk_cluster import DiskCluster
+from tests.cluster.memory_cluster import STEP_S, MemoryCluster
 from trimaran.cluster.network.wire import LocalReadRequest, MemberChangeRequest
 from trimaran.cluster.replica.levels import UnsupportedLevelError
 from trimaran.storage.database.lmdb_tables import get_format
@@ -20,7 +20,7 @@ LEVEL_8_QUERY = FindIdempotencyKey(bytes(16))
 
 
 def started_on_old_release(trio=None, *, with_queue=True):
-    trio = trio or Trio()
+    trio = trio or MemoryCluster()
     trio.level_max = dict.fromkeys(trio.names, 7)
     trio.start()
     trio.run(1.0)
@@ -47,7 +47,7 @@ def follower(trio):
 
 
 def test_level_of_a_new_cluster_is_the_highest_before_it_serves():
-    trio = Trio()
+    trio = MemoryCluster()
     trio.start()
     for _ in range(100):
         trio.run(STEP_S)
@@ -57,7 +57,7 @@ def test_level_of_a_new_cluster_is_the_highest_before_it_serves():
 
 
 def test_level_of_a_new_cluster_is_one_that_all_founders_support():
-    trio = Trio()
+    trio = MemoryCluster()
     trio.level_max["c"] = 7
     trio.start()
     trio.run(1.0)
@@ -94,7 +94,7 @@ def test_raise_level_names_the_members_that_are_old_or_disconnected():
 def test_raise_level_waits_for_learners_too():
     trio = started_on_old_release()
     install(trio, 8, *trio.names)
-    trio.replicas[trio.leader].change("gateway", MemberChangeRequest(1, "add", "d", "d:1"))
+    trio.replicas[trio.leader].change_members("gateway", MemberChangeRequest(1, "add", "d", "d:1"))
     trio.run(0.5)
     assert trio.do(RaiseLevel(8)) == Refused(MEMBERS_NOT_READY, 8, detail="d")
 
@@ -146,7 +146,7 @@ def test_downgrade_at_the_moment_of_the_raise_stops_only_that_replica():
 
 
 def test_store_format_changes_in_the_checkpoint_of_the_raise(tmp_path: Path):
-    ward = started_on_old_release(Ward(tmp_path))
+    ward = started_on_old_release(DiskCluster(tmp_path))
 
     def checkpointed_formats():
         tables = [lifecycle.store._state.tables for lifecycle in ward.lifecycles.values()]

@@ -7,7 +7,7 @@ from math import inf
 
 import pytest
 
-from tests.cluster.memory_cluster import STEP_S, Trio
+from tests.cluster.memory_cluster import STEP_S, MemoryCluster
 from trimaran.cluster.network.wire import LocalReadRequest, LocalReadResponse
 from trimaran.cluster.raft.messages import AppendResponse
 from trimaran.cluster.raft.tuning import Tuning
@@ -23,7 +23,7 @@ FRESH_MS = 1000 * (Tuning().heartbeat_s + STEP_S)
 """The oldest that the last heartbeat can be."""
 
 
-def look(trio: Trio, name: str) -> LocalReadResponse:
+def look(trio: MemoryCluster, name: str) -> LocalReadResponse:
     return trio.replicas[name].read_local(LocalReadRequest(9, GetQueue("q")))
 
 
@@ -32,12 +32,12 @@ def ready(told: LocalReadResponse) -> int:
     return told.outcome.ready
 
 
-def send(trio: Trio) -> None:
+def send(trio: MemoryCluster) -> None:
     trio.do(Send("q", 1), encode_block([(b"x", b"")]))
 
 
-def started(trio: Trio | None = None) -> tuple[Trio, str, list[str]]:
-    trio = trio or Trio()
+def started(trio: MemoryCluster | None = None) -> tuple[MemoryCluster, str, list[str]]:
+    trio = trio or MemoryCluster()
     trio.start()
     trio.run(1.0)
     trio.do(PutQueue("q", QueueSettings()))
@@ -112,7 +112,7 @@ def test_a_leader_that_is_cut_off_does_not_call_itself_fresh() -> None:
     assert ready(after) == 1
 
 
-class Deaf(Trio):
+class Deaf(MemoryCluster):
     """A trio in which whoever stands in `deaf` hears no acknowledgements: as a leader it can commit nothing."""
 
     deaf = ""
@@ -174,7 +174,7 @@ def test_a_queue_that_is_not_there_yet_is_refused() -> None:
 
 
 def test_a_cluster_of_one_is_never_stale() -> None:
-    trio = Trio("a")
+    trio = MemoryCluster("a")
     trio.start()
     trio.run(1.0)
     trio.do(PutQueue("q", QueueSettings()))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.cluster.memory_cluster import STEP_S, Trio
+from tests.cluster.memory_cluster import STEP_S, MemoryCluster
 from trimaran.cluster.raft.engine import SnapshotInstalledError
 from trimaran.cluster.raft.snapshot_receiver import SnapshotReceiver
 from trimaran.cluster.raft.tuning import Tuning
@@ -15,9 +15,9 @@ from trimaran.storage.operations.send import Send
 from trimaran.storage.settings import QueueSettings
 
 
-def with_one_wiped() -> tuple[Trio, str]:
+def with_one_wiped() -> tuple[MemoryCluster, str]:
     """Start three replicas, and a follower once more with an empty store; return them and its name."""
-    trio = Trio()
+    trio = MemoryCluster()
     trio.start()
     trio.run(1.0)
     wiped = next(name for name in trio.names if name != trio.leader)
@@ -54,7 +54,7 @@ def test_a_wiped_replica_says_why_it_cannot_get_what_it_lacks(monkeypatch: pytes
     "tuning", [Tuning(apply_entries=2), Tuning(log_retention_s=0.1, cache_bytes=0)], ids=["log", "snapshot"]
 )
 def test_readiness_fails_until_a_restarted_replica_has_caught_up(tuning: Tuning) -> None:
-    trio = Trio()
+    trio = MemoryCluster()
     trio.tuning = tuning
     trio.start()
     trio.run(1.0)

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from tests.cluster.memory_cluster import START_MS, Trio
+from tests.cluster.memory_cluster import START_MS, MemoryCluster
 from tests.cluster.raft.harness import EngineHarness, payload
 from trimaran.cluster.network.admission import LocalView, refuse
 from trimaran.cluster.network.wire import VERSION, Hello
 from trimaran.cluster.raft.membership import Membership, configured, encode_membership
 from trimaran.cluster.raft.messages import AppendEntries, RequestVote
 from trimaran.cluster.raft.trust import mark_lost
-from trimaran.cluster.replica.recovery import NothingFoundError, look, recover
+from trimaran.cluster.replica.recovery import NotRecoverableError, recover, summarize
 from trimaran.storage.database.memory_store import MemoryStore
 from trimaran.storage.operations.queues import PutQueue
 from trimaran.storage.operations.refusals import QUEUE_EXISTS, Refused
@@ -73,7 +73,7 @@ def test_recovered_it_leads_alone_and_has_all_it_had(initialized: bool) -> None:
 def test_a_change_that_was_under_way_is_overruled() -> None:
     under_way = FOUNDERS.with_learner("d", "D")
     store = survivor(commit=1, entries=[(4, encode_membership(under_way))])
-    assert look(store, FOUNDERS).membership == under_way
+    assert summarize(store, FOUNDERS).membership == under_way
     recover(store, FOUNDERS, "a", "A", "new")
     harness = start(store)
     assert harness.engine.is_leader
@@ -112,7 +112,7 @@ def test_a_removed_node_can_be_recovered_too() -> None:
     harness.engine.mark_removed()
     harness.tick()
     store = harness.store.crashed()
-    assert look(store, FOUNDERS).is_removed
+    assert summarize(store, FOUNDERS).is_removed
     recover(store, FOUNDERS, "a", "A", "new")
     again = start(store)
     assert again.engine.is_leader
@@ -121,18 +121,18 @@ def test_a_removed_node_can_be_recovered_too() -> None:
 
 def test_looking_changes_nothing_and_tells_what_is_there() -> None:
     store = survivor(initialized=False)
-    found = look(store, FOUNDERS)
+    found = summarize(store, FOUNDERS)
     assert (found.term, found.last_term, found.last_index, found.applied_index) == (4, 4, 4, 2)
-    assert (found.is_whole, found.is_removed) == (False, False)
-    assert look(store.crashed(), FOUNDERS) == found
+    assert (found.is_complete, found.is_removed) == (False, False)
+    assert summarize(store.crashed(), FOUNDERS) == found
 
 
 def test_an_empty_store_is_no_survivor() -> None:
     empty = EngineHarness("abc").store.crashed()
-    with pytest.raises(NothingFoundError):
+    with pytest.raises(NotRecoverableError):
         recover(empty, FOUNDERS, "a", "A", "new")
-    with pytest.raises(NothingFoundError):
-        look(MemoryStore(), FOUNDERS)
+    with pytest.raises(NotRecoverableError):
+        summarize(MemoryStore(), FOUNDERS)
 
 
 def test_a_store_that_was_set_aside_is_told_to_be_incomplete_and_recovered_counts() -> None:
@@ -140,7 +140,7 @@ def test_a_store_that_was_set_aside_is_told_to_be_incomplete_and_recovered_count
     store.begin()
     mark_lost(store)
     store.commit()
-    assert not look(store, FOUNDERS).is_whole
+    assert not summarize(store, FOUNDERS).is_complete
     recover(store, FOUNDERS, "a", "A", "new")
     assert start(store).engine.is_leader
 
@@ -149,12 +149,12 @@ def test_the_name_of_a_cluster_that_was_joined_is_what_is_told() -> None:
     harness = EngineHarness("abc", belong=lambda node: f"joined {node}")
     harness.connect("b", "c", initialized=True)
     harness.tick(("b", AppendEntries(4, 1, 0, [(4, payload(TEXTS[0]))], 2, 0, 0.0)))
-    assert look(harness.store.crashed(), FOUNDERS).membership.cluster == "joined b"
+    assert summarize(harness.store.crashed(), FOUNDERS).membership.cluster == "joined b"
 
 
 def test_one_never_took_part_and_another_lost_its_disk() -> None:
     """All are up again, and yet nobody can lead: founding needs three that are new, and electing two that count."""
-    trio = Trio()
+    trio = MemoryCluster()
     trio.start()
     trio.block("c")
     trio.run(3.0)
@@ -172,11 +172,11 @@ def test_one_never_took_part_and_another_lost_its_disk() -> None:
     assert all(replica.report().leader is None for replica in trio.replicas.values())
 
     trio.crash(left)
-    found = look(trio.stores[left], FOUNDERS)
-    assert found.is_whole
+    found = summarize(trio.stores[left], FOUNDERS)
+    assert found.is_complete
     cut = trio.stores[left].crashed()
     cut.is_lost = True
-    assert not look(cut, FOUNDERS).is_whole, "no replica has run on it since, to write that down"
+    assert not summarize(cut, FOUNDERS).is_complete, "no replica has run on it since, to write that down"
     assert START_MS < found.clock_ms < START_MS + 5_000, "when the last operation was entered"
     recover(trio.stores[left], FOUNDERS, left, "A", "new")
     for name in set("abc") - {left}:

@@ -12,18 +12,25 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from tests.cluster.disk_cluster import Ward
-from tests.cluster.memory_cluster import Trio
+from tests.cluster.disk_cluster import DiskCluster
+from tests.cluster.memory_cluster import MemoryCluster
 from tests.storage.harness import quick_directory
 from trimaran.cluster.metrics import ProcessMetrics
 from trimaran.cluster.network.wire import LocalReadRequest, MemberChangeRequest
 from trimaran.cluster.raft.membership import Membership, configured
 from trimaran.cluster.raft.messages import AppendEntries, Message, ResetApproved, ResetRequest
 from trimaran.cluster.replica import entry_repair, replica, scrub
-from trimaran.cluster.replica.lifecycle import Change, Lifecycle
+from trimaran.cluster.replica.lifecycle import Lifecycle, TickResult
 from trimaran.cluster.replica.replica import Replica
-from trimaran.cluster.replica.reset import ROUND_S, Note, Patient, Repair, read_note, write_members
-from trimaran.cluster.replica.scrub import ScrubSettings, Tally
+from trimaran.cluster.replica.reset import (
+    ROUND_S,
+    DamageRecord,
+    RepairStub,
+    ResetPoll,
+    read_damage_record,
+    write_members,
+)
+from trimaran.cluster.replica.scrub import ScrubCounters, ScrubSettings
 from trimaran.storage.base.disk import DAMAGED_FOLDER, STORE
 from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.block import BadChecksumError, encode_block, messages_in
@@ -41,16 +48,16 @@ from trimaran.storage.properties import decode_properties
 from trimaran.storage.queries.deliveries import GARBLED
 from trimaran.storage.settings import QueueSettings
 
-NOTE = msgspec.json.encode(Note("it was damaged"))
+NOTE = msgspec.json.encode(DamageRecord("it was damaged"))
 KEY = CreateAccessKey("FIRSTADMIN000000", b"sealed", ["admin"], ["*"], "for a test")
 MARK = b"a body that is found nowhere else"
 
 
 @pytest.fixture
-def ward(monkeypatch: pytest.MonkeyPatch) -> Iterator[Ward]:
+def ward(monkeypatch: pytest.MonkeyPatch) -> Iterator[DiskCluster]:
     monkeypatch.setattr(scrub, "SPAN_RECORDS", 7)
     with quick_directory() as directory:
-        ward = filled(Ward(Path(directory)))
+        ward = filled(DiskCluster(Path(directory)))
         yield ward
         ward.close()
 
@@ -60,10 +67,10 @@ def incurable(monkeypatch: pytest.MonkeyPatch) -> None:
     """Nobody has the damaged entries, and no state alone helps: what is left is to set the store aside."""
     monkeypatch.setattr(DiskStore, "read_patch", lambda store, hole: None)
     monkeypatch.setattr(entry_repair, "PASSES_MAX", 1)
-    monkeypatch.setattr(Replica, "may_pause", False)
+    monkeypatch.setattr(Replica, "may_resync", False)
 
 
-def filled(ward: Ward) -> Ward:
+def filled(ward: DiskCluster) -> DiskCluster:
     ward.start()
     ward.run_until(lambda: any(replica.report().serving for replica in ward.replicas.values()))
     ward.do(PutQueue("q", QueueSettings()))
@@ -77,7 +84,7 @@ def filled(ward: Ward) -> Ward:
     return ward
 
 
-def follower(ward: Ward) -> str:
+def follower(ward: DiskCluster) -> str:
     return next(name for name in ward.names if name != ward.leader)
 
 
@@ -106,7 +113,7 @@ def cut_short(path: Path) -> None:
     os.truncate(path, 3 * 4096)
 
 
-def spoil(ward: Ward, name: str) -> None:
+def spoil(ward: DiskCluster, name: str) -> None:
     """Give a record of one replica another value, with the checksum that belongs to it."""
     store = ward.lifecycles[name].store
     assert store is not None
@@ -116,7 +123,7 @@ def spoil(ward: Ward, name: str) -> None:
     store.commit()
 
 
-def is_well(ward: Ward) -> bool:
+def is_well(ward: DiskCluster) -> bool:
     """Everybody is up, counts, knows of no damage, and has the same state."""
     replicas = list(ward.replicas.values())
     return (
@@ -129,12 +136,14 @@ def is_well(ward: Ward) -> bool:
     )
 
 
-def damages(ward: Ward) -> dict[str, tuple[int, int]]:
+def damages(ward: DiskCluster) -> dict[str, tuple[int, int]]:
     """How much damage each has found, and repaired."""
-    return {name: (lifecycle.tally.damages, lifecycle.tally.repairs) for name, lifecycle in ward.lifecycles.items()}
+    return {
+        name: (lifecycle.counters.damages, lifecycle.counters.repairs) for name, lifecycle in ward.lifecycles.items()
+    }
 
 
-def check_nothing_is_lost(ward: Ward) -> None:
+def check_nothing_is_lost(ward: DiskCluster) -> None:
     queue = ward.do(GetQueue("q"))
     assert isinstance(queue, QueueInfo)
     assert queue.ready == 9
@@ -146,30 +155,30 @@ def check_nothing_is_lost(ward: Ward) -> None:
 @pytest.mark.parametrize("damage", ["a flipped bit", "a silent difference"])
 @pytest.mark.parametrize("leads", [True, False])
 @pytest.mark.usefixtures("incurable")
-def test_a_damaged_replica_is_found_and_repaired(ward: Ward, leads: bool, damage: str) -> None:
+def test_a_damaged_replica_is_found_and_repaired(ward: DiskCluster, leads: bool, damage: str) -> None:
     wrong = ward.leader if leads else follower(ward)
     if damage == "a flipped bit":
         flip(ward.path(wrong))
     else:
         spoil(ward, wrong)
     ward.scrub_now()
-    assert ward.lifecycles[wrong].tally.damages == 1
+    assert ward.lifecycles[wrong].counters.damages == 1
     ward.run_until(lambda: is_well(ward))
     assert damages(ward) == {name: (1, 1) if name == wrong else (0, 0) for name in ward.names}
     assert (ward.path(wrong) / DAMAGED_FOLDER).exists()
-    assert read_note(ward.path(wrong)) is None
+    assert read_damage_record(ward.path(wrong)) is None
     check_nothing_is_lost(ward)
     ward.scrub_now()
     assert damages(ward)[wrong] == (1, 1), "it is sound now"
 
 
-def test_without_the_scrub_a_flipped_bit_stays_where_it_is(ward: Ward) -> None:
+def test_without_the_scrub_a_flipped_bit_stays_where_it_is(ward: DiskCluster) -> None:
     flip(ward.path(follower(ward)))
     ward.run(20.0)
     assert set(damages(ward).values()) == {(0, 0)}
 
 
-def test_a_leader_that_meets_damage_goes_on_as_a_follower_until_it_is_repaired(ward: Ward) -> None:
+def test_a_leader_that_meets_damage_goes_on_as_a_follower_until_it_is_repaired(ward: DiskCluster) -> None:
     """A receive reads a body that is not what was sent."""
     leader = ward.leader
     ward.stop(leader)
@@ -179,7 +188,7 @@ def test_a_leader_that_meets_damage_goes_on_as_a_follower_until_it_is_repaired(w
     ward.replicas[ward.leader].engine.transfer(leader)
     ward.run_until(lambda: {name for name in ward.names if ward.replicas[name].report().serving} == {leader})
     ward.ask(Receive("q", 100, 60_000, 77))
-    ward.run_until(lambda: ward.lifecycles[leader].tally.damages == 1)
+    ward.run_until(lambda: ward.lifecycles[leader].counters.damages == 1)
     assert isinstance(ward.replicas[leader], Replica), "it still follows, votes and acknowledges"
     ward.run_until(lambda: is_well(ward))
     assert damages(ward)[leader] == (1, 1)
@@ -189,7 +198,7 @@ def test_a_leader_that_meets_damage_goes_on_as_a_follower_until_it_is_repaired(w
 
 
 @pytest.mark.parametrize("key", [ACCESS, SHARD_KEY], ids=["told in reports", "measured"])
-def test_damage_in_what_is_told_between_ticks_is_repaired_too(ward: Ward, key: bytes) -> None:
+def test_damage_in_what_is_told_between_ticks_is_repaired_too(ward: DiskCluster, key: bytes) -> None:
     wrong = follower(ward)
     ward.do(KEY)
     ward.run_until(lambda: is_well(ward))
@@ -200,7 +209,7 @@ def test_damage_in_what_is_told_between_ticks_is_repaired_too(ward: Ward, key: b
     state.transaction.put(key, b"nonsense", db=state.tables.state)
     ward.replicas[wrong].report()
     ward.lifecycles[wrong].measure(ProcessMetrics(), [])
-    ward.run_until(lambda: ward.lifecycles[wrong].tally.repairs == 1)
+    ward.run_until(lambda: ward.lifecycles[wrong].counters.repairs == 1)
     ward.run_until(lambda: is_well(ward))
     assert ward.replicas[wrong].report().access_index == ward.replicas[ward.leader].report().access_index > 0
     measured = ward.lifecycles[wrong].measure(ProcessMetrics(), [])
@@ -214,12 +223,12 @@ DAMAGE_AT_REST = {
 
 
 @pytest.mark.parametrize("what", DAMAGE_AT_REST)
-def test_a_store_that_cannot_be_opened_is_repaired(ward: Ward, what: str) -> None:
+def test_a_store_that_cannot_be_opened_is_repaired(ward: DiskCluster, what: str) -> None:
     wrong = follower(ward)
     ward.stop(wrong)
     DAMAGE_AT_REST[what](state_of(ward.path(wrong)))
     ward.start(wrong)
-    assert isinstance(ward.replicas[wrong], Patient)
+    assert isinstance(ward.replicas[wrong], RepairStub)
     assert "cannot be used" in str(ward.replicas[wrong].report().trouble)
     ward.run_until(lambda: is_well(ward))
     assert damages(ward)[wrong] == (1, 1)
@@ -228,7 +237,7 @@ def test_a_store_that_cannot_be_opened_is_repaired(ward: Ward, what: str) -> Non
 
 def test_a_store_that_cannot_be_opened_is_repaired_though_a_member_has_gone_meanwhile(tmp_path: Path) -> None:
     """It remembers four voters. The two that are left are no majority of those, but of the three there are now."""
-    ward = Ward(tmp_path, "abcd")
+    ward = DiskCluster(tmp_path, "abcd")
     ward.start()
     ward.run(1.0)
     ward.do(PutQueue("q", QueueSettings()))
@@ -236,12 +245,12 @@ def test_a_store_that_cannot_be_opened_is_repaired_though_a_member_has_gone_mean
     ward.run_until(lambda: len(ward.digests()) == 1)
     ward.stop(wrong)
     state_of(ward.path(wrong)).write_bytes(b"nonsense" * 10_000)
-    assert ward.replicas[ward.leader].change("gateway", MemberChangeRequest(1, "remove", gone))
+    assert ward.replicas[ward.leader].change_members("gateway", MemberChangeRequest(1, "remove", gone))
     ward.run_until(lambda: gone not in ward.replicas[ward.leader].engine.memberships.known[0].voters)
     ward.stop(gone)
     ward.start(wrong)
     assert gone in ward.replicas[wrong].engine.membership.voters
-    ward.run_until(lambda: ward.lifecycles[wrong].tally.repairs == 1)
+    ward.run_until(lambda: ward.lifecycles[wrong].counters.repairs == 1)
     assert gone not in ward.replicas[wrong].engine.membership.voters
     ward.close()
 
@@ -252,7 +261,7 @@ def test_a_replica_whose_store_was_set_aside_knows_who_belongs_to_its_cluster(
     tmp_path: Path, is_readable: bool
 ) -> None:
     """Of those that it was configured with nobody may be left, and it may have joined from another cluster's name."""
-    ward = Ward(tmp_path, "abcd")
+    ward = DiskCluster(tmp_path, "abcd")
     ward.start()
     ward.run(1.0)
     ward.do(PutQueue("q", QueueSettings()))
@@ -260,12 +269,12 @@ def test_a_replica_whose_store_was_set_aside_knows_who_belongs_to_its_cluster(
     if not is_readable:
         ward.stop(wrong)
         state_of(ward.path(wrong)).write_bytes(b"nonsense" * 10_000)
-    assert ward.replicas[ward.leader].change("gateway", MemberChangeRequest(1, "remove", gone))
+    assert ward.replicas[ward.leader].change_members("gateway", MemberChangeRequest(1, "remove", gone))
     ward.run_until(lambda: gone not in ward.replicas[ward.leader].engine.memberships.known[0].voters)
     ward.run(1.0)
     ward.stop(gone)
     if is_readable:
-        ward.lifecycles[wrong].suspect(DamageError("a test"))
+        ward.lifecycles[wrong].report_damage(DamageError("a test"))
     else:
         ward.start(wrong)
     aside = ward.path(wrong) / DAMAGED_FOLDER
@@ -277,7 +286,7 @@ def test_a_replica_whose_store_was_set_aside_knows_who_belongs_to_its_cluster(
         assert engine.membership.cluster == "c"
         ward.stop(wrong)
         ward.start(wrong)
-    ward.run_until(lambda: ward.lifecycles[wrong].tally.repairs == 1)
+    ward.run_until(lambda: ward.lifecycles[wrong].counters.repairs == 1)
     ward.close()
 
 
@@ -296,18 +305,18 @@ FOUR = THREE.with_learner("d", "d:1")
     ids=["later", "earlier", "another cluster's", "without itself"],
 )
 def test_the_members_that_are_begun_with_anew_are_the_last_that_are_known(
-    ward: Ward, remembered: Membership, last: Membership, expected: Membership, monkeypatch: pytest.MonkeyPatch
+    ward: DiskCluster, remembered: Membership, last: Membership, expected: Membership, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     write_members(ward.path("c"), remembered)
     ward.stop("c")
     ward.start("c")
     lifecycle = ward.lifecycles["c"]
     lifecycle._membership = remembered
-    patient = Patient("c", "a test", last, Tally(), post=lambda node, message: None, monotonic=lambda: 0.0)
-    monkeypatch.setattr(Patient, "is_spared", True)
-    lifecycle.replica, lifecycle._note = patient, Note("a test")
+    patient = RepairStub("c", "a test", last, ScrubCounters(), post=lambda node, message: None, monotonic=lambda: 0.0)
+    monkeypatch.setattr(RepairStub, "is_reset_approved", True)
+    lifecycle.replica, lifecycle._record = patient, DamageRecord("a test")
     lifecycle.close()
-    assert lifecycle.tick() is Change.FORGOTTEN
+    assert lifecycle.tick() is TickResult.RESTARTED
     assert isinstance(lifecycle.replica, Replica)
     assert lifecycle.replica.engine.membership.members == expected.members
 
@@ -318,7 +327,7 @@ def test_who_cannot_read_a_store_hears_only_of_later_members_of_its_cluster() ->
     known, later = four.with_voter("d"), four.with_voter("d").without("a")
     assert three.age < four.age < known.age < later.age
     assert four.age < four.without("d").age, "a learner that goes"
-    patient = Patient("c", "a test", known, Tally(), post=lambda node, message: None, monotonic=lambda: 0.0)
+    patient = RepairStub("c", "a test", known, ScrubCounters(), post=lambda node, message: None, monotonic=lambda: 0.0)
     for told in (None, three, four, msgspec.structs.replace(later, cluster="another")):
         patient.deliver("b", ResetApproved(1, 1, told))
         assert patient.engine.membership == known
@@ -327,7 +336,7 @@ def test_who_cannot_read_a_store_hears_only_of_later_members_of_its_cluster() ->
     assert patient.engine.memberships.version == 1, "the shard connects to whom it names"
 
 
-def test_a_damaged_end_of_the_journal_is_never_a_shorter_journal(ward: Ward) -> None:
+def test_a_damaged_end_of_the_journal_is_never_a_shorter_journal(ward: DiskCluster) -> None:
     """The last entry is acknowledged by the damaged one and the leader only: it must not be voted away."""
     wrong, away = (name for name in ward.names if name != ward.leader)
     leader = ward.leader
@@ -337,7 +346,7 @@ def test_a_damaged_end_of_the_journal_is_never_a_shorter_journal(ward: Ward) -> 
     flip(ward.path(wrong), b"the last entry that was acknowledged")
     ward.start(wrong, away)
     ward.run(10.0)
-    assert isinstance(ward.replicas[wrong], Patient)
+    assert isinstance(ward.replicas[wrong], RepairStub)
     assert not any(replica.report().serving for replica in ward.replicas.values()), "nobody leads without the entry"
     ward.start(leader)
     ward.run_until(lambda: is_well(ward))
@@ -347,7 +356,7 @@ def test_a_damaged_end_of_the_journal_is_never_a_shorter_journal(ward: Ward) -> 
 
 
 def test_a_replica_whose_log_has_lost_something_counts_again_when_it_has_everything(
-    ward: Ward, monkeypatch: pytest.MonkeyPatch
+    ward: DiskCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     wrong = follower(ward)
     ward.stop(wrong)
@@ -379,7 +388,7 @@ def test_a_single_replica_does_not_start_on_a_log_that_has_lost_something(
         ward.start("a")
 
 
-def test_of_two_that_are_damaged_neither_is_set_aside(ward: Ward) -> None:
+def test_of_two_that_are_damaged_neither_is_set_aside(ward: DiskCluster) -> None:
     """Each may have what the other has lost."""
     wrong = [name for name in ward.names if name != ward.leader]
     ward.stop(*wrong)
@@ -391,14 +400,14 @@ def test_of_two_that_are_damaged_neither_is_set_aside(ward: Ward) -> None:
     ward.start(*wrong)
     ward.run(30.0)
     for name in wrong:
-        assert isinstance(ward.replicas[name], Patient)
+        assert isinstance(ward.replicas[name], RepairStub)
         assert state_of(ward.path(name)).read_bytes() == before[name]
         assert "waits for the others to repair it" in str(ward.replicas[name].report().trouble)
     assert not any(replica.report().serving for replica in ward.replicas.values())
 
 
 @pytest.mark.usefixtures("incurable")
-def test_two_found_at_once_are_repaired_by_nobody_who_is_ailing(ward: Ward) -> None:
+def test_two_found_at_once_are_repaired_by_nobody_who_is_ailing(ward: DiskCluster) -> None:
     """Both followers find damage at the same time, and go on following: the cluster serves, and loses nothing."""
     wrong = [name for name in ward.names if name != ward.leader]
     for name in wrong:
@@ -411,7 +420,7 @@ def test_two_found_at_once_are_repaired_by_nobody_who_is_ailing(ward: Ward) -> N
 
 
 @pytest.mark.usefixtures("incurable")
-def test_two_found_one_after_the_other_are_repaired_one_after_the_other(ward: Ward) -> None:
+def test_two_found_one_after_the_other_are_repaired_one_after_the_other(ward: DiskCluster) -> None:
     wrong = [name for name in ward.names if name != ward.leader]
     ward.replicas[wrong[0]].scrub.damage = "found first"
     ward.run_until(lambda: ward.replicas[wrong[0]].engine.is_lost)
@@ -426,7 +435,7 @@ def test_two_found_one_after_the_other_are_repaired_one_after_the_other(ward: Wa
 
 
 @pytest.mark.usefixtures("incurable")
-def test_while_another_is_away_nobody_is_set_aside(ward: Ward) -> None:
+def test_while_another_is_away_nobody_is_set_aside(ward: DiskCluster) -> None:
     wrong, away = (name for name in ward.names if name != ward.leader)
     flip(ward.path(wrong))
     ward.stop(away)
@@ -440,7 +449,7 @@ def test_while_another_is_away_nobody_is_set_aside(ward: Ward) -> None:
 
 
 @pytest.mark.usefixtures("incurable")
-def test_an_ailing_replica_knows_it_after_a_restart_and_answers_no_reads(ward: Ward) -> None:
+def test_an_ailing_replica_knows_it_after_a_restart_and_answers_no_reads(ward: DiskCluster) -> None:
     wrong, away = (name for name in ward.names if name != ward.leader)
     flip(ward.path(wrong))
     ward.stop(away)
@@ -448,7 +457,7 @@ def test_an_ailing_replica_knows_it_after_a_restart_and_answers_no_reads(ward: W
     ward.run(0.5)
     ward.stop(wrong)
     ward.start(wrong)
-    assert ward.replicas[wrong].ailing is not None
+    assert ward.replicas[wrong].damage is not None
     look = ward.lifecycles[wrong].read_local(LocalReadRequest(1, GetQueue("q")))
     assert isinstance(look.outcome, Refused), "nor answers what it has applied"
     ward.start(away)
@@ -456,7 +465,7 @@ def test_an_ailing_replica_knows_it_after_a_restart_and_answers_no_reads(ward: W
     check_nothing_is_lost(ward)
 
 
-def test_an_ailing_leader_brings_another_up_to_date_and_hands_over_but_serves_nothing(ward: Ward) -> None:
+def test_an_ailing_leader_brings_another_up_to_date_and_hands_over_but_serves_nothing(ward: DiskCluster) -> None:
     """Besides the dead leader only the ailing replica holds what was committed last: at first nobody else can lead."""
     leader = ward.leader
     wrong, behind = (name for name in ward.names if name != leader)
@@ -483,7 +492,7 @@ def test_an_ailing_leader_brings_another_up_to_date_and_hands_over_but_serves_no
 
 @pytest.mark.parametrize("moment", ["before anything", "set aside", "a new store", "it knows that it is lost"])
 @pytest.mark.usefixtures("incurable")
-def test_a_crash_at_any_step_of_setting_aside_leaves_it_lost_or_ailing(ward: Ward, moment: str) -> None:
+def test_a_crash_at_any_step_of_setting_aside_leaves_it_lost_or_ailing(ward: DiskCluster, moment: str) -> None:
     wrong, away = (name for name in ward.names if name != ward.leader)
     flip(ward.path(wrong))
     ward.stop(away)
@@ -503,10 +512,10 @@ def test_a_crash_at_any_step_of_setting_aside_leaves_it_lost_or_ailing(ward: War
     ward.start(wrong)
     replica = ward.replicas[wrong]
     if moment == "before anything":
-        assert replica.ailing is not None
+        assert replica.damage is not None
     elif moment != "it knows that it is lost":
         assert replica.engine.is_lost
-    if replica.ailing is None:
+    if replica.damage is None:
         ward.run(3.0)
         assert not replica.engine.is_trusted, "nobody can vouch for it yet"
     ward.start(away)
@@ -514,7 +523,7 @@ def test_a_crash_at_any_step_of_setting_aside_leaves_it_lost_or_ailing(ward: War
     check_nothing_is_lost(ward)
 
 
-def test_a_cluster_of_which_all_were_set_aside_does_not_begin_as_an_empty_one(ward: Ward) -> None:
+def test_a_cluster_of_which_all_were_set_aside_does_not_begin_as_an_empty_one(ward: DiskCluster) -> None:
     ward.stop(*ward.names)
     for name in ward.names:
         path = ward.path(name)
@@ -525,7 +534,7 @@ def test_a_cluster_of_which_all_were_set_aside_does_not_begin_as_an_empty_one(wa
     assert all(replica.engine.is_lost and replica.engine.leader is None for replica in ward.replicas.values())
 
 
-def test_an_empty_replica_founds_nothing_beside_a_lost_one(ward: Ward) -> None:
+def test_an_empty_replica_founds_nothing_beside_a_lost_one(ward: DiskCluster) -> None:
     ward.stop(*ward.names)
     for name in ward.names:
         shutil.rmtree(ward.path(name) / STORE)
@@ -536,8 +545,8 @@ def test_an_empty_replica_founds_nothing_beside_a_lost_one(ward: Ward) -> None:
     assert not any(replica.engine._trust.may_vote() for replica in ward.replicas.values())
 
 
-def alone(directory: Path) -> Ward:
-    return filled(Ward(directory, "a", ScrubSettings(interval_ms=0)))
+def alone(directory: Path) -> DiskCluster:
+    return filled(DiskCluster(directory, "a", ScrubSettings(interval_ms=0)))
 
 
 def test_a_single_replica_says_that_it_is_damaged_and_serves_on(tmp_path: Path) -> None:
@@ -581,7 +590,7 @@ def test_a_single_replica_does_not_start_on_a_store_that_cannot_be_opened(tmp_pa
         ward.start("a")
 
 
-def test_a_message_that_was_never_right_is_given_up(ward: Ward, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_message_that_was_never_right_is_given_up(ward: DiskCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     """Its checksum was wrong when it was logged, and it is the same everywhere: to set stores aside would help nobody.
 
     The leader refuses such messages; this one went wrong in its memory after it had looked.
@@ -610,7 +619,7 @@ def test_a_message_that_was_never_right_is_given_up(ward: Ward, monkeypatch: pyt
 
 
 @pytest.mark.usefixtures("incurable")
-def test_damage_on_a_full_disk_ends_nobody_and_waits_for_room(ward: Ward) -> None:
+def test_damage_on_a_full_disk_ends_nobody_and_waits_for_room(ward: DiskCluster) -> None:
     def write(path: Path, content: bytes) -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
 
@@ -624,14 +633,14 @@ def test_damage_on_a_full_disk_ends_nobody_and_waits_for_room(ward: Ward) -> Non
     ward.run_until((ward.path(wrong) / DAMAGED_FOLDER).exists, 0.1)
 
 
-def test_a_body_that_rotted_after_it_was_read_once_is_damage(ward: Ward) -> None:
+def test_a_body_that_rotted_after_it_was_read_once_is_damage(ward: DiskCluster) -> None:
     leader = ward.leader
     received = ward.do(Receive("q", 1, 1000, 5))
     assert isinstance(received, Received)
     ward.run(2.0)
     flip(ward.path(leader), MARK + b" 0")
     ward.ask(Receive("q", 9, 1000, 6))
-    ward.run_until(lambda: ward.lifecycles[leader].tally.repairs == 1)
+    ward.run_until(lambda: ward.lifecycles[leader].counters.repairs == 1)
     ward.run_until(lambda: is_well(ward))
     assert damages(ward)[leader] == (1, 1)
 
@@ -646,45 +655,45 @@ def test_what_opens_a_store_that_fails_for_another_reason_is_not_repaired(tmp_pa
             configured("abc"),
             tmp_path,
             open_store=fail,
-            make=lambda store, tally, ailing: pytest.fail("there is no store"),
+            make=lambda store, counters, ailing: pytest.fail("there is no store"),
             post=lambda node, message: None,
             monotonic=lambda: 0.0,
         )
-    assert read_note(tmp_path) is None
+    assert read_damage_record(tmp_path) is None
 
 
 def test_who_spares_another_is_sound_and_holds_all_that_the_other_had_committed() -> None:
-    trio = Trio()
+    trio = MemoryCluster()
     trio.start()
     trio.run(1.0)
     told: list[tuple[str, Message]] = []
     replica = trio.replicas[next(name for name in trio.names if name != trio.leader)]
     replica._health._post = lambda node, message: told.append((node, message))
 
-    def is_spared(index: int) -> bool:
+    def is_reset_approved(index: int) -> bool:
         told.clear()
         replica.deliver("a", ResetRequest(1, 5, index, "damaged"))
         replica.tick()
         return any(isinstance(message, ResetApproved) and message.round == 5 for _, message in told)
 
-    assert is_spared(replica.engine.durable_index)
-    assert not is_spared(replica.engine.durable_index + 1)
+    assert is_reset_approved(replica.engine.durable_index)
+    assert not is_reset_approved(replica.engine.durable_index + 1)
     replica.engine._trust._value = None
-    assert not is_spared(0), "the word of an unborn replica does not count"
+    assert not is_reset_approved(0), "the word of an unborn replica does not count"
     replica.engine._trust._value = b"1"
-    assert is_spared(0)
+    assert is_reset_approved(0)
     trio.block(trio.leader)
     trio.run(0.1)
     replica.disconnected(trio.names[0])
     replica.disconnected(trio.names[1])
     replica.disconnected(trio.names[2])
     replica.tick()
-    assert not is_spared(0), "without a leader it does not know what is committed"
+    assert not is_reset_approved(0), "without a leader it does not know what is committed"
 
 
 def test_entries_that_another_leader_never_committed_are_not_taken_for_those_that_are() -> None:
     """An old leader's tail is long enough, but other than what the ailing replica had committed."""
-    trio = Trio()
+    trio = MemoryCluster()
     trio.start()
     trio.run(1.0)
     old = trio.leader
@@ -712,7 +721,7 @@ def test_entries_that_another_leader_never_committed_are_not_taken_for_those_tha
 
 @pytest.mark.parametrize("wrong", [0, 1])
 def test_a_sound_replica_leads_rather_than_an_ailing_one(wrong: int) -> None:
-    trio = Trio()
+    trio = MemoryCluster()
     trio.start()
     trio.run(1.0)
     leader = trio.leader
@@ -727,7 +736,7 @@ def test_a_sound_replica_leads_rather_than_an_ailing_one(wrong: int) -> None:
 
 
 def test_an_ailing_leader_serves_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
-    trio = Trio()
+    trio = MemoryCluster()
     trio.start()
     trio.run(1.0)
     leader = trio.replicas[trio.leader]
@@ -745,27 +754,27 @@ def test_an_ailing_leader_serves_nothing(monkeypatch: pytest.MonkeyPatch) -> Non
 
 def test_only_answers_of_the_present_round_count() -> None:
     asked: list[Message] = []
-    repair = Repair("a", "damaged", voters=lambda: "abcde", tell=asked.append)
+    repair = ResetPoll("a", "damaged", voters=lambda: "abcde", broadcast=asked.append)
     repair.step(0.0)
     for node in "abc":
-        repair.heard(node, ResetApproved(1, 1))
-    assert not repair.is_spared, "its own word does not count"
+        repair.on_approval(node, ResetApproved(1, 1))
+    assert not repair.is_reset_approved, "its own word does not count"
     repair.step(ROUND_S)
     for node in "de":
-        repair.heard(node, ResetApproved(1, 2))
-        repair.heard(node, ResetApproved(1, 2))
-    repair.heard("b", ResetApproved(1, 1))
-    assert not repair.is_spared, "this was said too long ago"
-    repair.heard("b", ResetApproved(1, 2))
-    assert repair.is_spared
+        repair.on_approval(node, ResetApproved(1, 2))
+        repair.on_approval(node, ResetApproved(1, 2))
+    repair.on_approval("b", ResetApproved(1, 1))
+    assert not repair.is_reset_approved, "this was said too long ago"
+    repair.on_approval("b", ResetApproved(1, 2))
+    assert repair.is_reset_approved
     assert [message.round for message in asked if isinstance(message, ResetRequest)] == [1, 2]
 
 
 @pytest.mark.parametrize("finds_it", ["before anything", "set aside"])
-def test_whom_to_ask_is_known_even_if_the_store_cannot_be_opened(ward: Ward, finds_it: str) -> None:
+def test_whom_to_ask_is_known_even_if_the_store_cannot_be_opened(ward: DiskCluster, finds_it: str) -> None:
     """The configuration may be older than the record."""
     wrong = follower(ward)
-    ward.replicas[ward.leader].change("gateway", MemberChangeRequest(1, "add", "d", "d:1"))
+    ward.replicas[ward.leader].change_members("gateway", MemberChangeRequest(1, "add", "d", "d:1"))
     record = configured({"a": "", "b": "", "c": ""}, "c").with_learner("d", "d:1")
     ward.run_until(lambda: ward.replicas[wrong].engine.memberships.applied == record)
     ward.stop(wrong)
@@ -778,6 +787,6 @@ def test_whom_to_ask_is_known_even_if_the_store_cannot_be_opened(ward: Ward, fin
         state_of(path).write_bytes(b"nonsense" * 10_000)
     ward.start(wrong)
     patient = ward.replicas[wrong]
-    assert isinstance(patient, Patient)
+    assert isinstance(patient, RepairStub)
     assert patient.engine.membership == record
     ward.run_until(lambda: is_well(ward))

@@ -8,11 +8,11 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.cluster.memory_cluster import STEP_S, Trio
+from tests.cluster.memory_cluster import STEP_S, MemoryCluster
 from trimaran.cluster.raft.journal import MARK_KIND
 from trimaran.cluster.raft.messages import Digest, SnapshotRejected
 from trimaran.cluster.replica import scrub
-from trimaran.cluster.replica.scrub import Scrub, ScrubSettings, Tally
+from trimaran.cluster.replica.scrub import Scrub, ScrubCounters, ScrubSettings
 from trimaran.storage.block import encode_block
 from trimaran.storage.database.formats import FORMAT_MAX
 from trimaran.storage.database.memory_store import MemoryStore
@@ -31,9 +31,9 @@ def small_spans(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(scrub, "SPAN_RECORDS", 7)
 
 
-def filled(settings: ScrubSettings = OFTEN, *up: str) -> Trio:
+def filled(settings: ScrubSettings = OFTEN, *up: str) -> MemoryCluster:
     """A cluster with some thirty records, in which the first pass has ended if there is one."""
-    trio = Trio(scrub=settings)
+    trio = MemoryCluster(scrub=settings)
     trio.start(*up)
     trio.run(1.0)
     for number in range(10):
@@ -43,30 +43,30 @@ def filled(settings: ScrubSettings = OFTEN, *up: str) -> Trio:
     return trio
 
 
-def passes(trio: Trio) -> set[int]:
-    return {replica.scrub.tally.passes for replica in trio.replicas.values()}
+def passes(trio: MemoryCluster) -> set[int]:
+    return {replica.scrub.counters.passes for replica in trio.replicas.values()}
 
 
-def ailing(trio: Trio) -> set[str]:
-    return {name for name, replica in trio.replicas.items() if replica.ailing is not None}
+def ailing(trio: MemoryCluster) -> set[str]:
+    return {name for name, replica in trio.replicas.items() if replica.damage is not None}
 
 
-def next_pass(trio: Trio) -> None:
+def next_pass(trio: MemoryCluster) -> None:
     """A whole interval, and what it takes to read everything."""
     trio.run(INTERVAL_S + 2.0)
 
 
-def until_a_pass_is_under_way(trio: Trio) -> bytes:
+def until_a_pass_is_under_way(trio: MemoryCluster) -> bytes:
     """Returns the key at which the present span begins."""
     for _ in range(1000):
         trio.run(STEP_S)
-        mark = trio.replicas[trio.leader].scrub._mark
+        mark = trio.replicas[trio.leader].scrub._marker
         if mark is not None and mark.start:
             return mark.start
     raise AssertionError("no pass begins")
 
 
-def spoil(trio: Trio, name: str, key: bytes = b"n") -> None:
+def spoil(trio: MemoryCluster, name: str, key: bytes = b"n") -> None:
     """Change a record of one replica behind its back. Its checksum would be right: there is none in memory."""
     values = trio.stores[name]._state.values
     found = next(known for known in sorted(values) if known.startswith(key))
@@ -76,7 +76,7 @@ def spoil(trio: Trio, name: str, key: bytes = b"n") -> None:
 def test_a_pass_reads_everything_everywhere_and_the_next_comes_an_interval_later() -> None:
     trio = filled()
     assert passes(trio) == {1}, "a new cluster is looked at once"
-    before = {name: replica.scrub.tally.bytes for name, replica in trio.replicas.items()}
+    before = {name: replica.scrub.counters.bytes for name, replica in trio.replicas.items()}
     expected = sum(len(payload) for _, payload in trio.stores["a"]._log.values.values())
     expected += sum(len(key) + len(value) for key, value in trio.stores["a"]._state.values.items())
     trio.run(INTERVAL_S / 4)
@@ -84,7 +84,7 @@ def test_a_pass_reads_everything_everywhere_and_the_next_comes_an_interval_later
     next_pass(trio)
     assert passes(trio) == {2}
     for name, replica in trio.replicas.items():
-        assert expected <= replica.scrub.tally.bytes - before[name] < 2 * expected
+        assert expected <= replica.scrub.counters.bytes - before[name] < 2 * expected
     assert not ailing(trio)
 
 
@@ -103,7 +103,7 @@ def test_without_an_interval_there_is_a_pass_only_when_somebody_asks() -> None:
     trio = filled(ScrubSettings(interval_ms=0))
     next_pass(trio)
     assert passes(trio) == {0}
-    trio.replicas[trio.leader].scrub.ask()
+    trio.replicas[trio.leader].scrub.request_pass()
     trio.run(5.0)
     assert passes(trio) == {1}
     next_pass(trio)
@@ -114,18 +114,18 @@ def test_a_leader_whose_copy_is_no_good_for_a_follower_reads_everything_again() 
     trio = filled(ScrubSettings(interval_ms=0))
     leader = trio.replicas[trio.leader]
     follower = next(name for name in trio.names if name != trio.leader)
-    read_bytes = leader.scrub.tally.bytes
+    read_bytes = leader.scrub.counters.bytes
     leader.deliver(follower, SnapshotRejected(leader.engine.current_term))
     trio.run(2.0)
     assert passes(trio) == {1}
-    assert leader.scrub.tally.bytes > read_bytes
+    assert leader.scrub.counters.bytes > read_bytes
 
 
 def test_an_ask_during_a_pass_is_for_the_next_one() -> None:
     trio = filled()
     until_a_pass_is_under_way(trio)
     assert passes(trio) == {1}
-    trio.replicas[trio.leader].scrub.ask()
+    trio.replicas[trio.leader].scrub.request_pass()
     trio.run(3.0)
     assert passes(trio) == {3}
 
@@ -151,7 +151,7 @@ def test_nothing_is_found_when_the_scrub_is_off() -> None:
 
 
 def test_without_a_majority_nobody_is_repaired_and_everybody_says_so(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(scrub, "PATIENCE_S", 1.0)
+    monkeypatch.setattr(scrub, "DIGEST_TIMEOUT_S", 1.0)
     trio = filled()
     away, wrong = (name for name in trio.names if name != trio.leader)
     trio.crash(away)
@@ -211,16 +211,16 @@ def test_a_restarted_cluster_keeps_to_the_interval() -> None:
         trio.crash(name)
     trio.start()
     trio.run(2.0)
-    (began_ms,) = {replica.scrub._mark.pass_ms for replica in trio.replicas.values() if replica.scrub._mark}
+    (began_ms,) = {replica.scrub._marker.pass_ms for replica in trio.replicas.values() if replica.scrub._mark}
     next_pass(trio)
-    (next_ms,) = {replica.scrub._mark.pass_ms for replica in trio.replicas.values() if replica.scrub._mark}
+    (next_ms,) = {replica.scrub._marker.pass_ms for replica in trio.replicas.values() if replica.scrub._mark}
     assert next_ms - began_ms == pytest.approx(1000 * INTERVAL_S, abs=100)
 
 
 def test_a_slow_scrub_reads_only_so_much_in_a_second() -> None:
     trio = filled(ScrubSettings(interval_ms=0, bytes_per_s=200))
     state_bytes = sum(len(key) + len(value) for key, value in trio.stores["a"]._state.values.items())
-    trio.replicas[trio.leader].scrub.ask()
+    trio.replicas[trio.leader].scrub.request_pass()
     before_s = trio.now_s
     while passes(trio) != {1}:
         trio.run(0.1)
@@ -252,7 +252,7 @@ def test_no_alarm_is_false_whatever_is_written_and_whoever_comes_and_goes() -> N
     assert {replica.scrub.disagreement for replica in trio.replicas.values()} == {None}
 
 
-def _taken(trio: Trio, queue: str, token: int) -> list[Claim]:
+def _taken(trio: MemoryCluster, queue: str, token: int) -> list[Claim]:
     received = trio.do(Receive(queue, 2, 60_000, token))
     if not isinstance(received, Received) or queue != "q1":
         return []
@@ -266,20 +266,20 @@ def test_a_digest_that_comes_before_the_mark_is_not_forgotten() -> None:
         "a",
         store,
         OFTEN,
-        Tally(),
+        ScrubCounters(),
         voters=lambda: "abc",
         connected=lambda: (),
-        ailing=lambda: (),
-        tell=lambda node, message: None,
+        damaged_nodes=lambda: (),
+        send=lambda node, message: None,
         term=lambda: 1,
     )
     for node in "bc":
-        alone.heard(node, Digest(1, 7, 500, FORMAT_MAX, b"theirs"), 0.0)
+        alone.on_digest(node, Digest(1, 7, 500, FORMAT_MAX, b"theirs"), 0.0)
     store.begin()
     store.put(b"n", b"another value")
-    alone.marked(7, struct.pack("<BQ", MARK_KIND, 500))
+    alone.on_marker(7, struct.pack("<BQ", MARK_KIND, 500))
     store.commit()
-    alone.committed(600, 0.0)
+    alone.after_commit(600, 0.0)
     assert alone.damage is not None
 
 
@@ -297,7 +297,7 @@ def test_digests_of_another_format_are_not_compared() -> None:
 def test_a_check_that_somebody_asked_for_does_not_stand_in_for_a_pass() -> None:
     trio = filled(ScrubSettings(interval_ms=0))
     for replica in trio.replicas.values():
-        replica.scrub.check()
-    trio.replicas[trio.leader].scrub.ask()
+        replica.scrub.verify_log()
+    trio.replicas[trio.leader].scrub.request_pass()
     trio.run(3.0)
     assert passes(trio) == {1}

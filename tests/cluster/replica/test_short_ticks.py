@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from tests.cluster.memory_cluster import Trio
+from tests.cluster.memory_cluster import MemoryCluster
 from tests.storage.test_access import ADMIN
-from trimaran.cluster.leader.disk_space import NEWS_S
+from trimaran.cluster.leader.disk_space import SETTLE_S
 from trimaran.cluster.replica.replica import Replica
 from trimaran.storage.block import encode_block
 from trimaran.storage.operations.access_keys import CreateAccessKey
@@ -20,8 +20,8 @@ BLOCK = encode_block([(b"x", b"")])
 
 
 @pytest.fixture
-def trio() -> Trio:
-    trio = Trio()
+def trio() -> MemoryCluster:
+    trio = MemoryCluster()
     trio.start()
     trio.run(3.0)
     trio.do(PutQueue("jobs", QueueSettings()))
@@ -29,11 +29,11 @@ def trio() -> Trio:
     return trio
 
 
-def followers(trio: Trio) -> list[Replica]:
+def followers(trio: MemoryCluster) -> list[Replica]:
     return [replica for name, replica in trio.replicas.items() if name != trio.leader]
 
 
-def short_round(trio: Trio) -> float:
+def short_round(trio: MemoryCluster) -> float:
     """Take one entry to the followers and back, by short ticks. Returns how soon the leader wants a whole one."""
     leader = trio.replicas[trio.leader]
     leader.short_tick()
@@ -44,7 +44,7 @@ def short_round(trio: Trio) -> float:
     return leader.short_tick() - trio.now_s
 
 
-def test_a_send_is_answered_and_on_all_disks_without_a_whole_tick(trio: Trio) -> None:
+def test_a_send_is_answered_and_on_all_disks_without_a_whole_tick(trio: MemoryCluster) -> None:
     seq = trio.ask(Send("jobs", 1), BLOCK)
     assert short_round(trio) == pytest.approx(trio.tuning.defer_s)
     assert isinstance(trio.answer(seq), Sent)
@@ -52,7 +52,7 @@ def test_a_send_is_answered_and_on_all_disks_without_a_whole_tick(trio: Trio) ->
     assert [store.crashed().last_index for store in trio.stores.values()] == [index] * 3
 
 
-def test_followers_put_off_no_more_than_one_whole_tick_applies(trio: Trio) -> None:
+def test_followers_put_off_no_more_than_one_whole_tick_applies(trio: MemoryCluster) -> None:
     follower = followers(trio)[0]
     applied_index = follower.engine.applied_index
     for _ in range(2 * trio.tuning.apply_entries):
@@ -64,29 +64,29 @@ def test_followers_put_off_no_more_than_one_whole_tick_applies(trio: Trio) -> No
     assert follower.engine.applied_index == follower.engine.commit_index > applied_index
 
 
-def test_a_change_of_keys_is_applied_by_a_whole_tick_which_tells_the_gateways(trio: Trio) -> None:
+def test_a_change_of_keys_is_applied_by_a_whole_tick_which_tells_the_gateways(trio: MemoryCluster) -> None:
     seq = trio.ask(CreateAccessKey(ADMIN, b"sealed", ["admin"], ["*"]))
     assert short_round(trio) == 0
     assert trio.answer(seq) is None
 
 
-def test_a_full_leader_refuses_nothing_before_a_whole_tick_could_hand_over(trio: Trio) -> None:
+def test_a_full_leader_refuses_nothing_before_a_whole_tick_could_hand_over(trio: MemoryCluster) -> None:
     leader = trio.replicas[trio.leader]
     trio.fill(trio.leader)
     trio.run(0.15)
     seq = trio.ask(Send("jobs", 1), BLOCK)
-    trio.now_s += NEWS_S
+    trio.now_s += SETTLE_S
     leader.short_tick()
     assert trio.answer(seq) is None
 
 
-def test_a_lost_connection_wants_a_whole_tick(trio: Trio) -> None:
+def test_a_lost_connection_wants_a_whole_tick(trio: MemoryCluster) -> None:
     follower = followers(trio)[0]
     follower.disconnected(trio.leader)
     assert follower.short_tick() == trio.now_s
 
 
-def test_a_timer_that_a_short_tick_has_set_is_found(trio: Trio) -> None:
+def test_a_timer_that_a_short_tick_has_set_is_found(trio: MemoryCluster) -> None:
     waits = trio.ask(Receive("jobs", 1, 0, 5, 20_000))
     trio.ask(Send("jobs", 1, [Run(1, Options(delay_ms=50))]), BLOCK)
     short_round(trio)
@@ -96,7 +96,7 @@ def test_a_timer_that_a_short_tick_has_set_is_found(trio: Trio) -> None:
     assert received.deliveries
 
 
-def test_indexing_for_a_filter_is_not_put_off(trio: Trio) -> None:
+def test_indexing_for_a_filter_is_not_put_off(trio: MemoryCluster) -> None:
     trio.do(Receive("jobs", 1, 0, 5, filter='{"a":[1]}'))
     trio.run(0.2)
     engine = trio.replicas[trio.leader].engine
@@ -105,7 +105,7 @@ def test_indexing_for_a_filter_is_not_put_off(trio: Trio) -> None:
     assert engine.last_index == engine.applied_index + 1, "a step of indexing is under way"
 
 
-def test_what_is_held_for_nobody_is_there_for_the_very_next_receive(trio: Trio) -> None:
+def test_what_is_held_for_nobody_is_there_for_the_very_next_receive(trio: MemoryCluster) -> None:
     trio.do(PutQueue("unheld", QueueSettings(lease_ms=0)))
     trio.do(Send("unheld", 1), BLOCK)
     for token in (5, 6):
@@ -119,7 +119,7 @@ def test_what_is_held_for_nobody_is_there_for_the_very_next_receive(trio: Trio) 
         assert received.deliveries
 
 
-def test_a_fast_rate_of_a_group_is_not_slowed_to_that_of_whole_ticks(trio: Trio) -> None:
+def test_a_fast_rate_of_a_group_is_not_slowed_to_that_of_whole_ticks(trio: MemoryCluster) -> None:
     trio.do(PutQueue("paced", QueueSettings(group_rate=Rate(500, burst=1))))
     trio.do(Send("paced", 2, [Run(2, Options(group="g"))]), encode_block([(b"x", b"")] * 2))
     trio.ask(Receive("paced", 1, 0, 5))

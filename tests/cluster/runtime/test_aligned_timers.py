@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from trimaran.cluster.runtime.aligned_timers import next_beat_s
+from trimaran.cluster.runtime.aligned_timers import next_aligned_s
 
 
 @pytest.mark.parametrize(
@@ -13,4 +13,4 @@ from trimaran.cluster.runtime.aligned_timers import next_beat_s
     ids=["on time", "a little early", "a little late", "nearly a beat late"],
 )
 def test_a_beat_comes_once_and_keeps_to_multiples_of_its_period(now_s: float, beat_s: float) -> None:
-    assert next_beat_s(now_s, 0.25) == beat_s
+    assert next_aligned_s(now_s, 0.25) == beat_s

@@ -15,40 +15,40 @@ from trimaran.cluster.runtime import garbage_collection as collector
 def as_before() -> Iterator[None]:
     thresholds = gc.get_threshold()
     yield
-    gc.callbacks.remove(collector._looked)
+    gc.callbacks.remove(collector._freeze_survivors)
     gc.set_threshold(*thresholds)
     gc.unfreeze()
 
 
 def test_what_was_looked_through_once_is_left_alone_until_there_is_time() -> None:
-    collector.keep_pauses_short()
+    collector.configure_collector()
     kept = [[number] for number in range(10_000)]
     gc.collect()
     assert gc.get_freeze_count() > len(kept)
     assert len(gc.get_objects()) < len(kept)
-    collector.look_again()
+    collector.unfreeze()
     assert gc.get_freeze_count() == 0
 
 
 async def test_a_gateway_looks_through_everything_again_once_nobody_asks(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(collector, "LOOK_AGAIN_S", 0)
-    monkeypatch.setattr(collector, "QUIET_S", 0)
-    collector.keep_pauses_short()
+    monkeypatch.setattr(collector, "FULL_COLLECTION_S", 0)
+    monkeypatch.setattr(collector, "IDLE_S", 0)
+    collector.configure_collector()
     looked = asyncio.Event()
     counts = iter([1, 1, 2, 2, 3, 3])
-    asked: list[int] = []
+    request_count: list[int] = []
 
     def count() -> int:
-        asked.append(next(counts, 3))
-        return asked[-1]
+        request_count.append(next(counts, 3))
+        return request_count[-1]
 
-    def collected(phase: str, about: dict[str, int]) -> None:
-        if phase == "stop" and about["generation"] == 2 and not looked.is_set():
-            assert asked[-2:] == [3, 3], "somebody was asking for something"
+    def collected(phase: str, info: dict[str, int]) -> None:
+        if phase == "stop" and info["generation"] == 2 and not looked.is_set():
+            assert request_count[-2:] == [3, 3], "somebody was asking for something"
             looked.set()
 
     gc.callbacks.append(collected)
-    task = asyncio.create_task(collector.look_again_when_quiet(count))
+    task = asyncio.create_task(collector.collect_all_when_idle(count))
     try:
         await looked.wait()
     finally:
@@ -59,11 +59,11 @@ async def test_a_gateway_looks_through_everything_again_once_nobody_asks(monkeyp
 async def test_objects_that_replace_each_other_do_not_pile_up_for_one_look(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(collector, "COUNT_S", 1e-6)
     polls = [[number] for number in range(30_000)]
-    collector.keep_pauses_short()
-    task = asyncio.create_task(collector.look_in_time())
+    collector.configure_collector()
+    task = asyncio.create_task(collector.collect_periodically())
     for number in range(len(polls)):
         polls[number] = [number]
         if number % 500 == 0:
             await asyncio.sleep(0)
     task.cancel()
-    assert len(gc.get_objects()) < 2 * collector.UNSEEN_MAX
+    assert len(gc.get_objects()) < 2 * collector.UNCOLLECTED_MAX

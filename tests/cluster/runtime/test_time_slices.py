@@ -9,18 +9,18 @@ from itertools import pairwise
 import pytest
 
 from trimaran.cluster.runtime import time_slices as module
-from trimaran.cluster.runtime.time_slices import Passes
+from trimaran.cluster.runtime.time_slices import TimeSlice
 
 
 async def test_a_crowd_is_served_in_order_and_others_between(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each piece of work takes 8 ms by the clock of this test: three of them make a pass old."""
     clock = [1.0]
     monkeypatch.setattr(module.time, "monotonic", lambda: clock[0])
-    passes, done, others = Passes(), list[int](), list[int]()
+    time_slice, done, others = TimeSlice(), list[int](), list[int]()
 
     async def work(number: int) -> None:
-        if passes.is_late():
-            await passes.next()
+        if time_slice.is_used_up():
+            await time_slice.wait_for_next()
         clock[0] += 0.008
         done.append(number)
 
