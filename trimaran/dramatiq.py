@@ -21,10 +21,10 @@ from dramatiq.results.result import wrap_result
 from trimaran.client.background import LOOP, in_background
 from trimaran.client.blocking import Client, Queue
 from trimaran.client.errors import NotFound
-from trimaran.client.intake import Intake
 from trimaran.client.messages import AsyncMessage
 from trimaran.client.names import allowed
 from trimaran.client.options import Options
+from trimaran.client.prefetcher import Intake
 
 POLL_S = 0.1
 """How often `join` looks, and a wait for the result of a message that is not sent yet."""

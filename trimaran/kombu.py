@@ -24,9 +24,9 @@ from kombu.utils.url import parse_url
 import trimaran
 from trimaran import AsyncMessage, Client, NoAnswer, NotFound, Queue, Refused
 from trimaran.client.background import LOOP
-from trimaran.client.intake import Intake
 from trimaran.client.names import KEY_BYTES_MAX, allowed
 from trimaran.client.options import Options
+from trimaran.client.prefetcher import Intake
 
 NO_KEY = "-"
 """Stands for the empty routing key: a subscription without a pattern would get everything."""

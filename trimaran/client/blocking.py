@@ -10,10 +10,10 @@ from typing import Any, Generic, Self, TypeVar, Unpack, overload
 
 from trimaran.client.background import CLIENTS, LOOP
 from trimaran.client.client import PATIENCE_S, AsyncClient
-from trimaran.client.fetcher import Fetcher
 from trimaran.client.messages import AsyncMessage, AsyncTransaction, Received
 from trimaran.client.options import Changes, Duration, Options, Settings
 from trimaran.client.queues import LEASE_S, WAIT_S, AsyncQueue, AsyncTopic
+from trimaran.client.receiver import Fetcher
 from trimaran.client.schedules import AsyncSchedule, ScheduleOptions
 
 T = TypeVar("T")

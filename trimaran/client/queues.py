@@ -11,10 +11,9 @@ from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, Unpack
 from urllib.parse import quote, urlencode
 from uuid import uuid4
 
-from trimaran.client.bodies import Bodies
+from trimaran.client.batcher import Gatherer
+from trimaran.client.codec import Bodies
 from trimaran.client.errors import Conflict, NotFound, TrimaranError
-from trimaran.client.fetcher import Fetcher
-from trimaran.client.gatherer import Gatherer
 from trimaran.client.leases import RECEIPTS_MAX, now_s
 from trimaran.client.messages import Ack, AsyncMessage
 from trimaran.client.nodes import Answer
@@ -27,6 +26,7 @@ from trimaran.client.options import (
     milliseconds,
     settings_in_wire_form,
 )
+from trimaran.client.receiver import Fetcher
 
 if TYPE_CHECKING:
     from trimaran.client.client import AsyncClient

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from trimaran.client.background import in_background
-from trimaran.client.bodies import from_json
 from trimaran.client.client import AsyncClient
+from trimaran.client.codec import from_json
 from trimaran.client.errors import TaskFailed
 from trimaran.client.options import Duration
 from trimaran.client.queues import AsyncQueue

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar, Unpack
 
 from trimaran.client.background import in_background
 from trimaran.client.options import Options
-from trimaran.tasks.calls import Signature
 from trimaran.tasks.jobs import AsyncJob, Job, Ticket
+from trimaran.tasks.signature import Signature
 
 if TYPE_CHECKING:
     from trimaran.tasks.app import App

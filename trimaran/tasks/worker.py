@@ -16,15 +16,15 @@ from typing import Any
 
 import msgspec
 
-from trimaran.client.bodies import to_json
 from trimaran.client.client import AsyncClient
+from trimaran.client.codec import to_json
 from trimaran.client.errors import NoAnswer, NotFound, TrimaranError
-from trimaran.client.intake import Intake
 from trimaran.client.messages import AsyncMessage
 from trimaran.client.options import Duration, milliseconds
+from trimaran.client.prefetcher import Intake
 from trimaran.client.queues import LEASE_S
 from trimaran.tasks.app import App, Call
-from trimaran.tasks.calls import CallBody
+from trimaran.tasks.signature import CallBody
 
 AT_A_TIME = 10
 GRACE_S = 25.0

@@ -11,7 +11,7 @@ from typing import Any, get_type_hints
 
 import msgspec
 
-from trimaran.client.bodies import from_json, to_json
+from trimaran.client.codec import from_json, to_json
 from trimaran.client.errors import GiveUp
 from trimaran.client.messages import NOTE_BYTES_MAX
 

@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 import pytest
 
 from trimaran import NoAnswer, NotFound
-from trimaran.client.gatherer import UNDER_WAY_MAX, Gatherer
+from trimaran.client.batcher import UNDER_WAY_MAX, Gatherer
 
 
 class Requests:
