@@ -22,13 +22,13 @@ async def run(backlog: int, quiet: int = 5, workers: int = 3) -> list[str]:
     async with AsyncClient() as client:
         reports = await client.queue("tenants", int).create(fair=True)
         for start in range(0, backlog, 1000):
-            await reports.send_all(range(start, min(start + 1000, backlog)), group="noisy")
+            await reports.send_batch(range(start, min(start + 1000, backlog)), group="noisy")
         for number in range(1, quiet + 1):
             await reports.send(number, group=f"quiet {number}")
 
         async def work(name: str) -> None:
             while len(served) < backlog + quiet:
-                messages = await reports.take(AT_A_TIME, wait=1, consumer=name)
+                messages = await reports.receive_batch(AT_A_TIME, wait=1, consumer=name)
                 served.extend(message.group for message in messages)
                 await asyncio.gather(*(message.ack() for message in messages))
 

@@ -15,7 +15,7 @@ from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from trimaran import AsyncClient, AsyncQueue, GiveUp
+from trimaran import AsyncClient, AsyncQueue, DeadLetter
 
 DECLINED_FROM_CENTS = 9_000
 FROZEN = "the harbour is frozen"
@@ -48,7 +48,7 @@ class Shop:
 
     def ship(self, order: Order) -> str:
         if self.shipping_is_down:
-            raise GiveUp(FROZEN)
+            raise DeadLetter(FROZEN)
         self.shipped.add(order.number)
         return "saga-ended"
 
@@ -59,7 +59,7 @@ class Shop:
 
 async def serve(client: AsyncClient, queue: str, step: Callable[[Order], str]) -> None:
     """Work for one service, for ever: each step does its part, and names the queue that the order goes to next."""
-    async for message in client.queue(queue, Order).receive(ahead=10, lease=5):
+    async for message in client.queue(queue, Order).receive(prefetch=10, lease=5):
         async with message.transaction() as transaction:
             transaction.send(client.queue(step(message.body), Order), message.body)
 
@@ -88,7 +88,7 @@ async def run(count: int) -> tuple[Shop, Counter[str]]:
         async with asyncio.TaskGroup() as group:
             workers = [group.create_task(serve(client, queue, step)) for queue, step in services.items()]
             orders = [Order(number, 250 * number) for number in range(1, count + 1)]
-            await client.queue("saga-orders", Order).send_all(orders)
+            await client.queue("saga-orders", Order).send_batch(orders)
             seen["given up"] = await wait_for(failed, sum(order.cents < DECLINED_FROM_CENTS for order in orders))
             shop.shipping_is_down = False
             await failed.redrive(reason=FROZEN)

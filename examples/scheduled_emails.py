@@ -59,7 +59,7 @@ def subscribe(client: Client, mails: Queue[Mail], reader: str, cron: str, time_z
 def send(message: Message[Mail], outbox: Outbox) -> None:
     """Send what is due. Should we die before the message is acked it comes again, and the outbox knows it."""
     with message:
-        schedule, occurrence = message.told.get("schedule"), message.told.get("occurrence")
+        schedule, occurrence = message.raw.get("schedule"), message.raw.get("occurrence")
         outbox.send(f"{schedule} {occurrence}" if schedule else str(message.id), message.body)
 
 

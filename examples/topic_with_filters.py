@@ -50,7 +50,7 @@ def main() -> None:
             print(f"{order.kind} {order.place} of {order.total} went to {', '.join(takers) or 'nobody'}")
         for queue in queues:
             totals = []
-            for message in queue.take(100):
+            for message in queue.receive_batch(100):
                 with message:
                     totals.append(message.body.total)
             print(f"{queue.name} took {totals}")

@@ -18,18 +18,18 @@ if TYPE_CHECKING:
     from trimaran.client.blocking import Client, Message, Queue, Schedule, Topic
     from trimaran.client.client import AsyncClient
     from trimaran.client.errors import (
+        AccessDenied,
+        APIError,
         Conflict,
+        DeadLetter,
         Full,
-        GiveUp,
-        Later,
         LeaseLost,
-        NoAnswer,
-        NotAllowed,
         NotFound,
-        Refused,
+        RetryLater,
         TooLarge,
-        TooMany,
+        TooManyRequests,
         TrimaranError,
+        Unavailable,
     )
     from trimaran.client.messages import AsyncMessage
     from trimaran.client.queues import AsyncQueue, AsyncTopic
@@ -37,6 +37,8 @@ if TYPE_CHECKING:
 
 __version__ = "0.2.0"
 __all__ = [
+    "APIError",
+    "AccessDenied",
     "AsyncClient",
     "AsyncMessage",
     "AsyncQueue",
@@ -44,23 +46,25 @@ __all__ = [
     "AsyncTopic",
     "Client",
     "Conflict",
+    "DeadLetter",
     "Full",
-    "GiveUp",
-    "Later",
     "LeaseLost",
     "Message",
-    "NoAnswer",
-    "NotAllowed",
     "NotFound",
     "Queue",
-    "Refused",
+    "RetryLater",
     "Schedule",
     "TooLarge",
-    "TooMany",
+    "TooManyRequests",
     "Topic",
     "TrimaranError",
+    "Unavailable",
 ]
-_HOMES = {
+_LEGACY_NAMES = ("GiveUp", "Later", "NoAnswer", "NotAllowed", "Refused", "TooMany")
+"""Undocumented aliases: see `trimaran.client.aliases`."""
+__all__.extend(_LEGACY_NAMES)
+
+_MODULES = {
     "trimaran.client.blocking": ("Client", "Message", "Queue", "Schedule", "Topic"),
     "trimaran.client.client": ("AsyncClient",),
     "trimaran.client.messages": ("AsyncMessage",),
@@ -75,5 +79,5 @@ def __getattr__(name: str) -> object:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     from importlib import import_module
 
-    home = next((home for home, names in _HOMES.items() if name in names), "trimaran.client.errors")
-    return getattr(import_module(home), name)
+    module = next((module for module, names in _MODULES.items() if name in names), "trimaran.client.errors")
+    return getattr(import_module(module), name)

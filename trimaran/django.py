@@ -20,11 +20,12 @@ import django
 from django.db import close_old_connections
 from django.utils.module_loading import import_string
 
-from trimaran.client.errors import GiveUp, NotFound
-from trimaran.client.names import NAME, allowed
+from trimaran.client.aliases import DJANGO_OPTIONS, translate
+from trimaran.client.errors import DeadLetter, NotFound
+from trimaran.client.names import NAME, sanitize_name
 from trimaran.client.options import Options
 from trimaran.tasks.app import App
-from trimaran.tasks.worker import current
+from trimaran.tasks.worker import current_task
 
 TASKS = "django.tasks" if find_spec("django.tasks") is not None else "django_tasks"
 _base = import_module(f"{TASKS}.base")
@@ -44,8 +45,8 @@ class TrimaranBackend(_Backend):
 
     def __init__(self, alias: str, params: dict[str, Any]) -> None:
         super().__init__(alias, params)
-        queues = [allowed(name) for name in sorted(self.queues)] or ["default"]
-        settings = self.options.get("SETTINGS", {})
+        queues = [sanitize_name(name) for name in sorted(self.queues)] or ["default"]
+        settings = translate(self.options, DJANGO_OPTIONS, "OPTIONS").get("QUEUE_SETTINGS", {})
         self.app = App(
             self.options.get("URL"),
             key=self.options.get("KEY"),
@@ -58,12 +59,12 @@ class TrimaranBackend(_Backend):
     def enqueue(self, task: Any, args: Any, kwargs: Any) -> Any:
         """Enqueue a task. It is on the disks of a majority when this returns."""
         self.validate_task(task)
-        told = {"task": task.module_path, "args": list(args), "kwargs": dict(kwargs)}
-        result = self._result(told, "", "READY", task=task)  # raises for what has no form in JSON
+        record = {"task": task.module_path, "args": list(args), "kwargs": dict(kwargs)}
+        result = self._result(record, "", "READY", task=task)  # raises for what has no form in JSON
         options = Options(priority=round((task.priority - _base.TASK_MIN_PRIORITY) * 9 / 200))
         if task.run_after is not None:
             options["at"] = task.run_after
-        prepared = self._task.using(queue=allowed(task.queue_name), **options)
+        prepared = self._task.using(queue=sanitize_name(task.queue_name), **options)
         job = prepared.enqueue(task.module_path, result.args, result.kwargs)
         object.__setattr__(result, "id", f"{job.queue}:{job.id}")
         object.__setattr__(result, "enqueued_at", datetime.now(UTC))
@@ -72,32 +73,34 @@ class TrimaranBackend(_Backend):
 
     def run(self, path: str, args: list[Any], kwargs: dict[str, Any]) -> dict[str, Any]:
         """Run a task, on a worker; returns all that `get_result` tells of it."""
-        run = current()
-        started = max(datetime.now(UTC), run.sent)  # the cluster's clock may be ahead of this one
+        run = current_task()
+        started = max(datetime.now(UTC), run.sent_at)  # the cluster's clock may be ahead of this one
         now = started.isoformat()
-        told: dict[str, Any] = {"task": path, "args": args, "kwargs": kwargs, "errors": []}
-        told |= {"enqueued_at": run.sent.isoformat(), "started_at": now, "last_attempted_at": now}
-        told["worker_ids"] = [f"{socket.gethostname()}:{os.getpid()}"] * run.attempt
-        result = self._result(told, f"{run.queue}:{run.id}", "RUNNING")
+        record: dict[str, Any] = {"task": path, "args": args, "kwargs": kwargs, "errors": []}
+        record |= {"enqueued_at": run.sent_at.isoformat(), "started_at": now, "last_attempted_at": now}
+        record["worker_ids"] = [f"{socket.gethostname()}:{os.getpid()}"] * run.attempt
+        result = self._result(record, f"{run.queue}:{run.id}", "RUNNING")
         self._signal("task_started", result)
         close_old_connections()
         try:
             task = import_string(path)
             context = [_base.TaskContext(task_result=result)] if task.takes_context else []
-            told["return"] = task.call(*context, *args, **kwargs)
-            self._result(told, result.id, "SUCCESSFUL")
+            record["return"] = task.call(*context, *args, **kwargs)
+            self._result(record, result.id, "SUCCESSFUL")
         except Exception as error:
             trace = "".join(format_exception(error))[-TRACEBACK_CHARACTERS_MAX:]
-            told["errors"] = [[f"{type(error).__module__}.{type(error).__qualname__}", trace]]
-            told.pop("return", None)
-            raise GiveUp(repr(error)) from error
+            record["errors"] = [[f"{type(error).__module__}.{type(error).__qualname__}", trace]]
+            record.pop("return", None)
+            raise DeadLetter(repr(error)) from error
         finally:
             close_old_connections()
-            told["finished_at"] = max(datetime.now(UTC), started).isoformat()
-            if told["errors"]:
-                run.progress(told)
-            self._signal("task_finished", self._result(told, result.id, "FAILED" if told["errors"] else "SUCCESSFUL"))
-        return told
+            record["finished_at"] = max(datetime.now(UTC), started).isoformat()
+            if record["errors"]:
+                run.progress(record)
+            self._signal(
+                "task_finished", self._result(record, result.id, "FAILED" if record["errors"] else "SUCCESSFUL")
+            )
+        return record
 
     def get_result(self, result_id: str) -> Any:
         """What has become of a task. Raises `TaskResultDoesNotExist`."""
@@ -109,37 +112,39 @@ class TrimaranBackend(_Backend):
         with suppress(NotFound):  # first: a task that ends between the two requests has its note by the second
             message = self.app.client.request("GET", f"{path}/messages/{number}")
         try:
-            found = self.app.client.request("GET", f"{path}/await?message_id={number}")
+            status = self.app.client.request("GET", f"{path}/await?message_id={number}")
         except NotFound:
             raise missing from None
-        if "note" in found and found["state"] in ("gone", "dead"):
-            told = json.loads(found["note"])
-            return self._result(told, result_id, "FAILED" if told["errors"] else "SUCCESSFUL")
+        if "note" in status and status["state"] in ("gone", "dead"):
+            record = json.loads(status["note"])
+            return self._result(record, result_id, "FAILED" if record["errors"] else "SUCCESSFUL")
         if message is None:
             raise missing
         arguments = json.loads(message["body"])["arguments"]
-        told = {"task": arguments["path"], "args": arguments["args"], "kwargs": arguments["kwargs"]}
-        told |= {"enqueued_at": message["timestamp"], "last_attempted_at": message.get("last_delivered")}
-        told["worker_ids"] = [""] * message["attempts"]
+        record = {"task": arguments["path"], "args": arguments["args"], "kwargs": arguments["kwargs"]}
+        record |= {"enqueued_at": message["timestamp"], "last_attempted_at": message.get("last_delivered")}
+        record["worker_ids"] = [""] * message["attempts"]
         if message["state"] == "dead":  # its workers have died
-            told["errors"] = [["builtins.RuntimeError", found.get("reason", "")]]
-        return self._result(told, result_id, {"leased": "RUNNING", "dead": "FAILED"}.get(message["state"], "READY"))
+            record["errors"] = [["builtins.RuntimeError", status.get("reason", "")]]
+        return self._result(record, result_id, {"leased": "RUNNING", "dead": "FAILED"}.get(message["state"], "READY"))
 
-    def _result(self, told: dict[str, Any], result_id: str, status: str, task: Any = None) -> Any:
-        times = {name: datetime.fromisoformat(told[name]) if told.get(name) else None for name in TIMES}
-        errors = [_base.TaskError(exception_class_path=path, traceback=trace) for path, trace in told.get("errors", [])]
+    def _result(self, record: dict[str, Any], result_id: str, status: str, task: Any = None) -> Any:
+        times = {name: datetime.fromisoformat(record[name]) if record.get(name) else None for name in TIMES}
+        errors = [
+            _base.TaskError(exception_class_path=path, traceback=trace) for path, trace in record.get("errors", [])
+        ]
         result = _base.TaskResult(
-            task=import_string(told["task"]) if task is None else task,
+            task=import_string(record["task"]) if task is None else task,
             id=result_id,
             status=_base.TaskResultStatus(status),
-            args=told["args"],
-            kwargs=told["kwargs"],
+            args=record["args"],
+            kwargs=record["kwargs"],
             backend=self.alias,
             errors=errors,
-            worker_ids=told.get("worker_ids", []),
+            worker_ids=record.get("worker_ids", []),
             **times,
         )
-        object.__setattr__(result, "_return_value", told.get("return"))
+        object.__setattr__(result, "_return_value", record.get("return"))
         return result
 
     def _signal(self, name: str, result: Any) -> None:

@@ -22,9 +22,9 @@ from trimaran.client.background import LOOP, in_background
 from trimaran.client.blocking import Client, Queue
 from trimaran.client.errors import NotFound
 from trimaran.client.messages import AsyncMessage
-from trimaran.client.names import allowed
+from trimaran.client.names import sanitize_name
 from trimaran.client.options import Options
-from trimaran.client.prefetcher import Intake
+from trimaran.client.prefetcher import Prefetcher
 
 POLL_S = 0.1
 """How often `join` looks, and a wait for the result of a message that is not sent yet."""
@@ -42,7 +42,7 @@ class TrimaranBroker(Broker):
 
     def queue(self, name: str) -> Queue[str]:
         """The queue that dramatiq calls so."""
-        return self.client.queue(allowed(name), str)
+        return self.client.queue(sanitize_name(name), str)
 
     def declare_queue(self, queue_name: str) -> None:
         """Note the queue. It is created at its first use, so that actors can be imported without a cluster."""
@@ -96,29 +96,31 @@ class TrimaranBroker(Broker):
 
 class _Consumer(Consumer):
     def __init__(self, queue: Queue[str], prefetch: int, timeout: int) -> None:
-        self._timeout_s, self._news, self._error = timeout / 1000, threading.Event(), None
-        self._intake = Intake(self._tell)
-        in_background(self._intake.go_on(prefetch))
-        in_background(self._intake.begin(queue.core))
+        self._timeout_s, self._wakeup, self._error = timeout / 1000, threading.Event(), None
+        self._prefetcher = Prefetcher(self._notify)
+        in_background(self._prefetcher.resume(prefetch))
+        in_background(self._prefetcher.add_queue(queue.core))
 
-    def _tell(self, error: Exception | None) -> None:
+    def _notify(self, error: Exception | None) -> None:
         self._error = self._error or error  # type: ignore[assignment]
-        self._news.set()
+        self._wakeup.set()
 
     def __next__(self) -> MessageProxy | None:
-        if not self._intake.fetched:
-            LOOP.start(self._intake.go_on())  # the stock is used up
-            self._news.wait(self._timeout_s)
-        self._news.clear()
+        if not self._prefetcher.fetched:
+            LOOP.start(self._prefetcher.resume())  # the stock is used up
+            self._wakeup.wait(self._timeout_s)
+        self._wakeup.clear()
         if self._error is not None:
             raise ConnectionClosed(self._error)
-        for receipt in list(self._intake.fetched):
-            message = self._intake.fetched.pop(receipt)
-            self._intake.unsettled[receipt] = message
+        for receipt in list(self._prefetcher.fetched):
+            message = self._prefetcher.fetched.pop(receipt)
+            self._prefetcher.unsettled[receipt] = message
             try:
                 proxy: Any = MessageProxy(Message.decode(message.body.encode()))
             except (DecodeError, TypeError, ValueError):
-                in_background(self._intake.settle(receipt, lambda message: message.give_up("dramatiq has not sent it")))
+                in_background(
+                    self._prefetcher.settle(receipt, lambda message: message.dead_letter("dramatiq has not sent it"))
+                )
                 continue
             proxy.receipt, proxy.result = receipt, None
             return proxy  # type: ignore[no-any-return]
@@ -126,22 +128,22 @@ class _Consumer(Consumer):
 
     def ack(self, message: Any) -> None:
         """It is done; what `TrimaranResults` has of it is left with it."""
-        in_background(self._intake.settle(message.receipt, lambda received: received.ack(message.result)))
+        in_background(self._prefetcher.settle(message.receipt, lambda received: received.ack(message.result)))
 
     def nack(self, message: Any) -> None:
         """It has failed for good: it is a dead letter, with its last exception as the reason."""
         error = message._exception
         reason = "it was rejected" if error is None else f"{type(error).__name__}: {error}"
-        in_background(self._intake.settle(message.receipt, lambda received: received.give_up(reason)))
+        in_background(self._prefetcher.settle(message.receipt, lambda received: received.dead_letter(reason)))
 
     def requeue(self, messages: Iterable[Any]) -> None:
         """Hand back what was not begun."""
         for message in messages:
-            in_background(self._intake.settle(message.receipt, AsyncMessage.release))
+            in_background(self._prefetcher.settle(message.receipt, AsyncMessage.release))
 
     def close(self) -> None:
         """Hand back what is not settled."""
-        in_background(self._intake.close())
+        in_background(self._prefetcher.close())
 
 
 class TrimaranResults(ResultBackend):
@@ -160,12 +162,12 @@ class TrimaranResults(ResultBackend):
 
     def get_result(self, message: Message[Any], *, block: bool = False, timeout: int | None = None) -> Any:
         """Get what the actor has returned."""
-        queue, before = self._broker.queue(message.queue_name), 0
+        queue, previous_id = self._broker.queue(message.queue_name), 0
         until_ms = current_millis() + (DEFAULT_TIMEOUT if timeout is None else timeout)
         while True:  # a retry is another message with the same key
             left_s = max(0, until_ms - current_millis()) / 1000 if block else 0
             try:
-                found = queue.wait_for(key=message.message_id, timeout=left_s)
+                status = queue.wait_for(key=message.message_id, timeout=left_s)
             except NotFound:  # a pipeline sends a step only when the one before is done
                 if not left_s:
                     raise (ResultTimeout if block else ResultMissing)(message) from None
@@ -173,13 +175,13 @@ class TrimaranResults(ResultBackend):
                 continue
             except TimeoutError:
                 raise (ResultTimeout if block else ResultMissing)(message) from None
-            if "note" in found:
-                return self.unwrap_result(self.encoder.decode(found["note"].encode()))
-            fate = found.get("fate", {})
-            if found["state"] == "dead" or fate["event"] != "acked":
-                reason = found.get("reason") or fate.get("reason") or f"it was {fate['event']}"
+            if "note" in status:
+                return self.unwrap_result(self.encoder.decode(status["note"].encode()))
+            fate = status.get("fate", {})
+            if status["state"] == "dead" or fate["event"] != "acked":
+                reason = status.get("reason") or fate.get("reason") or f"it was {fate['event']}"
                 kind, colon, text = reason.partition(": ")
                 raise ResultFailure(f"actor raised {reason}", kind, text) if colon else ResultFailure(reason)
-            if found["message_id"] == before:
+            if status["message_id"] == previous_id:
                 raise ResultMissing(message)
-            before = found["message_id"]
+            previous_id = status["message_id"]

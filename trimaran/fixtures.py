@@ -24,9 +24,9 @@ def trimaran_app() -> App | None:
 @pytest.fixture
 def trimaran_client(trimaran_app: App | None, monkeypatch: pytest.MonkeyPatch) -> Iterator[TestClient]:
     """A client of an empty cluster in this process. Clients that the test makes without a URL find it, too."""
-    from trimaran.testing import node
+    from trimaran.testing import InMemoryCluster
 
     monkeypatch.delenv("TRIMARAN_KEY", raising=False)
-    with node(trimaran_app) as client:
+    with InMemoryCluster(trimaran_app) as client:
         monkeypatch.setenv("TRIMARAN_URL", client.url)
         yield client

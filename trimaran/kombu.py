@@ -22,15 +22,16 @@ from kombu.utils.json import dumps, loads
 from kombu.utils.url import parse_url
 
 import trimaran
-from trimaran import AsyncMessage, Client, NoAnswer, NotFound, Queue, Refused
+from trimaran import APIError, AsyncMessage, Client, NotFound, Queue, Unavailable
+from trimaran.client.aliases import Aliased
 from trimaran.client.background import LOOP
-from trimaran.client.names import KEY_BYTES_MAX, allowed
+from trimaran.client.names import KEY_BYTES_MAX, sanitize_name
 from trimaran.client.options import Options
-from trimaran.client.prefetcher import Intake
+from trimaran.client.prefetcher import Prefetcher
 
 NO_KEY = "-"
 """Stands for the empty routing key: a subscription without a pattern would get everything."""
-PATIENCE_S = 10.0
+RETRY_TIMEOUT_S = 10.0
 """How long a request is repeated until kombu hears of it, which then connects anew."""
 RETENTION_MIN_S = 60
 TRANSIENT = 1
@@ -46,7 +47,7 @@ class Channel(virtual.Channel):
     def __init__(self, connection: Transport, **kwargs: Any) -> None:
         super().__init__(connection, **kwargs)
         self._client = connection.cluster
-        self._intake = Intake(connection.tell)
+        self._prefetcher = Prefetcher(connection.notify)
         self._prefix: str = connection.client.transport_options.get("queue_name_prefix", "")
         self._consumers: dict[str, str] = {}
         """Names of queues by tags of consumers."""
@@ -57,23 +58,23 @@ class Channel(virtual.Channel):
 
     def close(self) -> None:
         """Hand back what is not settled."""
-        if not self.closed and self.connection.is_of_this_process:
+        if not self.closed and self.connection.belongs_to_this_process:
             for tag in list(self._consumers):
                 self.basic_cancel(tag)
-            LOOP.do(self._intake.close())
+            LOOP.run(self._prefetcher.close())
         self._consumers.clear()
         super().close()
 
     # queues
 
-    def prepare_queue_arguments(self, arguments: dict[str, Any], **wanted: Any) -> dict[str, Any]:
+    def prepare_queue_arguments(self, arguments: dict[str, Any], **options: Any) -> dict[str, Any]:
         """What kombu wants of a queue as settings of Trimaran, which `queue_arguments` may have as well."""
         settings = {name: value for name, value in arguments.items() if not name.startswith("x-")}
-        if lives := [wanted[name] for name in ("expires", "message_ttl") if wanted.get(name)]:
-            settings["retention"] = max(min(lives), RETENTION_MIN_S)
+        if lifetimes := [options[name] for name in ("expires", "message_ttl") if options.get(name)]:
+            settings["retention"] = max(min(lifetimes), RETENTION_MIN_S)
         for name, setting in (("max_length", "messages_max"), ("max_length_bytes", "bytes_max")):
-            if wanted.get(name):
-                settings |= {setting: wanted[name], "overflow": "drop_oldest"}
+            if options.get(name):
+                settings |= {setting: options[name], "overflow": "drop_oldest"}
         return settings
 
     def queue_declare(
@@ -117,7 +118,7 @@ class Channel(virtual.Channel):
         return self._queue(queue).purge()
 
     def _queue(self, name: str) -> Queue[str]:
-        return self._client.queue(allowed(self._prefix + name), str)
+        return self._client.queue(sanitize_name(self._prefix + name), str)
 
     # exchanges
 
@@ -145,8 +146,8 @@ class Channel(virtual.Channel):
         """Have the queue get what is published with such a key; of a fanout exchange, everything."""
         exchange = exchange or "amq.direct"
         is_fanout = self.state.exchanges.get(exchange, {}).get("type") == "fanout"
-        wish = {"queue": self._queue(queue).name, "pattern": "#" if is_fanout else routing_key or NO_KEY}
-        self._client.request("PUT", self._subscription(queue, exchange, routing_key), wish)
+        params = {"queue": self._queue(queue).name, "pattern": "#" if is_fanout else routing_key or NO_KEY}
+        self._client.request("PUT", self._subscription(queue, exchange, routing_key), params)
         self.state.binding_declare(queue, exchange, routing_key, arguments)
 
     def queue_unbind(
@@ -159,10 +160,10 @@ class Channel(virtual.Channel):
         self.state.binding_delete(queue, exchange, routing_key)
 
     def _topic(self, exchange: str) -> str:
-        return f"/v1/topics/{allowed(self._prefix + exchange)}"
+        return f"/v1/topics/{sanitize_name(self._prefix + exchange)}"
 
     def _subscription(self, queue: str, exchange: str, routing_key: str) -> str:
-        return f"{self._topic(exchange)}/subscriptions/{allowed(f'{queue} {routing_key}')}"
+        return f"{self._topic(exchange)}/subscriptions/{sanitize_name(f'{queue} {routing_key}')}"
 
     # messages
 
@@ -171,7 +172,7 @@ class Channel(virtual.Channel):
         self._inplace_augment_message(message, exchange, routing_key)
         body, options = dumps(message), self._options(message)
         if exchange:
-            topic = self._client.topic(allowed(self._prefix + exchange), str)
+            topic = self._client.topic(sanitize_name(self._prefix + exchange), str)
             topic.publish(body, routing_key=routing_key or NO_KEY, **options)
             return
         try:
@@ -204,7 +205,7 @@ class Channel(virtual.Channel):
     def basic_qos(self, prefetch_size: int = 0, prefetch_count: int = 0, apply_global: bool = False) -> None:
         """Have at most so many messages here that are not settled."""
         super().basic_qos(prefetch_size, prefetch_count, apply_global)
-        LOOP.do(self._intake.go_on(prefetch_count))
+        LOOP.run(self._prefetcher.resume(prefetch_count))
 
     def basic_consume(
         self, queue: str, no_ack: bool, callback: Callable[[Any], None], consumer_tag: str, **_: Any
@@ -213,54 +214,54 @@ class Channel(virtual.Channel):
         found = self._queue(queue)
         self._consumers[consumer_tag] = queue
         self._callbacks[found.name] = callback, no_ack
-        LOOP.do(self._intake.begin(found.core))
+        LOOP.run(self._prefetcher.add_queue(found.core))
 
     def basic_cancel(self, consumer_tag: str) -> None:
         """Fetch no more for it."""
         queue = self._consumers.pop(consumer_tag, None)
         if queue is None:
             return
-        LOOP.do(self._intake.end(self._queue(queue).core))
+        LOOP.run(self._prefetcher.remove_queue(self._queue(queue).core))
         if queue in self._temporary:
             self.queue_delete(queue)
 
     def basic_get(self, queue: str, no_ack: bool = False, **_: Any) -> Any:
         """Fetch a message, if there is one now."""
-        message = LOOP.do(self._intake.get(self._queue(queue).core))
+        message = LOOP.run(self._prefetcher.get(self._queue(queue).core))
         if message is None:
             return None
-        return self._given(message, no_ack)
+        return self._to_kombu(message, no_ack)
 
     def deliver(self) -> int:
         """Give the consumers what has been fetched; returns how many messages that were."""
         count = 0
-        for receipt in list(self._intake.fetched):
-            message = self._intake.fetched.pop(receipt, None)
+        for receipt in list(self._prefetcher.fetched):
+            message = self._prefetcher.fetched.pop(receipt, None)
             if message is None:  # its consumer was cancelled by the one before
                 continue
-            self._intake.unsettled[receipt] = message
+            self._prefetcher.unsettled[receipt] = message
             count += 1
             callback, no_ack = self._callbacks[message.queue.name]
-            if (given := self._given(message, no_ack)) is not None:
-                callback(given)
+            if (converted := self._to_kombu(message, no_ack)) is not None:
+                callback(converted)
         if count:
-            LOOP.start(self._intake.go_on())
+            LOOP.start(self._prefetcher.resume())
         return count
 
-    def _given(self, message: AsyncMessage[str], no_ack: bool) -> Any:
+    def _to_kombu(self, message: AsyncMessage[str], no_ack: bool) -> Any:
         """The message as kombu has it; None for what is not from kombu."""
         try:
             payload = loads(message.body)
             payload["properties"]["delivery_tag"] = message.receipt
             payload["properties"]["delivery_info"]["redelivered"] = message.attempt > 1
-            given = self.Message(payload, channel=self)
+            converted = self.Message(payload, channel=self)
         except (ValueError, TypeError, KeyError) as error:
             log.error("%r of %s is given up, as kombu has not sent it: %r", message, message.queue.name, error)
-            self._settle(message.receipt, lambda message: message.give_up("kombu has not sent it")).result()
+            self._settle(message.receipt, lambda message: message.dead_letter("kombu has not sent it")).result()
             return None
         if no_ack:
             self.basic_ack(message.receipt)
-        return given
+        return converted
 
     def basic_ack(self, delivery_tag: str, multiple: bool = False) -> None:
         """It is done. As in AMQP nobody waits for that; acks at the same time travel together."""
@@ -268,19 +269,19 @@ class Channel(virtual.Channel):
 
     def basic_reject(self, delivery_tag: str, requeue: bool = False) -> None:
         """Have it delivered again, as the queue's backoff says; else it is a dead letter."""
-        how = AsyncMessage.nack if requeue else AsyncMessage.give_up
-        self._settle(delivery_tag, lambda message: how(message, "rejected")).result()
+        action = AsyncMessage.nack if requeue else AsyncMessage.dead_letter
+        self._settle(delivery_tag, lambda message: action(message, "rejected")).result()
 
     def basic_recover(self, requeue: bool = False) -> None:
         """Hand back all that is not settled."""
-        for receipt in list(self._intake.unsettled):
+        for receipt in list(self._prefetcher.unsettled):
             self._settle(receipt, AsyncMessage.release).result()
 
-    def _settle(self, receipt: str, how: Callable[[AsyncMessage[str]], Awaitable[None]]) -> Any:
-        return LOOP.start(self._intake.settle(receipt, how))
+    def _settle(self, receipt: str, action: Callable[[AsyncMessage[str]], Awaitable[None]]) -> Any:
+        return LOOP.start(self._prefetcher.settle(receipt, action))
 
 
-class Transport(virtual.Transport):
+class Transport(virtual.Transport, Aliased):
     """A connection of kombu's: a client of all nodes that the addresses name.
 
     With `ssl` (`broker_use_ssl`) it is HTTPS; `{"ca_certs": "ca.pem"}` says whom to trust.
@@ -289,36 +290,36 @@ class Transport(virtual.Transport):
     Channel = Channel
     driver_type = driver_name = "trimaran"
     default_port = 7700
-    connection_errors = (*virtual.Transport.connection_errors, NoAnswer)
-    channel_errors = (*virtual.Transport.channel_errors, Refused)
+    connection_errors = (*virtual.Transport.connection_errors, Unavailable)
+    channel_errors = (*virtual.Transport.channel_errors, APIError)
     implements = virtual.Transport.implements.extend(
         asynchronous=True, exchange_type=frozenset(["direct", "topic", "fanout"])
     )
 
     def __init__(self, client: Any, **kwargs: Any) -> None:
         super().__init__(client, **kwargs)
-        if bare := [address for address in client.alt if "://" not in address]:
-            raise ValueError(f"every address begins with trimaran://, also {bare[0]}")
-        places = [(client.hostname, client.port)]
-        places += [(place["hostname"], place["port"]) for place in map(parse_url, client.alt)]
-        urls = [self._node(host or "127.0.0.1", port or self.default_port, client.ssl) for host, port in places]
-        self._access = {
+        if without_scheme := [address for address in client.alt if "://" not in address]:
+            raise ValueError(f"every address begins with trimaran://, also {without_scheme[0]}")
+        addresses = [(client.hostname, client.port)]
+        addresses += [(parsed["hostname"], parsed["port"]) for parsed in map(parse_url, client.alt)]
+        urls = [self._node_url(host or "127.0.0.1", port or self.default_port, client.ssl) for host, port in addresses]
+        self._credentials = {
             "key": f"{client.userid}:{client.password}" if client.userid else None,
             "ca": client.ssl.get("ca_certs") if isinstance(client.ssl, dict) else None,
         }
         self._url = urls[0]
-        self.cluster = Client(",".join(dict.fromkeys(urls)), patience=PATIENCE_S, **self._access)
+        self.cluster = Client(",".join(dict.fromkeys(urls)), retry_timeout=RETRY_TIMEOUT_S, **self._credentials)
         self._process = os.getpid()
-        self._news = threading.Event()
+        self._wakeup = threading.Event()
         self._error: Exception | None = None
         self._hub: Any = None
 
     @staticmethod
-    def _node(host: str, port: int, is_secure: object) -> str:
+    def _node_url(host: str, port: int, is_secure: object) -> str:
         return f"http{'s' if is_secure else ''}://{f'[{host}]' if ':' in host else host}:{port}"
 
     @property
-    def is_of_this_process(self) -> bool:
+    def belongs_to_this_process(self) -> bool:
         """Kombu closes connections in processes that were forked, too: there it must not concern their parent's."""
         return self._process == os.getpid()
 
@@ -328,7 +329,7 @@ class Transport(virtual.Transport):
 
     def establish_connection(self) -> Transport:
         """See whether the node that kombu has chosen is there; later, any will do."""
-        with Client(self._url, patience=0, **self._access) as client:
+        with Client(self._url, retry_timeout=0, **self._credentials) as client:
             client.request("GET", "/v1/cluster")
         super().establish_connection()
         return self
@@ -337,25 +338,25 @@ class Transport(virtual.Transport):
         """Hand back what is not settled, and close."""
         super().close_connection(connection)
         self._hub = self._error = None
-        if self.is_of_this_process:
+        if self.belongs_to_this_process:
             self.cluster.close()
 
     def drain_events(self, connection: Transport, timeout: float | None = None) -> None:
         """Give consumers what has come, or what comes first. Raises `TimeoutError`."""
         until_s = None if timeout is None else time.monotonic() + timeout
         while True:
-            self._news.clear()
+            self._wakeup.clear()
             if self._error is not None:
                 raise self._error
             if sum([channel.deliver() for channel in list(self.channels)]):
                 return
-            if not self._news.wait(None if until_s is None else max(0.0, until_s - time.monotonic())):
+            if not self._wakeup.wait(None if until_s is None else max(0.0, until_s - time.monotonic())):
                 raise TimeoutError("no message has come")
 
-    def tell(self, error: Exception | None) -> None:
+    def notify(self, error: Exception | None) -> None:
         """There are messages for `drain_events`, or an error and never any more."""
         self._error = self._error or error
-        self._news.set()
+        self._wakeup.set()
         if self._hub is not None:
             self._hub.call_soon(self._deliver_all)
 

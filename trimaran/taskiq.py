@@ -13,18 +13,19 @@ from weakref import WeakValueDictionary
 
 from taskiq import AckableMessage, AsyncBroker, AsyncResultBackend, BrokerMessage, TaskiqResult
 
+from trimaran.client.aliases import Aliased
 from trimaran.client.client import AsyncClient
 from trimaran.client.errors import LeaseLost, NotFound
 from trimaran.client.messages import AsyncMessage
 from trimaran.client.options import Options
 from trimaran.client.queues import AsyncQueue
 
-AHEAD = 20
+PREFETCH = 20
 """Tasks fetched at once. One at a time, a worker would wait for the disks of a majority before each."""
 log = logging.getLogger("trimaran")
 
 
-class TrimaranBroker(AsyncBroker):
+class TrimaranBroker(AsyncBroker, Aliased):
     """A broker on any of these nodes; without them as `AsyncClient`. Labels `delay` (seconds) and `priority` (0 to 9)
     are the cluster's to keep."""
 
@@ -35,13 +36,13 @@ class TrimaranBroker(AsyncBroker):
         queue: str = "taskiq",
         key: str | None = None,
         ca: str | None = None,
-        ahead: int = AHEAD,
+        prefetch: int = PREFETCH,
     ) -> None:
         super().__init__()
-        self._ahead = ahead
+        self._prefetch = prefetch
         self.client = AsyncClient(urls, key=key, ca=ca)
         self.queue: AsyncQueue[str] = self.client.queue(queue, str)
-        self.held: WeakValueDictionary[str, AsyncMessage[str]] = WeakValueDictionary()
+        self.in_flight: WeakValueDictionary[str, AsyncMessage[str]] = WeakValueDictionary()
         """Messages that are worked on here, by the ids of their tasks."""
         self.result_backend = TrimaranResults(self)
 
@@ -66,8 +67,8 @@ class TrimaranBroker(AsyncBroker):
 
     async def listen(self) -> AsyncGenerator[AckableMessage, None]:
         """Receive tasks. Their leases last as long as they are worked on."""
-        async for message in self.queue.receive(ahead=self._ahead):
-            self.held[message.key] = message
+        async for message in self.queue.receive(prefetch=self._prefetch):
+            self.in_flight[message.key] = message
 
             async def ack(message: AsyncMessage[str] = message) -> None:
                 try:
@@ -86,7 +87,7 @@ class TrimaranResults(AsyncResultBackend[Any]):
 
     async def set_result(self, task_id: str, result: TaskiqResult[Any]) -> None:
         """Leave it with the task's message, which is acked next."""
-        if (message := self._broker.held.get(task_id)) is not None:
+        if (message := self._broker.in_flight.get(task_id)) is not None:
             message.result = result.model_dump_json()
 
     async def is_result_ready(self, task_id: str) -> bool:
@@ -95,10 +96,10 @@ class TrimaranResults(AsyncResultBackend[Any]):
 
     async def get_result(self, task_id: str, with_logs: bool = False) -> TaskiqResult[Any]:
         """Get it. Raises `LookupError` if it is not there."""
-        found = await self._find(task_id)
-        if "note" not in found:
+        status = await self._find(task_id)
+        if "note" not in status:
             raise LookupError(f"task {task_id} has no result, or none any more")
-        return TaskiqResult[Any].model_validate_json(found["note"])
+        return TaskiqResult[Any].model_validate_json(status["note"])
 
     async def _find(self, task_id: str) -> dict[str, Any]:
         try:

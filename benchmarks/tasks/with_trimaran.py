@@ -27,7 +27,7 @@ async def send() -> None:
 
 async def receive() -> None:
     async with AsyncClient(meter.BROKER) as client:
-        async for message in client.queue("plain", str).receive(ahead=100):
+        async for message in client.queue("plain", str).receive(prefetch=100):
             async with message:
                 meter.count_task()
 

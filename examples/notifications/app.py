@@ -40,7 +40,7 @@ async def notify_many(request: web.Request) -> web.Response:
 async def _queue(request: web.Request, documents: list[Any]) -> tuple[list[int], list[Notification]]:
     notifications = [_notification(document) for document in documents]
     try:
-        return await request.app[QUEUE].send_all(notifications), notifications
+        return await request.app[QUEUE].send_batch(notifications), notifications
     except TrimaranError as error:
         raise web.HTTPServiceUnavailable(text=str(error)) from error
 

@@ -23,7 +23,7 @@ async def work(outbox: Outbox) -> None:
     async with AsyncClient() as client:
         queue = await client.queue("notifications", Notification).create()
         while True:
-            messages = await queue.take(BATCH, lease=5)
+            messages = await queue.receive_batch(BATCH, lease=5)
             new = outbox.add(message.body for message in messages)
             # Only now: were we to die before this line, they would come again, and the outbox would know them.
             acks = await asyncio.gather(*(message.ack() for message in messages), return_exceptions=True)

@@ -61,7 +61,7 @@ async def work(ledger: Ledger) -> None:
     async with AsyncClient() as client:
         payments = await client.queue("payments", Payment).create()
         results = await client.queue("payment-results", Result).create()
-        async for message in payments.receive(ahead=100, lease=5):
+        async for message in payments.receive(prefetch=100, lease=5):
             # The result is sent when the payment's message is done, in one step: whoever repeats this repeats nothing.
             async with message.transaction() as transaction:
                 paid = ledger.settle(message.body.order, message.body.cents)

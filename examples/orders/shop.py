@@ -94,13 +94,13 @@ async def show_order(request: web.Request) -> web.Response:
 async def ask(payments: AsyncQueue[Payment], orders: Orders, order: dict[str, Any]) -> None:
     """Ask for an order's payment. Doing so twice asks once, because the send is named after the order."""
     name = orders.name(order["id"])
-    await payments.send(Payment(name, order["cents"]), once=f"pay-{name}")
+    await payments.send(Payment(name, order["cents"]), idempotency_key=f"pay-{name}")
     orders.move(order["id"], ("new",), "asked")
 
 
 async def learn(results: AsyncQueue[Result], orders: Orders) -> None:
     """Take the results of payments into the book, until cancelled."""
-    async for message in results.receive(ahead=100, lease=5):
+    async for message in results.receive(prefetch=100, lease=5):
         async with message:
             # A result that came before is no news: the order is in its last state already.
             order = orders.number(message.body.order)

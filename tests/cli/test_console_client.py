@@ -112,7 +112,7 @@ def test_a_worker_has_the_key_that_was_saved_for_commands(tmp_path: Path, monkey
     save("ID", "secret")
     seen = []
     monkeypatch.setattr(
-        "trimaran.tasks.command.run", lambda work, _: seen.append((work.at_a_time, os.environ["TRIMARAN_KEY"]))
+        "trimaran.tasks.command.run", lambda work, _: seen.append((work.concurrency, os.environ["TRIMARAN_KEY"]))
     )
     assert run(["work", "shop:app", "--concurrency", "3"]) == 0
     assert seen == [(3, "ID:secret")]

@@ -17,5 +17,5 @@ async def node() -> AsyncIterator[Gateway]:
 @pytest.fixture
 async def client(node: Gateway) -> AsyncIterator[AsyncClient]:
     """Of a node in this process, whose time the test moves."""
-    async with AsyncClient(f"http://127.0.0.1:{node.port}", patience=5) as client:
+    async with AsyncClient(f"http://127.0.0.1:{node.port}", retry_timeout=5) as client:
         yield client

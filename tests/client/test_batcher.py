@@ -7,8 +7,8 @@ from collections.abc import Callable, Sequence
 
 import pytest
 
-from trimaran import NoAnswer, NotFound
-from trimaran.client.batcher import UNDER_WAY_MAX, Gatherer
+from trimaran import NotFound, Unavailable
+from trimaran.client.batcher import IN_FLIGHT_MAX, Batcher
 
 
 class Requests:
@@ -26,8 +26,8 @@ class Requests:
         return self._answer(items)
 
 
-def gathered(requests: Callable[[Sequence[int]], object]) -> Gatherer[int, int]:
-    return Gatherer(requests, lambda _: 1)  # type: ignore[arg-type]
+def gathered(requests: Callable[[Sequence[int]], object]) -> Batcher[int, int]:
+    return Batcher(requests, lambda _: 1)  # type: ignore[arg-type]
 
 
 async def idle() -> None:
@@ -40,20 +40,20 @@ async def test_who_asks_when_all_requests_have_just_ended_is_answered() -> None:
     gatherer = gathered(requests)
 
     async def ask_twice(first: int) -> int:
-        await gatherer.ask(first)
-        return await gatherer.ask(first + 10)
+        await gatherer.submit(first)
+        return await gatherer.submit(first + 10)
 
     asking = [asyncio.create_task(ask_twice(0))]
     await idle()
-    for number in range(1, UNDER_WAY_MAX):
-        asking.append(asyncio.create_task(gatherer.ask(number)))
+    for number in range(1, IN_FLIGHT_MAX):
+        asking.append(asyncio.create_task(gatherer.submit(number)))
         await idle()
     for answer in requests.answers[:]:
         answer.set_result(None)
     await idle()
-    assert requests.items[UNDER_WAY_MAX:] == [[10]]
+    assert requests.items[IN_FLIGHT_MAX:] == [[10]]
     requests.answers[-1].set_result(None)
-    assert await asyncio.gather(*asking) == [10, *range(1, UNDER_WAY_MAX)]
+    assert await asyncio.gather(*asking) == [10, *range(1, IN_FLIGHT_MAX)]
 
 
 async def test_what_nobody_waits_for_any_more_is_not_begun() -> None:
@@ -61,7 +61,7 @@ async def test_what_nobody_waits_for_any_more_is_not_begun() -> None:
     gatherer = gathered(requests)
     asking = []
     for number in range(4):
-        asking.append(asyncio.create_task(gatherer.ask(number)))
+        asking.append(asyncio.create_task(gatherer.submit(number)))
         await idle()
     asking[2].cancel()
     await idle()
@@ -78,15 +78,17 @@ async def test_an_answer_of_another_length_is_an_error_and_nobody_hangs() -> Non
 
     gatherer = gathered(too_few)
     async with asyncio.timeout(5):
-        told = await asyncio.gather(*map(gatherer.ask, range(3)), return_exceptions=True)
+        told = await asyncio.gather(*map(gatherer.submit, range(3)), return_exceptions=True)
     assert [type(each) for each in told] == [ValueError] * 3
 
 
-@pytest.mark.parametrize("trouble", [NoAnswer("nobody", "unknown"), NotFound(404, {"title": "There is no such queue"})])
+@pytest.mark.parametrize(
+    "trouble", [Unavailable("nobody", "unknown"), NotFound(404, {"title": "There is no such queue"})]
+)
 async def test_each_is_told_by_an_exception_of_its_own(trouble: Exception) -> None:
     async def fail(items: Sequence[int]) -> Sequence[int]:
         raise trouble
 
-    told = await asyncio.gather(*map(gathered(fail).ask, range(3)), return_exceptions=True)
+    told = await asyncio.gather(*map(gathered(fail).submit, range(3)), return_exceptions=True)
     assert len({id(each) for each in told}) == 3
     assert {(type(each), str(each)) for each in told} == {(type(trouble), str(trouble))}

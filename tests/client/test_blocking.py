@@ -26,28 +26,18 @@ from trimaran import (
     Schedule,
     Topic,
 )
+from trimaran.client.aliases import ATTRIBUTES
 from trimaran.client.background import LOOP
 
 
 def test_both_clients_have_the_same_words() -> None:
-    inner = {
-        "core",
-        "begin_anew",
-        "nodes",
-        "leases",
-        "bodies",
-        "acks",
-        "path",
-        "post",
-        "finish",
-        "hand_back",
-        "later",
-        "lose",
-        "leave",
-    }
+    inner = {"core", "reset_after_fork", "post", "flush", "run_cleanup", "mark_lost", "settle"}
+    inner |= {alias for aliases in ATTRIBUTES.values() for alias in aliases}
     pairs = ((Client, AsyncClient), (Queue, AsyncQueue), (Topic, AsyncTopic), (Message, AsyncMessage))
     for blocking, other in (*pairs, (Schedule, AsyncSchedule)):
         words = [{name for name in dir(each) if name[0] != "_"} - inner for each in (blocking, other)]
+        if blocking in (Client, Queue):
+            words[1].remove("release")  # internal here, but public on messages
         assert words[0] - {"is_lost"} == words[1]
         for name in words[1]:
             ours, theirs = getattr(blocking, name), getattr(other, name)
@@ -60,14 +50,14 @@ def use(url: str) -> list[object]:
         orders, mails = client.queue("orders", int).create(), client.queue("mails", str).create()
         with ThreadPoolExecutor(4) as threads:
             assert len(set(threads.map(orders.send, range(20)))) == 20
-        for message in orders.receive(ahead=10):
+        for message in orders.receive(prefetch=10):
             with message.transaction() as transaction:
                 transaction.send(mails, f"order {message.body}")
             if message.body == 10:
                 break
         with pytest.raises(NotFound):
             client.queue("nowhere").purge()
-        return sorted(told["state"] for told in orders.look())
+        return sorted(told["state"] for told in orders.peek())
 
 
 async def test_threads_share_a_client(node: Gateway) -> None:
@@ -95,7 +85,7 @@ def send_from_a_child(url: str) -> int:
 async def test_a_client_outlives_a_fork(node: Gateway) -> None:
     assert await asyncio.to_thread(send_from_a_child, f"http://127.0.0.1:{node.port}") == 0
     async with AsyncClient(f"http://127.0.0.1:{node.port}") as client:
-        assert len(await client.queue("q").look()) == 3
+        assert len(await client.queue("q").peek()) == 3
 
 
 async def collect() -> None:
@@ -105,15 +95,15 @@ async def collect() -> None:
 def leave_a_loop_half_way(url: str) -> None:
     with Client(url) as client:
         queue = client.queue("q", int).create()
-        queue.send_all(range(3))
-        receiving = queue.receive(ahead=3)
+        queue.send_batch(range(3))
+        receiving = queue.receive(prefetch=3)
         assert next(receiving).body == 0
         circle: list[object] = [receiving]
         circle.append(circle)
         del receiving, circle
-        LOOP.do(collect())  # as it happens by chance: Python collects on whatever thread needs memory
+        LOOP.run(collect())  # as it happens by chance: Python collects on whatever thread needs memory
         with pytest.raises(RuntimeError, match="cannot be used here"):
-            LOOP.do(use_on_the_loop(queue))
+            LOOP.run(use_on_the_loop(queue))
 
 
 async def use_on_the_loop(queue: Queue[int]) -> None:
@@ -124,7 +114,7 @@ async def test_a_loop_that_was_left_half_way_may_be_collected_on_any_thread(node
     async with asyncio.timeout(20):
         await asyncio.to_thread(leave_a_loop_half_way, f"http://127.0.0.1:{node.port}")
     async with AsyncClient(f"http://127.0.0.1:{node.port}") as client:
-        assert [told["state"] for told in await client.queue("q").look()][1:] == ["ready", "ready"]
+        assert [told["state"] for told in await client.queue("q").peek()][1:] == ["ready", "ready"]
 
 
 ENDS = {
@@ -164,14 +154,14 @@ async def test_a_program_that_ends_hands_back_what_it_held_without_a_word(node: 
     assert done.returncode in (0, -2) or "KeyboardInterrupt" in done.stderr
     assert not done.stderr or done.stderr.rstrip().endswith("KeyboardInterrupt")
     async with AsyncClient(f"http://127.0.0.1:{node.port}") as client:
-        assert [told["state"] for told in await client.queue("q").look()] == ["ready", "ready"]
+        assert [told["state"] for told in await client.queue("q").peek()] == ["ready", "ready"]
 
 
 def wait_while_a_child_lives(url: str) -> int:
     """The child collects what it has from its parent, whose request is under way."""
     with Client(url) as client, ThreadPoolExecutor(1) as threads:
         queue = client.queue("q", str).create()
-        waiting = threads.submit(queue.take)
+        waiting = threads.submit(queue.receive_batch)
         while not client.core.leases._held and not queue.info()["ready"] and not _is_waiting(client):
             pass
         child = os.fork()

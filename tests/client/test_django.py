@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.client.pages import DOCS, NODES
-from trimaran.testing import TestClient, node
+from trimaran.testing import InMemoryCluster, TestClient
 
 STORY = """
 import django
@@ -100,8 +100,8 @@ def odd():
 
 
 def test_the_page_works_as_it_stands(tmp_path: Path) -> None:
-    with node() as client:
-        client.pass_time(60)  # its clock is ahead of the worker's
+    with InMemoryCluster() as client:
+        client.advance_time(60)  # its clock is ahead of the worker's
         tell(client, tmp_path)
 
 

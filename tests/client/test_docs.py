@@ -5,13 +5,13 @@ from __future__ import annotations
 import pytest
 
 from tests.client.pages import NODES, programs
-from trimaran.testing import node
+from trimaran.testing import InMemoryCluster
 
 
 def test_the_page_can_be_typed_from_top_to_bottom(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with node() as client:
+    with InMemoryCluster() as client:
         monkeypatch.setenv("TRIMARAN_URL", client.url)
         program = programs("python.md").replace(NODES, client.url)
         program = program.replace("in orders.receive()", "in orders.take(2)")  # which ends

@@ -12,7 +12,7 @@ from dramatiq.errors import QueueJoinTimeout
 from dramatiq.results import ResultFailure, ResultTimeout
 
 from tests.client.pages import open_shop
-from trimaran.testing import TestClient, node
+from trimaran.testing import InMemoryCluster, TestClient
 
 PATIENCE_MS = 10_000
 
@@ -29,7 +29,7 @@ def worker(broker: Any) -> Iterator[dramatiq.Worker]:
 
 @pytest.fixture
 def client() -> Iterator[TestClient]:
-    with node() as client:
+    with InMemoryCluster() as client:
         yield client
 
 
@@ -44,7 +44,7 @@ def test_the_page_works_as_it_stands(client: TestClient, monkeypatch: pytest.Mon
             variables["later"].get_result(block=True, timeout=0)
         with pytest.raises(QueueJoinTimeout):
             shop.broker.join("default", timeout=0)
-        client.pass_time(3600)
+        client.advance_time(3600)
         assert variables["later"].get_result(block=True) == "Ahoy, Bob!"
         shop.broker.join("default", timeout=PATIENCE_MS)
     shop.broker.close()
@@ -70,7 +70,7 @@ def test_a_failure_is_tried_again_and_then_a_dead_letter(client: TestClient, mon
         client.queue("default").send("dramatiq has not sent this")
         shop.broker.join("default", timeout=PATIENCE_MS)
         assert stumble.send(0).get_result(block=True, timeout=PATIENCE_MS) == 5
-    assert [told["state"] for told in client.queue("default").look()] == ["dead", "dead"]
+    assert [told["state"] for told in client.queue("default").peek()] == ["dead", "dead"]
     shop.broker.flush_all()
     shop.broker.close()
 
@@ -86,7 +86,7 @@ def test_a_worker_that_stops_hands_back_what_it_has_not_begun(
     consumer.ack(first)
     consumer.requeue([next(consumer)])
     consumer.close()
-    assert [(told["state"], told["attempts"]) for told in client.queue("default").look()] == [("ready", 0)] * 2
+    assert [(told["state"], told["attempts"]) for told in client.queue("default").peek()] == [("ready", 0)] * 2
     shop.broker.close()
 
 

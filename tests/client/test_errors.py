@@ -6,13 +6,13 @@ import pickle
 
 import pytest
 
-from trimaran import Full, LeaseLost, NoAnswer, TrimaranError
+from trimaran import Full, LeaseLost, TrimaranError, Unavailable
 
 
 @pytest.mark.parametrize(
     "error",
     [
-        NoAnswer("no node", "unknown"),
+        Unavailable("no node", "unknown"),
         LeaseLost("gone"),
         Full(507, {"type": "urn:trimaran:queue-full", "title": "The queue is full", "remedy": "Ack."}),
     ],

@@ -11,7 +11,7 @@ import pytest
 import yaml
 
 from tests.client.pages import DOCS, open_shop
-from trimaran.testing import node
+from trimaran.testing import InMemoryCluster
 
 
 async def ask(web: Any, method: str, path: str, content: Any = None) -> tuple[int, Any]:
@@ -38,9 +38,9 @@ async def ask(web: Any, method: str, path: str, content: Any = None) -> tuple[in
 
 
 async def test_the_page_of_fastapi_works_as_it_stands(monkeypatch: pytest.MonkeyPatch) -> None:
-    async with node() as client:
+    async with InMemoryCluster() as client:
         shop, other = open_shop("fastapi.md", client.url, monkeypatch)
-        async with node(shop.tasks):
+        async with InMemoryCluster(shop.tasks):
             status, told = await ask(shop.web, "POST", "/videos/7")
             assert status == 202
             assert await ask(shop.web, "GET", f"/jobs/{told['job']}") == (200, {"file": "7.mp4"})
@@ -48,7 +48,7 @@ async def test_the_page_of_fastapi_works_as_it_stands(monkeypatch: pytest.Monkey
         variables: dict[str, Any] = {}
         exec(other, variables)
         assert await ask(variables["web"], "POST", "/orders", {"item": "sloop"}) == (200, {"message": 1})
-        assert (await client.queue("orders").take())[0].body == {"item": "sloop"}
+        assert (await client.queue("orders").receive_batch())[0].body == {"item": "sloop"}
 
 
 def test_keda_finds_what_it_is_told_to_read() -> None:
@@ -56,10 +56,10 @@ def test_keda_finds_what_it_is_told_to_read() -> None:
     scaled, _ = yaml.safe_load_all(program)
     (trigger,) = scaled["spec"]["triggers"]
     url = urlsplit(trigger["metadata"]["url"])
-    with node() as client:
+    with InMemoryCluster() as client:
         tasks = client.queue("tasks").create()
-        tasks.send_all(["a", "b", "c"])
-        held = tasks.take()
+        tasks.send_batch(["a", "b", "c"])
+        held = tasks.receive_batch()
         tasks.send("later", delay=60)
         assert client.request("GET", f"{url.path}?{url.query}")[trigger["metadata"]["valueLocation"]] == 3
         assert held

@@ -18,7 +18,7 @@ import trimaran.kombu  # noqa: F401 - it makes the transport known
 from tests.api.fake_client import Gateway
 from tests.api.test_https import Place, served
 from trimaran import Client, NotFound
-from trimaran.client.names import allowed
+from trimaran.client.names import sanitize_name
 from trimaran.node.certificates import CA_CERT
 
 PATIENCE_S = 10
@@ -49,7 +49,7 @@ class Story:
         return message
 
     def states(self, queue: str) -> list[str]:
-        return [told["state"] for told in self.client.queue(queue).look()]
+        return [told["state"] for told in self.client.queue(queue).peek()]
 
 
 @pytest.fixture
@@ -71,12 +71,12 @@ def run(node: Gateway) -> Callable[[Callable[[Story], None]], Any]:
 
 
 def test_names_stay_apart_and_as_they_are_if_they_can() -> None:
-    assert allowed("celery") == "celery"
-    assert allowed("orders.fifo") == "orders.fifo"
+    assert sanitize_name("celery") == "celery"
+    assert sanitize_name("orders.fifo") == "orders.fifo"
     long = ["a" * 90 + end for end in ("b", "c")]
-    changed = [allowed(name) for name in ("a.b", "a_b", "a@b", *long)]
+    changed = [sanitize_name(name) for name in ("a.b", "a_b", "a@b", *long)]
     assert len(set(changed)) == 5
-    assert all(len(name) <= 80 and allowed(name) == name for name in changed)
+    assert all(len(name) <= 80 and sanitize_name(name) == name for name in changed)
 
 
 async def test_busy_queues_take_turns_and_nothing_is_hoarded(run: Any) -> None:
@@ -116,7 +116,7 @@ async def test_who_is_busy_leaves_what_comes_to_others(run: Any) -> None:
             story.send("a", "long work")  # while both queues are waited at
             story.next()
             story.send("b", "for others")
-            found = story.client.queue("b").take(wait=PATIENCE_S)
+            found = story.client.queue("b").receive_batch(wait=PATIENCE_S)
             assert [message.attempt for message in found] == [1]
 
     await run(tell)

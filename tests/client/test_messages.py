@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from tests.api.fake_client import Gateway, unknown
-from trimaran import AsyncClient, AsyncQueue, GiveUp, Later, LeaseLost
+from trimaran import AsyncClient, AsyncQueue, DeadLetter, LeaseLost, RetryLater
 from trimaran.client import leases
 
 
@@ -21,15 +21,15 @@ async def queue(client: AsyncClient) -> AsyncQueue[str]:
 
 
 async def state(queue: AsyncQueue[str]) -> list[tuple[str, str]]:
-    return [(told["body"], told["state"]) for told in await queue.look()]
+    return [(told["body"], told["state"]) for told in await queue.peek()]
 
 
 async def test_a_block_that_ends_acks_and_one_that_raises_hands_back(
     queue: AsyncQueue[str], caplog: pytest.LogCaptureFixture
 ) -> None:
-    await queue.send_all(["good", "bad"])
+    await queue.send_batch(["good", "bad"])
     done = list[str]()
-    async for message in queue.receive(ahead=2):
+    async for message in queue.receive(prefetch=2):
         async with message:
             if message.body == "bad" and message.attempt == 1:
                 raise ValueError("what a mess")
@@ -45,7 +45,7 @@ async def test_a_block_that_ends_acks_and_one_that_raises_hands_back(
 
 async def test_the_reason_of_a_failure_is_kept(queue: AsyncQueue[str]) -> None:
     message_id = await queue.send("x")
-    (message,) = await queue.take()
+    (message,) = await queue.receive_batch()
     async with message:
         raise ValueError("what a mess")
     nacked = [event for event in await queue.history(message_id) if event["event"] == "nacked"]
@@ -55,36 +55,36 @@ async def test_the_reason_of_a_failure_is_kept(queue: AsyncQueue[str]) -> None:
 async def test_not_yet_is_no_failure_and_never_needs_no_further_attempt(client: AsyncClient) -> None:
     dead = await client.queue("dead", str).create()
     queue = await client.queue("q", str).create(attempts_max=2, dead_letter_queue="dead")
-    await queue.send_all(["not yet", "never"])
+    await queue.send_batch(["not yet", "never"])
     for _ in range(5):
-        (message,) = await queue.take()
+        (message,) = await queue.receive_batch()
         assert (message.body, message.attempt) == ("not yet", 1)
         async with message:
-            raise Later
-    await (await queue.take())[0].ack()
-    async with (await queue.take())[0]:
-        raise GiveUp("no such customer")
-    assert await queue.look() == []
-    assert (await dead.look())[0]["dead"]["reason"] == "no such customer"
+            raise RetryLater
+    await (await queue.receive_batch())[0].ack()
+    async with (await queue.receive_batch())[0]:
+        raise DeadLetter("no such customer")
+    assert await queue.peek() == []
+    assert (await dead.peek())[0]["dead"]["reason"] == "no such customer"
 
 
 async def test_what_was_fetched_and_not_begun_is_handed_back(client: AsyncClient, queue: AsyncQueue[str]) -> None:
-    await queue.send_all(["a", "b", "c"])
-    receiving = queue.receive(ahead=3)
+    await queue.send_batch(["a", "b", "c"])
+    receiving = queue.receive(prefetch=3)
     async with await anext(receiving):
         pass
     await receiving.aclose()
     assert await state(queue) == [("b", "ready"), ("c", "ready")]
-    held = await queue.take(2)
+    held = await queue.receive_batch(2)
     await client.close()
     assert await state(queue) == [("b", "ready"), ("c", "ready")]
     assert len(held) == 2
 
 
 async def test_short_work_does_not_wait_for_each_ack(queue: AsyncQueue[str], node: Gateway) -> None:
-    await queue.send_all(["x"] * 200)
+    await queue.send_batch(["x"] * 200)
     before, done = len(node.client.asked), 0
-    receiving = queue.receive(ahead=100)
+    receiving = queue.receive(prefetch=100)
     async for message in receiving:
         async with message:
             done += 1
@@ -97,19 +97,19 @@ async def test_short_work_does_not_wait_for_each_ack(queue: AsyncQueue[str], nod
 
 async def test_what_was_not_begun_has_lost_no_attempt(client: AsyncClient, queue: AsyncQueue[str]) -> None:
     await queue.create(attempts_max=2)
-    await queue.send_all(["a", "b"])
+    await queue.send_batch(["a", "b"])
     for _ in range(5):  # programs that are started again and again
-        receiving = queue.receive(ahead=2)
+        receiving = queue.receive(prefetch=2)
         first = await anext(receiving)
         await receiving.aclose()
         await client.close()
         assert not first.is_lost
-    assert [(told["state"], told["attempts"]) for told in await queue.look()] == [("ready", 0)] * 2
+    assert [(told["state"], told["attempts"]) for told in await queue.peek()] == [("ready", 0)] * 2
 
 
 async def test_a_long_reason_in_any_script_is_cut_and_harms_nobody(queue: AsyncQueue[str]) -> None:
     message_id = await queue.send("x")
-    (message,) = await queue.take()
+    (message,) = await queue.receive_batch()
     async with message:
         raise ValueError("Не удалось: " + "😱" * 1000)
     nacked = [event for event in await queue.history(message_id) if event["event"] == "nacked"]
@@ -121,40 +121,40 @@ async def test_what_follows_is_sent_when_the_message_is_done_and_not_otherwise(
 ) -> None:
     after = await client.queue("after", int).create()
     await queue.send("x")
-    (message,) = await queue.take()
+    (message,) = await queue.receive_batch()
     async with message.transaction() as transaction:
         transaction.send(after, 1)
         raise ValueError("not yet")
-    assert await after.look() == []
-    (message,) = await queue.take()
+    assert await after.peek() == []
+    (message,) = await queue.receive_batch()
     async with message.transaction() as transaction:
         transaction.send(after, 1, delay=timedelta(minutes=5))
     assert await state(queue) == []
-    assert [told["state"] for told in await after.look()] == ["delayed"]
+    assert [told["state"] for told in await after.peek()] == ["delayed"]
 
 
 async def test_a_lease_lasts_as_long_as_the_block(queue: AsyncQueue[str], node: Gateway) -> None:
     await queue.send("long work")
-    (message,) = await queue.take(lease=1)
+    (message,) = await queue.receive_batch(lease=1)
     async with message:
         until_ms = node.client.now_ms + 1_500
         while node.client.now_ms < until_ms:  # which is longer than the lease
-            due = (await queue.look())[0]["due"]
+            due = (await queue.peek())[0]["due"]
             node.client.pass_time(300)
-            while (await queue.look())[0]["due"] == due:  # noqa: ASYNC110 - the next extension is under way
+            while (await queue.peek())[0]["due"] == due:  # noqa: ASYNC110 - the next extension is under way
                 await asyncio.sleep(0)
     assert await state(queue) == []
 
 
 async def test_a_long_lease_does_not_hide_a_short_one(queue: AsyncQueue[str], node: Gateway) -> None:
-    await queue.send_all(["long", "short"])
-    long = await queue.take(lease=3600)
+    await queue.send_batch(["long", "short"])
+    long = await queue.receive_batch(lease=3600)
     await asyncio.sleep(0)  # those who extend leases have seen that there is time
-    (short,) = await queue.take(lease=1)
-    due = (await queue.look())[1]["due"]
+    (short,) = await queue.receive_batch(lease=1)
+    due = (await queue.peek())[1]["due"]
     node.client.now_ms += 100
     async with asyncio.timeout(5):
-        while (await queue.look())[1]["due"] == due:  # noqa: ASYNC110 - the extension is under way
+        while (await queue.peek())[1]["due"] == due:  # noqa: ASYNC110 - the extension is under way
             await asyncio.sleep(0)
     assert not short.is_lost
     assert len(long) == 1
@@ -164,8 +164,10 @@ async def test_a_lease_that_nobody_can_extend_stops_the_block_when_it_ends(
     queue: AsyncQueue[str], node: Gateway, caplog: pytest.LogCaptureFixture
 ) -> None:
     await queue.send("x")
-    async with AsyncClient(f"http://127.0.0.1:{node.port}", patience=3600) as retrying:  # only the lease can end it
-        (message,) = await retrying.queue(queue.name, str).take(lease=1)
+    async with AsyncClient(
+        f"http://127.0.0.1:{node.port}", retry_timeout=3600
+    ) as retrying:  # only the lease can end it
+        (message,) = await retrying.queue(queue.name, str).receive_batch(lease=1)
         node.client.fails_with = unknown()
         async with asyncio.timeout(30), message:
             await asyncio.Event().wait()
@@ -176,7 +178,7 @@ async def test_a_lease_that_ended_while_the_machine_slept_is_lost(
     queue: AsyncQueue[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await queue.send("x")
-    (message,) = await queue.take(lease=3600)
+    (message,) = await queue.receive_batch(lease=3600)
     late_s = leases.now_s() + 4000
     monkeypatch.setattr(leases, "now_s", lambda: late_s)
     async with asyncio.timeout(5):
@@ -186,20 +188,20 @@ async def test_a_lease_that_ended_while_the_machine_slept_is_lost(
 
 
 async def test_what_was_lost_before_it_was_begun_is_not_worked_on(queue: AsyncQueue[str]) -> None:
-    await queue.send_all(["a", "b", "c"])
+    await queue.send_batch(["a", "b", "c"])
     begun = list[str]()
-    receiving = queue.receive(ahead=3)
+    receiving = queue.receive(prefetch=3)
     async with await anext(receiving) as first:
         begun.append(first.body)
         for message in list(queue.client.leases._held.values()):
             if message.body == "b":
-                message.lose("it was cancelled")
+                message.mark_lost("it was cancelled")
     async with await anext(receiving) as third:
         begun.append(third.body)
     assert begun == ["a", "c"]
     await queue.send("d")
-    (late,) = await queue.take()
-    late.lose("it was cancelled")
+    (late,) = await queue.receive_batch()
+    late.mark_lost("it was cancelled")
     async with late:
         await asyncio.sleep(0)
         begun.append(late.body)
@@ -214,7 +216,7 @@ async def test_what_follows_from_a_message_that_was_acked_by_hand_is_not_lost_wi
     queue: AsyncQueue[str], caplog: pytest.LogCaptureFixture
 ) -> None:
     await queue.send("x")
-    (message,) = await queue.take()
+    (message,) = await queue.receive_batch()
     async with message.transaction() as transaction:
         transaction.send(queue, "y")
         await message.ack()
@@ -227,7 +229,7 @@ async def test_a_follow_up_that_is_refused_is_the_messages_failure(
     full = await client.queue("full", int).create(messages_max=1)
     await full.send(1)
     message_id = await queue.send("x")
-    (message,) = await queue.take()
+    (message,) = await queue.receive_batch()
     async with message.transaction() as transaction:
         transaction.send(full, 2)
     assert "The queue is full" in caplog.text
@@ -238,9 +240,9 @@ async def test_a_follow_up_that_is_refused_is_the_messages_failure(
 async def test_an_ack_whose_answer_was_lost_is_only_believed_if_the_message_is_gone(
     queue: AsyncQueue[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    await queue.send_all(["done", "taken over"])
-    done, taken = await queue.take(2)
-    ask = queue.client.nodes.ask
+    await queue.send_batch(["done", "taken over"])
+    done, taken = await queue.receive_batch(2)
+    ask = queue.client.nodes.request
 
     async def ask_twice(method: str, path: str, *wishes: object, **more: object) -> object:
         found = await ask(method, path, *wishes, **more)  # type: ignore[arg-type]
@@ -248,10 +250,10 @@ async def test_an_ack_whose_answer_was_lost_is_only_believed_if_the_message_is_g
             found = (await ask(method, path, *wishes, **more))._replace(is_repeat=True)  # type: ignore[arg-type]
         return found
 
-    monkeypatch.setattr(queue.client.nodes, "ask", ask_twice)
+    monkeypatch.setattr(queue.client.nodes, "request", ask_twice)
     await done.ack()
-    await queue.post("nack", {"receipts": [taken.receipt], "delay_ms": 0}, keyed=False)
-    await queue.take()
+    await queue.post("nack", {"receipts": [taken.receipt], "delay_ms": 0}, deduplicate=False)
+    await queue.receive_batch()
     with pytest.raises(LeaseLost):
         await taken.ack()
 
@@ -259,21 +261,21 @@ async def test_an_ack_whose_answer_was_lost_is_only_believed_if_the_message_is_g
 async def test_an_outage_longer_than_any_patience_does_not_end_a_consumer(
     client: AsyncClient, queue: AsyncQueue[str], node: Gateway, caplog: pytest.LogCaptureFixture
 ) -> None:
-    client.nodes._patience_s = 0.01
+    client.nodes._retry_timeout_s = 0.01
     node.client.fails_with = unknown()
     consuming = asyncio.ensure_future(anext(queue.receive()))
     async with asyncio.timeout(20):
         while "q goes on waiting for messages" not in caplog.text:  # noqa: ASYNC110
             await asyncio.sleep(0)
         node.client.fails_with = None
-        client.nodes._patience_s = 10
+        client.nodes._retry_timeout_s = 10
         await queue.send("x")
         assert (await consuming).body == "x"
 
 
 async def test_who_lost_the_lease_is_stopped(queue: AsyncQueue[str], caplog: pytest.LogCaptureFixture) -> None:
     message_id = await queue.send("x")
-    (message,) = await queue.take(lease=1)
+    (message,) = await queue.receive_batch(lease=1)
     async with message:
         await queue.cancel(message_id)
         async with asyncio.timeout(30):
@@ -306,7 +308,7 @@ async def test_a_message_that_the_program_has_dropped_is_not_held_for_ever(
     client: AsyncClient, queue: AsyncQueue[str]
 ) -> None:
     await queue.send("x")
-    for message in await queue.take():
+    for message in await queue.receive_batch():
         assert message.attempt == 1
     assert message.is_held
     receipt, message = message.receipt, None  # type: ignore[assignment]
@@ -315,8 +317,8 @@ async def test_a_message_that_the_program_has_dropped_is_not_held_for_ever(
 
 
 async def test_many_acks_at_once_are_some_requests(queue: AsyncQueue[str], node: Gateway) -> None:
-    await queue.send_all(["x"] * 500)
-    messages = await queue.take(500)
+    await queue.send_batch(["x"] * 500)
+    messages = await queue.receive_batch(500)
     before = len(node.client.asked)
     await asyncio.gather(*(message.ack() for message in messages))
     assert len(node.client.asked) - before <= 4
@@ -326,7 +328,7 @@ async def test_many_acks_at_once_are_some_requests(queue: AsyncQueue[str], node:
 async def test_who_waits_for_a_message_gets_what_its_consumer_has_left(queue: AsyncQueue[str]) -> None:
     first, second = await queue.send("x"), await queue.send("y", key="k", unique=True)
     assert await queue.send("y", key="k", unique=True) == second
-    one, other = await queue.take(2)
+    one, other = await queue.receive_batch(2)
     await one.note("half way")
     with pytest.raises(TimeoutError, match="message 1 of q is still leased"):
         await queue.wait_for(first, timeout=0)
@@ -341,7 +343,7 @@ async def test_who_waits_for_a_message_gets_what_its_consumer_has_left(queue: As
 
 async def test_what_follows_is_sent_beside_the_result(client: AsyncClient, queue: AsyncQueue[str]) -> None:
     message_id = await queue.send("x")
-    (message,) = await queue.take()
+    (message,) = await queue.receive_batch()
     async with message.transaction() as transaction:
         transaction.send(queue, "next")
         message.result = "done"
@@ -352,24 +354,24 @@ async def test_what_a_cancelled_receive_was_about_to_bring_goes_back_as_if_nobod
     client: AsyncClient, queue: AsyncQueue[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await queue.send("x")
-    ask = client.nodes.ask
+    ask = client.nodes.request
 
     async def interrupted(*asked: Any, **more: Any) -> Any:
-        monkeypatch.setattr(client.nodes, "ask", ask)
+        monkeypatch.setattr(client.nodes, "request", ask)
         await ask(*asked, **more)
         raise asyncio.CancelledError  # in the last moment
 
-    monkeypatch.setattr(client.nodes, "ask", interrupted)
+    monkeypatch.setattr(client.nodes, "request", interrupted)
     with pytest.raises(asyncio.CancelledError):
-        await queue.take(wait=5)
-    await client.hand_back([])  # waits for what is under way
-    (told,) = await queue.look()
+        await queue.receive_batch(wait=5)
+    await client.release([])  # waits for what is under way
+    (told,) = await queue.peek()
     assert (told["state"], told["attempts"]) == ("ready", 0)
 
 
 async def test_an_ack_that_is_refused_leaves_the_message_to_whoever_is_next(queue: AsyncQueue[str]) -> None:
     message_id = await queue.send("x")
-    (message,) = await queue.take()
+    (message,) = await queue.receive_batch()
     async with message:
         message.result = "x" * 65_537
     assert (await queue.history(message_id))[-1]["event"] == "nacked"

@@ -10,7 +10,7 @@ import pytest
 from tests.api.fake_client import Gateway
 from tests.processes.nodes import eventually
 from trimaran import AsyncClient
-from trimaran.client.nodes import ANSWER_S
+from trimaran.client.nodes import RESPONSE_TIMEOUT_S
 
 Step = Callable[[float], None]
 
@@ -66,13 +66,13 @@ async def test_each_step_happens_once(client: AsyncClient, link: Link, step: Ste
         link.is_cut |= cut_before == "send"
         await queue.send("x")
         link.is_cut |= cut_before == "receive"
-        (message,) = await queue.take(wait=0)
+        (message,) = await queue.receive_batch(wait=0)
         link.is_cut |= cut_before == "ack"
         await message.ack()
 
     working = asyncio.create_task(work())
     await asyncio.wait_for(link.has_lost.wait(), 60)
-    step(ANSWER_S + 1)
+    step(RESPONSE_TIMEOUT_S + 1)
     await working
     counts = (await queue.info())["counts"]
     assert (counts["sent"], counts["delivered"], counts["acked"]) == (1, 1, 1)
@@ -81,14 +81,14 @@ async def test_each_step_happens_once(client: AsyncClient, link: Link, step: Ste
 async def test_a_lease_is_extended_at_another_node_before_it_ends(client: AsyncClient, link: Link, step: Step) -> None:
     queue = await client.queue("q", str).create()
     await queue.send("x")
-    (message,) = await queue.take(lease=18)
+    (message,) = await queue.receive_batch(lease=18)
     link.is_cut = True
     step(6.1)
     await asyncio.wait_for(link.has_lost.wait(), 60)
     step(7)
 
     async def is_extended() -> bool:
-        return message.held_until_s > 18
+        return message.lease_deadline_s > 18
 
     await eventually(is_extended, "the lease is extended")
     await message.ack()

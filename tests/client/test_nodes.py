@@ -16,7 +16,7 @@ from aiohttp.test_utils import TestServer
 from tests.api.fake_client import Gateway, gateway, unknown
 from tests.api.keys import SEAL, make_key
 from tests.processes.nodes import eventually
-from trimaran import AsyncClient, NoAnswer, NotAllowed, Refused, TooMany
+from trimaran import AccessDenied, APIError, AsyncClient, TooManyRequests, Unavailable
 from trimaran.api.access import sealing
 from trimaran.cluster.client.errors import ClusterError
 
@@ -53,9 +53,9 @@ async def test_what_may_have_happened_is_repeated_and_happens_once(client: Async
         await asyncio.sleep(0)
     node.client.fails_with = None
     await sending
-    keyed = {each.key for each in node.client.asked[asked:]}  # type: ignore[union-attr]
-    assert len(keyed) == 1, "the same request under the same key"
-    assert len(await queue.look()) == 1
+    deduplicate = {each.key for each in node.client.asked[asked:]}  # type: ignore[union-attr]
+    assert len(deduplicate) == 1, "the same request under the same key"
+    assert len(await queue.peek()) == 1
 
 
 @pytest.mark.parametrize(
@@ -66,15 +66,15 @@ async def test_patience_ends_and_says_whether_it_may_have_happened(
     node: Gateway, trouble: ClusterError, outcome: str
 ) -> None:
     node.client.fails_with = trouble
-    async with AsyncClient(f"http://127.0.0.1:{node.port}", patience=0.05) as client:
-        with pytest.raises(NoAnswer, match=trouble.detail) as raised:
+    async with AsyncClient(f"http://127.0.0.1:{node.port}", retry_timeout=0.05) as client:
+        with pytest.raises(Unavailable, match=trouble.detail) as raised:
             await client.queue("q", int).send(1)
     assert raised.value.outcome == outcome
 
 
 async def test_nobody_there_is_told_in_a_sentence(nobody: str) -> None:
-    async with AsyncClient(nobody, patience=0.05) as client:
-        with pytest.raises(NoAnswer, match="no node has done it within 0.05 s.*nothing listens there") as raised:
+    async with AsyncClient(nobody, retry_timeout=0.05) as client:
+        with pytest.raises(Unavailable, match="no node has done it within 0.05 s.*nothing listens there") as raised:
             await client.queue("q").info()
     assert raised.value.outcome == "not_done"
 
@@ -94,7 +94,7 @@ async def test_the_environment_says_where_and_who(monkeypatch: pytest.MonkeyPatc
         make_key(node.client, "THEADMINOFTESTS1", "secret", "admin")
         monkeypatch.setenv("TRIMARAN_URL", f"http://127.0.0.1:{node.port}")
         async with AsyncClient() as client:
-            with pytest.raises(NotAllowed, match="It is not known who asks"):
+            with pytest.raises(AccessDenied, match="It is not known who asks"):
                 await client.queue("q").create()
         monkeypatch.setenv("TRIMARAN_KEY", "THEADMINOFTESTS1:secret")
         async with AsyncClient() as client:
@@ -109,8 +109,8 @@ async def test_a_proxy_that_has_lost_its_node_is_no_refusal(node: Gateway, statu
     async with somebody(proxy) as url, AsyncClient(f"{url},http://127.0.0.1:{node.port}") as client:
         queue = await client.queue("q", int).create()
         assert await queue.send(1) == 1
-    async with somebody(proxy) as url, AsyncClient(url, patience=0.05) as client:
-        with pytest.raises(NoAnswer, match="Bad Gateway") as raised:
+    async with somebody(proxy) as url, AsyncClient(url, retry_timeout=0.05) as client:
+        with pytest.raises(Unavailable, match="Bad Gateway") as raised:
             await client.queue("q", int).send(1)
     assert raised.value.outcome == "unknown", "the proxy may have lost the answer"
 
@@ -120,7 +120,7 @@ async def test_a_redirect_says_which_url_to_give() -> None:
         return web.Response(status=301, headers={"Location": "https://queue.example.org/"})
 
     async with somebody(redirect) as url, AsyncClient(url) as client:
-        with pytest.raises(Refused, match=r"redirects to https://queue.example.org/\. Give the client that URL"):
+        with pytest.raises(APIError, match=r"redirects to https://queue.example.org/\. Give the client that URL"):
             await client.queue("q").send("x")
 
 
@@ -130,7 +130,7 @@ async def test_a_server_that_is_no_node_is_told_from_one(answer: str) -> None:
         return web.Response(text=answer, content_type="text/html")
 
     async with somebody(website) as url, AsyncClient(url) as client:
-        with pytest.raises(Refused, match="is no node of Trimaran"):
+        with pytest.raises(APIError, match="is no node of Trimaran"):
             await client.queue("q").send("x")
 
 
@@ -154,17 +154,17 @@ async def test_a_quota_that_outlasts_all_patience_is_named() -> None:
         return web.json_response({"title": "The quota is used up"}, status=429, headers={"Retry-After": "600"})
 
     async with somebody(busy) as url, AsyncClient(url) as client:
-        with pytest.raises(TooMany, match="The quota is used up"):
+        with pytest.raises(TooManyRequests, match="The quota is used up"):
             await client.queue("q").send("x")
 
 
 async def test_who_waits_for_nodes_is_told_so(
     nobody: str, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("trimaran.client.nodes.SILENT_S", 0.0)
-    async with AsyncClient(nobody, patience=0.2) as client:
+    monkeypatch.setattr("trimaran.client.nodes.LOG_OUTAGE_AFTER_S", 0.0)
+    async with AsyncClient(nobody, retry_timeout=0.2) as client:
         told = await asyncio.gather(*(client.queue("q").info() for _ in range(5)), return_exceptions=True)
-    assert all(isinstance(each, NoAnswer) and "Look whether the nodes run" in str(each) for each in told)
+    assert all(isinstance(each, Unavailable) and "Look whether the nodes run" in str(each) for each in told)
     (logged,) = [record for record in caplog.records if record.levelno == logging.WARNING]
     assert "trying on for 0.2 s" in logged.getMessage()
 

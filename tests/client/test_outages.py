@@ -25,7 +25,7 @@ async def test_nothing_is_lost_doubled_or_done_again_though_the_leader_and_then_
         sent, acked, again = list[int](), set[int](), list[int]()
 
         async def consume() -> None:
-            async for message in jobs.receive(ahead=10, lease=3):
+            async for message in jobs.receive(prefetch=10, lease=3):
                 if message.body in acked:
                     again.append(message.body)
                 try:

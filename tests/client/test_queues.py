@@ -12,7 +12,7 @@ import pydantic
 import pytest
 
 from tests.api.fake_client import START_MS, Gateway
-from trimaran import AsyncClient, Full, NotFound, Refused
+from trimaran import APIError, AsyncClient, Full, NotFound
 from trimaran.client.options import DURATIONS, Settings
 from trimaran.storage.operations.send import Send
 from trimaran.storage.settings import QueueSettings
@@ -57,7 +57,7 @@ LETTER = Letter(sentBy="Ada", at=datetime(2030, 1, 1, tzinfo=UTC))
 async def test_what_is_received_is_what_was_sent(client: AsyncClient, kind: Any, body: object) -> None:
     queue = await client.queue("q", kind).create()
     await queue.send(body)
-    (message,) = await queue.take()
+    (message,) = await queue.receive_batch()
     assert message.body == body
     assert type(message.body) is type(body)
 
@@ -66,7 +66,7 @@ async def test_a_body_that_json_does_not_know_is_refused_before_it_is_sent(clien
     queue = await client.queue("q").create()
     with pytest.raises(TypeError, match="object has no form in JSON"):
         await queue.send(object())
-    assert await queue.look() == []
+    assert await queue.peek() == []
 
 
 async def test_a_body_of_another_type_is_refused_before_it_is_sent(client: AsyncClient) -> None:
@@ -88,7 +88,7 @@ async def test_a_queue_that_is_there_keeps_what_is_not_said(client: AsyncClient)
 async def test_a_body_of_another_kind_is_shown(client: AsyncClient) -> None:
     await client.queue("q", str).create()
     await client.queue("q", str).send("one sloop")
-    (message,) = await client.queue("q", Order).take()
+    (message,) = await client.queue("q", Order).receive_batch()
     with pytest.raises(ValueError, match="somebody has sent what is no Order, 'one sloop': JSON is malformed"):
         str(message.body)
 
@@ -105,11 +105,11 @@ async def test_options_are_in_python_s_words(client: AsyncClient, node: Gateway)
     later = datetime.fromtimestamp(START_MS / 1000, UTC) + timedelta(hours=1)
     await queue.send("later", at=later, key="k", priority=9, attributes={"size": 7})
     await queue.send("soon", delay=timedelta(seconds=5), ttl=60)
-    assert await queue.take(wait=0) == []
+    assert await queue.receive_batch(wait=0) == []
     node.client.pass_time(5_000)
-    assert [message.body for message in await queue.take(2, wait=0)] == ["soon"]
+    assert [message.body for message in await queue.receive_batch(2, wait=0)] == ["soon"]
     node.client.pass_time(3_600_000)
-    (message,) = await queue.take(wait=0)
+    (message,) = await queue.receive_batch(wait=0)
     assert (message.key, message.priority, message.attributes, message.attempt) == ("k", 9, {"size": 7}, 1)
     assert [told["message_id"] for told in await queue.find("k")] == [message.id]
 
@@ -119,17 +119,17 @@ async def test_a_thousand_sends_at_once_are_some_requests(client: AsyncClient, n
     ids = await asyncio.gather(*(queue.send(number) for number in range(1000)))
     assert len(set(ids)) == 1000
     assert sum(isinstance(getattr(each, "operation", each), Send) for each in node.client.asked) <= 6
-    assert [told["body"] for told in await queue.look(most=1000)] == [str(number) for number in range(1000)]
+    assert [told["body"] for told in await queue.peek(max_messages=1000)] == [str(number) for number in range(1000)]
 
 
 async def test_one_who_is_at_fault_is_told_alone(client: AsyncClient) -> None:
     queue = await client.queue("q", str).create(body_bytes_max=10)
     bodies = ["good", "far too long", "good", "far too long", "good"]
     told = await asyncio.gather(*(queue.send(body) for body in bodies), return_exceptions=True)
-    assert [isinstance(each, Refused) and each.kind == "body-too-large" for each in told] == [
+    assert [isinstance(each, APIError) and each.error_type == "body-too-large" for each in told] == [
         body != "good" for body in bodies
     ]
-    assert len(await queue.look()) == 3
+    assert len(await queue.peek()) == 3
 
 
 async def test_as_many_get_in_as_there_is_room_for(client: AsyncClient) -> None:
@@ -141,17 +141,19 @@ async def test_as_many_get_in_as_there_is_room_for(client: AsyncClient) -> None:
 async def test_all_or_none_and_once(client: AsyncClient) -> None:
     queue = await client.queue("q", int).create(messages_max=3)
     with pytest.raises(Full, match=r"The queue is full: its messages_max is 3\. Receive and ack messages"):
-        await queue.send_all(range(4))
-    assert await queue.send_all([1, 2], once="import 7") == await queue.send_all([1, 2], once="import 7")
-    assert await queue.send(3, once="import 8") == await queue.send(3, once="import 8")
-    assert len(await queue.look()) == 3
+        await queue.send_batch(range(4))
+    assert await queue.send_batch([1, 2], idempotency_key="import 7") == await queue.send_batch(
+        [1, 2], idempotency_key="import 7"
+    )
+    assert await queue.send(3, idempotency_key="import 8") == await queue.send(3, idempotency_key="import 8")
+    assert len(await queue.peek()) == 3
     assert await queue.purge() == 3
 
 
 async def test_what_is_not_there_says_so(client: AsyncClient) -> None:
     with pytest.raises(NotFound, match="There is no such queue") as refused:
         await client.queue("nowhere").send("x")
-    assert refused.value.kind == "queue-not-found"
+    assert refused.value.error_type == "queue-not-found"
     assert "Create it" in refused.value.remedy
 
 
@@ -173,7 +175,7 @@ async def test_what_is_published_goes_to_those_who_want_it(client: AsyncClient) 
     await orders.subscribe(all_of_them)
     assert sorted(await orders.publish(Order("galley", 40), routing_key="orders.de")) == ["all", "large"]
     assert await orders.publish(Order("sloop")) == ["all"]
-    assert [message.body.item for message in await all_of_them.take(5)] == ["galley", "sloop"]
+    assert [message.body.item for message in await all_of_them.receive_batch(5)] == ["galley", "sloop"]
 
 
 async def test_what_cannot_travel_does_not_fail_those_sent_beside_it(client: AsyncClient) -> None:
@@ -181,7 +183,7 @@ async def test_what_cannot_travel_does_not_fail_those_sent_beside_it(client: Asy
     sends = [queue.send("a"), queue.send("\ud800"), queue.send("b", attributes={"n": 2**70}), queue.send("c")]
     told = await asyncio.gather(*sends, return_exceptions=True)
     assert [isinstance(each, TypeError) for each in told] == [False, True, True, False]
-    assert [message["body"] for message in await queue.look()] == ["a", "c"]
+    assert [message["body"] for message in await queue.peek()] == ["a", "c"]
 
 
 async def test_first_mistakes_are_explained_in_pythons_words(client: AsyncClient) -> None:

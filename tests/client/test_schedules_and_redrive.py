@@ -8,14 +8,14 @@ from datetime import timedelta
 import pytest
 
 from trimaran import Conflict, NotFound, Queue
-from trimaran.testing import TestClient, node
+from trimaran.testing import InMemoryCluster, TestClient
 
 YEAR = timedelta(days=365)
 
 
 @pytest.fixture
 def client() -> Iterator[TestClient]:
-    with node() as client:
+    with InMemoryCluster() as client:
         yield client
 
 
@@ -26,7 +26,7 @@ def dead(client: TestClient) -> Queue[dict[str, int]]:
     jobs = client.queue("jobs").create(dead_letter_queue="dead")
     for number, reason in enumerate(["no wind", "timeout", "timeout", "timeout again"]):
         jobs.send({"number": number}, attributes={"odd": number % 2})
-        jobs.take()[0].give_up(reason)
+        jobs.receive_batch()[0].dead_letter(reason)
     return dead
 
 
@@ -34,10 +34,10 @@ def test_a_schedule_sends_typed_messages_unless_it_is_paused(client: TestClient)
     queue = client.queue("q", list[int]).create()
     yearly = client.schedule("yearly").create(queue, [7], every=YEAR, priority=9)
     yearly.pause()
-    client.pass_time(YEAR)
-    assert queue.take(wait=0) == []
+    client.advance_time(YEAR)
+    assert queue.receive_batch(wait=0) == []
     yearly.resume()
-    assert [(message.body, message.priority) for message in queue.take()] == [([7], 9)]
+    assert [(message.body, message.priority) for message in queue.receive_batch()] == [([7], 9)]
     yearly.delete()
     with pytest.raises(NotFound):
         yearly.info()
@@ -47,8 +47,8 @@ def test_a_schedule_publishes_to_whoever_is_subscribed(client: TestClient) -> No
     queue, topic = client.queue("q", str).create(), client.topic("t", str).create()
     topic.subscribe(queue, pattern="news")
     client.schedule("s").create(topic, "tick", cron="@daily", routing_key="news")
-    client.pass_time(timedelta(days=1))
-    assert queue.take()[0].body == "tick"
+    client.advance_time(timedelta(days=1))
+    assert queue.receive_batch()[0].body == "tick"
     topic.unsubscribe("q")
     assert topic.publish("tock", routing_key="news") == []
 
@@ -56,18 +56,18 @@ def test_a_schedule_publishes_to_whoever_is_subscribed(client: TestClient) -> No
 def test_a_message_is_rescheduled_unless_somebody_holds_it(client: TestClient) -> None:
     queue = client.queue("q", str).create()
     queue.reschedule(queue.send("x", delay=YEAR), delay=0, priority=3)
-    (message,) = queue.take()
+    (message,) = queue.receive_batch()
     assert message.priority == 3
     with pytest.raises(Conflict):
         queue.reschedule(message.id, delay=YEAR)
 
 
 def test_dead_letters_are_counted_and_the_chosen_ones_go_back(client: TestClient, dead: Queue[dict[str, int]]) -> None:
-    assert next(iter(dead.dead_letters().items())) == ("timeout", 2)
+    assert next(iter(dead.dead_letter_counts().items())) == ("timeout", 2)
     assert dead.redrive(reason="timeout", where={"odd": [0]}) == 1
     assert dead.redrive(where_body={"number": [3]}) == 1
-    assert [message.body["number"] for message in client.queue("jobs").take(10)] == [2, 3]
-    assert dead.dead_letters() == {"no wind": 1, "timeout": 1}
+    assert [message.body["number"] for message in client.queue("jobs").receive_batch(10)] == [2, 3]
+    assert dead.dead_letter_counts() == {"no wind": 1, "timeout": 1}
 
 
 def test_a_redrive_that_stops_early_says_why(client: TestClient, dead: Queue[dict[str, int]]) -> None:

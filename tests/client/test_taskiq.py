@@ -11,12 +11,12 @@ import pytest
 from taskiq.api import run_receiver_task
 
 from tests.client.pages import open_shop
-from trimaran.testing import AsyncTestClient, node
+from trimaran.testing import AsyncTestClient, InMemoryCluster
 
 
 @pytest.fixture
 async def client() -> AsyncIterator[AsyncTestClient]:
-    async with node() as client:
+    async with InMemoryCluster() as client:
         yield client
 
 
@@ -43,12 +43,12 @@ async def test_the_page_works_as_it_stands(client: AsyncTestClient, monkeypatch:
 
     async with worker(shop.broker):
         await variables["main"]()
-        (later,) = await shop.broker.queue.look()
+        (later,) = await shop.broker.queue.peek()
         assert (later["state"], later["priority"]) == ("delayed", 9)
         assert not await shop.broker.result_backend.is_result_ready(later["key"])
         with pytest.raises(LookupError):
             await shop.broker.result_backend.get_result("none")
-        await client.pass_time(3600)
+        await client.advance_time(3600)
         assert (await shop.broker.queue.wait_for(key=later["key"], timeout=10))["state"] == "gone"
         assert (await shop.broker.result_backend.get_result(later["key"])).return_value == "Ahoy, Bob!"
         failed = await (await fail.kiq()).wait_result(timeout=10)

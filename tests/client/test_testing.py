@@ -8,49 +8,49 @@ from datetime import timedelta
 import pytest
 
 from trimaran import NotFound
-from trimaran.testing import node
+from trimaran.testing import InMemoryCluster
 
 
 async def test_a_day_passes_at_once() -> None:
-    async with node() as client:
+    async with InMemoryCluster() as client:
         reminders = await client.queue("reminders", str).create()
         await reminders.send("water the plants", delay=timedelta(days=1))
-        assert await reminders.take(wait=0) == []
-        await client.pass_time(timedelta(hours=23))
-        assert await reminders.take(wait=0) == []
-        await client.pass_time(timedelta(hours=1))
-        assert (await reminders.take())[0].body == "water the plants"
+        assert await reminders.receive_batch(wait=0) == []
+        await client.advance_time(timedelta(hours=23))
+        assert await reminders.receive_batch(wait=0) == []
+        await client.advance_time(timedelta(hours=1))
+        assert (await reminders.receive_batch())[0].body == "water the plants"
 
 
 async def test_who_waits_is_woken_and_schedules_send() -> None:
-    async with node() as client:
+    async with InMemoryCluster() as client:
         queue = await client.queue("q", str).create()
-        waiting = asyncio.create_task(queue.take())
+        waiting = asyncio.create_task(queue.receive_batch())
         await queue.send("now")
         (message,) = await waiting
         await message.ack()
         schedule = {"every_ms": 3_600_000, "queue": "q", "message": {"body": "tick"}}
         await client.request("PUT", "/v1/schedules/hourly", schedule)
         for _ in range(3):
-            await client.pass_time(timedelta(hours=1))
-            async with (await queue.take())[0] as message:
+            await client.advance_time(timedelta(hours=1))
+            async with (await queue.receive_batch())[0] as message:
                 assert message.body == "tick"
         assert (await client.request("GET", "/v1/cluster"))["shards"][0]["leader"] == "test"
 
 
 async def test_each_begins_empty() -> None:
     for _ in range(2):
-        async with node() as client:
+        async with InMemoryCluster() as client:
             with pytest.raises(NotFound):
                 await client.queue("q").info()
             await client.queue("q").create()
 
 
 def test_it_works_without_asyncio() -> None:
-    with node() as client:
+    with InMemoryCluster() as client:
         queue = client.queue("q", int).create(attempts_max=1, lease=10)
         queue.send(1)
-        (message,) = queue.take(lease=10)
-        client.pass_time(11)
-        assert queue.look()[0]["state"] == "dead", "its consumer was silent for longer than the lease"
+        (message,) = queue.receive_batch(lease=10)
+        client.advance_time(11)
+        assert queue.peek()[0]["state"] == "dead", "its consumer was silent for longer than the lease"
         assert message.body == 1

@@ -26,7 +26,7 @@ def blocking(client: Client) -> None:
     orders.send(7)  # type: ignore[arg-type]
     orders.send(Order("sloop"), delay="soon")  # type: ignore[arg-type]
     orders.send(Order("sloop"), dealy=60)  # type: ignore[call-arg]
-    orders.send_all(["sloop"])  # type: ignore[list-item]
+    orders.send_batch(["sloop"])  # type: ignore[list-item]
     for message in orders.receive():
         with message.transaction() as transaction:
             assert_type(message, Message[Order])
@@ -34,6 +34,10 @@ def blocking(client: Client) -> None:
             str(message.body.oars)  # type: ignore[attr-defined]
             transaction.send(client.queue("mails", str), message.body.item)
             transaction.send(client.queue("mails", str), message.body)  # type: ignore[misc]
+    orders.send(Order("sloop"), idempotency_key="order 7")
+    assert_type(orders.receive_batch(max_messages=10), list[Message[Order]])
+    orders.receive_batch(most=10)  # type: ignore[call-arg]
+    orders.look()  # type: ignore[attr-defined]
     orders.reschedule(7, delay=0, priority=9)
     orders.reschedule(7, key="another")  # type: ignore[call-arg]
     client.schedule("daily").create(orders, Order("sloop"), every=timedelta(days=1), priority=9)
@@ -48,7 +52,7 @@ async def with_asyncio(client: AsyncClient) -> None:
     orders = await client.queue("orders", Order).create()
     await orders.send(Order("sloop"))
     await orders.send(7)  # type: ignore[arg-type]
-    async for message in orders.receive(ahead=10):
+    async for message in orders.receive(prefetch=10):
         async with message as same:
             assert_type(same, AsyncMessage[Order])
             assert_type(same.body.item, str)

@@ -11,14 +11,14 @@ import pytest
 from examples.scheduled_emails import Mail, Outbox, main, send
 from tests.api.asking import ask
 from tests.api.fake_client import gateway
-from trimaran import Client, Refused
+from trimaran import APIError, Client
 
 HOUR_MS = 3_600_000
 
 
 def work(path: Path) -> int:
     with Client() as client, closing(Outbox(path)) as outbox:
-        messages = client.queue("scheduled-mails", Mail).take(100)
+        messages = client.queue("scheduled-mails", Mail).receive_batch(100)
         for message in messages:
             send(message, outbox)
         return len(messages)
@@ -59,5 +59,5 @@ async def test_digests_come_by_their_readers_clocks_and_a_reminder_on_its_day(
 async def test_a_refusal_says_what_to_do(monkeypatch: pytest.MonkeyPatch) -> None:
     async with gateway() as node:
         monkeypatch.setenv("TRIMARAN_URL", f"http://127.0.0.1:{node.port}")
-        with pytest.raises(Refused, match="this never fires"):
+        with pytest.raises(APIError, match="this never fires"):
             await asyncio.to_thread(main, ["subscribe", "ada@example.org", "--cron", "0 0 30 2 *"])

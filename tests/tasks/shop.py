@@ -5,17 +5,17 @@ from __future__ import annotations
 import os
 import threading
 
-from trimaran.tasks import App, current
+from trimaran.tasks import App, current_task
 
 app = App(queues={"shop": {"attempts_max": 3, "backoff": None}}, queue="shop")
 
 
 def write(line: str) -> None:
     with open(os.environ["LEDGER"], "a") as ledger:
-        ledger.write(f"{line} {current().id} {current().attempt}\n")
+        ledger.write(f"{line} {current_task().id} {current_task().attempt}\n")
 
 
-def go_on(name: str) -> bool:
+def unblock(name: str) -> bool:
     return os.path.exists(f"{os.environ['LEDGER']}.{name}")
 
 
@@ -29,7 +29,7 @@ async def quick(number: int) -> int:
 def wait(name: str) -> str:
     """Until somebody says so."""
     write("begin")
-    while not go_on(name):
+    while not unblock(name):
         threading.Event().wait(0.02)
     write("end")
     return name

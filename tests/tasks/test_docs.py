@@ -9,7 +9,7 @@ from types import ModuleType
 
 import pytest
 
-from trimaran.testing import node
+from trimaran.testing import InMemoryCluster
 
 PAGE = Path(__file__).parents[2] / "docs/tasks.md"
 
@@ -23,7 +23,7 @@ def test_the_tutorial_can_be_typed_from_top_to_bottom(
     shop = ModuleType("shop")
     monkeypatch.setitem(sys.modules, "shop", shop)
     exec("\n".join(module), vars(shop))
-    with node(shop.app) as client:
+    with InMemoryCluster(shop.app) as client:
         exec("\n".join(others), vars(shop))
         with pytest.raises(shop.TaskFailed, match="no such customer"):
             shop.charge.enqueue(0).result(timeout=10)

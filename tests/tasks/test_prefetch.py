@@ -8,12 +8,12 @@ import pytest
 
 from tests.processes.nodes import eventually
 from trimaran.tasks import App, worker
-from trimaran.testing import node
+from trimaran.testing import InMemoryCluster
 
 
 async def test_what_waits_behind_long_tasks_goes_back(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(worker, "AHEAD_S", 3600)  # however slow the machine, short tasks count as short
-    monkeypatch.setattr(worker, "SHED_S", 0.01)
+    monkeypatch.setattr(worker, "PREFETCH_WINDOW_S", 3600)  # however slow the machine, short tasks count as short
+    monkeypatch.setattr(worker, "RELEASE_INTERVAL_S", 0.01)
     app = App()
 
     @app.task
@@ -21,7 +21,7 @@ async def test_what_waits_behind_long_tasks_goes_back(monkeypatch: pytest.Monkey
         if is_long:
             await asyncio.Event().wait()
 
-    async with node(app) as client:
+    async with InMemoryCluster(app) as client:
         queue = client.queue("tasks")
 
         async def stands(ready: int, leased: int) -> bool:
@@ -30,8 +30,8 @@ async def test_what_waits_behind_long_tasks_goes_back(monkeypatch: pytest.Monkey
 
         await asyncio.gather(*(sail.aenqueue(False) for _ in range(50)))
         await eventually(lambda: stands(0, 0), "the short ones are done")
-        await asyncio.gather(*(sail.aenqueue(True) for _ in range(worker.AT_A_TIME + 5)))
-        await eventually(lambda: stands(0, worker.AT_A_TIME + 5), "five are fetched ahead")
-        monkeypatch.setattr(worker, "AHEAD_S", 0)
-        await eventually(lambda: stands(5, worker.AT_A_TIME), "they are for other workers")
-        assert [each["attempts"] for each in await queue.look() if each["state"] == "ready"] == [0] * 5
+        await asyncio.gather(*(sail.aenqueue(True) for _ in range(worker.CONCURRENCY + 5)))
+        await eventually(lambda: stands(0, worker.CONCURRENCY + 5), "five are fetched ahead")
+        monkeypatch.setattr(worker, "PREFETCH_WINDOW_S", 0)
+        await eventually(lambda: stands(5, worker.CONCURRENCY), "they are for other workers")
+        assert [each["attempts"] for each in await queue.peek() if each["state"] == "ready"] == [0] * 5

@@ -19,10 +19,10 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
 from tests.processes.nodes import eventually, free_ports
-from trimaran import Full, GiveUp, Later, NotAllowed
+from trimaran import AccessDenied, DeadLetter, Full, RetryLater
 from trimaran.client import leases
-from trimaran.tasks import App, Call, TaskFailed, Worker, current
-from trimaran.testing import AsyncTestClient, node
+from trimaran.tasks import App, Call, TaskFailed, Worker, current_task
+from trimaran.testing import AsyncTestClient, InMemoryCluster
 
 MINUTES = 10 * 60
 
@@ -56,7 +56,7 @@ async def test_a_call_comes_with_its_types_and_its_result_goes_back() -> None:
 
     due = datetime(2030, 1, 31, 8)
     assert add(1) == 2
-    async with node(app):
+    async with InMemoryCluster(app):
         job = await ship.aenqueue(Order("oar", due), 1, 2, mail=Mail(to="Ann"), spare=Order("mast"))
         assert await job.result(timeout=10) == Order("oar in 3 for Ann", due)
         assert await (await add.aenqueue(2, other=3)).result(timeout=10) == 5
@@ -74,12 +74,12 @@ def test_the_same_words_without_asyncio() -> None:
     async def remind(whom: str) -> str:
         return f"{whom} was reminded"
 
-    with node(app) as client:
+    with InMemoryCluster(app) as client:
         job = remind.using(delay=timedelta(days=1), key="7").enqueue("Ann")
         assert [reason["code"] for reason in job.why()] == ["delayed"]
         with pytest.raises(TimeoutError):
             job.result(timeout=0)
-        client.pass_time(timedelta(days=1))
+        client.advance_time(timedelta(days=1))
         assert job.result(timeout=10) == "Ann was reminded"
 
 
@@ -88,12 +88,12 @@ async def test_a_failure_is_tried_again_and_then_told() -> None:
 
     @app.task
     async def fail(times: int) -> str:
-        tries.append(current().attempt)
-        if current().attempt <= times:
+        tries.append(current_task().attempt)
+        if current_task().attempt <= times:
             raise ValueError("no wind")
         return "wind"
 
-    async with node(app):
+    async with InMemoryCluster(app):
         assert await (await fail.aenqueue(1)).result(timeout=10) == "wind"
         with pytest.raises(TaskFailed, match=r"fail: ValueError\('no wind'\)"):
             await (await fail.aenqueue(2)).result(timeout=10)
@@ -105,13 +105,13 @@ async def test_never_needs_no_second_try_and_not_yet_is_no_failure() -> None:
 
     @app.task
     async def wait(times: int) -> None:
-        attempts.append(current().attempt)
+        attempts.append(current_task().attempt)
         if len(attempts) < times:
-            raise Later(5)
+            raise RetryLater(5)
         if times == 0:
-            raise GiveUp("no such customer")
+            raise DeadLetter("no such customer")
 
-    async with node(app) as client:
+    async with InMemoryCluster(app) as client:
         with pytest.raises(TaskFailed, match="no such customer"):
             await (await wait.aenqueue(0)).result(timeout=10)
         attempts.clear()
@@ -119,7 +119,7 @@ async def test_never_needs_no_second_try_and_not_yet_is_no_failure() -> None:
         for so_far in (1, 2, 3):
             await until(lambda so_far=so_far: len(attempts) == so_far)  # type: ignore[misc]
             await until_delayed(client)
-            await client.pass_time(5)
+            await client.advance_time(5)
         await job.result(timeout=10)
     assert attempts == [1, 1, 1, 1]
 
@@ -154,7 +154,7 @@ async def test_whatever_a_task_does_its_worker_goes_on_and_nobody_waits_for_ever
     async def good() -> str:
         return "fine"
 
-    async with node(app):
+    async with InMemoryCluster(app):
         with pytest.raises(TaskFailed, match=reason):
             await (await bad.aenqueue()).result(timeout=10)
         assert await (await good.aenqueue()).result(timeout=10) == "fine"
@@ -168,7 +168,7 @@ async def test_what_is_no_call_is_a_dead_letter_and_stops_nobody() -> None:
     async def good(number: int) -> int:
         return number
 
-    async with node(app) as client:
+    async with InMemoryCluster(app) as client:
         queue = client.queue("tasks")
         await until_there(client)
         for body, reason in (
@@ -183,7 +183,7 @@ async def test_what_is_no_call_is_a_dead_letter_and_stops_nobody() -> None:
 
 
 async def test_who_is_cancelled_stops_and_who_blocks_can_see_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(leases, "PART", 300)  # leases are extended at once
+    monkeypatch.setattr(leases, "RENEWAL_DIVISOR", 300)  # leases are extended at once
     app, begun, ends = App(), asyncio.Event(), list[str]()
     seen, release = threading.Event(), threading.Event()
 
@@ -197,12 +197,12 @@ async def test_who_is_cancelled_stops_and_who_blocks_can_see_it(monkeypatch: pyt
 
     @app.task
     def block() -> None:
-        run = current()
+        run = current_task()
         seen.set()
         release.wait(20)
         ends.append(f"is cancelled: {run.is_cancelled}")
 
-    async with node(app):
+    async with InMemoryCluster(app):
         jobs = [await sleep.aenqueue(), await block.aenqueue()]
         await begun.wait()
         await asyncio.to_thread(seen.wait)
@@ -217,44 +217,44 @@ async def test_who_is_cancelled_stops_and_who_blocks_can_see_it(monkeypatch: pyt
 
 
 async def test_progress_is_seen_while_it_runs() -> None:
-    app, go_on = App(), asyncio.Event()
+    app, call_next = App(), asyncio.Event()
 
     @app.task
     async def render() -> str:
         for percent in range(51):
-            current().progress({"percent": percent})
-        await go_on.wait()
+            current_task().progress({"percent": percent})
+        await call_next.wait()
         return "done"
 
-    async with node(app):
+    async with InMemoryCluster(app):
         job = await render.aenqueue()
 
         async def half_way() -> bool:
             return await job.progress() == {"percent": 50}
 
         await eventually(half_way, "the last progress is known")
-        go_on.set()
+        call_next.set()
         assert await job.result(timeout=10) == "done"
         assert await job.progress() is None
     with pytest.raises(LookupError):
-        current()
+        current_task()
 
 
 async def test_unique_until_done() -> None:
-    app, go_on, runs = App(), asyncio.Event(), list[int]()
+    app, call_next, runs = App(), asyncio.Event(), list[int]()
 
     @app.task
     async def refresh(number: int) -> None:
         runs.append(number)
-        await go_on.wait()
+        await call_next.wait()
 
-    async with node(app):
+    async with InMemoryCluster(app):
         jobs = [await refresh.using(key="feed 7", unique=True).aenqueue(number) for number in range(3)]
         assert len({job.id for job in jobs}) == 1
-        go_on.set()
+        call_next.set()
         await jobs[0].result(timeout=10)
         await (await refresh.using(key="feed 7", unique=True).aenqueue(3)).result(timeout=10)
-        twice = [await refresh.using(once="import").aenqueue(4) for _ in range(2)]
+        twice = [await refresh.using(idempotency_key="import").aenqueue(4) for _ in range(2)]
         assert twice[0].id == twice[1].id
         await twice[0].result(timeout=10)
     assert runs == [0, 3, 4]
@@ -267,7 +267,7 @@ async def test_a_task_runs_at_its_times_though_many_workers_say_so() -> None:
     async def clean(days: int = 30) -> None:
         runs.append(datetime.now())
 
-    async with node(app) as client:
+    async with InMemoryCluster(app) as client:
         await until_there(client)
 
         async def is_planned() -> bool:
@@ -278,7 +278,7 @@ async def test_a_task_runs_at_its_times_though_many_workers_say_so() -> None:
 
         await eventually(is_planned, "the worker has said when")
         for days in (1, 2):
-            await client.pass_time(timedelta(days=1))
+            await client.advance_time(timedelta(days=1))
             await until(lambda days=days: len(runs) == days)  # type: ignore[misc]
             await eventually(is_acked, "the run is over: else its lease ends while the next day passes")
     with pytest.raises(TypeError):
@@ -290,14 +290,14 @@ async def test_a_task_runs_at_its_times_though_many_workers_say_so() -> None:
 async def test_middleware_goes_around_sending_and_running() -> None:
     said = list[str]()
 
-    async def tenant(call: Call, go_on: Callable[[], Awaitable[Any]]) -> Any:
+    async def tenant(call: Call, call_next: Callable[[], Awaitable[Any]]) -> Any:
         if call.message is None:
             call.attributes["tenant"] = "a"
         said.append(f"{call.task.name} {'sent' if call.message is None else 'run'} for {call.attributes['tenant']}")
-        return await go_on()
+        return await call_next()
 
-    async def twice(call: Call, go_on: Callable[[], Awaitable[Any]]) -> Any:
-        return await go_on() if call.message is None else 2 * await go_on()
+    async def twice(call: Call, call_next: Callable[[], Awaitable[Any]]) -> Any:
+        return await call_next() if call.message is None else 2 * await call_next()
 
     app = App(middleware=[tenant, twice])
 
@@ -305,65 +305,65 @@ async def test_middleware_goes_around_sending_and_running() -> None:
     def seven() -> int:
         return 7
 
-    async with node(app):
+    async with InMemoryCluster(app):
         assert await (await seven.aenqueue()).result(timeout=10) == 14
     assert said == ["seven sent for a", "seven run for a"]
 
 
 async def until(is_so: Callable[[], bool], patience_s: float = 10) -> None:
-    async def look() -> bool:
+    async def peek() -> bool:
         return is_so()
 
-    await eventually(look, "it happens", patience_s)
+    await eventually(peek, "it happens", patience_s)
 
 
 async def until_delayed(client: AsyncTestClient) -> None:
-    async def look() -> bool:
+    async def peek() -> bool:
         return bool((await client.queue("tasks").info())["delayed"])
 
-    await eventually(look, "it was handed back")
+    await eventually(peek, "it was handed back")
 
 
 async def until_there(client: AsyncTestClient) -> None:
-    async def look() -> bool:
+    async def peek() -> bool:
         return bool((await client.request("GET", "/v1/queues"))["queues"])
 
-    await eventually(look, "the worker has begun")
+    await eventually(peek, "the worker has begun")
 
 
 async def test_a_task_that_outlives_its_lease_runs_again_and_the_last_run_counts() -> None:
-    app, go_on, attempts = App(), asyncio.Event(), list[int]()
+    app, call_next, attempts = App(), asyncio.Event(), list[int]()
 
     @app.task
     async def sleep() -> int:
-        attempts.append(current().attempt)
+        attempts.append(current_task().attempt)
         if len(attempts) == 1:
-            await go_on.wait()
+            await call_next.wait()
         return attempts[-1]
 
-    async with node(app) as client:
+    async with InMemoryCluster(app) as client:
         job = await sleep.aenqueue()
         await until(lambda: len(attempts) == 1)
-        await client.pass_time(31)  # as if nobody had been able to extend it
+        await client.advance_time(31)  # as if nobody had been able to extend it
         assert await job.result(timeout=10) == 2
-        go_on.set()
+        call_next.set()
         assert await job.result(timeout=10) == 2
     assert attempts == [1, 2]
 
 
 async def test_a_full_queue_says_so_and_takes_more_when_there_is_room() -> None:
-    app, go_on = App(queues={"tasks": {"messages_max": 1}}), asyncio.Event()
+    app, call_next = App(queues={"tasks": {"messages_max": 1}}), asyncio.Event()
 
     @app.task
     async def wait() -> int:
-        await go_on.wait()
+        await call_next.wait()
         return 1
 
-    async with node(app):
+    async with InMemoryCluster(app):
         job = await wait.aenqueue()
         with pytest.raises(Full):
             await wait.aenqueue()
-        go_on.set()
+        call_next.set()
         assert await job.result(timeout=10) == 1
         assert await (await wait.aenqueue()).result(timeout=10) == 1
 
@@ -375,7 +375,7 @@ async def test_a_queue_that_is_deleted_is_there_again() -> None:
     async def seven() -> int:
         return 7
 
-    async with node(app) as client:
+    async with InMemoryCluster(app) as client:
         assert await (await seven.aenqueue()).result(timeout=10) == 7
         await client.queue("tasks").delete()
         assert await (await seven.aenqueue()).result(timeout=10) == 7
@@ -383,11 +383,11 @@ async def test_a_queue_that_is_deleted_is_there_again() -> None:
 
 async def test_a_send_that_is_repeated_in_another_trace_is_the_same() -> None:
     parents = [f"00-{digit * 32}-{digit * 16}-01" for digit in "12"]
-    async with node() as client:
+    async with InMemoryCluster() as client:
         queue = await client.queue("q").create()
         for parent in parents:
-            await queue.send("x", once="import", attributes={"traceparent": parent, "shop": 7})
-        assert [told["attributes"] for told in await queue.look()] == [{"traceparent": parents[0], "shop": 7}]
+            await queue.send("x", idempotency_key="import", attributes={"traceparent": parent, "shop": 7})
+        assert [told["attributes"] for told in await queue.peek()] == [{"traceparent": parents[0], "shop": 7}]
 
 
 async def test_traces_go_on_from_who_enqueues_to_who_runs(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -399,9 +399,9 @@ async def test_traces_go_on_from_who_enqueues_to_who_runs(monkeypatch: pytest.Mo
 
     @app.task
     def ship() -> None:
-        raise GiveUp("no wind")
+        raise DeadLetter("no wind")
 
-    async with node(app):
+    async with InMemoryCluster(app):
         with trace.get_tracer("shop").start_as_current_span("order"):
             job = await ship.aenqueue()
         with pytest.raises(TaskFailed):
@@ -422,8 +422,8 @@ async def test_a_worker_waits_for_its_cluster_and_ends_when_it_is_not_let_in(mon
     assert not working.done()
     worker.stop()
     await asyncio.wait_for(working, 10)
-    monkeypatch.setattr(app, "create_queue", AsyncMock(side_effect=NotAllowed(403, {})))
-    with pytest.raises(NotAllowed):
+    monkeypatch.setattr(app, "create_queue", AsyncMock(side_effect=AccessDenied(403, {})))
+    with pytest.raises(AccessDenied):
         await Worker(app).run()
 
 

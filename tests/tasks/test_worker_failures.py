@@ -39,7 +39,7 @@ class Ledger:
         found = [line.split() for line in self.path.read_text().splitlines()] if self.path.exists() else []
         return [(what, int(job), int(attempt)) for what, job, attempt in found]
 
-    def go_on(self, name: str) -> None:
+    def unblock(self, name: str) -> None:
         Path(f"{self.path}.{name}").touch()
 
     async def has(self, what: str, many: int) -> None:
@@ -79,7 +79,7 @@ async def test_a_worker_that_is_killed_leaves_its_tasks_to_the_next(cluster: Clu
         await ledger.has("begin", 6)
         first.kill()
         await ended(first)
-    ledger.go_on("end")
+    ledger.unblock("end")
     with worker(ledger):
         assert await left.result(PATIENCE_S) == "end"
     runs = [(job, attempt) for what, job, attempt in ledger.lines() if what == "begin"]
@@ -89,15 +89,15 @@ async def test_a_worker_that_is_killed_leaves_its_tasks_to_the_next(cluster: Clu
 async def test_a_worker_that_is_to_stop_ends_what_it_runs_and_hands_back_the_rest(
     cluster: Cluster, ledger: Ledger
 ) -> None:
-    with worker(ledger, "--at-a-time", "2") as first:
+    with worker(ledger, "--concurrency", "2") as first:
         running = [await shop.wait.aenqueue("end") for _ in range(2)]
         await ledger.has("begin", 2)
         waiting = [await shop.quick.aenqueue(number) for number in range(20)]
         first.terminate()
-        ledger.go_on("end")
+        ledger.unblock("end")
         assert await ended(first) == 0
         assert [await job.result(PATIENCE_S) for job in running] == ["end"] * 2
-    with worker(ledger, "--at-a-time", "2"):
+    with worker(ledger, "--concurrency", "2"):
         assert [await job.result(PATIENCE_S) for job in waiting] == list(range(20))
     assert {attempt for _, _, attempt in ledger.lines()} == {1}, "what was handed back has lost no attempt"
 
@@ -110,7 +110,7 @@ async def test_what_does_not_end_in_time_is_broken_off_and_runs_elsewhere_at_onc
         await ledger.has("begin", 2)
         first.terminate()
         assert await ended(first) == 1
-    ledger.go_on("end")
+    ledger.unblock("end")
     with worker(ledger):
         assert [await job.result(PATIENCE_S) for job in jobs] == ["end"] * 2
     assert {attempt for _, _, attempt in ledger.lines()} == {1}
@@ -119,7 +119,7 @@ async def test_what_does_not_end_in_time_is_broken_off_and_runs_elsewhere_at_onc
 async def test_a_process_that_is_killed_is_replaced_and_none_outlives_its_parent(
     cluster: Cluster, ledger: Ledger
 ) -> None:
-    with worker(ledger, "--processes", "1", "--at-a-time", "1"), worker(ledger, "--processes", "2") as parent:
+    with worker(ledger, "--processes", "1", "--concurrency", "1"), worker(ledger, "--processes", "2") as parent:
         job = await shop.quick.aenqueue(1)
         assert await job.result(PATIENCE_S) == 1
 

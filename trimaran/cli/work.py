@@ -13,9 +13,9 @@ from trimaran.cli.terminal.own_key import VARIABLE, own_key
 from trimaran.client.errors import TrimaranError
 from trimaran.client.queues import LEASE_S
 from trimaran.tasks import command
-from trimaran.tasks.worker import AT_A_TIME, GRACE_S
+from trimaran.tasks.worker import CONCURRENCY, GRACE_S
 
-Many = validators.Number(gte=1)
+AT_LEAST_ONE = validators.Number(gte=1)
 GRACE_MS, LEASE_MS = round(1000 * GRACE_S), round(1000 * LEASE_S)
 
 
@@ -23,10 +23,12 @@ def work(
     target: Annotated[str, Parameter(help="Where the application is: MODULE:NAME.")],
     /,
     *,
-    at_a_time: Annotated[
-        int, Parameter(alias="--concurrency", validator=Many, help="Tasks that each process runs at a time.")
-    ] = AT_A_TIME,
-    processes: Annotated[int, Parameter(validator=Many, help="Processes: for tasks that compute, one a core.")] = 1,
+    concurrency: Annotated[
+        int, Parameter(validator=AT_LEAST_ONE, help="Tasks that each process runs at a time.")
+    ] = CONCURRENCY,
+    processes: Annotated[
+        int, Parameter(validator=AT_LEAST_ONE, help="Processes: for tasks that compute, one a core.")
+    ] = 1,
     queue: Annotated[tuple[str, ...], Parameter(help="Only tasks of this queue; may be repeated.")] = (),
     grace: Annotated[Duration, Parameter(help="How long tasks that run may take when it is to stop.")] = GRACE_MS,
     lease: Annotated[Duration, Parameter(help="How soon others get its tasks if it dies.")] = LEASE_MS,
@@ -35,7 +37,7 @@ def work(
 
     ```
     trimaran work shop.tasks:app
-    trimaran work shop.tasks:app --at-a-time 50 --processes 4 --queue mails
+    trimaran work shop.tasks:app --concurrency 50 --processes 4 --queue mails
     ```
 
     TRIMARAN_URL, TRIMARAN_KEY and TRIMARAN_CA say where the nodes are, unless the application does. SIGTERM and Ctrl-C
@@ -47,7 +49,7 @@ def work(
     if authority := authorities():
         os.environ[CA_VARIABLE] = str(authority)
     try:
-        return command.run(command.Work(target, at_a_time, queue, grace / 1000, lease / 1000), processes)
+        return command.run(command.WorkerOptions(target, concurrency, queue, grace / 1000, lease / 1000), processes)
     except ValueError as error:
         raise UsageError(str(error)) from error
     except TrimaranError as error:

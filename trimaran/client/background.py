@@ -21,10 +21,10 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
-class _Served(Protocol):
+class _ManagedClient(Protocol):
     """A client, as far as the loop sees to it at a fork and at the end."""
 
-    def begin_anew(self) -> object: ...
+    def reset_after_fork(self) -> object: ...
     def close(self) -> None: ...
 
 
@@ -32,65 +32,65 @@ class _Loop:
     """An asyncio loop on a thread. One serves all clients of a process."""
 
     def __init__(self) -> None:
-        self._begin = threading.Lock()
+        self._start_lock = threading.Lock()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: threading.Thread | None = None
-        self._parents: list[object] = []
-        self.has_ended = False
+        self._inherited: list[object] = []
+        self.is_shut_down = False
 
-    def start(self, work: Coroutine[Any, Any, T]) -> Future[T]:
+    def start(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
         """Have it done there."""
-        with self._begin:
+        with self._start_lock:
             if self._loop is None:
                 self._loop = asyncio.new_event_loop()
                 self._thread = threading.Thread(target=self._loop.run_forever, name="trimaran", daemon=True)
                 self._thread.start()
-        return asyncio.run_coroutine_threadsafe(work, self._loop)
+        return asyncio.run_coroutine_threadsafe(coroutine, self._loop)
 
-    def do(self, work: Coroutine[Any, Any, T]) -> T:
+    def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Do it there, and wait for it. An interrupted wait cancels it."""
-        if not self.may_wait:
-            work.close()
+        if not self.can_block:
+            coroutine.close()
             raise RuntimeError("a Client cannot be used here: Python ends, or this is the thread that does its work")
-        done = self.start(work)
+        future = self.start(coroutine)
         try:
-            return done.result()
+            return future.result()
         except BaseException:
-            done.cancel()
+            future.cancel()
             raise
 
     @property
-    def may_wait(self) -> bool:
+    def can_block(self) -> bool:
         """Whether what is waited for could ever come: not on the loop's own thread, and not when that has ended."""
-        return not self.has_ended and threading.current_thread() is not self._thread
+        return not self.is_shut_down and threading.current_thread() is not self._thread
 
-    def end(self) -> None:
+    def shutdown(self) -> None:
         """Python ends: hand back what is held, while threads still run."""
         if self._loop is not None:
             for client in list(CLIENTS):
                 client.close()
             for session, loop in list(SESSIONS.items()):
                 if loop is self._loop:
-                    self.do(session.close())
-        self.has_ended = True
+                    self.run(session.close())
+        self.is_shut_down = True
 
-    def begin_anew(self) -> None:
+    def reset_after_fork(self) -> None:
         """This process was forked, and the thread is its parent's. So are the connections: they are kept for ever, as
         the parent would not hear of its answers any more if they were closed here."""
-        parents = [*self._parents, self._loop, *(client.begin_anew() for client in list(CLIENTS))]
+        inherited = [*self._inherited, self._loop, *(client.reset_after_fork() for client in list(CLIENTS))]
         self.__init__()  # type: ignore[misc]
-        self._parents = parents
+        self._inherited = inherited
 
 
 LOOP = _Loop()
-CLIENTS: WeakSet[_Served] = WeakSet()
+CLIENTS: WeakSet[_ManagedClient] = WeakSet()
 SESSIONS: WeakKeyDictionary[ClientSession, asyncio.AbstractEventLoop] = WeakKeyDictionary()
 """All connections, also of clients that nobody has closed: aiohttp would complain of them when Python ends."""
-atexit.register(LOOP.end)
+atexit.register(LOOP.shutdown)
 if sys.platform != "win32":
-    os.register_at_fork(after_in_child=LOOP.begin_anew)
+    os.register_at_fork(after_in_child=LOOP.reset_after_fork)
 
 
-def in_background(work: Coroutine[Any, Any, T]) -> T:
+def in_background(coroutine: Coroutine[Any, Any, T]) -> T:
     """Do it on the loop that serves all clients, and wait for it."""
-    return LOOP.do(work)
+    return LOOP.run(coroutine)

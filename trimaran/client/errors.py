@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Literal
 
+from trimaran.client.aliases import Aliased, add_legacy_names
 from trimaran.client.options import Duration
 
 
@@ -11,7 +12,7 @@ class TrimaranError(Exception):
     """Every exception of this package. Each can be copied and pickled, so it also comes back from other processes."""
 
 
-class NoAnswer(TrimaranError):
+class Unavailable(TrimaranError):
     """No node has answered in time. `outcome`: whether the request may have taken effect all the same."""
 
     def __init__(
@@ -45,7 +46,7 @@ class TaskFailed(TrimaranError):
         return f"{self.task}: {self.reason}"
 
 
-class Later(Exception):
+class RetryLater(Exception):
     """Raise it in a message's block for "not yet": the message comes again after `delay`, and has not failed."""
 
     def __init__(self, delay: Duration = 0, reason: str = "") -> None:
@@ -53,12 +54,12 @@ class Later(Exception):
         self.delay = delay
 
 
-class GiveUp(Exception):
+class DeadLetter(Exception):
     """Raise it in a message's block for "never": the message is a dead letter at once, under this reason."""
 
 
-class Refused(TrimaranError):
-    """The answer is no. `kind` is a word for the reason (docs/protocol.md), `problem` all that was said."""
+class APIError(TrimaranError, Aliased):
+    """The answer is no. `error_type` is a word for the reason (docs/protocol.md), `problem` all that was said."""
 
     def __init__(self, status: int, problem: dict[str, Any]) -> None:
         super().__init__(status, problem)
@@ -66,48 +67,51 @@ class Refused(TrimaranError):
         self.title, self.detail, self.remedy = (
             str(problem.get(name) or "").rstrip(".") for name in ("title", "detail", "remedy")
         )
-        self.kind = str(problem.get("type", "")).rpartition(":")[2]
+        self.error_type = str(problem.get("type", "")).rpartition(":")[2]
 
     def __str__(self) -> str:
-        said = dict.fromkeys(part for part in (self.title, self.detail) if part)
-        return ". ".join([": ".join(said) or f"HTTP {self.status}", *filter(None, [self.remedy])]) + "."
+        parts = dict.fromkeys(part for part in (self.title, self.detail) if part)
+        return ". ".join([": ".join(parts) or f"HTTP {self.status}", *filter(None, [self.remedy])]) + "."
 
 
-class NotFound(Refused):
+class NotFound(APIError):
     """There is no such queue, message, topic or schedule."""
 
 
-class NotAllowed(Refused):
+class AccessDenied(APIError):
     """The access key is missing, or does not allow this."""
 
 
-class Conflict(Refused):
+class Conflict(APIError):
     """It does not go with how things are."""
 
 
-class Full(Refused):
+class Full(APIError):
     """There is no room: in the queue, on the nodes' disks, or within a quota."""
 
 
-class TooLarge(Refused):
+class TooLarge(APIError):
     """A body or a request is larger than it may be."""
 
 
-class TooMany(Refused):
+class TooManyRequests(APIError):
     """There are more requests, or more different ones, than are allowed."""
 
 
-_BY_STATUS: dict[int, type[Refused]] = {
-    401: NotAllowed,
-    403: NotAllowed,
+_BY_STATUS: dict[int, type[APIError]] = {
+    401: AccessDenied,
+    403: AccessDenied,
     404: NotFound,
     409: Conflict,
     413: TooLarge,
-    429: TooMany,
+    429: TooManyRequests,
     507: Full,
 }
 
 
-def refusal(status: int, problem: dict[str, Any]) -> Refused:
+def api_error(status: int, problem: dict[str, Any]) -> APIError:
     """The exception for an answer of this status."""
-    return _BY_STATUS.get(status, Refused)(status, problem)
+    return _BY_STATUS.get(status, APIError)(status, problem)
+
+
+add_legacy_names(globals())

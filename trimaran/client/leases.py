@@ -9,13 +9,13 @@ from collections import defaultdict
 from typing import TYPE_CHECKING, Any
 from weakref import WeakValueDictionary
 
-from trimaran.client.errors import NoAnswer, NotFound, Refused
-from trimaran.client.nodes import ANSWER_S
+from trimaran.client.errors import APIError, NotFound, Unavailable
+from trimaran.client.nodes import RESPONSE_TIMEOUT_S
 
 if TYPE_CHECKING:
     from trimaran.client.messages import AsyncMessage
 
-PART = 3
+RENEWAL_DIVISOR = 3
 """A lease is extended when a third of it is over, so that there is time for several tries."""
 TICK_S = 0.25
 """How often is looked for what is due, as long as anything is held: leases have a second at least."""
@@ -39,29 +39,29 @@ class Leases:
 
     def __init__(self) -> None:
         self._held: WeakValueDictionary[str, AsyncMessage[Any]] = WeakValueDictionary()
-        self._keeper: asyncio.Task[None] | None = None
+        self._renewer: asyncio.Task[None] | None = None
         self._extensions: dict[asyncio.Task[None], list[str]] = {}
         """Those under way, with their receipts."""
 
-    def hold(self, message: AsyncMessage[Any]) -> None:
+    def track(self, message: AsyncMessage[Any]) -> None:
         """Extend this one's lease from now on."""
         self._held[message.receipt], message.is_held = message, True
-        if self._keeper is None or self._keeper.done():
-            self._keeper = asyncio.create_task(self._keep())
+        if self._renewer is None or self._renewer.done():
+            self._renewer = asyncio.create_task(self._renew())
 
-    def let_go(self, message: AsyncMessage[Any]) -> None:
+    def untrack(self, message: AsyncMessage[Any]) -> None:
         """This one is settled."""
         self._held.pop(message.receipt, None)
         message.is_held = False
 
-    def take_all(self) -> list[AsyncMessage[Any]]:
+    def stop(self) -> list[AsyncMessage[Any]]:
         """Stop, and return what is still held."""
-        for task in (self._keeper, *self._extensions):
+        for task in (self._renewer, *self._extensions):
             if task is not None:
                 task.cancel()
         return list(self._held.values())
 
-    async def _keep(self) -> None:
+    async def _renew(self) -> None:
         """Extend what is due, and give up what could not be extended in time; end when nothing is held."""
         while self._held:
             for messages in self._due():
@@ -73,12 +73,12 @@ class Leases:
     def _due(self) -> list[list[AsyncMessage[Any]]]:
         """What is to be extended now, by what can be extended in one request."""
         groups: dict[tuple[str, int], list[AsyncMessage[Any]]] = defaultdict(list)
-        under_way = {receipt for receipts in self._extensions.values() for receipt in receipts}
+        in_flight = {receipt for receipts in self._extensions.values() for receipt in receipts}
         for message in list(self._held.values()):
-            left_s = message.held_until_s - now_s()
+            left_s = message.lease_deadline_s - now_s()
             if left_s <= 0:
-                message.lose("no node has extended its lease in time, or the event loop was blocked for so long")
-            elif left_s <= message.lease_ms / 1000 * (1 - 1 / PART) and message.receipt not in under_way:
+                message.mark_lost("no node has extended its lease in time, or the event loop was blocked for so long")
+            elif left_s <= message.lease_ms / 1000 * (1 - 1 / RENEWAL_DIVISOR) and message.receipt not in in_flight:
                 groups[message.queue.name, message.lease_ms].append(message)
         return [
             group[start : start + RECEIPTS_MAX]
@@ -87,20 +87,24 @@ class Leases:
         ]
 
     async def _extend(self, messages: list[AsyncMessage[Any]]) -> None:
-        asked_s, lease_ms = now_s(), messages[0].lease_ms
-        wish = {"receipts": [message.receipt for message in messages], "lease_ms": lease_ms}
+        sent_s, lease_ms = now_s(), messages[0].lease_ms
+        params = {"receipts": [message.receipt for message in messages], "lease_ms": lease_ms}
         nodes, path = messages[0].queue.client.nodes, f"{messages[0].queue.path}/extend"
         # A node that is cut off says nothing: leave it while the lease has time left for another one.
-        answer_s = min(ANSWER_S, lease_ms / 1000 / PART) if len(nodes.urls) > 1 else ANSWER_S
+        response_timeout_s = (
+            min(RESPONSE_TIMEOUT_S, lease_ms / 1000 / RENEWAL_DIVISOR) if len(nodes.urls) > 1 else RESPONSE_TIMEOUT_S
+        )
         try:
-            async with asyncio.timeout(min(message.held_until_s for message in messages) - asked_s):
-                results = (await nodes.ask("POST", path, wish, keyed=False, answer_s=answer_s)).document["results"]
+            async with asyncio.timeout(min(message.lease_deadline_s for message in messages) - sent_s):
+                results = (
+                    await nodes.request("POST", path, params, deduplicate=False, response_timeout_s=response_timeout_s)
+                ).document["results"]
         except NotFound:
             results = [{"status": "stale"}] * len(messages)
-        except (Refused, NoAnswer, TimeoutError):  # it is tried again until the leases end
+        except (APIError, Unavailable, TimeoutError):  # it is tried again until the leases end
             return
         for message, result in zip(messages, results, strict=True):
             if result["status"] == "extended":
-                message.held_until_s = asked_s + lease_ms / 1000
+                message.lease_deadline_s = sent_s + lease_ms / 1000
             elif message.is_held:  # else it was settled meanwhile
-                message.lose("it was cancelled, or its lease has ended")
+                message.mark_lost("it was cancelled, or its lease has ended")

@@ -10,8 +10,9 @@ from datetime import datetime
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Self, TypeVar, Unpack
 
-from trimaran.client.errors import Conflict, GiveUp, Later, LeaseLost, NoAnswer, NotFound, Refused
-from trimaran.client.leases import PART, now_s
+from trimaran.client.aliases import Aliased
+from trimaran.client.errors import APIError, Conflict, DeadLetter, LeaseLost, NotFound, RetryLater, Unavailable
+from trimaran.client.leases import RENEWAL_DIVISOR, now_s
 from trimaran.client.options import Duration, Options, milliseconds
 
 if TYPE_CHECKING:
@@ -26,34 +27,34 @@ NOTE_BYTES_MAX = 64 * 1024
 log = logging.getLogger("trimaran")
 
 
-class Received(Generic[T]):
+class BaseMessage(Aliased, Generic[T]):
     """What a message says of itself, with and without asyncio."""
 
-    def __init__(self, told: dict[str, Any], decode: Callable[[str | bytes, Mapping[str, Any]], T]) -> None:
-        self.told = told
+    def __init__(self, raw: dict[str, Any], decode: Callable[[str | bytes, Mapping[str, Any]], T]) -> None:
+        self.raw = raw
         """The message as the API has it."""
         self._decode = decode
         self._decoded: T | None = None
-        self.id: int = told["message_id"]
-        self.receipt: str = told["receipt"]
-        self.attempt: int = told["attempt"]
+        self.id: int = raw["message_id"]
+        self.receipt: str = raw["receipt"]
+        self.attempt: int = raw["attempt"]
         """1 for the first delivery."""
-        self.attributes: Mapping[str, str | int | float | bool | bytes] = told["attributes"]
-        self.key: str = told.get("key", "")
-        self.group: str = told.get("group", "")
-        self.priority: int = told.get("priority", 0)
+        self.attributes: Mapping[str, str | int | float | bool | bytes] = raw["attributes"]
+        self.key: str = raw.get("key", "")
+        self.group: str = raw.get("group", "")
+        self.priority: int = raw.get("priority", 0)
 
     @property
     def body(self) -> T:
         """The body, as the queue's type. Raises `ValueError` if it is none."""
         if self._decoded is None:
-            self._decoded = self._decode(self.told["body"], self.attributes)
+            self._decoded = self._decode(self.raw["body"], self.attributes)
         return self._decoded
 
     @property
-    def sent(self) -> datetime:
+    def sent_at(self) -> datetime:
         """When it was sent."""
-        return datetime.fromisoformat(self.told["timestamp"])
+        return datetime.fromisoformat(self.raw["timestamp"])
 
     def __repr__(self) -> str:
         return f"<message {self.id}, attempt {self.attempt}>"
@@ -66,7 +67,7 @@ class Ack(NamedTuple):
     note: str | None
 
 
-class AsyncMessage(Received[T]):
+class AsyncMessage(BaseMessage[T]):
     """`async with message:` acks it when the block ends, and hands it back with the reason when the block raises.
 
     What was raised is logged, and goes no further: the next message is not to suffer. When the lease is lost, because
@@ -76,28 +77,28 @@ class AsyncMessage(Received[T]):
     result: str | None = None
     """The note that is left with the message when its block ends."""
 
-    def __init__(self, queue: AsyncQueue[T], told: dict[str, Any], lease_ms: int, *, is_repeat: bool = False) -> None:
+    def __init__(self, queue: AsyncQueue[T], raw: dict[str, Any], lease_ms: int, *, is_repeat: bool = False) -> None:
         """is_repeat: the answer is that of an earlier request, so nobody here knows when the lease began."""
-        super().__init__(told, queue.bodies.decode)
+        super().__init__(raw, queue.codec.decode)
         self.queue, self.lease_ms = queue, lease_ms
-        self.held_until_s = now_s() + lease_ms / 1000 * (1 - 1 / PART if is_repeat else 1)
+        self.lease_deadline_s = now_s() + lease_ms / 1000 * (1 - 1 / RENEWAL_DIVISOR if is_repeat else 1)
         self.is_held, self.is_lost = False, False
-        self._lost_because = ""
-        self.acks_behind: set[asyncio.Future[bool | None]] | None = None
+        self._lost_reason = ""
+        self.pending_acks: set[asyncio.Future[bool | None]] | None = None
         """Acks under way, if the next message is begun before this one's ack is answered."""
         self._worker: asyncio.Task[Any] | None = None
-        queue.client.leases.hold(self)
+        queue.client.leases.track(self)
 
     async def ack(self, note: str | None = None) -> None:
         """It is done, and never comes again. Raises `LeaseLost`.
 
         note: what came of it, up to `NOTE_BYTES_MAX`. Whoever waits for the message gets it.
         """
-        self._let_go()
+        self._untrack()
         try:
-            is_acked = await self.queue.acks.ask(Ack(self.receipt, note))
-        except Refused:  # it is still to be settled
-            self.queue.client.leases.hold(self)
+            is_acked = await self.queue.acks.submit(Ack(self.receipt, note))
+        except APIError:  # it is still to be settled
+            self.queue.client.leases.track(self)
             raise
         if is_acked is None:  # an earlier request may have done it, whose answer has not come
             is_acked = await self._is_gone()
@@ -109,28 +110,30 @@ class AsyncMessage(Received[T]):
 
         Raises `LeaseLost`.
         """
-        await self._return(reason, {} if delay is None else {"delay_ms": milliseconds(delay)})
+        await self._nack(reason, {} if delay is None else {"delay_ms": milliseconds(delay)})
 
     async def note(self, note: str) -> None:
         """Tell how far it is. Whoever looks after the message sees the last note. Raises `LeaseLost`."""
-        wish = {"receipts": [self.receipt], "lease_ms": self.lease_ms, "notes": {self.receipt: note}}
-        answer = await self.queue.post("extend", wish, keyed=False)
-        if answer.document["results"][0]["status"] != "extended":
+        params = {"receipts": [self.receipt], "lease_ms": self.lease_ms, "notes": {self.receipt: note}}
+        response = await self.queue.post("extend", params, deduplicate=False)
+        if response.document["results"][0]["status"] != "extended":
             raise LeaseLost(f"{self!r} was not yours any more when you left a note")
 
     async def release(self, reason: str = "", *, delay: Duration = 0) -> None:
         """Hand it back as if it had not been received: this was no attempt. Raises `LeaseLost`."""
-        await self._return(reason, {"delay_ms": milliseconds(delay), "failed": False})
+        await self._nack(reason, {"delay_ms": milliseconds(delay), "failed": False})
 
-    async def give_up(self, reason: str = "") -> None:
+    async def dead_letter(self, reason: str = "") -> None:
         """Make it a dead letter, whatever attempts are left. Raises `LeaseLost`."""
-        await self._return(reason, {"give_up": True})
+        await self._nack(reason, {"give_up": True})
 
-    async def _return(self, reason: str, more: dict[str, Any]) -> None:
-        self._let_go()
+    async def _nack(self, reason: str, fields: dict[str, Any]) -> None:
+        self._untrack()
         reason = reason.encode(errors="replace")[:REASON_BYTES_MAX].decode(errors="ignore")
-        answer = await self.queue.post("nack", {"receipts": [self.receipt], "reason": reason, **more}, keyed=False)
-        if answer.document["results"][0]["status"] != "nacked" and not answer.is_repeat:
+        response = await self.queue.post(
+            "nack", {"receipts": [self.receipt], "reason": reason, **fields}, deduplicate=False
+        )
+        if response.document["results"][0]["status"] != "nacked" and not response.is_repeat:
             raise LeaseLost(f"{self!r} was not yours any more when it was handed back")
 
     @asynccontextmanager
@@ -138,128 +141,130 @@ class AsyncMessage(Received[T]):
         """`async with message.transaction() as tx:` does as `async with message:`, and sends what `tx.send` was given
         when the message is done, and not otherwise: all in one step."""
         transaction = AsyncTransaction()
-        self._begin()
+        self._enter()
         try:
             yield transaction
         except BaseException as error:
-            if not await self.leave(error):
+            if not await self.settle(error):
                 raise
         else:
-            await self.leave(None, transaction.sends)
+            await self.settle(None, transaction.sends)
 
     async def __aenter__(self) -> Self:
-        self._begin()
+        self._enter()
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> bool:
-        return await self.leave(error)
+        return await self.settle(error)
 
-    def lose(self, because: str) -> None:
+    def mark_lost(self, reason: str) -> None:
         """The lease is gone: stop whoever works for it."""
-        self.is_lost, self._lost_because = True, because
-        self._let_go()
+        self.is_lost, self._lost_reason = True, reason
+        self._untrack()
         if self._worker is not None:
             self._worker.cancel()
 
-    async def leave(self, error: BaseException | None, sends: list[dict[str, Any]] | None = None) -> bool:
+    async def settle(self, error: BaseException | None, sends: list[dict[str, Any]] | None = None) -> bool:
         """Settle as the block has ended. Returns whether its exception goes no further.
 
         Whatever keeps the message from being settled is logged: it comes again, and the next one is not to suffer.
         """
         worker, self._worker = self._worker, None
         if self.is_lost:
-            log.warning("%r of %s was lost while it was worked on: %s", self, self.queue.name, self._lost_because)
-            return await _take_back_cancel(worker, error)
+            log.warning("%r of %s was lost while it was worked on: %s", self, self.queue.name, self._lost_reason)
+            return await _uncancel(worker, error)
         try:
             if error is None and (self.is_held or sends):
                 try:
-                    await self._finish(sends or [])
-                except Refused as refused:
-                    error = refused
+                    await self._commit(sends or [])
+                except APIError as rejection:
+                    error = rejection
             if error is not None:
                 await self._settle_failure(error)
-        except (LeaseLost, NoAnswer, Refused) as trouble:
-            log.warning("%r of %s may be delivered once more: %s", self, self.queue.name, trouble)
+        except (LeaseLost, Unavailable, APIError) as failure:
+            log.warning("%r of %s may be delivered once more: %s", self, self.queue.name, failure)
         finally:
-            self._let_go()
+            self._untrack()
         return error is None or isinstance(error, Exception)
 
     async def _settle_failure(self, error: BaseException) -> None:
         """Hand it back as the exception says, unless it was settled in the block."""
-        if isinstance(error, GiveUp):
+        if isinstance(error, DeadLetter):
             log.warning("%r of %s is given up: %s", self, self.queue.name, error)
-        elif isinstance(error, Exception) and not isinstance(error, Later):
+        elif isinstance(error, Exception) and not isinstance(error, RetryLater):
             log.error("%r of %s failed", self, self.queue.name, exc_info=error)
         if not self.is_held:
             return
         match error:
-            case Later():
+            case RetryLater():
                 await self.release(str(error), delay=error.delay)
-            case GiveUp():
-                await self.give_up(str(error))
+            case DeadLetter():
+                await self.dead_letter(str(error))
             case Exception():
                 await self.nack(repr(error))
             case _:
                 await self.release("its consumer was stopped")
 
-    def _begin(self) -> None:
+    def _enter(self) -> None:
         self._worker = asyncio.current_task()
         if self.is_lost and self._worker is not None:
             self._worker.cancel()
 
-    async def _finish(self, sends: list[dict[str, Any]]) -> None:
+    async def _commit(self, sends: list[dict[str, Any]]) -> None:
         if not sends:
-            return await self.ack(self.result) if self.acks_behind is None else self._ack_behind(self.acks_behind)
+            return (
+                await self.ack(self.result) if self.pending_acks is None else self._ack_in_background(self.pending_acks)
+            )
         ack: dict[str, Any] = {"queue": self.queue.name, "receipts": [self.receipt]}
         if self.result is not None:
             ack["notes"] = {self.receipt: self.result}
         steps = {"acks": [ack], "sends": sends}
         try:
-            await self.queue.client.nodes.ask("POST", "/v1/transactions", steps)
-        except Conflict as refused:
-            if refused.kind != "stale-receipt":
+            await self.queue.client.nodes.request("POST", "/v1/transactions", steps)
+        except Conflict as rejection:
+            if rejection.error_type != "stale-receipt":
                 raise
-            raise LeaseLost(f"{self!r} was not yours any more: nothing was sent") from refused
+            raise LeaseLost(f"{self!r} was not yours any more: nothing was sent") from rejection
 
-    def _ack_behind(self, acks: set[asyncio.Future[bool | None]]) -> None:
-        def end(ack: asyncio.Future[bool | None]) -> None:
+    def _ack_in_background(self, acks: set[asyncio.Future[bool | None]]) -> None:
+        def on_done(ack: asyncio.Future[bool | None]) -> None:
             acks.discard(ack)
             if not ack.cancelled() and (ack.exception() is not None or ack.result() is False):
-                because = ack.exception() or "it was not yours any more when it was acked"
-                log.warning("%r of %s may be delivered once more: %s", self, self.queue.name, because)
+                reason = ack.exception() or "it was not yours any more when it was acked"
+                log.warning("%r of %s may be delivered once more: %s", self, self.queue.name, reason)
 
-        self._let_go()
-        ack = self.queue.acks.begin(Ack(self.receipt, self.result))
+        self._untrack()
+        ack = self.queue.acks.submit_nowait(Ack(self.receipt, self.result))
         acks.add(ack)
-        ack.add_done_callback(end)
+        ack.add_done_callback(on_done)
 
     async def _is_gone(self) -> bool:
         try:
-            await self.queue.client.nodes.ask("GET", f"{self.queue.path}/messages/{self.id}")
+            await self.queue.client.nodes.request("GET", f"{self.queue.path}/messages/{self.id}")
         except NotFound:
             return True
         return False
 
-    def _let_go(self) -> None:
-        self.queue.client.leases.let_go(self)
+    def _untrack(self) -> None:
+        self.queue.client.leases.untrack(self)
 
 
-async def _take_back_cancel(worker: asyncio.Task[Any] | None, error: BaseException | None) -> bool:
+async def _uncancel(worker: asyncio.Task[Any] | None, error: BaseException | None) -> bool:
     """The worker was cancelled for its message's sake, and has left the block: it shall go on with the next. Returns
     whether the block's exception goes no further."""
-    came = error
+    raised = error
     if worker is not None:
         if not isinstance(error, asyncio.CancelledError):  # the block has ended before it came to that
             try:
                 await asyncio.sleep(0)
             except asyncio.CancelledError as cancelled:
-                came = cancelled
-        if worker.uncancel() and isinstance(came, asyncio.CancelledError):  # somebody else wants it to end, too
-            if came is error:
+                raised = cancelled
+        if worker.uncancel() and isinstance(raised, asyncio.CancelledError):  # somebody else wants it to end, too
+            if raised is error:
                 return False
-            raise came
+            raise raised
     return error is None or isinstance(error, Exception | asyncio.CancelledError)
 
 
@@ -271,4 +276,4 @@ class AsyncTransaction:
 
     def send(self, queue: AsyncQueue[S], body: S, **options: Unpack[Options]) -> None:
         """Send it then."""
-        self.sends.append({"queue": queue.name, "messages": [queue.bodies.message(body, options)]})
+        self.sends.append({"queue": queue.name, "messages": [queue.codec.message(body, options)]})

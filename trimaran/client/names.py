@@ -10,7 +10,7 @@ KEY_BYTES_MAX = 200
 """So long may the key of a message be."""
 
 
-def allowed(name: str) -> str:
+def sanitize_name(name: str) -> str:
     """Change a name as little as must be. One that is changed has a hash, so that no two become the same."""
     if NAME.fullmatch(name):
         return name

@@ -85,7 +85,7 @@ def milliseconds(duration: Duration) -> int:
     return round(1000 * (duration.total_seconds() if isinstance(duration, timedelta) else duration))
 
 
-def in_wire_form(options: Changes) -> dict[str, Any]:
+def encode_options(options: Changes) -> dict[str, Any]:
     """Options as the API has them."""
     found: dict[str, Any] = {}
     for name, value in options.items():
@@ -98,7 +98,7 @@ def in_wire_form(options: Changes) -> dict[str, Any]:
     return found
 
 
-def settings_in_wire_form(settings: Mapping[str, Any]) -> dict[str, Any]:
+def encode_settings(settings: Mapping[str, Any]) -> dict[str, Any]:
     """Settings of a queue as the API has them."""
     return {
         f"{name}_ms" if name in DURATIONS else name: milliseconds(value) if name in DURATIONS else value

@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
-from trimaran.client.errors import NoAnswer
+from trimaran.client.errors import Unavailable
 from trimaran.client.options import Duration
 
 if TYPE_CHECKING:
@@ -19,13 +19,13 @@ T = TypeVar("T")
 log = logging.getLogger("trimaran")
 
 
-class Fetcher(Generic[T]):
+class Receiver(Generic[T]):
     """Messages one after the other, for ever, whatever outage there is."""
 
     def __init__(
-        self, queue: AsyncQueue[T], ahead: int, lease: Duration, consumer: str, where: Mapping[str, Any] | None
+        self, queue: AsyncQueue[T], prefetch: int, lease: Duration, consumer: str, where: Mapping[str, Any] | None
     ) -> None:
-        self._queue, self._ahead, self._lease, self._consumer, self._where = queue, ahead, lease, consumer, where
+        self._queue, self._ahead, self._lease, self._consumer, self._where = queue, prefetch, lease, consumer, where
         self._fetched: deque[AsyncMessage[T]] = deque()
         self._acks: set[asyncio.Future[bool | None]] = set()
 
@@ -36,19 +36,21 @@ class Fetcher(Generic[T]):
                 message = self._fetched.popleft()
                 if not message.is_lost:
                     if self._fetched:  # there is something to do while it is acked
-                        message.acks_behind = self._acks
+                        message.pending_acks = self._acks
                     return message
             if self._acks:  # so there are never more than one fetch's, and what they hold back can be fetched
                 await asyncio.wait(self._acks)
             try:
                 self._fetched.extend(
-                    await self._queue.take(self._ahead, lease=self._lease, consumer=self._consumer, where=self._where)
+                    await self._queue.receive_batch(
+                        self._ahead, lease=self._lease, consumer=self._consumer, where=self._where
+                    )
                 )
-            except NoAnswer as error:
+            except Unavailable as error:
                 log.warning("%s goes on waiting for messages: %s", self._queue.name, error)
 
-    async def end(self) -> None:
+    async def close(self) -> None:
         """Hand back what was not begun, and wait until the others are acked."""
-        await self._queue.client.hand_back(self._fetched)
+        await self._queue.client.release(self._fetched)
         if self._acks:
             await asyncio.wait(self._acks)

@@ -35,27 +35,27 @@ class AsyncSchedule:
 
     async def create(self, to: AsyncQueue[T] | AsyncTopic[T], body: T, **options: Unpack[ScheduleOptions]) -> Self:
         """Create or replace the schedule: `create(mails, "what is new", cron="0 9 * * *")`."""
-        of_message: Any = {name: value for name, value in options.items() if name in Options.__annotations__}
-        wish: dict[str, Any] = {name: value for name, value in options.items() if name not in of_message}
-        if "every" in wish:
-            wish["every_ms"] = milliseconds(wish.pop("every"))
-        wish["queue" if isinstance(to, AsyncQueue) else "topic"] = to.name
-        await self._nodes.ask("PUT", self._path, wish | {"message": to.bodies.message(body, of_message)})
+        message_options: Any = {name: value for name, value in options.items() if name in Options.__annotations__}
+        params: dict[str, Any] = {name: value for name, value in options.items() if name not in message_options}
+        if "every" in params:
+            params["every_ms"] = milliseconds(params.pop("every"))
+        params["queue" if isinstance(to, AsyncQueue) else "topic"] = to.name
+        await self._nodes.request("PUT", self._path, params | {"message": to.codec.message(body, message_options)})
         return self
 
     async def info(self) -> dict[str, Any]:
         """Return its settings, its `next` times, and what it has sent."""
-        found: dict[str, Any] = (await self._nodes.ask("GET", self._path)).document
+        found: dict[str, Any] = (await self._nodes.request("GET", self._path)).document
         return found
 
     async def pause(self) -> None:
         """Send nothing until `resume`."""
-        await self._nodes.ask("PATCH", self._path, {"paused": True})
+        await self._nodes.request("PATCH", self._path, {"paused": True})
 
     async def resume(self) -> None:
         """Go on sending."""
-        await self._nodes.ask("PATCH", self._path, {"paused": False})
+        await self._nodes.request("PATCH", self._path, {"paused": False})
 
     async def delete(self) -> None:
         """Forget the schedule; what it has sent stays."""
-        await self._nodes.ask("DELETE", self._path)
+        await self._nodes.request("DELETE", self._path)

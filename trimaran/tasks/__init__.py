@@ -13,23 +13,27 @@
 `trimaran work MODULE:app` runs them.
 """
 
-from trimaran.client.errors import GiveUp, Later, TaskFailed
+from trimaran.client.aliases import add_legacy_names
+from trimaran.client.errors import DeadLetter, RetryLater, TaskFailed
 from trimaran.tasks.app import App, Call, Middleware
 from trimaran.tasks.jobs import AsyncJob, Job
 from trimaran.tasks.task import Task
-from trimaran.tasks.worker import Run, Worker, current
+from trimaran.tasks.worker import RunningTask, Worker, current_task
 
 __all__ = [
     "App",
     "AsyncJob",
     "Call",
-    "GiveUp",
+    "DeadLetter",
     "Job",
-    "Later",
     "Middleware",
-    "Run",
+    "RetryLater",
+    "RunningTask",
     "Task",
     "TaskFailed",
     "Worker",
-    "current",
+    "current_task",
 ]
+
+
+add_legacy_names(globals())

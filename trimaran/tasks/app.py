@@ -9,11 +9,12 @@ from functools import partial
 from typing import Any, ParamSpec, Protocol, TypeVar, cast, overload
 from weakref import WeakKeyDictionary
 
+from trimaran.client.aliases import TASK_OPTIONS, Aliased, translate
 from trimaran.client.blocking import Client
 from trimaran.client.client import AsyncClient
-from trimaran.client.errors import Conflict, NotAllowed, NotFound
+from trimaran.client.errors import AccessDenied, Conflict, NotFound
 from trimaran.client.messages import AsyncMessage
-from trimaran.client.options import Duration, Options, Settings, milliseconds, settings_in_wire_form
+from trimaran.client.options import Duration, Options, Settings, encode_settings, milliseconds
 from trimaran.client.queues import AsyncQueue
 from trimaran.tasks import tracing
 from trimaran.tasks.task import Task, TaskOptions
@@ -41,18 +42,18 @@ class Call:
 
 
 Middleware = Callable[[Call, Callable[[], Awaitable[Any]]], Awaitable[Any]]
-"""`async def around(call, go_on)`: does something before and after `await go_on()`, and returns what that returns."""
+"""A function `async def middleware(call, call_next)` that wraps `await call_next()` and returns its result."""
 
 
 @dataclass
-class Plan:
+class TaskSchedule:
     """When a task is enqueued by itself."""
 
     task: Task[Any, Any, Any]
     times: dict[str, Any]
 
 
-class App:
+class App(Aliased):
     """The tasks of an application: `app = App()`, then `@app.task`. `trimaran work MODULE:app` runs them."""
 
     def __init__(
@@ -70,7 +71,7 @@ class App:
         self.queue, self.queues = queue, dict(queues or {})
         self.middleware = [*tracing.middleware(), *middleware]
         self.tasks: dict[str, Task[Any, Any, Any]] = {}
-        self.plans: list[Plan] = []
+        self.schedules: list[TaskSchedule] = []
         self._key, self._ca = key, ca
         self.connect(urls)
 
@@ -82,13 +83,13 @@ class App:
         self._clients = WeakKeyDictionary()
         """For each loop a client that is closed with it."""
 
-    async def here(self) -> AsyncClient:
+    async def async_client(self) -> AsyncClient:
         """The client of the loop that runs. It is closed when the loop ends, or by `close`."""
         loop = asyncio.get_running_loop()
         found = self._clients.get(loop)
         if found is None:
-            client = self.own_client()
-            found = self._clients[loop] = client, _open_while_it_runs(client)
+            client = self.create_client()
+            found = self._clients[loop] = client, _close_with_loop(client)
             await anext(found[1])
         return found[0]
 
@@ -98,7 +99,7 @@ class App:
             await found[1].aclose()
         await asyncio.to_thread(self.client.close)
 
-    def own_client(self) -> AsyncClient:
+    def create_client(self) -> AsyncClient:
         """Another client of the same cluster, for a loop of its own."""
         return AsyncClient(self.urls, key=self._key, ca=self._ca)
 
@@ -143,52 +144,53 @@ class App:
             if cron or every is not None:
                 times = {"cron": cron, "time_zone": time_zone} if cron else {"every_ms": milliseconds(every or 0)}
                 task.signature.bind((), {})  # nobody gives it arguments
-                self.plans.append(Plan(task, times))
+                self.schedules.append(TaskSchedule(task, times))
             return task
 
         return decorate if function is None else decorate(function)
 
-    def around(self, call: Call, do: Callable[[], Awaitable[Any]]) -> Awaitable[Any]:
+    def apply_middleware(self, call: Call, handler: Callable[[], Awaitable[Any]]) -> Awaitable[Any]:
         """Do something with the middleware around it."""
         for each in reversed(self.middleware):
-            do = partial(each, call, do)
-        return do()
+            handler = partial(each, call, handler)
+        return handler()
 
     async def send(
         self, client: AsyncClient, task: Task[Any, Any, Any], arguments: dict[str, Any], options: TaskOptions
     ) -> tuple[str, int]:
         """Enqueue a call; returns the queue, and the id there."""
+        options = cast(TaskOptions, translate(options, TASK_OPTIONS, "App.send()"))
         call = Call(task, arguments, dict(options.get("attributes", {})))
         queue = client.queue(options.get("queue", task.queue), str)
-        kept = {name: value for name, value in options.items() if name not in ("queue", "once")}
+        message_options = {name: value for name, value in options.items() if name not in ("queue", "idempotency_key")}
 
         async def send() -> int:
-            wanted = cast(Options, kept | ({"attributes": call.attributes} if call.attributes else {}))
-            body, once = task.signature.body(call.arguments), options.get("once")
+            send_options = cast(Options, message_options | ({"attributes": call.attributes} if call.attributes else {}))
+            body, idempotency_key = task.signature.body(call.arguments), options.get("idempotency_key")
             try:
-                return await queue.send(body, once=once, **wanted)
+                return await queue.send(body, idempotency_key=idempotency_key, **send_options)
             except NotFound:
                 await self.create_queue(queue)
-                return await queue.send(body, once=once, **wanted)
+                return await queue.send(body, idempotency_key=idempotency_key, **send_options)
 
-        return queue.name, await self.around(call, send)
+        return queue.name, await self.apply_middleware(call, send)
 
     async def create_queue(self, queue: AsyncQueue[Any]) -> None:
         """Create a queue for tasks. One that is there gets the settings that are given for it, and keeps the others."""
         given = self.queues.get(queue.name, {})
-        wish = settings_in_wire_form({**SETTINGS, **given})
+        params = encode_settings({**SETTINGS, **given})
         try:
-            await queue.client.nodes.ask("PUT", queue.path, wish, only_new=True)
-        except NotAllowed:  # the key is for queues that others have created
+            await queue.client.nodes.request("PUT", queue.path, params, only_new=True)
+        except AccessDenied:  # the key is for queues that others have created
             await queue.info()
-        except Conflict as refused:
-            if refused.kind != "queue-exists":
+        except Conflict as rejection:
+            if rejection.error_type != "queue-exists":
                 raise
             if given:
                 await queue.create(**given)
 
 
-async def _open_while_it_runs(client: AsyncClient) -> AsyncGenerator[None, None]:
+async def _close_with_loop(client: AsyncClient) -> AsyncGenerator[None, None]:
     """A loop that ends closes the generators that were begun on it, and so this client."""
     async with client:
         yield

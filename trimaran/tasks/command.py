@@ -1,4 +1,4 @@
-"""`trimaran work`: a worker as a process, or as several that a parent keeps going."""
+"""`trimaran options`: a worker as a process, or as several that a parent keeps going."""
 
 from __future__ import annotations
 
@@ -22,17 +22,17 @@ from trimaran.tasks.app import App
 from trimaran.tasks.worker import Worker
 
 DEFAULT_NAME = "app"
-RESTART_S = 1.0
+RESTART_DELAY_S = 1.0
 """How long to wait before a process that has died is started again."""
 SIGNALS = (signal.SIGTERM, signal.SIGINT)
 log = logging.getLogger("trimaran")
 
 
-class Work(NamedTuple):
+class WorkerOptions(NamedTuple):
     """What a worker is to do. `target`: where the application is, `MODULE:NAME`."""
 
     target: str
-    at_a_time: int
+    concurrency: int
     queues: Sequence[str]
     grace_s: float
     lease_s: float
@@ -44,10 +44,10 @@ def find_app(target: str) -> App:
     if os.getcwd() not in sys.path:
         sys.path.insert(0, os.getcwd())
     try:
-        is_there = find_spec(module_name) is not None
+        exists = find_spec(module_name) is not None
     except (ModuleNotFoundError, ValueError):
-        is_there = False
-    if not is_there:
+        exists = False
+    if not exists:
         raise ValueError(f"there is no module {module_name} here: say MODULE:APP, as in shop.tasks:app")
     app = getattr(import_module(module_name), name or DEFAULT_NAME, None)
     if not isinstance(app, App):
@@ -55,27 +55,29 @@ def find_app(target: str) -> App:
     return app
 
 
-def run(work: Work, processes: int) -> int:
+def run(options: WorkerOptions, processes: int) -> int:
     """Work until SIGTERM or SIGINT. Returns the exit code: 1 if tasks were broken off."""
-    return _run_here(work) if processes == 1 else _Parent(work, processes).run()
+    return _run_in_process(options) if processes == 1 else _Supervisor(options, processes).run()
 
 
-def _run_here(work: Work) -> int:
+def _run_in_process(options: WorkerOptions) -> int:
     """Work in this process."""
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
-    app = find_app(work.target)
+    app = find_app(options.target)
     factory: Any = import_module("uvloop").new_event_loop if find_spec("uvloop") else None
     with asyncio.Runner(loop_factory=factory) as runner:
-        worker = runner.run(_work(app, work))
-    return 1 if worker.has_broken_off else 0
+        worker = runner.run(_run_worker(app, options))
+    return 1 if worker.was_interrupted else 0
 
 
-async def _work(app: App, work: Work) -> Worker:
-    worker = Worker(app, at_a_time=work.at_a_time, queues=work.queues, grace=work.grace_s, lease=work.lease_s)
+async def _run_worker(app: App, options: WorkerOptions) -> Worker:
+    worker = Worker(
+        app, concurrency=options.concurrency, queues=options.queues, grace=options.grace_s, lease=options.lease_s
+    )
     loop, parent = asyncio.get_running_loop(), multiprocessing.parent_process()
 
     def interrupt() -> None:
-        worker.hurry() if worker.is_stopping else worker.stop()
+        worker.force_stop() if worker.is_stopping else worker.stop()
 
     def stop_after(process: BaseProcess) -> None:
         process.join()
@@ -87,7 +89,7 @@ async def _work(app: App, work: Work) -> Worker:
     if parent is not None:  # a thread, because the event loop of Windows cannot watch a process
         Thread(target=stop_after, args=(parent,), daemon=True).start()
     await worker.run()
-    if worker.is_blocked:  # Python would wait for it
+    if worker.has_running_tasks:  # Python would wait for it
         await app.close()
         log.warning("some tasks are broken off: they did not end in time")
         logging.shutdown()
@@ -102,35 +104,35 @@ def _on_signal(loop: asyncio.AbstractEventLoop, number: int, handle: Callable[[]
         signal.signal(number, lambda *_: loop.call_soon_threadsafe(handle))
 
 
-class _Parent:
+class _Supervisor:
     """Starts processes that work, and starts another one for each that dies."""
 
-    def __init__(self, work: Work, processes: int) -> None:
-        self._work, self._many, self._is_stopping = work, processes, False
+    def __init__(self, options: WorkerOptions, processes: int) -> None:
+        self._run_worker, self._count, self._is_stopping = options, processes, False
         self._processes: list[Any] = []
 
     def run(self) -> int:
         logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
-        find_app(self._work.target)  # what is wrong with it is said once
+        find_app(self._run_worker.target)  # what is wrong with it is said once
         for each in SIGNALS:
             signal.signal(each, self._stop)
-        self._processes = [self._start() for _ in range(self._many)]
+        self._processes = [self._start() for _ in range(self._count)]
         codes = list[int]()
         while self._processes:
             with suppress(InterruptedError):  # Ctrl-C on Windows
                 wait([process.sentinel for process in self._processes])
             for process in [process for process in self._processes if not process.is_alive()]:
                 self._processes.remove(process)
-                had_not_begun = self._is_stopping and process.exitcode == -signal.SIGTERM
-                codes.append(0 if had_not_begun else process.exitcode or 0)
+                stopped_during_startup = self._is_stopping and process.exitcode == -signal.SIGTERM
+                codes.append(0 if stopped_during_startup else process.exitcode or 0)
                 if not self._is_stopping:
                     log.error("worker %d has ended with code %s: another one begins", process.pid, process.exitcode)
-                    time.sleep(RESTART_S)
+                    time.sleep(RESTART_DELAY_S)
                     self._processes.append(self._start())
         return max(map(abs, codes))
 
     def _start(self) -> Any:
-        process = multiprocessing.get_context("spawn").Process(target=_run_child, args=(self._work,))
+        process = multiprocessing.get_context("spawn").Process(target=_run_child, args=(self._run_worker,))
         process.start()
         if self._is_stopping:
             process.terminate()
@@ -145,5 +147,5 @@ class _Parent:
                 process.terminate()
 
 
-def _run_child(work: Work) -> None:
-    sys.exit(_run_here(work))
+def _run_child(options: WorkerOptions) -> None:
+    sys.exit(_run_in_process(options))

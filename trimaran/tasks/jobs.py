@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
+from trimaran.client.aliases import Aliased
 from trimaran.client.background import in_background
 from trimaran.client.client import AsyncClient
 from trimaran.client.codec import from_json
@@ -18,96 +19,96 @@ T = TypeVar("T")
 NO_RESULT = "it is done, but its result is not kept any more: see the queue's history"
 
 
-class Ticket(Generic[T]):
+class JobRef(Generic[T]):
     """Where a job is. Both kinds of jobs ask by it, each with its own client."""
 
     def __init__(self, task: Task[Any, Any, T], queue: str, message_id: int) -> None:
         self.task, self.queue, self.id = task, queue, message_id
 
-    def at(self, client: AsyncClient) -> AsyncQueue[Any]:
+    def queue_for(self, client: AsyncClient) -> AsyncQueue[Any]:
         """The queue by this client."""
         return client.queue(self.queue, str)
 
     async def result(self, client: AsyncClient, timeout: Duration | None) -> T:
         """See `Job`."""
-        found = await self.at(client).wait_for(self.id, timeout=timeout)
-        fate = found.get("fate", {})
-        if found["state"] == "dead" or fate["event"] not in ("acked", "forgotten"):
-            raise TaskFailed(self.task.name, found.get("reason") or fate.get("reason") or f"it was {fate['event']}")
-        if "note" not in found:
+        status = await self.queue_for(client).wait_for(self.id, timeout=timeout)
+        fate = status.get("fate", {})
+        if status["state"] == "dead" or fate["event"] not in ("acked", "forgotten"):
+            raise TaskFailed(self.task.name, status.get("reason") or fate.get("reason") or f"it was {fate['event']}")
+        if "note" not in status:
             raise TaskFailed(self.task.name, NO_RESULT)
-        result: T = self.task.signature.read_result(found["note"])
+        result: T = self.task.signature.read_result(status["note"])
         return result
 
     async def progress(self, client: AsyncClient) -> Any:
         """See `Job`."""
-        found = await client.request("GET", f"{self.at(client).path}/await?message_id={self.id}")
-        return from_json(found["note"], Any) if found["state"] != "gone" and "note" in found else None
+        status = await client.request("GET", f"{self.queue_for(client).path}/await?message_id={self.id}")
+        return from_json(status["note"], Any) if status["state"] != "gone" and "note" in status else None
 
 
-class Job(Generic[T]):
+class Job(Aliased, Generic[T]):
     """A task that was enqueued. `id` is that of its message: `task.job(id)` is the same job, anywhere."""
 
-    def __init__(self, ticket: Ticket[T]) -> None:
-        self._ticket, self.id, self.queue = ticket, ticket.id, ticket.queue
+    def __init__(self, ref: JobRef[T]) -> None:
+        self._ref, self.id, self.queue = ref, ref.id, ref.queue
 
     @property
     def _client(self) -> AsyncClient:
         """That of this very process: it may have been forked since."""
-        return self._ticket.task.app.client.core
+        return self._ref.task.app.client.core
 
     def result(self, timeout: Duration | None = None) -> T:
         """Wait until it is done; returns what the task returned. Raises `TaskFailed` and `TimeoutError`."""
-        return in_background(self._ticket.result(self._client, timeout))
+        return in_background(self._ref.result(self._client, timeout))
 
     def progress(self) -> Any:
         """What the task has said last of how far it is; None: nothing yet, or it is done."""
-        return in_background(self._ticket.progress(self._client))
+        return in_background(self._ref.progress(self._client))
 
     def cancel(self) -> None:
-        """Forget it. If it runs, it is stopped: a blocking function sees that in `current().is_cancelled`."""
-        in_background(self._ticket.at(self._client).cancel(self.id))
+        """Forget it. If it runs, it is stopped: a blocking function sees that in `current_task().is_cancelled`."""
+        in_background(self._ref.queue_for(self._client).cancel(self.id))
 
     def why(self) -> list[dict[str, Any]]:
         """All that keeps it from being run now."""
-        return in_background(self._ticket.at(self._client).why(self.id))
+        return in_background(self._ref.queue_for(self._client).why(self.id))
 
     def history(self) -> list[dict[str, Any]]:
         """What has happened to it."""
-        return in_background(self._ticket.at(self._client).history(self.id))
+        return in_background(self._ref.queue_for(self._client).history(self.id))
 
     def __repr__(self) -> str:
-        return f"<job {self.id} of {self.queue}: {self._ticket.task.name}>"
+        return f"<job {self.id} of {self.queue}: {self._ref.task.name}>"
 
 
-class AsyncJob(Generic[T]):
+class AsyncJob(Aliased, Generic[T]):
     """The same words for asyncio."""
 
-    def __init__(self, ticket: Ticket[T]) -> None:
-        self._ticket, self.id, self.queue = ticket, ticket.id, ticket.queue
+    def __init__(self, ref: JobRef[T]) -> None:
+        self._ref, self.id, self.queue = ref, ref.id, ref.queue
 
     async def _client(self) -> AsyncClient:
-        return await self._ticket.task.app.here()
+        return await self._ref.task.app.async_client()
 
     async def result(self, timeout: Duration | None = None) -> T:
         """Wait until it is done; returns what the task returned. Raises `TaskFailed` and `TimeoutError`."""
-        return await self._ticket.result(await self._client(), timeout)
+        return await self._ref.result(await self._client(), timeout)
 
     async def progress(self) -> Any:
         """What the task has said last of how far it is; None: nothing yet, or it is done."""
-        return await self._ticket.progress(await self._client())
+        return await self._ref.progress(await self._client())
 
     async def cancel(self) -> None:
         """Forget it. If it runs, it is stopped."""
-        await self._ticket.at(await self._client()).cancel(self.id)
+        await self._ref.queue_for(await self._client()).cancel(self.id)
 
     async def why(self) -> list[dict[str, Any]]:
         """All that keeps it from being run now."""
-        return await self._ticket.at(await self._client()).why(self.id)
+        return await self._ref.queue_for(await self._client()).why(self.id)
 
     async def history(self) -> list[dict[str, Any]]:
         """What has happened to it."""
-        return await self._ticket.at(await self._client()).history(self.id)
+        return await self._ref.queue_for(await self._client()).history(self.id)
 
     def __repr__(self) -> str:
-        return f"<job {self.id} of {self.queue}: {self._ticket.task.name}>"
+        return f"<job {self.id} of {self.queue}: {self._ref.task.name}>"

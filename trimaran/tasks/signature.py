@@ -12,7 +12,7 @@ from typing import Any, get_type_hints
 import msgspec
 
 from trimaran.client.codec import from_json, to_json
-from trimaran.client.errors import GiveUp
+from trimaran.client.errors import DeadLetter
 from trimaran.client.messages import NOTE_BYTES_MAX
 
 if sys.version_info >= (3, 14):
@@ -76,7 +76,7 @@ class Signature:
             if (size := len(text.encode())) > NOTE_BYTES_MAX:
                 raise ValueError(f"it has {size} bytes, at most {NOTE_BYTES_MAX} are kept: return where it is instead")
         except (TypeError, ValueError) as error:
-            raise GiveUp(f"it is done, but what it returned cannot be kept: {error}") from error
+            raise DeadLetter(f"it is done, but what it returned cannot be kept: {error}") from error
         return text
 
     def read_result(self, text: str) -> Any:

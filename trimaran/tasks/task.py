@@ -6,9 +6,10 @@ from collections.abc import Callable
 from functools import update_wrapper
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar, Unpack
 
+from trimaran.client.aliases import Aliased
 from trimaran.client.background import in_background
 from trimaran.client.options import Options
-from trimaran.tasks.jobs import AsyncJob, Job, Ticket
+from trimaran.tasks.jobs import AsyncJob, Job, JobRef
 from trimaran.tasks.signature import Signature
 
 if TYPE_CHECKING:
@@ -24,11 +25,11 @@ class TaskOptions(Options, total=False):
 
     queue: str
     """Another queue than the task's own."""
-    once: str
+    idempotency_key: str
     """A name for this call: however often it is enqueued under it within ten minutes, it runs once."""
 
 
-class Task(Generic[P, R, T]):
+class Task(Aliased, Generic[P, R, T]):
     """A function of an application. `R` is what a call returns, `T` what comes of it: of a coroutine, its result."""
 
     def __init__(self, app: App, function: Callable[P, R], name: str, queue: str) -> None:
@@ -40,9 +41,9 @@ class Task(Generic[P, R, T]):
         """Run it here and now."""
         return self.function(*args, **kwargs)
 
-    def using(self, **options: Unpack[TaskOptions]) -> Prepared[P, T]:
+    def using(self, **options: Unpack[TaskOptions]) -> TaskWithOptions[P, T]:
         """Enqueue it with options: `render.using(delay=60, priority=9).enqueue(7)`."""
-        return Prepared(self, options)
+        return TaskWithOptions(self, options)
 
     def enqueue(self, *args: P.args, **kwargs: P.kwargs) -> Job[T]:
         """Have a worker run it. It is on the disks of a majority when this returns."""
@@ -54,17 +55,17 @@ class Task(Generic[P, R, T]):
 
     def job(self, job_id: int, *, queue: str | None = None) -> Job[T]:
         """The job that has this id, whoever has enqueued it."""
-        return Job(Ticket(self, queue or self.queue, job_id))
+        return Job(JobRef(self, queue or self.queue, job_id))
 
     def ajob(self, job_id: int, *, queue: str | None = None) -> AsyncJob[T]:
         """The same for asyncio."""
-        return AsyncJob(Ticket(self, queue or self.queue, job_id))
+        return AsyncJob(JobRef(self, queue or self.queue, job_id))
 
     def __repr__(self) -> str:
         return f"<task {self.name}>"
 
 
-class Prepared(Generic[P, T]):
+class TaskWithOptions(Generic[P, T]):
     """A task with options for its next call."""
 
     def __init__(self, task: Task[P, Any, T], options: TaskOptions) -> None:
@@ -74,9 +75,11 @@ class Prepared(Generic[P, T]):
         """Have a worker run it."""
         arguments = self._task.signature.bind(args, kwargs)
         app = self._task.app
-        return Job(Ticket(self._task, *in_background(app.send(app.client.core, self._task, arguments, self._options))))
+        return Job(JobRef(self._task, *in_background(app.send(app.client.core, self._task, arguments, self._options))))
 
     async def aenqueue(self, *args: P.args, **kwargs: P.kwargs) -> AsyncJob[T]:
         """The same for asyncio."""
         arguments, app = self._task.signature.bind(args, kwargs), self._task.app
-        return AsyncJob(Ticket(self._task, *await app.send(await app.here(), self._task, arguments, self._options)))
+        return AsyncJob(
+            JobRef(self._task, *await app.send(await app.async_client(), self._task, arguments, self._options))
+        )

@@ -16,21 +16,21 @@ def middleware() -> list[Middleware]:
         return []
     from opentelemetry import propagate, trace
 
-    async def span(call: Call, go_on: Callable[[], Awaitable[Any]]) -> Any:
+    async def span(call: Call, call_next: Callable[[], Awaitable[Any]]) -> Any:
         """After OpenTelemetry's conventions for messaging: the producer's span is the parent of the consumer's."""
         if isinstance(trace.get_tracer_provider(), trace.ProxyTracerProvider):  # nobody has set it up
-            return await go_on()
+            return await call_next()
         tracer, name = trace.get_tracer("trimaran"), call.task.name
-        about: dict[str, str] = {"messaging.system": "trimaran", "messaging.destination.name": call.task.queue}
+        attributes: dict[str, str] = {"messaging.system": "trimaran", "messaging.destination.name": call.task.queue}
         if call.message is None:
-            about["messaging.operation.type"] = "send"
-            with tracer.start_as_current_span(f"send {name}", kind=trace.SpanKind.PRODUCER, attributes=about):
+            attributes["messaging.operation.type"] = "send"
+            with tracer.start_as_current_span(f"send {name}", kind=trace.SpanKind.PRODUCER, attributes=attributes):
                 propagate.inject(call.attributes)
-                return await go_on()
-        about |= {"messaging.operation.type": "process", "messaging.message.id": str(call.message.id)}
+                return await call_next()
+        attributes |= {"messaging.operation.type": "process", "messaging.message.id": str(call.message.id)}
         context = propagate.extract({key: str(value) for key, value in call.attributes.items()})
         kind = trace.SpanKind.CONSUMER
-        with tracer.start_as_current_span(f"process {name}", context, kind=kind, attributes=about):
-            return await go_on()
+        with tracer.start_as_current_span(f"process {name}", context, kind=kind, attributes=attributes):
+            return await call_next()
 
     return [span]

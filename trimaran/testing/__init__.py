@@ -1,15 +1,15 @@
 """A cluster for tests, in this process: the server's own rules over a store in memory, and a clock that tests move.
 
-    from trimaran.testing import node
+    from trimaran.testing import InMemoryCluster
 
     async def test_a_reminder_comes_after_a_day() -> None:
-        async with node() as client:
+        async with InMemoryCluster() as client:
             reminders = await client.queue("reminders", str).create()
             await reminders.send("water the plants", delay=timedelta(days=1))
-            await client.pass_time(timedelta(days=1))
+            await client.advance_time(timedelta(days=1))
             assert (await reminders.take())[0].body == "water the plants"
 
-`with node() as client:` does the same without asyncio. It needs the extra `server`, and Linux or macOS.
+`with InMemoryCluster() as client:` does the same without asyncio. It needs the extra `server`, and Linux or macOS.
 """
 
 import sys
@@ -23,6 +23,10 @@ if sys.platform == "win32":
 if find_spec("pysyncobj") is None:
     raise ImportError("trimaran.testing needs the extra `server`: pip install '/path/to/trimaran[server]'")
 
-from trimaran.testing.cluster import AsyncTestClient, TestClient, node
+from trimaran.client.aliases import add_legacy_names
+from trimaran.testing.cluster import AsyncTestClient, InMemoryCluster, TestClient
 
-__all__ = ["AsyncTestClient", "TestClient", "node"]
+__all__ = ["AsyncTestClient", "InMemoryCluster", "TestClient"]
+
+
+add_legacy_names(globals())

@@ -50,7 +50,7 @@ class _Shard(Gateway):
 
     def __init__(self) -> None:
         super().__init__(NAME, "")
-        self._ahead_s = 0.0
+        self._clock_offset_s = 0.0
         self._audit = AuditLog(None)
         self._replica = Replica(
             NAME,
@@ -59,7 +59,7 @@ class _Shard(Gateway):
             post=lambda node, message: None,
             answer=lambda gateway, parts: self._on_outcomes(memoryview(b"".join(parts)), cast(Connection, self)),
             monotonic=self._now_s,
-            wall_ms=lambda: time.time_ns() // 1_000_000 + round(1000 * self._ahead_s),
+            wall_ms=lambda: time.time_ns() // 1_000_000 + round(1000 * self._clock_offset_s),
             rng=random.Random(0),
             tuning=Tuning(),
             room_reserve_bytes=0,
@@ -69,7 +69,7 @@ class _Shard(Gateway):
     async def start(self) -> None:
         """Have it lead."""
         while not self._replica.report().serving:
-            self._ahead_s += 0.01
+            self._clock_offset_s += 0.01
             self._tick()
         own = self._links.own
         own.connection = cast(Connection, self)
@@ -82,9 +82,9 @@ class _Shard(Gateway):
             self._timer.cancel()
         await super().close()
 
-    def pass_time(self, duration_s: float) -> None:
+    def advance_time(self, duration_s: float) -> None:
         """Let so much time pass at once, and do all that is due by then."""
-        self._ahead_s += duration_s
+        self._clock_offset_s += duration_s
         self._tick()
         while self._replica.next_wakeup() <= self._now_s():
             self._tick()
@@ -114,7 +114,7 @@ class _Shard(Gateway):
                 return DigestResponse(question.number, 0, b"", 0, "a cluster for tests has none")
 
     def _now_s(self) -> float:
-        return time.monotonic() + self._ahead_s
+        return time.monotonic() + self._clock_offset_s
 
     def _tick(self) -> None:
         self._replica.tick()
@@ -141,9 +141,9 @@ class _Node:
         await self._shard.start()
         return f"http://127.0.0.1:{await self._server.start('127.0.0.1', 0)}"
 
-    async def pass_time(self, duration: Duration) -> None:
+    async def advance_time(self, duration: Duration) -> None:
         """See `_Shard`."""
-        self._shard.pass_time(milliseconds(duration) / 1000)
+        self._shard.advance_time(milliseconds(duration) / 1000)
 
     async def stop(self) -> None:
         """Stop, without waiting for anybody."""
@@ -158,9 +158,9 @@ class AsyncTestClient(AsyncClient):
     url: str
     """Where other clients, and other libraries, find the cluster."""
 
-    async def pass_time(self, duration: Duration) -> None:
+    async def advance_time(self, duration: Duration) -> None:
         """Let so much time pass: delays end, leases that nobody extends too, schedules send what is due."""
-        await self.node.pass_time(duration)
+        await self.node.advance_time(duration)
 
 
 class TestClient(BlockingClient):
@@ -171,15 +171,15 @@ class TestClient(BlockingClient):
     url: str
     """Where other clients, and other libraries, find the cluster."""
 
-    def pass_time(self, duration: Duration) -> None:
+    def advance_time(self, duration: Duration) -> None:
         """Let so much time pass: delays end, leases that nobody extends too, schedules send what is due."""
-        in_background(self.node.pass_time(duration))
+        in_background(self.node.advance_time(duration))
 
 
-class node:  # noqa: N801 - it is used like a function
-    """`async with node() as client:`, or without `async`: an empty cluster, and a client of it.
+class InMemoryCluster:
+    """`async with InMemoryCluster() as client:`, or without `async`: an empty cluster, and a client of it.
 
-    `node(app)` also runs the tasks of an application.
+    `InMemoryCluster(app)` also runs the tasks of an application.
     """
 
     def __init__(self, app: App | None = None) -> None:
@@ -191,7 +191,7 @@ class node:  # noqa: N801 - it is used like a function
         self._async = AsyncTestClient(url)
         self._async.node, self._async.url = self._node, url
         if self._app is not None:
-            self._worker = self._begin_work(self._app, url)
+            self._worker = self._create_worker(self._app, url)
             self._working = asyncio.create_task(self._worker.run())
         return self._async
 
@@ -201,7 +201,7 @@ class node:  # noqa: N801 - it is used like a function
         if self._app is not None:
             self._worker.stop()
             await self._working
-            await self._end_work(self._app)
+            await self._restore_app(self._app)
         await self._async.close()
         await self._node.stop()
 
@@ -214,10 +214,10 @@ class node:  # noqa: N801 - it is used like a function
         self._blocking = TestClient(url)
         self._blocking.node, self._blocking.url = self._node, url
         if self._app is not None:
-            self._thread = Thread(target=self._work, args=(self._app, url))
-            self._begun = Event()
+            self._thread = Thread(target=self._run_worker, args=(self._app, url))
+            self._started = Event()
             self._thread.start()
-            self._begun.wait()
+            self._started.wait()
         return self._blocking
 
     def __exit__(
@@ -227,25 +227,25 @@ class node:  # noqa: N801 - it is used like a function
             self._loop.call_soon_threadsafe(self._worker.stop)
             self._thread.join()
             self._app.client.close()
-            self._app.connect(self._before)
+            self._app.connect(self._previous_urls)
         self._blocking.close()
         in_background(self._node.stop())
 
-    def _begin_work(self, app: App, url: str) -> Worker:
-        self._before = app.urls
+    def _create_worker(self, app: App, url: str) -> Worker:
+        self._previous_urls = app.urls
         app.connect(url)
         return Worker(app, grace=0)
 
-    async def _end_work(self, app: App) -> None:
+    async def _restore_app(self, app: App) -> None:
         await app.close()
-        app.connect(self._before)
+        app.connect(self._previous_urls)
 
-    def _work(self, app: App, url: str) -> None:
+    def _run_worker(self, app: App, url: str) -> None:
         """Run the tasks on a loop of their own, as a worker does."""
 
         async def work() -> None:
-            self._loop, self._worker = asyncio.get_running_loop(), self._begin_work(app, url)
-            self._begun.set()
+            self._loop, self._worker = asyncio.get_running_loop(), self._create_worker(app, url)
+            self._started.set()
             await self._worker.run()
 
         asyncio.run(work())

@@ -66,7 +66,7 @@ class Client:
         if authority := authorities():
             trusting()  # says what is wrong with the file
         try:
-            self._nodes = Nodes(urls, own_key(), str(authority or ""), patience_s=0, form=JSON)
+            self._nodes = Nodes(urls, own_key(), str(authority or ""), retry_timeout_s=0, media_type=JSON)
         except ValueError as error:
             raise UsageError(f"--url {error}") from error
         self.urls = self._nodes.urls
@@ -78,11 +78,11 @@ class Client:
         """
         try:
             return in_background(
-                self._nodes.ask(method, path, content, only_new=only_new, answer_s=ANSWER_TIMEOUT_S)
+                self._nodes.request(method, path, content, only_new=only_new, response_timeout_s=ANSWER_TIMEOUT_S)
             ).document
-        except errors.Refused as refused:
+        except errors.APIError as refused:
             raise Refused(refused.status, refused.problem, path) from refused
-        except errors.NoAnswer as error:
+        except errors.Unavailable as error:
             raise Unavailable("\n".join(f"{url}: {reason}" for url, reason in error.failures.items())) from error
         except errors.Unencodable as error:
             raise UsageError(str(error)) from error

@@ -27,6 +27,7 @@ LEGACY_FLAGS: dict[tuple[str, ...], dict[str, str | None]] = {
         "--retention-ms": "--set=retention_ms={}",
         "--body-bytes-max": "--set=body_bytes_max={}",
     },
+    ("work",): {"--at-a-time": "--concurrency={}"},
     # Nodes always use TLS between them.
     ("local",): {"--tls": IGNORED},
     ("bench", "failover"): {"--tls": IGNORED},

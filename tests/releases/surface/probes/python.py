@@ -14,6 +14,9 @@ PRIVATE_MODULES = ("api", "cluster", "storage", "cli", "node", "client", "__main
 """`trimaran.client` is public only through the names that `trimaran` exports."""
 PUBLIC_NAME = re.compile(r"[a-zA-Z]\w*|__(init|call|a?enter|a?exit|a?iter|a?next|await)__")
 
+RELEASE = json.load(sys.stdin) or {}
+"""The surface of the release that this source tree is compared with; empty when a release itself is probed."""
+
 
 def is_ours(thing):
     return str(getattr(thing, "__module__", "")).partition(".")[0] == "trimaran"
@@ -44,15 +47,19 @@ def annotated_classes(annotation, function):
 
 
 def describe_function(name, function):
+    """A renamed argument is listed under its alias, if the release used that name."""
     positions, keywords, required, defaults = [], [], [], {}
+    earlier = RELEASE.get(name, {}).get("keywords", ())
+    aliases = {new: old for old, new in getattr(function, "legacy_arguments", {}).items() if old in earlier}
     for parameter in inspect.signature(function).parameters.values():
         if parameter.kind is Parameter.VAR_KEYWORD:
             options = filter(typing.is_typeddict, annotated_classes(parameter.annotation, function))
-            keywords += [option for each in options for option in each.__annotations__] or ["**"]
+            keywords += [aliases.get(option, option) for each in options for option in each.__annotations__] or ["**"]
         elif parameter.kind is Parameter.VAR_POSITIONAL:
             keywords.append("*")
         else:
             label = f"#{len(positions)}" if parameter.kind is Parameter.POSITIONAL_ONLY else parameter.name
+            label = aliases.get(label, label)
             positions += [] if parameter.kind is Parameter.KEYWORD_ONLY else [label]
             keywords.append(label)
             if parameter.default is Parameter.empty:
@@ -69,8 +76,15 @@ def assigned_attributes(cls):
     return re.findall(r"self\.(\w+)(?=(?:, self\.\w+)*(?::[^=\n]+)? = )", inspect.getsource(cls))
 
 
+def caught_as(name, cls):
+    """The names under which `except` catches an exception, including aliases that the release used."""
+    earlier = RELEASE.get(name, {}).get("provides", ())
+    aliases = [alias for alias in earlier if getattr(sys.modules["trimaran"], alias, None) in cls.__mro__]
+    return [*(base.__name__ for base in cls.__mro__), *aliases]
+
+
 def describe_class(name, cls, known):
-    yield name, {"provides": [base.__name__ for base in cls.__mro__] if issubclass(cls, BaseException) else []}
+    yield name, {"provides": caught_as(name, cls) if issubclass(cls, BaseException) else []}
     for base in filter(is_ours, reversed(cls.__mro__)):
         for member in filter(
             PUBLIC_NAME.fullmatch, {*vars(base), *inspect.get_annotations(base), *assigned_attributes(base)}
@@ -93,10 +107,10 @@ def describe(name, thing, known):
 
 
 def main():
-    release, things = json.load(sys.stdin) or {}, {}
+    things = {}
     for module in public_modules():
         things[module.__name__] = None
-        earlier = [name.rpartition(".")[2] for name in release if name.rpartition(".")[0] == module.__name__]
+        earlier = [name.rpartition(".")[2] for name in RELEASE if name.rpartition(".")[0] == module.__name__]
         for name in {*exported(module), *earlier}:
             if hasattr(module, name):
                 things[f"{module.__name__}.{name}"] = getattr(module, name)
