@@ -9,16 +9,16 @@ from typing import Any
 import pytest
 
 from tests.processes.nodes import eventually
-from trimaran import Conflict, NotFound, Refused
+from trimaran import APIError, Conflict, NotFound
 from trimaran.cluster.leader.completion_waiters import CompletionWaiters
-from trimaran.testing import AsyncTestClient, node
+from trimaran.testing import AsyncTestClient, InMemoryCluster
 
 JOBS = "/v1/queues/jobs"
 
 
 @pytest.fixture
 async def client() -> AsyncIterator[AsyncTestClient]:
-    async with node() as client:
+    async with InMemoryCluster() as client:
         await client.queue("dead").create()
         await client.queue("jobs").create(attempts_max=1, dead_letter_queue="dead", history=60)
         yield client
@@ -38,13 +38,13 @@ async def waiting(client: AsyncTestClient, many: int = 1) -> None:
 
 
 async def acked(client: AsyncTestClient) -> None:
-    (message,) = await client.queue("jobs").take()
+    (message,) = await client.queue("jobs").receive_batch()
     wish = {"receipts": [message.receipt], "notes": {message.receipt: "done"}}
     await client.request("POST", f"{JOBS}/ack", wish)
 
 
 async def given_up(client: AsyncTestClient) -> None:
-    (message,) = await client.queue("jobs").take()
+    (message,) = await client.queue("jobs").receive_batch()
     await message.nack("no wind")
 
 
@@ -54,7 +54,7 @@ async def dead(client: AsyncTestClient) -> None:
 
 
 async def expired(client: AsyncTestClient) -> None:
-    await client.pass_time(10)
+    await client.advance_time(10)
 
 
 async def deleted(client: AsyncTestClient) -> None:
@@ -98,7 +98,7 @@ async def test_who_has_waited_for_long_enough_hears_how_it_is(client: AsyncTestC
     await client.queue("jobs").send("a")
     asked = asyncio.create_task(client.request("GET", f"{JOBS}/await?message_id=1&wait_ms=20000"))
     await waiting(client)
-    await client.pass_time(20)
+    await client.advance_time(20)
     assert await asked == {"message_id": 1, "state": "ready"}
     assert await client.request("GET", f"{JOBS}/await?message_id=1") == {"message_id": 1, "state": "ready"}
 
@@ -116,24 +116,24 @@ async def test_what_cannot_be_waited_for_is_said_at_once(client: AsyncTestClient
         with pytest.raises(NotFound):
             await client.request("GET", f"{JOBS}/await?{which}&wait_ms=20000")
     for which in ("", "message_id=1&key=k"):
-        with pytest.raises(Refused, match="Give either a message_id or a key"):
+        with pytest.raises(APIError, match="Give either a message_id or a key"):
             await client.request("GET", f"{JOBS}/await?{which}")
 
 
 async def test_notes_and_unique_messages_that_make_no_sense_are_refused(client: AsyncTestClient) -> None:
     await client.queue("jobs").send("a")
-    (message,) = await client.queue("jobs").take()
+    (message,) = await client.queue("jobs").receive_batch()
     for receipt, note, said in ((message.receipt, "x" * 65537, "65536"), ("other", "", "among the receipts")):
-        with pytest.raises(Refused, match=said):
+        with pytest.raises(APIError, match=said):
             await client.request("POST", f"{JOBS}/ack", {"receipts": [message.receipt], "notes": {receipt: note}})
-    with pytest.raises(Refused, match="Give it a key"):
+    with pytest.raises(APIError, match="Give it a key"):
         await client.request("POST", f"{JOBS}/messages", {"body": "a", "unique": True})
 
 
 async def test_a_transaction_leaves_notes_or_does_not(client: AsyncTestClient) -> None:
     jobs = client.queue("jobs")
-    await jobs.send_all(["a", "b"])
-    first, second = await jobs.take(2)
+    await jobs.send_batch(["a", "b"])
+    first, second = await jobs.receive_batch(2)
     step = {"queue": "jobs", "receipts": [first.receipt], "notes": {first.receipt: "done"}}
     more = {"queue": "jobs", "receipts": [second.receipt], "lease_ms": 9000, "notes": {second.receipt: "half"}}
     await jobs.cancel(second.id)
@@ -151,6 +151,6 @@ async def test_a_receive_that_is_repeated_may_wait_for_another_time(client: Asyn
         for wait_ms in (5000, 0)
     ]
     assert [found["messages"][0]["message_id"] for found in asked] == [1, 1]
-    with pytest.raises(Refused) as refused:
+    with pytest.raises(APIError) as refused:
         await client.request("POST", f"{JOBS}/receive", {"max": 2, "wait_ms": 0}, once="mine")
-    assert refused.value.kind == "idempotency-mismatch"
+    assert refused.value.error_type == "idempotency-mismatch"

@@ -12,7 +12,7 @@ from dramatiq.rate_limits.backends import StubBackend
 
 from tests.clients import suites
 from trimaran.dramatiq import TrimaranBroker, TrimaranResults
-from trimaran.testing import node
+from trimaran.testing import InMemoryCluster
 
 LEFT_OUT = re.compile(r"time\.sleep|timeout=\d00|backoff|redis|\._store\(")
 """Tests that race against a clock, need Redis, or write into a backend's insides."""
@@ -26,7 +26,7 @@ class Broker(TrimaranBroker):
 
 @pytest.fixture
 def stub_broker(monkeypatch: pytest.MonkeyPatch) -> Iterator[Broker]:
-    with node() as client:
+    with InMemoryCluster() as client:
         broker = Broker(client.url)
         monkeypatch.setattr("dramatiq.broker.global_broker", broker)
         yield broker

@@ -16,9 +16,9 @@ NEW_FILES = ("api/new/__init__.py", "storage/log/new/deeper/module.py", "trimara
 """Subpackages that no configuration names, one of them without `__init__.py`."""
 SEND_AND_RECEIVE = """
 import subprocess, sys
-from trimaran.testing import node
+from trimaran.testing import InMemoryCluster
 
-with node() as client:
+with InMemoryCluster() as client:
     client.queue("orders", str).create().send("one sloop")
     subprocess.run([sys.argv[1], "receive", "orders", "--ack", "--url", client.url], check=True)
 """

@@ -39,12 +39,12 @@ async def wait_for_file():
 
 TEST_CLUSTER = """
 from urllib.request import urlopen, Request
-from trimaran.testing import node
+from trimaran.testing import InMemoryCluster
 
-with node() as client:
+with InMemoryCluster() as client:
     queue = client.queue("orders", str).create()
     queue.send("one sloop")
-    print(queue.take()[0].body)
+    print(queue.receive_batch()[0].body)
     # A request of this size is decoded by a child process.
     batch = ('{"messages": [' + ",".join(['{"body": "' + "x" * 200_000 + '"}'] * 25) + "]}").encode()
     request = Request(client.url + "/v1/queues/orders/messages", batch, {"Content-Type": "application/json"})
