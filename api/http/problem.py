@@ -219,7 +219,7 @@ REFUSALS: dict[str, tuple[int, str, str]] = {
     refusals.FILTER_NOT_ALLOWED: (
         409,
         "A queue whose groups decide the order takes no filters",
-        "Receive without a filter, or have a topic route what you want to another queue (docs/topics.md).",
+        "Receive without a filter, or have a topic route what you want to another queue (docs/use/topics.md).",
     ),
     refusals.FILTER_LIMIT: (
         429,
@@ -256,7 +256,7 @@ REFUSALS: dict[str, tuple[int, str, str]] = {
     refusals.ROUTES_NOT_FOUND: (
         404,
         "Nothing is known of such a message",
-        "Where messages went is remembered for a day, of so many publishes as docs/topics.md says.",
+        "Where messages went is remembered for a day, of so many publishes as docs/use/topics.md says.",
     ),
     refusals.STALE_RECEIPT: (
         409,

@@ -184,7 +184,7 @@ def _routing_key(text: str, field: str) -> str:
     try:
         split_routing_key(text)
     except PatternError as error:
-        raise invalid(field, str(error), "docs/topics.md says what a key may be.", error.limit) from None
+        raise invalid(field, str(error), "docs/use/topics.md says what a key may be.", error.limit) from None
     return text
 
 

@@ -178,7 +178,7 @@ def _plan(wish: ScheduleIn | PackedScheduleIn) -> Plan:
         too_long = len(getattr(plan, error.field)) > _LIMITS.get(error.field, inf)
         limit = _LIMITS[error.field] if too_long else None
         detail = f"character {error.position + 1}: {error.reason}" if error.field == "cron" else error.reason
-        raise invalid(f"$.{error.field}", detail, "docs/schedules.md has the rules, and examples.", limit) from None
+        raise invalid(f"$.{error.field}", detail, "docs/use/schedules.md has the rules, and examples.", limit) from None
     return plan
 
 

@@ -114,7 +114,7 @@ def _pattern(text: str) -> str:
     try:
         split_pattern(text)
     except PatternError as error:
-        raise invalid("$.pattern", str(error), "docs/topics.md has the language.", error.limit) from None
+        raise invalid("$.pattern", str(error), "docs/use/topics.md has the language.", error.limit) from None
     return text
 
 

@@ -305,7 +305,7 @@ EXAMPLES: tuple[Example, ...] = (
             "status": 400,
             "detail": "$.cron: character 5: this never fires: no month has such a day",
             "field": "$.cron",
-            "remedy": "docs/schedules.md has the rules, and examples.",
+            "remedy": "docs/use/schedules.md has the rules, and examples.",
         },
     ),
     Example("DELETE /v1/schedules/digest", None, 204),

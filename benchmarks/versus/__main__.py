@@ -2,7 +2,7 @@
 
     make bench-versus
     make bench-versus VERSUS="--scale 0.1 --rounds 1 --only trimaran,redis"
-    make bench-versus VERSUS="--page docs/performance.md"
+    make bench-versus VERSUS="--page docs/internals/performance.md"
 
 The peers' programs are taken from their packages into a folder of this environment; a peer that cannot be had is left
 out. Everything shares this machine's cores: compare only what was measured in one run, while nothing else was running.

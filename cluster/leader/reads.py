@@ -1,7 +1,7 @@
 """Linearizable reads: each is answered by a state that has everything that was answered before it was asked.
 
 Raft, section 6.4 of Ongaro's thesis: a majority has confirmed, after a read arrived, that this replica leads, and what
-was committed at its arrival is applied. docs/architecture.md has the argument.
+was committed at its arrival is applied. docs/internals/architecture.md has the argument.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Lifetimes: when messages expire. `docs/message-lifetime.md` has the rules as users see them.
+"""Lifetimes: when messages expire. `docs/use/message-lifetime.md` has the rules as users see them.
 
 From level 8 on, a message has one of two lifetimes:
 

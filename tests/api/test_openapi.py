@@ -135,8 +135,10 @@ def test_what_clients_do_has_an_example() -> None:
     assert shown >= wanted | SEED_PATHS
 
 
-def test_the_protocol_page_tells_every_operation_of_queues_and_messages_and_its_refusals() -> None:
-    page = " ".join((DOCS / "protocol.md").read_text().split())
+def test_manual_describes_every_queue_and_message_route_and_its_errors() -> None:
+    page = " ".join(
+        word for path in DOCS.rglob("*.md") if path.parent.name != "reference" for word in path.read_text().split()
+    )
     for path, methods in DESCRIBED["paths"].items():
         if not path.startswith(("/v1/queues", "/v1/transactions", "/send", "/receive", "/messages", "/ack", "/readyz")):
             continue

@@ -19,7 +19,7 @@ class Fault:
 
     name = ""
     how = ""
-    """How it is made, for the table in docs/testing.md."""
+    """How it is made, for the table in docs/internals/testing.md."""
     layer = "node"
     goes_alone = False
     keeps_majority = True

@@ -1,4 +1,4 @@
-"""The table of docs/testing.md, from the results of runs."""
+"""The table of docs/internals/testing.md, from the results of runs."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """Variants of the product that break one rule each, to show that the simulation would notice.
 
-docs/testing.md has the table: what each of them stands for, and after how many seeds it was noticed.
+docs/internals/testing.md has the table: what each of them stands for, and after how many seeds it was noticed.
 """
 
 from __future__ import annotations

@@ -67,7 +67,7 @@ def test_every_promise_is_kept_whatever_goes_wrong(seed: int) -> None:
     ],
 )
 def test_a_broken_rule_is_noticed(rule: str, faults: list[str]) -> None:
-    """A few that are noticed soon; docs/testing.md has them all."""
+    """A few that are noticed soon; docs/internals/testing.md has them all."""
     first = {"welcomes-at-once": 1, "drops-the-suffix": 2}.get(rule, 0)  # the first seed that catches it
     assert is_noticed(rule, faults, range(first, first + 20))
 

@@ -1,4 +1,4 @@
-"""When messages expire, as the naive model has it: the table of docs/message-lifetime.md."""
+"""When messages expire, as the naive model has it: the table of docs/use/message-lifetime.md."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The table of docs/message-lifetime.md, row by row: the millisecond at which a message expires."""
+"""The table of docs/use/message-lifetime.md, row by row: the millisecond at which a message expires."""
 
 from __future__ import annotations
 

@@ -69,7 +69,7 @@ class AsyncClient(Aliased):
         return AsyncSchedule(self.nodes, name)
 
     async def request(self, method: str, path: str, body: Any = None, *, idempotency_key: str | None = None) -> Any:
-        """Whatever else the API has (docs/protocol.md), with the same failover: `request("GET", "/v1/cluster")`."""
+        """Whatever else the API has (docs/use/queues.md), with the same failover: `request("GET", "/v1/cluster")`."""
         return (await self.nodes.request(method, path, body, idempotency_key=idempotency_key)).document
 
     async def release(self, messages: Iterable[AsyncMessage[Any]]) -> None:

@@ -59,7 +59,7 @@ class DeadLetter(Exception):
 
 
 class APIError(TrimaranError, Aliased):
-    """The answer is no. `error_type` is a word for the reason (docs/protocol.md), `problem` all that was said."""
+    """The answer is no. `error_type` is a word for the reason (docs/use/queues.md), `problem` all that was said."""
 
     def __init__(self, status: int, problem: dict[str, Any]) -> None:
         super().__init__(status, problem)

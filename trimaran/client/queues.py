@@ -66,7 +66,7 @@ class AsyncQueue(Aliased, Generic[T]):
     async def create(self, **settings: Unpack[Settings]) -> Self:
         """Create the queue, or give one that is there these settings: `lease=60, attempts_max=5`. It keeps the others.
 
-        See docs/protocol.md for all; durations are in seconds, or `timedelta`.
+        See docs/use/queues.md for all; durations are in seconds, or `timedelta`.
         """
         params = encode_settings(settings)
         try:

@@ -13,7 +13,7 @@ T = TypeVar("T")
 
 
 class ScheduleOptions(Options, total=False):
-    """When a schedule sends, and the options of its message (docs/schedules.md). Give `cron` or `every`."""
+    """When a schedule sends, and the options of its message (docs/use/schedules.md). Give `cron` or `every`."""
 
     cron: str
     time_zone: str
