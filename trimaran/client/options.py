@@ -40,7 +40,7 @@ class Options(Changes, total=False):
 
 
 class Settings(TypedDict, total=False):
-    """What a queue can be told. docs/use/queues.md says what each does; `backoff` and the rates are written as there."""
+    """What a queue can be told. docs/protocol.md says what each does; `backoff` and the rates are written as there."""
 
     fifo: bool
     lease: Duration

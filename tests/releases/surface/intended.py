@@ -31,7 +31,8 @@ def complaint(release, found, allowed):
             *broken,
             "Restore each one, if need be as an undocumented alias; mark an HTTP field as LEGACY, or use the alias "
             "in tests/releases/surface/requests.py. Only if the old behaviour was wrong or unsafe, add the name before "
-            "` -- ` to tests/releases/intended.toml with the reason, and the upgrade step to docs/reference/compatibility.md.",
+            "` -- ` to tests/releases/intended.toml with the reason, and the upgrade step to "
+            "docs/reference/compatibility.md.",
         ]
     if stale:
         lines += [f"These no longer differ from {release}; remove them from tests/releases/intended.toml:", *stale]
