@@ -150,7 +150,7 @@ class Twins(RuleBasedStateMachine):
     @rule(replica=REPLICAS, saves=st.booleans())
     def commit(self, replica: int, saves: bool) -> None:
         if saves:
-            self.both(replica, "save")
+            self.both(replica, "request_checkpoint")
         self.both(replica, "commit")
         self.same(replica)
         self.both(replica, "begin")

@@ -124,7 +124,7 @@ def mending(seed: int) -> None:
             while True:
                 replica.tick()
                 if replica.random.random() < 0.4:
-                    replica.apply_patches()
+                    replica.repair()
         replica.restart()
 
 

@@ -170,7 +170,7 @@ class Replica:
             self.log.finish_move(self.moving)
             self.moving = None
 
-    def mend(self) -> None:
+    def repair(self) -> None:
         """Give some entry its bytes anew, as if it had been damaged."""
         self.request_checkpoint()
         log, entries = self.log, self.model.entries
