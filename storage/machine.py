@@ -48,21 +48,31 @@ from trimaran.storage.operations.filter_indexes import StepIndexing
 from trimaran.storage.operations.levels import RaiseLevel
 from trimaran.storage.operations.messages import MessageOperation
 from trimaran.storage.operations.migration import AdoptMigration
-from trimaran.storage.operations.parties import PartyOperation
 from trimaran.storage.operations.publish import Publish
 from trimaran.storage.operations.queues import QueueOperation
 from trimaran.storage.operations.quotas import QuotaOperation
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.redrive import RedriveOperation, StepRedrive
 from trimaran.storage.operations.refusals import MALFORMED, STALE_OPERATION, TARGETS_CHANGED, Refused
+from trimaran.storage.operations.registrations import PartyOperation
 from trimaran.storage.operations.schedules import Occur, ScheduleOperation
 from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.settle import Ack, Extend, Nack
 from trimaran.storage.operations.timers import RunTimers
 from trimaran.storage.operations.topics import TopicOperation
 from trimaran.storage.operations.transactions import Transaction
-from trimaran.storage.rules import access_keys, messages, parties, queues, quotas, redrive, retries, schedules, topics
-from trimaran.storage.rules.blocks import Bodies
+from trimaran.storage.rules import (
+    access_keys,
+    idempotency,
+    messages,
+    queues,
+    quotas,
+    redrive,
+    registrations,
+    schedules,
+    topics,
+)
+from trimaran.storage.rules.batches import Bodies
 from trimaran.storage.rules.filter_indexes import step_indexing
 from trimaran.storage.rules.publish import publish
 from trimaran.storage.rules.receive import receive
@@ -106,7 +116,7 @@ def apply(state: State, index: int, entry: bytes | memoryview) -> Result:
         outcome, encoded = _once(work, item) if item.session else _fresh(work, item)
         applied.append(Applied(item, outcome, encoded))
     if work.keys:
-        retries.finish(work)
+        idempotency.finish(work)
     work.finish()
     return Result(applied, work.more_ready, work.ended, work.timer_ms, work.is_upgrade, work.deleted)
 
@@ -200,16 +210,16 @@ def _manage(work: UnitOfWork, operation: Management) -> Outcome:
     if isinstance(operation, RedriveOperation):
         return redrive.apply(work, operation)
     if isinstance(operation, PartyOperation):
-        return parties.apply(work, operation)
+        return registrations.apply(work, operation)
     if isinstance(operation, QuotaOperation):
         return quotas.apply(work, operation)
     return access_keys.apply(work, operation)
 
 
 def _keyed(work: UnitOfWork, operation: Keyed, bodies: Bodies) -> Outcome:
-    outcome = retries.recall(work, operation)
+    outcome = idempotency.recall(work, operation)
     if outcome is None:
         outcome = _do(work, operation.operation, bodies)
         if _has_effect(outcome):
-            retries.remember(work, operation, outcome)
+            idempotency.remember(work, operation, outcome)
     return outcome

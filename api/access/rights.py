@@ -30,7 +30,6 @@ from trimaran.storage.operations.messages import (
     GetMessage,
 )
 from trimaran.storage.operations.migration import AdoptMigration, FindIdempotencyKey
-from trimaran.storage.operations.parties import DeleteParty, GetParty, ListParties, PutParty
 from trimaran.storage.operations.publish import Publish
 from trimaran.storage.operations.queues import DeleteQueue, GetQueue, ListQueues, PurgeQueue, PutQueue
 from trimaran.storage.operations.quotas import DeleteQuota, ListQuotas, PutQuota
@@ -45,6 +44,7 @@ from trimaran.storage.operations.redrive import (
     StartRedrive,
     StepRedrive,
 )
+from trimaran.storage.operations.registrations import DeleteParty, GetParty, ListParties, PutParty
 from trimaran.storage.operations.schedules import (
     DeleteSchedule,
     GetSchedule,

@@ -18,7 +18,7 @@ from trimaran.cluster.leader.disk_space import STORE_FULL
 from trimaran.cluster.replica.reset import REPLICA_DAMAGED
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.refusals import Refused
-from trimaran.storage.queries.fates import FORGOTTEN, PURGED
+from trimaran.storage.queries.final_states import FORGOTTEN, PURGED
 from trimaran.storage.work.history import ENDS
 
 CONTENT_TYPE = "application/problem+json"

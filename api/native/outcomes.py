@@ -7,7 +7,7 @@ from trimaran.api.http.problem import FateOut, Problem, refused
 from trimaran.api.http.times import timestamp
 from trimaran.storage.operations.messages import Fate
 from trimaran.storage.operations.refusals import Refused
-from trimaran.storage.queries.fates import DELETED, FORGOTTEN, PURGED, UNBORN
+from trimaran.storage.queries.final_states import DELETED, FORGOTTEN, PURGED, UNBORN
 from trimaran.storage.work import history
 
 _AGAIN = "If it is still wanted, send it again."

@@ -17,7 +17,7 @@ from trimaran.api.native.message_options import check_text
 from trimaran.api.native.submit import query, submit
 from trimaran.api.openapi.route import CONSISTENCY, KEY, PAGE, Handler, Route, put_answers
 from trimaran.storage.limits import CONSUMER_BYTES_MAX, PARTY_TEXT_BYTES_MAX
-from trimaran.storage.operations.parties import DeleteParty, GetParty, Kind, ListParties, PartyList, PutParty
+from trimaran.storage.operations.registrations import DeleteParty, GetParty, Kind, ListParties, PartyList, PutParty
 
 _Text = Annotated[str, text(PARTY_TEXT_BYTES_MAX, least=0)]
 _Waiting = Annotated[Count, said("Of a consumer: how many of its receives wait for messages now.")]

@@ -25,8 +25,8 @@ from trimaran.api.openapi.route import AFTER_ID, Route, in_query
 from trimaran.api.overview.queue_table import Queues, read_own, visible_queues
 from trimaran.api.overview.turns import in_turns
 from trimaran.storage.limits import KEY_BYTES_MAX
-from trimaran.storage.operations.parties import Kind, ListParties
 from trimaran.storage.operations.refusals import Refused
+from trimaran.storage.operations.registrations import Kind, ListParties
 from trimaran.storage.operations.search import FoundMessage, SearchContent, SearchMessages
 
 FOUND_MAX = 100

@@ -50,11 +50,11 @@ from trimaran.storage.operations.entry import (
     is_query,
 )
 from trimaran.storage.operations.messages import MessageFate
-from trimaran.storage.operations.parties import PartyList
 from trimaran.storage.operations.publish import Publish
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.redrive import PreviewRedrive
 from trimaran.storage.operations.refusals import Refused
+from trimaran.storage.operations.registrations import PartyList
 from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.settle import Ack, Claim, Extend, Nack
 from trimaran.storage.operations.topics import PreviewPublish

@@ -35,13 +35,13 @@ from trimaran.storage.operations.filter_indexes import StepIndexing
 from trimaran.storage.operations.levels import CurrentLevel, RaiseLevel
 from trimaran.storage.operations.messages import MessageOperation, MessageOutcome, MessageQuery
 from trimaran.storage.operations.migration import AdoptMigration, FindIdempotencyKey, IdempotencyKeyFound
-from trimaran.storage.operations.parties import PartyOperation, PartyOutcome, PartyQuery
 from trimaran.storage.operations.publish import Publish, Published, PublishedWithRepeats
 from trimaran.storage.operations.queues import QueueOperation, QueueOutcome, QueueQuery
 from trimaran.storage.operations.quotas import QuotaOperation, QuotaOutcome, QuotaQuery
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.redrive import RedriveOperation, RedriveOutcome, RedriveQuery, StepRedrive
 from trimaran.storage.operations.refusals import Refused
+from trimaran.storage.operations.registrations import PartyOperation, PartyOutcome, PartyQuery
 from trimaran.storage.operations.schedules import Occur, ScheduleOperation, ScheduleOutcome, ScheduleQuery
 from trimaran.storage.operations.search import SearchOutcome, SearchQuery, StuckOutcome, StuckQuery
 from trimaran.storage.operations.send import Send, Sent

@@ -7,17 +7,17 @@ from trimaran.storage.operations.access_keys import AccessKeyQuery
 from trimaran.storage.operations.entry import Outcome, Query
 from trimaran.storage.operations.messages import MessageQuery
 from trimaran.storage.operations.migration import FindIdempotencyKey, IdempotencyKeyFound
-from trimaran.storage.operations.parties import PartyQuery
 from trimaran.storage.operations.queues import QueueQuery
 from trimaran.storage.operations.quotas import QuotaQuery
 from trimaran.storage.operations.redrive import RedriveQuery
+from trimaran.storage.operations.registrations import PartyQuery
 from trimaran.storage.operations.schedules import ScheduleQuery
 from trimaran.storage.operations.search import SearchQuery, StuckQuery
 from trimaran.storage.operations.topics import TopicQuery
 from trimaran.storage.queries import (
     access_keys,
     messages,
-    parties,
+    registrations,
     queues,
     quotas,
     redrive,
@@ -60,7 +60,7 @@ def _answer(
     if isinstance(query, RedriveQuery):
         return redrive.answer(state, query)
     if isinstance(query, PartyQuery):
-        return parties.answer(state, query)
+        return registrations.answer(state, query)
     if isinstance(query, QuotaQuery):
         return quotas.answer(state)
     if isinstance(query, SearchQuery):

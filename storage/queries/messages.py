@@ -24,7 +24,7 @@ from trimaran.storage.operations.messages import (
     Reasons,
 )
 from trimaran.storage.operations.refusals import MALFORMED, QUEUE_NOT_FOUND, Refused
-from trimaran.storage.queries import fates
+from trimaran.storage.queries import final_states
 from trimaran.storage.queries.shard import clock_ms
 from trimaran.storage.records import DEAD, Chunk, Queue, Segment
 from trimaran.storage.rules import filter_indexes
@@ -49,7 +49,7 @@ def answer(state: State, query: MessageQuery) -> tuple[Outcome, bytes]:
         case AwaitFate():
             if not 0 <= query.message_id < ID_END or len(query.key.encode()) > KEY_BYTES_MAX:
                 return Refused(MALFORMED), b""
-            return fates.fate_of(state, query), b""
+            return final_states.fate_of(state, query), b""
 
 
 def _browse(state: State, query: Browse | FindMessages) -> tuple[Outcome, bytes]:
@@ -110,9 +110,9 @@ def _look_at(state: State, query: GetMessage | GetHistory | AskWhy) -> tuple[Out
         return Refused(QUEUE_NOT_FOUND), b""
     found = find_message(state, queue, query.message_id)
     if isinstance(query, GetHistory):
-        return fates.history_of(state, queue, query.message_id, found), b""
+        return final_states.history_of(state, queue, query.message_id, found), b""
     if found is None:
-        return fates.not_found(state, queue, query.message_id), b""
+        return final_states.not_found(state, queue, query.message_id), b""
     chunk_id, chunk, segment = found
     position = query.message_id - chunk_id
     if isinstance(query, AskWhy):

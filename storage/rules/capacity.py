@@ -6,7 +6,7 @@ from trimaran.storage import keys
 from trimaran.storage.limits import DEAD_LETTER_STEPS, GIVE_WAY_OWN_CHUNKS
 from trimaran.storage.operations.refusals import QUEUE_FULL, Refused
 from trimaran.storage.records import Queue
-from trimaran.storage.rules.blocks import Part
+from trimaran.storage.rules.batches import Part
 from trimaran.storage.rules.dead_letters import OVERFLOW, move_to_dead_letters, taker
 from trimaran.storage.work import history, usage
 from trimaran.storage.work.chunks import OpenChunk

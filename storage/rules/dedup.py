@@ -12,7 +12,7 @@ from trimaran.storage.limits import DEDUP_FORGET_MAX, ID_END, UNIQUE_LOOKS_MAX
 from trimaran.storage.lookup import find_migration
 from trimaran.storage.options import Options
 from trimaran.storage.records import DEAD, Dedup, Queue
-from trimaran.storage.rules.blocks import Block, Lot, Part, Source
+from trimaran.storage.rules.batches import Block, Lot, Part, Source
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
 

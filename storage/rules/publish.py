@@ -40,7 +40,7 @@ from trimaran.storage.operations.refusals import (
 from trimaran.storage.options import Options
 from trimaran.storage.records import Placed, Queue, Routed, Routes, Subscription, Topic
 from trimaran.storage.rules import topic_dedup
-from trimaran.storage.rules.blocks import PLAIN, Block, Bodies, Lot, Source, lots_of, read_block
+from trimaran.storage.rules.batches import PLAIN, Block, Bodies, Lot, Source, lots_of, read_block
 from trimaran.storage.rules.send import place
 from trimaran.storage.rules.topics import find_subscription, suits
 from trimaran.storage.rules.transactions import all_or_nothing

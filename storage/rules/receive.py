@@ -11,7 +11,7 @@ from trimaran.storage.operations.receive import Delivery, Receive, Received
 from trimaran.storage.operations.refusals import CONSUMER_REQUIRED, QUEUE_NOT_FOUND, Refused
 from trimaran.storage.records import FilterIndex, Queue
 from trimaran.storage.rules import filter_indexes
-from trimaran.storage.rules.parties import note_seen
+from trimaran.storage.rules.registrations import note_seen
 from trimaran.storage.work import activity, bitmaps, groups, history, rates
 from trimaran.storage.work.chunks import OpenChunk
 from trimaran.storage.work.deliveries import delivery, fitting

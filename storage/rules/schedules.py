@@ -29,7 +29,7 @@ from trimaran.storage.operations.schedules import (
 from trimaran.storage.operations.send import Send, Sent
 from trimaran.storage.options import Options, Plan, Run
 from trimaran.storage.records import DEAD, NEVER, Schedule
-from trimaran.storage.rules.blocks import Bodies
+from trimaran.storage.rules.batches import Bodies
 from trimaran.storage.rules.messages import find_message
 from trimaran.storage.rules.publish import current, publish
 from trimaran.storage.rules.send import send

@@ -21,9 +21,9 @@ from trimaran.storage.operations.send import Send, Sent, SentRun
 from trimaran.storage.options import Options
 from trimaran.storage.records import NO_EXTRAS, Blocks, Chunk, Extras, Lifetime, Queue, Segment
 from trimaran.storage.rules import dedup
-from trimaran.storage.rules.blocks import PLAIN, Block, Bodies, Lot, Part, Source, lots_of, read_block
+from trimaran.storage.rules.batches import PLAIN, Block, Bodies, Lot, Part, Source, lots_of, read_block
 from trimaran.storage.rules.capacity import make_room
-from trimaran.storage.rules.parties import note_seen
+from trimaran.storage.rules.registrations import note_seen
 from trimaran.storage.work import activity, lifetimes
 from trimaran.storage.work.ranks import rank_of
 from trimaran.storage.work.unit_of_work import UnitOfWork

@@ -12,9 +12,9 @@ from trimaran.storage.operations.timers import TimersRun
 from trimaran.storage.rules.dead_letters import LEASE_ENDED, expire, give_back
 from trimaran.storage.rules.dedup import dedups_due
 from trimaran.storage.rules.filter_indexes import filter_index_due
+from trimaran.storage.rules.idempotency import keys_due
 from trimaran.storage.rules.publish import routes_due
 from trimaran.storage.rules.queues import delete_if_unused, free_name
-from trimaran.storage.rules.retries import keys_due
 from trimaran.storage.rules.topic_dedup import topic_dedups_due
 from trimaran.storage.work import activity, groups, history, lanes, lifetimes
 from trimaran.storage.work.chunks import OpenChunk

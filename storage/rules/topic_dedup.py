@@ -15,7 +15,7 @@ from trimaran.storage.limits import PUBLISH_COPIES_MAX, TOPIC_DEDUP_MS
 from trimaran.storage.operations.publish import Publish, Repeat
 from trimaran.storage.operations.topics import GROUP_SCOPE, SCOPE_LABEL
 from trimaran.storage.records import Original, Placed, Routed, Routes, Topic
-from trimaran.storage.rules.blocks import Lot
+from trimaran.storage.rules.batches import Lot
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
 

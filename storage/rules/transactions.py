@@ -13,7 +13,7 @@ from trimaran.storage.operations.refusals import MALFORMED, STALE_RECEIPT, Refus
 from trimaran.storage.operations.send import Send, Sent
 from trimaran.storage.operations.settle import Ack, Extend, Nack, Settled
 from trimaran.storage.operations.transactions import Committed, Transaction
-from trimaran.storage.rules.blocks import Bodies
+from trimaran.storage.rules.batches import Bodies
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
 T = TypeVar("T")

@@ -1,7 +1,7 @@
 """Outcomes that are remembered, so that an operation that is asked again is not done again.
 
 Those of a gateway's run are its session's. They are kept in runs: the outcomes of operations that follow one another,
-under the `seq` of the first. What is remembered under Idempotency-Keys is in `storage.rules.retries`.
+under the `seq` of the first. What is remembered under Idempotency-Keys is in `storage.rules.idempotency`.
 """
 
 from __future__ import annotations

@@ -17,10 +17,10 @@ from trimaran.storage.block import encode_block
 from trimaran.storage.operations import (
     access_keys,
     messages,
-    parties,
     queues,
     quotas,
     redrive,
+    registrations,
     schedules,
     search,
     topics,
@@ -345,7 +345,11 @@ def _queries(state: dict[bytes, bytes]) -> Iterator[msgspec.Struct]:
         return [key[1:].decode() for key in state if key.startswith(prefix)][:2]
 
     yield from (queues.ListQueues(oldest=True), topics.ListTopics(), schedules.ListSchedules(), quotas.ListQuotas())
-    yield from (access_keys.ListAccessKeys(), parties.ListParties("consumer"), parties.GetParty("producer", "p"))
+    yield from (
+        access_keys.ListAccessKeys(),
+        registrations.ListParties("consumer"),
+        registrations.GetParty("producer", "p"),
+    )
     yield from (search.SearchMessages("k", "key"), FindIdempotencyKey(b"k" * 16))
     yield from (FindStuckMessages(names(keys.QUEUE_NAMES), 2**50), FindFailingSchedules())
     for queue in names(keys.QUEUE_NAMES):

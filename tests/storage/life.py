@@ -44,12 +44,12 @@ from trimaran.storage.operations.messages import (
     MessageInfo,
     MessageList,
 )
-from trimaran.storage.operations.parties import Kind, ListParties, PartyList
 from trimaran.storage.operations.publish import Publish, Published, Target
 from trimaran.storage.operations.queues import GetQueue, ListQueues, QueueInfo, QueueList
 from trimaran.storage.operations.receive import About, Receive, Received
 from trimaran.storage.operations.redrive import ListRedrives, RedriveTasks
 from trimaran.storage.operations.refusals import Refused
+from trimaran.storage.operations.registrations import Kind, ListParties, PartyList
 from trimaran.storage.operations.schedules import ListSchedules, ScheduleList
 from trimaran.storage.operations.send import Send, Sent, SentRun
 from trimaran.storage.operations.settle import Claim, Settled

@@ -34,13 +34,13 @@ from trimaran.storage.operations.entry import Forget, Keyed, Operation, Outcome
 from trimaran.storage.operations.filter_indexes import StepIndexing
 from trimaran.storage.operations.levels import CurrentLevel, RaiseLevel
 from trimaran.storage.operations.messages import CancelMessage, ChangeMessage
-from trimaran.storage.operations.parties import DeleteParty, PutParty
 from trimaran.storage.operations.publish import Publish
 from trimaran.storage.operations.queues import DeleteQueue, Purged, PurgeQueue, PutQueue, QueuePut
 from trimaran.storage.operations.quotas import DeleteQuota, PutQuota
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.redrive import CancelRedrive, RetryDeadLetter, StartRedrive, StepRedrive
 from trimaran.storage.operations.refusals import Refused
+from trimaran.storage.operations.registrations import DeleteParty, PutParty
 from trimaran.storage.operations.schedules import DeleteSchedule, Occur, PauseSchedule, PutSchedule
 from trimaran.storage.operations.send import Send, Sent, SentRun
 from trimaran.storage.operations.settle import Ack, Claim, Extend, Nack, Settled

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import Outcome
-from trimaran.storage.operations.parties import DeleteParty, PartyPut, PutParty
 from trimaran.storage.operations.refusals import Refused
+from trimaran.storage.operations.registrations import DeleteParty, PartyPut, PutParty
 from trimaran.storage.records import Party
 
 if TYPE_CHECKING:

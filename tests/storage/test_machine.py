@@ -18,10 +18,10 @@ from trimaran.storage.operations import refusals
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import Forget, Keyed, Operation, Outcome, encode_entry, encode_item
 from trimaran.storage.operations.messages import Browse, FindMessages, MessageList
-from trimaran.storage.operations.parties import PutParty
 from trimaran.storage.operations.queues import DeleteQueue, Purged, PurgeQueue, PutQueue, QueuePut
 from trimaran.storage.operations.receive import About, Delivery, Receive, Received
 from trimaran.storage.operations.refusals import Refused
+from trimaran.storage.operations.registrations import PutParty
 from trimaran.storage.operations.schedules import Occur, PutSchedule
 from trimaran.storage.operations.send import Send, Sent, SentRun
 from trimaran.storage.operations.settle import Ack, Claim, Extend, Nack, Settled

@@ -17,10 +17,10 @@ from trimaran.storage.operations.access_keys import AccessKeyList, CreateAccessK
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import Operation, encode_item
 from trimaran.storage.operations.levels import RaiseLevel
-from trimaran.storage.operations.parties import DeleteParty, PutParty
 from trimaran.storage.operations.queues import DeleteQueue, PurgeQueue, PutQueue
 from trimaran.storage.operations.quotas import DeleteQuota, ListQuotas, PutQuota, QuotaList, QuotaPut
 from trimaran.storage.operations.refusals import Refused
+from trimaran.storage.operations.registrations import DeleteParty, PutParty
 from trimaran.storage.operations.schedules import DeleteSchedule, PutSchedule
 from trimaran.storage.operations.send import Send, Sent
 from trimaran.storage.operations.settle import Ack

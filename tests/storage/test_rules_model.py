@@ -17,10 +17,10 @@ from tests.storage.naive_redrive import FILTERS, RATES
 from trimaran.storage.operations.access_keys import CreateAccessKey, RevokeAccessKey
 from trimaran.storage.operations.entry import Operation
 from trimaran.storage.operations.messages import CancelMessage, ChangeMessage
-from trimaran.storage.operations.parties import DeleteParty, Kind, PutParty
 from trimaran.storage.operations.queues import PurgeQueue, PutQueue
 from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.redrive import CancelRedrive, StartRedrive
+from trimaran.storage.operations.registrations import DeleteParty, Kind, PutParty
 from trimaran.storage.operations.schedules import DeleteSchedule, Occur, PauseSchedule, PutSchedule
 from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.settle import Ack, Claim, Extend, Nack

@@ -7,10 +7,10 @@ import pytest
 from tests.cluster.memory_cluster import STEP_S, MemoryCluster
 from trimaran.storage.block import encode_block
 from trimaran.storage.operations.entry import Keyed
-from trimaran.storage.operations.parties import GetParty, ListParties, PartyList, PutParty
 from trimaran.storage.operations.queues import DeleteQueue, GetQueue, PutQueue
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.refusals import QUEUE_NOT_FOUND, Refused
+from trimaran.storage.operations.registrations import GetParty, ListParties, PartyList, PutParty
 from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.settle import Ack, Claim, Settled
 from trimaran.storage.settings import QueueSettings, Rate

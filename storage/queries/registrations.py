@@ -6,8 +6,8 @@ from trimaran.storage import records
 from trimaran.storage.base.protocols import State
 from trimaran.storage.keys import party_key, party_prefix
 from trimaran.storage.operations.entry import Outcome
-from trimaran.storage.operations.parties import GetParty, ListParties, PartyList
 from trimaran.storage.operations.refusals import PARTY_NOT_FOUND, Refused
+from trimaran.storage.operations.registrations import GetParty, ListParties, PartyList
 from trimaran.storage.records import Party
 from trimaran.storage.roles import matcher
 

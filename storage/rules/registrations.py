@@ -11,8 +11,8 @@ from trimaran.storage.keys import party_key
 from trimaran.storage.limits import PARTIES_MAX, PARTY_SEEN_STEP_MS
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import Outcome
-from trimaran.storage.operations.parties import DeleteParty, Kind, PartyOperation, PartyPut, PutParty
 from trimaran.storage.operations.refusals import PARTY_LIMIT, PARTY_NOT_FOUND, Refused
+from trimaran.storage.operations.registrations import DeleteParty, Kind, PartyOperation, PartyPut, PutParty
 from trimaran.storage.records import Party
 from trimaran.storage.work import usage
 from trimaran.storage.work.unit_of_work import UnitOfWork
