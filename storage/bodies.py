@@ -12,7 +12,7 @@ from itertools import islice, pairwise
 from trimaran.storage.base.protocols import State
 from trimaran.storage.block import ROW_BYTES, BadChecksumError, GarbledMessage, StoredMessage, messages_at, table
 from trimaran.storage.properties import Properties, encode_properties
-from trimaran.storage.records import Blocks, Chunk
+from trimaran.storage.records import BlockSlice, Chunk
 from trimaran.storage.work.segments import slice_blocks
 
 NEAR_BYTES = 4096
@@ -24,7 +24,7 @@ Range = tuple[int, int]
 """Offset and size of some of an entry's bytes."""
 
 
-def ranges(block: Blocks) -> list[Range]:
+def ranges(block: BlockSlice) -> list[Range]:
     """The bytes of an entry that are read for the messages of `block`: their rows, and themselves.
 
     A part of the block is always read within one of these ranges, for its rows and its messages are no nearer to each
@@ -36,7 +36,7 @@ def ranges(block: Blocks) -> list[Range]:
     return [(rows_place, rows_bytes), (block.place, block.size)]
 
 
-def read_block(state: State, index: int, block: Blocks) -> Iterator[StoredMessage]:
+def read_block(state: State, index: int, block: BlockSlice) -> Iterator[StoredMessage]:
     """Read the messages of `block` from the log entry, and check them.
 
     Raises `BadChecksumError` if the log is damaged. What was wrong before it was logged comes as a `GarbledMessage`.
@@ -69,7 +69,7 @@ def _one_by_one(rows: tuple[int, ...], data: memoryview) -> Iterator[StoredMessa
         data = data[body_bytes + properties_bytes :]
 
 
-def living_ranges(chunks: Iterable[Chunk]) -> list[Range]:
+def live_ranges_of(chunks: Iterable[Chunk]) -> list[Range]:
     """The bytes of a log entry that `chunks` still need, in order and apart from each other."""
     needed: list[Range] = []
     for chunk in chunks:

@@ -21,7 +21,7 @@ MEMBERSHIP_KEY = b"M"
 LEVEL_KEY = b"V"
 MIGRATION_KEY = b"W"
 QUEUE_NAMES = b"q"
-LATE_NAMES = b"Q"
+RESERVED_NAMES = b"Q"
 CHUNKS = b"c"
 KEYED = b"i"
 TIMERS = b"d"
@@ -115,9 +115,9 @@ def name_key(name: str) -> bytes:
     return QUEUE_NAMES + name.encode()
 
 
-def late_name_key(name: str) -> bytes:
+def reserved_name_key(name: str) -> bytes:
     """Key of the name of a deleted queue, as long as it is kept from others."""
-    return LATE_NAMES + name.encode()
+    return RESERVED_NAMES + name.encode()
 
 
 def activity_key(name: str) -> bytes:
@@ -405,14 +405,14 @@ def read_entry_key(key: bytes) -> tuple[int, int, int]:
     return _ENTRY_CHUNK.unpack_from(key, 1)
 
 
-def party_prefix(kind: str) -> bytes:
+def registration_prefix(kind: str) -> bytes:
     """Prefix of the keys of all producers, or of all consumers."""
     return b"p" + kind[:1].encode()
 
 
-def party_key(kind: str, party_id: str) -> bytes:
+def registration_key(kind: str, registration_id: str) -> bytes:
     """Key of a producer or consumer."""
-    return party_prefix(kind) + party_id.encode()
+    return registration_prefix(kind) + registration_id.encode()
 
 
 def session_key(session: int) -> bytes:
@@ -425,17 +425,17 @@ def outcomes_prefix(session: int) -> bytes:
     return b"o" + _U64.pack(session)
 
 
-def memory_key(key: bytes) -> bytes:
+def idempotency_record_key(key: bytes) -> bytes:
     """Key of what is remembered under an idempotency key."""
     return b"k" + key
 
 
-def used_key(subject: bytes) -> bytes:
+def idempotency_batch_key(subject: bytes) -> bytes:
     """Key of the idempotency keys that an access key used in a log entry: the two are a timer's subject."""
     return b"K" + subject
 
 
-def owner_key(owner: str) -> bytes:
+def idempotency_bytes_key(owner: str) -> bytes:
     """Key of how much is remembered under idempotency keys for an access key."""
     return b"O" + owner.encode()
 

@@ -63,7 +63,7 @@ the cluster's clock has leapt over it, so who used them may still be asking. No 
 KEY_BYTES = 100
 """Bytes that an `Idempotency-Key` takes on the disk besides its outcome, about."""
 
-KEYS_BYTES_ROOMY = 256 * 1024 * 1024
+KEYS_BYTES_SOFT_MAX = 256 * 1024 * 1024
 """Bytes remembered under the Idempotency-Keys of one access key from which on new ones are remembered for the shorter
 time: that is 3,500 keys a second for ten minutes."""
 
@@ -152,14 +152,14 @@ INDEXING_MESSAGES_MAX = 1000
 INDEXING_BYTES_MAX = 1024 * 1024
 """Bytes of messages that are read for that, one message excepted."""
 
-INDEXING_LOOKS_MAX = 16
+INDEXING_PASSES_MAX = 16
 """Looks at one chunk that takes long, after which it is written down what was found out: a new leader goes on there."""
 
 INDEXING_BODY_BYTES_MAX = 64 * 1024
 """Bytes of a body that consumers' filters read: the leader reads it between everything else. A larger one matches no
 filter of bodies."""
 
-TAKEABLE_CHUNKS_MAX = 8
+RECEIVABLE_CHUNKS_MAX = 8
 """Chunks that are looked at for how many consumers with a filter may be woken at once."""
 
 ROUTING_CHARACTERS_MAX = 255
@@ -205,13 +205,13 @@ DEDUP_BYTES_MAX = 128
 CONSUMER_BYTES_MAX = 128
 """Bytes of a consumer's or producer's name: it is kept with every lease."""
 
-PARTIES_MAX = 10_000
+REGISTRATIONS_MAX = 10_000
 """Registered producers and consumers of one shard."""
 
-PARTY_TEXT_BYTES_MAX = 256
+REGISTRATION_TEXT_BYTES_MAX = 256
 """Bytes of the name, and of the type, of a producer or consumer."""
 
-PARTY_SEEN_STEP_MS = 60 * 1000
+LAST_SEEN_STEP_MS = 60 * 1000
 """Step in which it is noted when a producer or consumer was last seen: each note is a write."""
 
 REASON_BYTES_MAX = 1024
@@ -220,7 +220,7 @@ REASON_BYTES_MAX = 1024
 PROPERTIES_BYTES_MAX = 64 * 1024
 """Bytes of the properties that take the place of a message's own: they lie in a record, not in the log."""
 
-GO_FIRST_DOUBLINGS_MAX = 20
+REQUEUE_DOUBLINGS_MAX = 20
 """A message that comes back lets others go first, each time twice as many, up to so many doublings: a million."""
 
 EXPIRED_MOVES_MAX = 3
@@ -253,14 +253,14 @@ NOTES_FORGET_MAX = 256
 """Histories with their notes that one entry forgets for new notes: a seventh of a millisecond each, and some free
 nothing."""
 
-UNIQUE_LOOKS_MAX = 4
+UNIQUE_CHECKS_MAX = 4
 """Messages with the same key, the newest first, that a unique one is compared with: dead ones may be many, and a batch
 has a thousand keys."""
 
-GIVE_WAY_STEPS_MAX = 1024
+EVICTION_STEPS_MAX = 1024
 """Chunks that the sends of one entry look through for messages that may give way in full queues: bounds their work."""
 
-GIVE_WAY_OWN_CHUNKS = 2
+EVICTION_OWN_CHUNKS = 2
 """Chunks that each send looks through besides, so that an ordinary one never depends on what others have left."""
 
 DEAD_LETTER_STEPS = 4

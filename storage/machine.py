@@ -54,8 +54,8 @@ from trimaran.storage.operations.quotas import QuotaOperation
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.redrive import RedriveOperation, StepRedrive
 from trimaran.storage.operations.refusals import MALFORMED, STALE_OPERATION, TARGETS_CHANGED, Refused
-from trimaran.storage.operations.registrations import PartyOperation
-from trimaran.storage.operations.schedules import Occur, ScheduleOperation
+from trimaran.storage.operations.registrations import RegistrationOperation
+from trimaran.storage.operations.schedules import FireSchedule, ScheduleOperation
 from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.settle import Ack, Extend, Nack
 from trimaran.storage.operations.timers import RunTimers
@@ -72,7 +72,7 @@ from trimaran.storage.rules import (
     schedules,
     topics,
 )
-from trimaran.storage.rules.batches import Bodies
+from trimaran.storage.rules.batches import EntryBlock
 from trimaran.storage.rules.filter_indexes import step_indexing
 from trimaran.storage.rules.publish import publish
 from trimaran.storage.rules.receive import receive
@@ -113,7 +113,7 @@ def apply(state: State, index: int, entry: bytes | memoryview) -> Result:
     work = UnitOfWork(state, index, at_ms)
     applied = []
     for item in items:
-        outcome, encoded = _once(work, item) if item.session else _fresh(work, item)
+        outcome, encoded = _apply_once(work, item) if item.session else _apply_sessionless(work, item)
         applied.append(Applied(item, outcome, encoded))
     if work.keys:
         idempotency.finish(work)
@@ -121,12 +121,12 @@ def apply(state: State, index: int, entry: bytes | memoryview) -> Result:
     return Result(applied, work.more_ready, work.ended, work.timer_ms, work.is_upgrade, work.deleted)
 
 
-def _fresh(work: UnitOfWork, item: Item) -> tuple[Outcome, bytes]:
-    outcome = _do(work, item.operation, Bodies(item.block, item.offset))
+def _apply_sessionless(work: UnitOfWork, item: Item) -> tuple[Outcome, bytes]:
+    outcome = _dispatch(work, item.operation, EntryBlock(item.block, item.offset))
     return outcome, encode_outcome(outcome)
 
 
-def _once(work: UnitOfWork, item: Item) -> tuple[Outcome, bytes]:
+def _apply_once(work: UnitOfWork, item: Item) -> tuple[Outcome, bytes]:
     """Retried means once: an operation of a session whose outcome is remembered is not done again.
 
     After Ongaro's thesis, section 6.3, with a window instead of a single outcome: a gateway has many operations under
@@ -144,7 +144,7 @@ def _once(work: UnitOfWork, item: Item) -> tuple[Outcome, bytes]:
     encoded = session.remembered(item.seq)
     if encoded:
         return decode_outcome(encoded), encoded
-    outcome = _do(work, operation, Bodies(item.block, item.offset))
+    outcome = _dispatch(work, operation, EntryBlock(item.block, item.offset))
     encoded = encode_outcome(outcome)
     if _has_effect(outcome) or (work.level >= 8 and _is_final_refusal(outcome)):
         session.remember(item.seq, encoded)
@@ -164,7 +164,7 @@ def _has_effect(outcome: Outcome) -> bool:
 # --- operations -------------------------------------------------------------------------------------------------------
 
 
-def _do(work: UnitOfWork, operation: AnyOperation, bodies: Bodies) -> Outcome:
+def _dispatch(work: UnitOfWork, operation: AnyOperation, bodies: EntryBlock) -> Outcome:
     if is_query(operation) or not operation.is_valid:
         return Refused(MALFORMED)
     match operation:
@@ -175,15 +175,15 @@ def _do(work: UnitOfWork, operation: AnyOperation, bodies: Bodies) -> Outcome:
         case Ack() | Nack() | Extend():
             return settle(work, operation)
         case Keyed():
-            return _keyed(work, operation, bodies)
+            return _apply_keyed(work, operation, bodies)
         case RunTimers():
             return run_timers(work, operation.steps_max)
         case Transaction():
-            return transact(work, operation, bodies, _do)
+            return transact(work, operation, bodies, _dispatch)
         case Publish():
             return publish(work, operation, bodies)
-        case Occur():
-            return schedules.occur(work, operation, bodies)
+        case FireSchedule():
+            return schedules.fire_schedule(work, operation, bodies)
         case StepRedrive():
             return redrive.step_redrive(work, operation)
         case StepIndexing():
@@ -195,10 +195,10 @@ def _do(work: UnitOfWork, operation: AnyOperation, bodies: Bodies) -> Outcome:
         case Forget():
             return Refused(MALFORMED)  # without a session there is nothing to forget
         case _:
-            return _manage(work, operation)
+            return _dispatch_management(work, operation)
 
 
-def _manage(work: UnitOfWork, operation: Management) -> Outcome:
+def _dispatch_management(work: UnitOfWork, operation: Management) -> Outcome:
     if isinstance(operation, MessageOperation):
         return messages.apply(work, operation)
     if isinstance(operation, QueueOperation):
@@ -209,17 +209,17 @@ def _manage(work: UnitOfWork, operation: Management) -> Outcome:
         return schedules.apply(work, operation)
     if isinstance(operation, RedriveOperation):
         return redrive.apply(work, operation)
-    if isinstance(operation, PartyOperation):
+    if isinstance(operation, RegistrationOperation):
         return registrations.apply(work, operation)
     if isinstance(operation, QuotaOperation):
         return quotas.apply(work, operation)
     return access_keys.apply(work, operation)
 
 
-def _keyed(work: UnitOfWork, operation: Keyed, bodies: Bodies) -> Outcome:
-    outcome = idempotency.recall(work, operation)
+def _apply_keyed(work: UnitOfWork, operation: Keyed, bodies: EntryBlock) -> Outcome:
+    outcome = idempotency.find_outcome(work, operation)
     if outcome is None:
-        outcome = _do(work, operation.operation, bodies)
+        outcome = _dispatch(work, operation.operation, bodies)
         if _has_effect(outcome):
             idempotency.remember(work, operation, outcome)
     return outcome

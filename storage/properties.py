@@ -49,6 +49,6 @@ def encode_properties(properties: Properties) -> bytes:
     return b"" if properties == NONE else _encode(properties)
 
 
-def decode_properties(kept: bytes | memoryview) -> Properties:
+def decode_properties(encoded: bytes | memoryview) -> Properties:
     """Decode properties that were kept. Raises `msgspec.MsgspecError` for what `encode_properties` did not make."""
-    return _decode(kept) if kept else NONE
+    return _decode(encoded) if encoded else NONE

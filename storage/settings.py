@@ -167,12 +167,12 @@ class QueueSettings(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unkn
         return self.fifo or self.fair
 
     @property
-    def takes_plain(self) -> bool:
+    def accepts_plain_messages(self) -> bool:
         """Whether messages without any options are just added: none is refused, and none may have been sent before."""
         return not (self.fifo or self.dedup_window_ms or self.dedup_by == "required_id")
 
     @property
-    def delivers_at_once(self) -> bool:
+    def delivers_immediately(self) -> bool:
         """Whether whoever waits gets a message without any options as soon as it is sent."""
         return not (self.delay_ms or self.groups or self.limits_leases or self.rate is not None)
 

@@ -42,7 +42,7 @@ from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage import records
 from trimaran.storage.operations.access_keys import AccessKeyList, ListAccessKeys
 from trimaran.storage.operations.entry import Keyed, Operation, Outcome
-from trimaran.storage.operations.messages import AwaitFate
+from trimaran.storage.operations.messages import AwaitCompletion
 from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.refusals import Refused
 
@@ -118,7 +118,7 @@ class KeyRing:
         """Withhold the answer to a request whose key was revoked while it waited, and give back what a receive has got.
         Returns whether that was so."""
         asked = operation.operation if isinstance(operation, Keyed) else operation
-        if grant.key is None or not isinstance(asked, Receive | AwaitFate) or self._client.access_index() is None:
+        if grant.key is None or not isinstance(asked, Receive | AwaitCompletion) or self._client.access_index() is None:
             return False
         try:
             if grant.key.id in (await self.known()).keys:

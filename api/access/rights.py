@@ -20,11 +20,11 @@ from trimaran.storage.operations.entry import AnyOperation, Forget, Keyed, Opera
 from trimaran.storage.operations.filter_indexes import StepIndexing
 from trimaran.storage.operations.levels import RaiseLevel
 from trimaran.storage.operations.messages import (
-    AskWhy,
-    AwaitFate,
+    AwaitCompletion,
     Browse,
     CancelMessage,
     ChangeMessage,
+    ExplainMessage,
     FindMessages,
     GetHistory,
     GetMessage,
@@ -44,12 +44,17 @@ from trimaran.storage.operations.redrive import (
     StartRedrive,
     StepRedrive,
 )
-from trimaran.storage.operations.registrations import DeleteParty, GetParty, ListParties, PutParty
+from trimaran.storage.operations.registrations import (
+    DeleteRegistration,
+    GetRegistration,
+    ListRegistrations,
+    PutRegistration,
+)
 from trimaran.storage.operations.schedules import (
     DeleteSchedule,
+    FireSchedule,
     GetSchedule,
     ListSchedules,
-    Occur,
     PauseSchedule,
     PutSchedule,
 )
@@ -131,13 +136,13 @@ _BOUND = (
     ListQueues
     | ListSchedules
     | ListTopics
-    | ListParties
+    | ListRegistrations
     | PreviewRedrive
     | StartRedrive
     | RetryDeadLetter
     | SearchMessages
 )
-_OWNED = PutQueue | PutTopic | PutSchedule | PutParty
+_OWNED = PutQueue | PutTopic | PutSchedule | PutRegistration
 _O = TypeVar("_O", bound=Operation)
 
 
@@ -166,7 +171,7 @@ def needs(operation: AnyOperation) -> Iterator[Need]:
             yield Need(Right.READ, operation.queue)
         case SearchMessages():  # `Grant.bound` sees to it that only those are found that may be seen
             yield Need(Right.READ)
-        case GetQueue() | GetHistory() | AskWhy() | AwaitFate() | GetRedrive() | ListRedrives():
+        case GetQueue() | GetHistory() | ExplainMessage() | AwaitCompletion() | GetRedrive() | ListRedrives():
             yield Need(Right.LOOK, operation.queue)
         case PutQueue():
             yield Need(Right.MANAGE, operation.queue)
@@ -204,18 +209,20 @@ def needs(operation: AnyOperation) -> Iterator[Need]:
         case GetTopic() | ListSubscriptions() | PreviewPublish() | GetRoutes():
             yield Need(Right.LOOK, operation.topic)
         case (
-            ListQueues() | ListTopics() | ListParties()
+            ListQueues() | ListTopics() | ListRegistrations()
         ):  # `Grant.bound` sees to it that only those are told that may be seen
             yield Need(Right.LOOK)
-        case GetParty():
+        case GetRegistration():
             yield Need(Right.LOOK, operation.id)
-        case PutParty() | DeleteParty():
+        case PutRegistration() | DeleteRegistration():
             yield Need(Right.MANAGE, operation.id)
         case CreateAccessKey() | RevokeAccessKey() | ListAccessKeys() | PutQuota() | DeleteQuota() | ListQuotas():
             yield Need(Right.ADMINISTER)
         case RaiseLevel() | AdoptMigration() | FindIdempotencyKey():
             yield Need(Right.ADMINISTER)
-        case RunTimers() | Forget() | Occur() | StepRedrive() | StepIndexing():  # the leader's own, or a gateway's
+        case (
+            RunTimers() | Forget() | FireSchedule() | StepRedrive() | StepIndexing()
+        ):  # the leader's own, or a gateway's
             yield Need(Right.ADMINISTER)
         case _:
             assert_never(operation)

@@ -111,8 +111,8 @@ _OF_OTHERS = (
     *(
         refusals.QUOTA_NOT_FOUND,
         refusals.QUOTA_LIMIT,
-        refusals.PARTY_NOT_FOUND,
-        refusals.PARTY_LIMIT,
+        refusals.REGISTRATION_NOT_FOUND,
+        refusals.REGISTRATION_LIMIT,
         refusals.FILTER_NOT_ALLOWED,
         refusals.FILTER_LIMIT,
     ),
@@ -122,11 +122,11 @@ _OF_OTHERS = (
 REFUSALS: dict[str, Callable[[Refused], AwsError]] = {
     refusals.QUEUE_NOT_FOUND: lambda _: no_such_queue(),
     refusals.QUEUE_EXISTS: lambda _: sqs("QueueNameExists", "A queue already exists with the same name"),
-    refusals.QUEUE_DELETED_LATELY: lambda _: sqs(
+    refusals.QUEUE_DELETED_RECENTLY: lambda _: sqs(
         "QueueDeletedRecently",
         "You must wait 60 seconds after deleting a queue before you can create another with the same name.",
     ),
-    refusals.QUEUE_PURGED_LATELY: lambda _: sqs(
+    refusals.QUEUE_PURGED_RECENTLY: lambda _: sqs(
         "PurgeQueueInProgress", "Only one PurgeQueue operation is allowed every 60 seconds."
     ),
     refusals.QUEUE_LIMIT: lambda refusal: sqs("OverLimit", f"There are {refusal.limit} queues, and no more can be."),

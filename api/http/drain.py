@@ -18,10 +18,10 @@ from aiohttp import web
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.reply import Reply
 from trimaran.storage.operations.entry import OutcomeT
-from trimaran.storage.operations.messages import AwaitFate
+from trimaran.storage.operations.messages import AwaitCompletion
 from trimaran.storage.operations.receive import Receive
 
-_W = TypeVar("_W", Receive, AwaitFate)
+_W = TypeVar("_W", Receive, AwaitCompletion)
 
 LINGER_S = 0.25
 """How long an idle connection stays open, so that a request on its way to it is answered and not cut off."""

@@ -19,7 +19,7 @@ from trimaran.cluster.replica.reset import REPLICA_DAMAGED
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.queries.final_states import FORGOTTEN, PURGED
-from trimaran.storage.work.history import ENDS
+from trimaran.storage.work.history import FINAL_EVENTS
 
 CONTENT_TYPE = "application/problem+json"
 SERVER = "trimaran"
@@ -31,7 +31,7 @@ class FateOut(msgspec.Struct):
     """The end of a message that is not in its queue any more. forgotten: it was acked, or ended otherwise so long
     ago that it is not remembered."""
 
-    event: Annotated[str, said(enum=[*sorted(ENDS), PURGED, FORGOTTEN])]
+    event: Annotated[str, said(enum=[*sorted(FINAL_EVENTS), PURGED, FORGOTTEN])]
     timestamp: Time | UnsetType = UNSET
     reason: str | UnsetType = UNSET
     queue: Annotated[str, said("Where it is now, or was last.")] | UnsetType = UNSET
@@ -123,12 +123,12 @@ REFUSALS: dict[str, tuple[int, str, str]] = {
     refusals.QUEUE_NOT_FOUND: (404, "There is no such queue", "Create it with PUT /v1/queues/{queue}."),
     refusals.QUEUE_LIMIT: (409, "There are too many queues", "Delete queues that are not needed."),
     refusals.QUEUE_EXISTS: (409, "There is such a queue", "Use it, or another name."),
-    refusals.QUEUE_DELETED_LATELY: (
+    refusals.QUEUE_DELETED_RECENTLY: (
         409,
         "A queue of this name was deleted just now",
         "Wait a minute, or use another name.",
     ),
-    refusals.QUEUE_PURGED_LATELY: (409, "The queue was purged just now", "Wait a minute."),
+    refusals.QUEUE_PURGED_RECENTLY: (409, "The queue was purged just now", "Wait a minute."),
     refusals.QUEUE_CHANGED: (
         409,
         "Messages have come in since you looked",
@@ -226,12 +226,16 @@ REFUSALS: dict[str, tuple[int, str, str]] = {
         "Consumers ask with too many different filters",
         "Use one of the filters that GET /v1/queues/{queue} tells, exactly as it is; unused ones go after ten minutes.",
     ),
-    refusals.PARTY_NOT_FOUND: (
+    refusals.REGISTRATION_NOT_FOUND: (
         404,
         "It is not registered",
         "Register it with PUT; nobody has to be to send or receive.",
     ),
-    refusals.PARTY_LIMIT: (409, "There are too many producers and consumers", "Delete those that are not needed."),
+    refusals.REGISTRATION_LIMIT: (
+        409,
+        "There are too many producers and consumers",
+        "Delete those that are not needed.",
+    ),
     refusals.SCHEDULE_NOT_FOUND: (404, "There is no such schedule", "Create it with PUT /v1/schedules/{schedule}."),
     refusals.SCHEDULE_LIMIT: (409, "There are too many schedules", "Delete schedules that are not needed."),
     refusals.TOPIC_NOT_FOUND: (404, "There is no such topic", "Create it with PUT /v1/topics/{topic}."),

@@ -23,7 +23,7 @@ from trimaran.storage.limits import (
     KEY_BYTES_MAX,
     PRIORITY_MAX,
 )
-from trimaran.storage.operations.receive import About
+from trimaran.storage.operations.receive import MessageMetadata
 from trimaran.storage.options import Options, Run
 
 Hold = Annotated[int, msgspec.Meta(ge=0, le=HOLD_MS_MAX)]
@@ -134,7 +134,7 @@ def _options(message: OptionsIn, field: str) -> Options:
 
 
 @lru_cache(maxsize=1024)
-def options_out(about: About | None, position: int = 0) -> dict[str, Any]:
+def options_out(about: MessageMetadata | None, position: int = 0) -> dict[str, Any]:
     """The options of a message that are not default. `position` is its place among those that `about` is about."""
     if about is None:
         return {}

@@ -36,11 +36,11 @@ from trimaran.api.openapi.route import AFTER_ID, CONSISTENCY, KEY, LIMIT, Route,
 from trimaran.storage.block import messages_in
 from trimaran.storage.limits import BATCH_MESSAGES_MAX, KEY_BYTES_MAX, WAIT_MS_MAX
 from trimaran.storage.operations.messages import (
-    AskWhy,
-    AwaitFate,
+    AwaitCompletion,
     Browse,
     CancelMessage,
     ChangeMessage,
+    ExplainMessage,
     FindMessages,
     GetHistory,
     GetMessage,
@@ -48,7 +48,7 @@ from trimaran.storage.operations.messages import (
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.properties import decode_properties
 from trimaran.storage.records import Event
-from trimaran.storage.work.history import EVENTS, OF_QUEUES
+from trimaran.storage.work.history import EVENTS, QUEUE_EVENTS
 
 
 class PageOut(TypedDict):
@@ -203,7 +203,7 @@ async def await_message(request: web.Request) -> web.Response:
     if bool(key) == bool(message_id):
         raise invalid("message_id", "one message is to be waited for", "Give either a message_id or a key.")
     check_text(key, KEY_BYTES_MAX, "key", empty=True)
-    wanted = AwaitFate(name, message_id, key, integer(request, "wait_ms", 0, 0, WAIT_MS_MAX))
+    wanted = AwaitCompletion(name, message_id, key, integer(request, "wait_ms", 0, 0, WAIT_MS_MAX))
     as_problem = _not_found(request)
     reply = await request.config_dict[DRAIN].poll(wanted, lambda asked: submit(request, asked, as_problem=as_problem))
     found = reply.outcome
@@ -221,7 +221,7 @@ def _not_found(request: web.Request) -> Callable[[Refused], Problem]:
 
 def _event(event: Event, grant: Grant) -> EventOut:
     out = EventOut(timestamp(event.at_ms), event.what, reason=event.why or UNSET)
-    if event.what not in OF_QUEUES:
+    if event.what not in QUEUE_EVENTS:
         out.consumer = event.who or UNSET
     elif grant.sees(event.who):
         out.queue, out.message_id = event.who or UNSET, event.message_id or UNSET
@@ -231,7 +231,9 @@ def _event(event: Event, grant: Grant) -> EventOut:
 async def explain_message(request: web.Request) -> web.Response:
     """Why a message is not being delivered now."""
     message_id = _message_id(request)
-    (found, _), headers = await query(request, AskWhy(queue_name(request), message_id), as_problem=_not_found(request))
+    (found, _), headers = await query(
+        request, ExplainMessage(queue_name(request), message_id), as_problem=_not_found(request)
+    )
     reasons = [
         ReasonOut(reason.code, timestamp(reason.until_ms) if reason.until_ms else UNSET, reason.detail or UNSET)
         for reason in found.reasons

@@ -5,9 +5,9 @@ from __future__ import annotations
 from trimaran.api.access.rights import Grant
 from trimaran.api.http.problem import FateOut, Problem, refused
 from trimaran.api.http.times import timestamp
-from trimaran.storage.operations.messages import Fate
+from trimaran.storage.operations.messages import FinalState
 from trimaran.storage.operations.refusals import Refused
-from trimaran.storage.queries.final_states import DELETED, FORGOTTEN, PURGED, UNBORN
+from trimaran.storage.queries.final_states import DELETED, FORGOTTEN, NEVER_SENT, PURGED
 from trimaran.storage.work import history
 
 _AGAIN = "If it is still wanted, send it again."
@@ -27,18 +27,18 @@ _TOLD = {
         "It was acked, or ended otherwise so long ago that it is not remembered",
         "Have the queue remember for longer: see history_ms.",
     ),
-    UNBORN: (
+    NEVER_SENT: (
         "No message has had this id yet since the queue was created{at}",
         "Use the message_id that the send was answered with, and the queue that it was sent to.",
     ),
 }
 
 
-def seen(fate: Fate, grant: Grant) -> Fate:
+def seen(fate: FinalState, grant: Grant) -> FinalState:
     """As much of it as whoever asks may know: where a message is, only if the key is for that queue."""
     if not fate.queue or grant.sees(fate.queue):
         return fate
-    return Fate(fate.what, fate.at_ms, fate.why)
+    return FinalState(fate.what, fate.at_ms, fate.why)
 
 
 def not_found(refusal: Refused, *, grant: Grant) -> Problem:
@@ -58,12 +58,12 @@ def not_found(refusal: Refused, *, grant: Grant) -> Problem:
     if fate.state == DELETED:
         detail, remedy = f"{sentence.format_map(named)}, which is no more", _AGAIN
     problem.document |= {"detail": f"{detail}.", "remedy": remedy.format_map(named)}
-    if fate.what != UNBORN:
+    if fate.what != NEVER_SENT:
         problem.document |= {"title": "The message is not there any more", "fate": fate_out(fate)}
     return problem
 
 
-def fate_out(fate: Fate) -> FateOut:
+def fate_out(fate: FinalState) -> FateOut:
     """The same for programs."""
     out = FateOut(fate.what)
     if fate.at_ms:

@@ -16,10 +16,17 @@ from trimaran.api.http.times import timestamp
 from trimaran.api.native.message_options import check_text
 from trimaran.api.native.submit import query, submit
 from trimaran.api.openapi.route import CONSISTENCY, KEY, PAGE, Handler, Route, put_answers
-from trimaran.storage.limits import CONSUMER_BYTES_MAX, PARTY_TEXT_BYTES_MAX
-from trimaran.storage.operations.registrations import DeleteParty, GetParty, Kind, ListParties, PartyList, PutParty
+from trimaran.storage.limits import CONSUMER_BYTES_MAX, REGISTRATION_TEXT_BYTES_MAX
+from trimaran.storage.operations.registrations import (
+    DeleteRegistration,
+    GetRegistration,
+    Kind,
+    ListRegistrations,
+    PutRegistration,
+    RegistrationList,
+)
 
-_Text = Annotated[str, text(PARTY_TEXT_BYTES_MAX, least=0)]
+_Text = Annotated[str, text(REGISTRATION_TEXT_BYTES_MAX, least=0)]
 _Waiting = Annotated[Count, said("Of a consumer: how many of its receives wait for messages now.")]
 
 
@@ -75,7 +82,7 @@ def _id(request: web.Request, kind: Kind) -> str:
     return party_id
 
 
-def _parties(found: PartyList, kind: Kind) -> list[PartyOut]:
+def _parties(found: RegistrationList, kind: Kind) -> list[PartyOut]:
     parties = [
         PartyOut(
             party.id,
@@ -102,8 +109,8 @@ def _put(kind: Kind) -> Handler:
     async def put(request: web.Request) -> web.Response:
         party_id, wish = _id(request, kind), await read(request, PartyIn)
         for field in ("name", "type"):
-            check_text(getattr(wish, field), PARTY_TEXT_BYTES_MAX, f"$.{field}", empty=True)
-        outcome = (await submit(request, PutParty(kind, party_id, wish.name or party_id, wish.type))).outcome
+            check_text(getattr(wish, field), REGISTRATION_TEXT_BYTES_MAX, f"$.{field}", empty=True)
+        outcome = (await submit(request, PutRegistration(kind, party_id, wish.name or party_id, wish.type))).outcome
         return answer(request, PartyPutOut(party_id, outcome.changed), 201 if outcome.created else 200)
 
     return _named(put, f"put_{kind}", f"Register a {kind}")
@@ -112,7 +119,7 @@ def _put(kind: Kind) -> Handler:
 def _list(kind: Kind) -> Handler:
     async def list_(request: web.Request) -> web.Response:
         limit = integer(request, "limit", 1000, 1, 1000)
-        (found, _), headers = await query(request, ListParties(kind, request.query.get("after", ""), limit))
+        (found, _), headers = await query(request, ListRegistrations(kind, request.query.get("after", ""), limit))
         return answer(request, _MANY[kind](_parties(found, kind)), headers=headers)
 
     return _named(list_, f"list_{kind}s", f"List {kind}s")
@@ -120,7 +127,7 @@ def _list(kind: Kind) -> Handler:
 
 def _get(kind: Kind) -> Handler:
     async def get(request: web.Request) -> web.Response:
-        (found, _), headers = await query(request, GetParty(kind, _id(request, kind)))
+        (found, _), headers = await query(request, GetRegistration(kind, _id(request, kind)))
         return answer(request, _parties(found, kind)[0], headers=headers)
 
     return _named(get, f"get_{kind}", f"A {kind}, and when it was last seen")
@@ -128,7 +135,7 @@ def _get(kind: Kind) -> Handler:
 
 def _delete(kind: Kind) -> Handler:
     async def delete(request: web.Request) -> web.Response:
-        await submit(request, DeleteParty(kind, _id(request, kind)))
+        await submit(request, DeleteRegistration(kind, _id(request, kind)))
         return web.Response(status=204, headers={"Server": SERVER})
 
     return _named(delete, f"delete_{kind}", f"Forget a {kind}")

@@ -175,7 +175,7 @@ def check_settings(name: str, settings: QueueSettings) -> None:
 
 def _put_out(name: str, settings: QueueSettings, outcome: QueuePut) -> QueuePutOut:
     out = QueuePutOut(name, _settings(settings), outcome.changed)
-    if outcome.dead_letters_stay:
+    if outcome.dead_letter_queue_missing:
         missing = settings.dead_letter_queue
         stays = f"there is no queue {missing} yet: until there is one, what is given up stays in this queue, dead"
         out.warnings = [f"dead_letter_queue: {stays}"]
@@ -235,7 +235,7 @@ def _filter(filter_index: FilterIndexInfo) -> QueueFilterOut:
         last_used=timestamp(filter_index.used_ms),
         unindexed=filter_index.unindexed,
         unsifted=filter_index.unindexed,
-        given_up=given_up(filter_index.given_up_id),
+        given_up=given_up(filter_index.timed_out_id),
     )
 
 

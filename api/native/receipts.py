@@ -120,9 +120,9 @@ def not_held(claims: Iterable[Claim], outcome: Settled) -> set[tuple[int, int]]:
     """Message id and token of each claimed message that was no longer held."""
     if not outcome.stale:
         return set()
-    if outcome.of_claims:
+    if outcome.stale_per_claim:
         stale = iter(outcome.stale)
-        by_claim = zip(claims, outcome.of_claims, strict=True)
+        by_claim = zip(claims, outcome.stale_per_claim, strict=True)
         return {(message_id, claim.token) for claim, count in by_claim for message_id in islice(stale, count)}
     missed = set(outcome.stale)
     held = ((id_, claim.token) for claim in claims for id_ in range(claim.message_id, claim.message_id + claim.count))

@@ -90,8 +90,8 @@ async def receive(poll: Callable[[], Awaitable[Reply[Received]]], wish: ReceiveI
     if wish.body_json and not raw:
         await unquote_json(messages)
     about: dict[str, Any] = {"indexing": True, "sifting": True} if outcome.indexing else {}
-    if outcome.given_up_id:
-        about["given_up"] = given_up(outcome.given_up_id)
+    if outcome.timed_out_id:
+        about["given_up"] = given_up(outcome.timed_out_id)
     if len(block) > AT_ONCE_BYTES and not raw:
         return await in_pieces("messages", messages, about)
     return {"messages": messages, **about}

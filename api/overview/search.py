@@ -26,7 +26,7 @@ from trimaran.api.overview.queue_table import Queues, read_own, visible_queues
 from trimaran.api.overview.turns import in_turns
 from trimaran.storage.limits import KEY_BYTES_MAX
 from trimaran.storage.operations.refusals import Refused
-from trimaran.storage.operations.registrations import Kind, ListParties
+from trimaran.storage.operations.registrations import Kind, ListRegistrations
 from trimaran.storage.operations.search import FoundMessage, SearchContent, SearchMessages
 
 FOUND_MAX = 100
@@ -121,7 +121,7 @@ async def _find_messages(request: web.Request, text: str) -> list[FoundMessage]:
 
 
 async def _find_parties(request: web.Request, kind: Kind, part: str) -> list[str]:
-    found, wanted = list[str](), request[GRANT].bound(ListParties(kind))
+    found, wanted = list[str](), request[GRANT].bound(ListRegistrations(kind))
     while len(found) < FOUND_MAX:
         page = await read_own(request, wanted)
         if not page.parties:

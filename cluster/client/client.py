@@ -49,7 +49,7 @@ from trimaran.storage.operations.entry import (
     encode_item,
     is_query,
 )
-from trimaran.storage.operations.messages import AwaitFate
+from trimaran.storage.operations.messages import AwaitCompletion
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.refusals import (
     DAMAGED,
@@ -203,7 +203,7 @@ class ClusterClient(ControlClient):
         receive = inner if type(inner) is Receive else None
         self._seq += 1
         item = encode_item(self._session, self._seq, operation, block)
-        is_keyed, may_wait = type(operation) is Keyed, type(inner) in (Receive, AwaitFate)
+        is_keyed, may_wait = type(operation) is Keyed, type(inner) in (Receive, AwaitCompletion)
         call = self._calls[self._seq] = _Call(self._seq, operation, item, future, receive, is_keyed, may_wait)
         self._unsent.append(call)
         return call
@@ -368,7 +368,7 @@ def _wait_ms(operation: Operation) -> int:
     """Return how long an operation may wait. If its queue decides that, the longest wait is expected."""
     if type(operation) is Receive:
         return operation.wait_ms if operation.wait_ms >= 0 else WAIT_MS_MAX
-    return operation.wait_ms if type(operation) is AwaitFate else 0
+    return operation.wait_ms if type(operation) is AwaitCompletion else 0
 
 
 def _result_of(future: asyncio.Future[_R]) -> _R | None:

@@ -297,9 +297,9 @@ def _split_sent(parts: list[MergePart], sent: Sent) -> Iterator[Sent]:
 
 
 def _split_settled(parts: list[MergePart], settled: Settled) -> Iterator[Settled]:
-    stale, of_claims = iter(settled.stale), iter(settled.of_claims)
+    stale, stale_per_claim = iter(settled.stale), iter(settled.stale_per_claim)
     for part in parts:
-        counts = list(islice(of_claims, len(_claims(part))))
+        counts = list(islice(stale_per_claim, len(_claims(part))))
         yield Settled(list(islice(stale, sum(counts))), counts if len(counts) > 1 and any(counts) else [])
 
 

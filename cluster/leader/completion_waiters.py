@@ -9,7 +9,7 @@ import msgspec
 
 from trimaran.cluster.leader.dispatcher import GatewayRequest
 from trimaran.storage.limits import WAIT_MS_MAX
-from trimaran.storage.operations.messages import AwaitFate
+from trimaran.storage.operations.messages import AwaitCompletion
 
 MessageRef = tuple[str, int]
 """A queue, and the id of a message there."""
@@ -36,7 +36,7 @@ class CompletionWaiters:
 
     def park(self, request: GatewayRequest, message_id: int) -> None:
         """Let a request wait for the end of a message: of this one, though another may have its key by then."""
-        assert isinstance(request.operation, AwaitFate)
+        assert isinstance(request.operation, AwaitCompletion)
         request_id, message = (request.session, request.seq), (request.operation.queue, message_id)
         request.operation = msgspec.structs.replace(request.operation, message_id=message_id)
         self.cancel(*request_id)  # its gateway asks again when it has lost a connection
@@ -93,5 +93,5 @@ class CompletionWaiters:
 
 def deadline_s(request: GatewayRequest) -> float:
     """Until when a request waits."""
-    assert isinstance(request.operation, AwaitFate)
+    assert isinstance(request.operation, AwaitCompletion)
     return request.arrived_s + min(request.operation.wait_ms, WAIT_MS_MAX) / 1000

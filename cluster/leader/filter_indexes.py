@@ -88,5 +88,5 @@ class Indexing:
         assert receive is not None
         queue = find_queue(self._state, receive.queue) if receive.filter else None
         filter_index = None if queue is None else find_filter_index(self._state, queue, receive)
-        given_up_id = 0 if filter_index is None else filter_index.given_up_id
-        return Received(receive.token, 0, [], self.is_behind(request), given_up_id)
+        timed_out_id = 0 if filter_index is None else filter_index.timed_out_id
+        return Received(receive.token, 0, [], self.is_behind(request), timed_out_id)

@@ -49,19 +49,19 @@ from trimaran.storage.operations.entry import (
     encode_outcome,
     is_query,
 )
-from trimaran.storage.operations.messages import MessageFate
+from trimaran.storage.operations.messages import MessageStatus
 from trimaran.storage.operations.publish import Publish
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.redrive import PreviewRedrive
 from trimaran.storage.operations.refusals import Refused
-from trimaran.storage.operations.registrations import PartyList
+from trimaran.storage.operations.registrations import RegistrationList
 from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.settle import Ack, Claim, Extend, Nack
 from trimaran.storage.operations.topics import PreviewPublish
 from trimaran.storage.operations.transactions import Transaction
 from trimaran.storage.queries import redrive, topics
 from trimaran.storage.queries.answer import answer
-from trimaran.storage.queries.deliveries import Deliverer
+from trimaran.storage.queries.deliveries import DeliveryReader
 
 _DATA_OPERATIONS = frozenset({Send, Receive, Ack, Nack, Extend, Publish, Transaction})
 """Operations that move messages, and change nothing else that a replica has to look after at once."""
@@ -291,7 +291,7 @@ class Leadership:
             return
         self._metrics.replications.observe(self._monotonic() - proposal.proposed_s)
         self._metrics.operations += len(proposal.requests)
-        deliverer = Deliverer(self._store)
+        deliverer = DeliveryReader(self._store)
         for request, applied in zip(proposal.requests, result.applied, strict=True):
             if request is None:
                 self._scheduled_work.done(applied.item.operation)
@@ -339,12 +339,12 @@ class Leadership:
         elif receive is None:
             assert is_query(request.operation)
             outcome, block = answer(self._store, request.operation)
-            if type(outcome) is MessageFate and not outcome.is_end and self._monotonic() < deadline_s(request):
+            if type(outcome) is MessageStatus and not outcome.is_end and self._monotonic() < deadline_s(request):
                 self.completion_waiters.park(request, outcome.message_id)
                 return True
-            if type(outcome) is PartyList:
+            if type(outcome) is RegistrationList:
                 waiting = self.receives.dispatcher.count_by_consumer()
-                outcome = PartyList(outcome.parties, [waiting[party.id] for party in outcome.parties])
+                outcome = RegistrationList(outcome.parties, [waiting[party.id] for party in outcome.parties])
             self._outbox.reply_encoded(request, encode_outcome(outcome), block)
         elif self.receives.awaits_indexing(request, receive):
             return False

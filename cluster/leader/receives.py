@@ -17,7 +17,7 @@ from trimaran.storage.lookup import find_queue
 from trimaran.storage.operations.entry import Keyed
 from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.send import Send
-from trimaran.storage.queries.queues import Takeable, takeable
+from trimaran.storage.queries.queues import Receivable, receivable
 from trimaran.storage.queries.shard import is_key_remembered, is_remembered
 from trimaran.storage.work import activity
 
@@ -32,7 +32,7 @@ class Receives:
     def __init__(self, state: State, clock: ClusterClock, monotonic: Callable[[], float], indexing: Indexing) -> None:
         self._state, self._clock, self._monotonic, self._indexing = state, clock, monotonic, indexing
         self.dispatcher = Dispatcher()
-        self._found: dict[tuple[str, str], Takeable] = {}
+        self._found: dict[tuple[str, str], Receivable] = {}
         """Messages that this tick has found for receives with filters, by queue and filter."""
         self._more_ready: set[str] = set()
         self._revisits: dict[str, int] = {}
@@ -91,8 +91,8 @@ class Receives:
                 incoming[send.queue] = incoming.get(send.queue, 0) + send.count
         for name, messages in incoming.items():
             queue = find_queue(self._state, name)
-            if queue is not None and queue.settings.delivers_at_once:
-                ready = takeable(self._state, name, self._clock.now_ms()).messages
+            if queue is not None and queue.settings.delivers_immediately:
+                ready = receivable(self._state, name, self._clock.now_ms()).messages
                 served += self.dispatcher.wake(name, ready + messages, limit=limit - len(served))
         return served
 
@@ -129,12 +129,12 @@ class Receives:
             return False
         return self._monotonic() < self._deadline_s(request, receive) + WAIT_S
 
-    def _takeable(self, receive: Receive) -> Takeable:
+    def _takeable(self, receive: Receive) -> Receivable:
         """Find what there is for a receive. With a filter this costs a little, and is done once a tick."""
         name = (receive.queue, receive.filter_id)
         found = self._found.get(name)
         if found is None:
-            found = takeable(self._state, receive.queue, self._clock.now_ms(), receive)
+            found = receivable(self._state, receive.queue, self._clock.now_ms(), receive)
             if receive.filter:
                 self._found[name] = found
         if found.changes_ms:

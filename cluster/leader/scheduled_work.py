@@ -19,7 +19,7 @@ from trimaran.storage.limits import TIMER_STEPS_MAX
 from trimaran.storage.operations.entry import Operation, encode_item
 from trimaran.storage.operations.filter_indexes import StepIndexing
 from trimaran.storage.operations.redrive import StepRedrive
-from trimaran.storage.operations.schedules import Occur
+from trimaran.storage.operations.schedules import FireSchedule
 from trimaran.storage.operations.settle import Nack
 from trimaran.storage.operations.timers import RunTimers
 from trimaran.storage.queries import redrive
@@ -118,5 +118,5 @@ class ScheduledWork:
             self._redriving = False
         elif type(operation) is StepIndexing:
             self._indexing.done()
-        elif type(operation) is Occur:
+        elif type(operation) is FireSchedule:
             self._occurrences.done()

@@ -22,7 +22,7 @@ from trimaran.storage.filters.budget import Resumable
 from trimaran.storage.limits import SCHEDULE_CATCH_UP_MAX, SCHEDULE_LATE_MS
 from trimaran.storage.operations.entry import encode_item
 from trimaran.storage.operations.refusals import Refused
-from trimaran.storage.operations.schedules import Occur
+from trimaran.storage.operations.schedules import FireSchedule
 from trimaran.storage.options import Plan
 from trimaran.storage.queries.schedules import due_schedules, next_alarm_ms
 from trimaran.storage.records import NEVER, Schedule
@@ -81,7 +81,7 @@ class Occurrences:
         self._is_in_flight = bool(items)
         return items
 
-    def _route(self, schedule: Schedule, operation: Occur, block: bytes) -> Resumable[None]:
+    def _route(self, schedule: Schedule, operation: FireSchedule, block: bytes) -> Resumable[None]:
         """Find out where a message goes, as for every publish."""
         publish = publish_of(schedule, operation.occurrence_ms)
         found = yield from self._router.with_targets(publish, memoryview(block))
@@ -96,24 +96,26 @@ class Occurrences:
         self._is_in_flight = False
 
 
-def occurrence(schedule: Schedule, now_ms: int, trouble: str = "") -> tuple[Occur, int]:
+def occurrence(schedule: Schedule, now_ms: int, trouble: str = "") -> tuple[FireSchedule, int]:
     """Return the operation to propose for a schedule that is due, and how many times were computed for it."""
     name, version, due_ms = schedule.name, schedule.version, schedule.next_ms
     try:
         timing = timing_of(schedule.plan)
     except ScheduleError as error:  # it was read by another node, whose time zones or rules are not those of this one
-        return Occur(name, version, due_ms, NEVER, trouble=f"{error}, says the leader: put the schedule again"), 1
+        return FireSchedule(
+            name, version, due_ms, NEVER, trouble=f"{error}, says the leader: put the schedule again"
+        ), 1
     if not due_ms:
-        return Occur(name, version, 0, _next(timing, schedule.after_ms)), 1
+        return FireSchedule(name, version, 0, _next(timing, schedule.after_ms)), 1
     missed_ms = max(now_ms - SCHEDULE_LATE_MS, schedule.resumed_ms)
     if due_ms > missed_ms:
-        return Occur(name, version, due_ms, _next(timing, due_ms), due_ms, trouble=trouble), 1
+        return FireSchedule(name, version, due_ms, _next(timing, due_ms), due_ms, trouble=trouble), 1
     if schedule.plan.catch_up == "none":
-        return Occur(name, version, due_ms, _next(timing, missed_ms)), 1
+        return FireSchedule(name, version, due_ms, _next(timing, missed_ms)), 1
     if schedule.plan.catch_up == "all" and schedule.caught_up < SCHEDULE_CATCH_UP_MAX:
-        return Occur(name, version, due_ms, _next(timing, due_ms), due_ms, True, trouble), 1
+        return FireSchedule(name, version, due_ms, _next(timing, due_ms), due_ms, True, trouble), 1
     last_ms, steps = last_until(timing, due_ms, missed_ms)
-    return Occur(name, version, due_ms, _next(timing, missed_ms), last_ms, True, trouble), steps + 1
+    return FireSchedule(name, version, due_ms, _next(timing, missed_ms), last_ms, True, trouble), steps + 1
 
 
 @lru_cache(maxsize=10_000)

@@ -52,7 +52,7 @@ from trimaran.storage.operations.entry import ENTRY_HEADER, decode_items, encode
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.queries.access_keys import access_changed_index
 from trimaran.storage.queries.answer import answer
-from trimaran.storage.queries.shard import clock_ms, given_up_count, queue_count
+from trimaran.storage.queries.shard import clock_ms, dead_lettered_count, queue_count
 
 NO_SCRUB = ScrubSettings(interval_ms=0)
 
@@ -542,7 +542,7 @@ class Replica:
             engine.last_index,
             room_bytes=self._store.available_bytes(),
             queues=queue_count(self._store),
-            given_up=given_up_count(self._store),
+            given_up=dead_lettered_count(self._store),
             clock_ms=clock_ms(self._store),
             waiting_receives=len(self._leadership.receives.dispatcher) if self._leadership is not None else 0,
             taking_trouble=engine.snapshot_error is not None,

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import DamageError
-from trimaran.storage.bodies import Range, living_ranges
+from trimaran.storage.bodies import Range, live_ranges_of
 from trimaran.storage.database.checksums import check_value
 from trimaran.storage.database.lmdb_tables import Cursor, Tables, Transaction, get_saved
 from trimaran.storage.keys import ENTRIES, u64
@@ -61,7 +61,7 @@ class SavedLiving:
                 # An entry is looked at as of one moment: a message that moves to another queue is there all the time.
                 entries, first = self._entries(txn, first, end)
                 found = [
-                    (index, living_ranges([self._chunk(txn, *chunk) for chunk in chunks]))
+                    (index, live_ranges_of([self._chunk(txn, *chunk) for chunk in chunks]))
                     for index, chunks in entries.items()
                 ]
             yield from found

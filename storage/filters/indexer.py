@@ -21,8 +21,8 @@ from trimaran.storage.filters.subscriptions import MessageView
 from trimaran.storage.limits import (
     INDEXING_BODY_BYTES_MAX,
     INDEXING_BYTES_MAX,
-    INDEXING_LOOKS_MAX,
     INDEXING_MESSAGES_MAX,
+    INDEXING_PASSES_MAX,
 )
 from trimaran.storage.lookup import read_messages
 from trimaran.storage.operations.filter_indexes import Matched, StepIndexing
@@ -140,7 +140,7 @@ class Indexer:
         progress = [known for is_new in (True, False) if (known := self._progress.get((queue.number, is_new)))]
         for known in progress:
             known.looks += 1
-        if not (matched or upto or any(known.looks % INDEXING_LOOKS_MAX == 0 for known in progress)):
+        if not (matched or upto or any(known.looks % INDEXING_PASSES_MAX == 0 for known in progress)):
             return None
         return StepIndexing(
             queue.number, queue.indexing_step, matched, behind, upto, [known.record() for known in progress]

@@ -13,8 +13,8 @@ from trimaran.storage.roles import ADMIN, ALL_QUEUES, KEY_ID, ROLES, is_pattern
 # --- operations -------------------------------------------------------------------------------------------------------
 
 
-class CreateAccessKey(Command["AccessKeyMade"], frozen=True, tag=operation_tag):
-    """Create an access key. → `AccessKeyMade`. See `storage.records.AccessKey`."""
+class CreateAccessKey(Command["AccessKeyCreated"], frozen=True, tag=operation_tag):
+    """Create an access key. → `AccessKeyCreated`. See `storage.records.AccessKey`."""
 
     id: str
     sealed: bytes
@@ -53,7 +53,7 @@ class ListAccessKeys(Returns["AccessKeyList"], frozen=True, tag=operation_tag):
 # --- outcomes ---------------------------------------------------------------------------------------------------------
 
 
-class AccessKeyMade(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+class AccessKeyCreated(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
     """The access key was created. Repeated under its operation's id, it is the one that was made first."""
 
     key: AccessKey
@@ -70,4 +70,4 @@ class AccessKeyList(msgspec.Struct, array_like=True, frozen=True, tag=outcome_ta
 
 AccessKeyOperation = CreateAccessKey | RevokeAccessKey
 AccessKeyQuery = ListAccessKeys
-AccessKeyOutcome = AccessKeyMade | AccessKeyList
+AccessKeyOutcome = AccessKeyCreated | AccessKeyList

@@ -47,16 +47,18 @@ def spans_of(claims: Iterable[Claim]) -> set[int]:
     return {claim.message_id // CHUNK_MESSAGES_MAX for claim in claims}
 
 
-def cost_of(operation: Operation, takes_singly: Callable[[str], bool], spread: Callable[[str, Claim], int]) -> int:
+def cost_of(
+    operation: Operation, has_per_message_cost: Callable[[str], bool], spread: Callable[[str, Claim], int]
+) -> int:
     """Estimate how many messages, or runs of them, an operation changes one by one: each takes some 50 µs.
 
-    `takes_singly` says whether a queue has work with each message that is sent to it, `spread` over how many
+    `has_per_message_cost` says whether a queue has work with each message that is sent to it, `spread` over how many
     records the messages of a claim lie. What receives take is bounded when they are applied, for nobody knows before
     how it lies.
     """
     match operation:
         case Send():
-            if operation.count > 1 and takes_singly(operation.queue):
+            if operation.count > 1 and has_per_message_cost(operation.queue):
                 return operation.count
             alone = [run.count if run.options.key or run.options.dedup_id else 1 for run in operation.runs]
             return max(1, sum(alone))
@@ -69,8 +71,8 @@ def cost_of(operation: Operation, takes_singly: Callable[[str], bool], spread: C
         case Nack():  # each may change a dead-letter queue as well
             return 2 * sum(claim.count for claim in operation.claims)
         case Transaction():
-            return sum(cost_of(step, takes_singly, spread) for step in operation.steps)
+            return sum(cost_of(step, has_per_message_cost, spread) for step in operation.steps)
         case Keyed():
-            return cost_of(operation.operation, takes_singly, spread)
+            return cost_of(operation.operation, has_per_message_cost, spread)
         case _:
             return 1

@@ -15,7 +15,7 @@ received without re-encoding it:
 `kind` is the engine's: `ENTRY_KIND` for these entries, others for its own (no-ops, membership), which hold no items.
 
 `session` and `seq` are the operation's id: `session` names one run of one gateway, `seq` counts its operations from 1.
-Session 0 is the leader itself, whose operations (`RunTimers`, `Occur`, `StepRedrive`, `StepIndexing`) are not
+Session 0 is the leader itself, whose operations (`RunTimers`, `FireSchedule`, `StepRedrive`, `StepIndexing`) are not
 remembered. `block` carries message bodies, see `storage.block`; only what adds messages has one.
 """
 
@@ -41,8 +41,8 @@ from trimaran.storage.operations.quotas import QuotaOperation, QuotaOutcome, Quo
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.redrive import RedriveOperation, RedriveOutcome, RedriveQuery, StepRedrive
 from trimaran.storage.operations.refusals import Refused
-from trimaran.storage.operations.registrations import PartyOperation, PartyOutcome, PartyQuery
-from trimaran.storage.operations.schedules import Occur, ScheduleOperation, ScheduleOutcome, ScheduleQuery
+from trimaran.storage.operations.registrations import RegistrationOperation, RegistrationOutcome, RegistrationQuery
+from trimaran.storage.operations.schedules import FireSchedule, ScheduleOperation, ScheduleOutcome, ScheduleQuery
 from trimaran.storage.operations.search import SearchOutcome, SearchQuery, StuckOutcome, StuckQuery
 from trimaran.storage.operations.send import Send, Sent
 from trimaran.storage.operations.settle import Settled, SettleOperation
@@ -74,13 +74,13 @@ Management = (
     | TopicOperation
     | ScheduleOperation
     | RedriveOperation
-    | PartyOperation
+    | RegistrationOperation
     | QuotaOperation
     | AccessKeyOperation
 )
 """Everything but the flow of messages."""
 
-Plain = Send | Receive | SettleOperation | Publish | Transaction | Management
+ClientOperation = Send | Receive | SettleOperation | Publish | Transaction | Management
 """An operation as clients ask for it, without a key around it."""
 
 
@@ -91,7 +91,7 @@ class Keyed(Command[Any], frozen=True, tag=operation_tag):
     """16 bytes."""
     fingerprint: bytes
     """Digest of the whole request, 16 bytes. The same key with another request is refused."""
-    operation: Plain
+    operation: ClientOperation
     owner: str = ""
     """The access key that asks, if there is one: what is remembered counts for it."""
 
@@ -101,7 +101,17 @@ class Keyed(Command[Any], frozen=True, tag=operation_tag):
         return len(self.key) == 16 and fits(self.owner, ACCESS_KEY_ID_MAX)
 
 
-Change = Plain | Keyed | Forget | RunTimers | Occur | StepRedrive | StepIndexing | RaiseLevel | AdoptMigration
+Change = (
+    ClientOperation
+    | Keyed
+    | Forget
+    | RunTimers
+    | FireSchedule
+    | StepRedrive
+    | StepIndexing
+    | RaiseLevel
+    | AdoptMigration
+)
 
 
 # --- queries: answered by the leader from what it has applied ---------------------------------------------------------
@@ -113,7 +123,7 @@ Query = (
     | TopicQuery
     | ScheduleQuery
     | RedriveQuery
-    | PartyQuery
+    | RegistrationQuery
     | QuotaQuery
     | AccessKeyQuery
     | SearchQuery
@@ -148,7 +158,7 @@ Outcome = (
     | TopicOutcome
     | ScheduleOutcome
     | RedriveOutcome
-    | PartyOutcome
+    | RegistrationOutcome
     | QuotaOutcome
     | AccessKeyOutcome
     | SearchOutcome

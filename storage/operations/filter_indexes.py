@@ -46,5 +46,5 @@ class FilterIndexInfo(msgspec.Struct, array_like=True, frozen=True):
     """When a consumer last asked with it."""
     unindexed: int
     """The last ids, so many at most, are still to be matched. Some may be gone, or matched already."""
-    given_up_id: int = 0
+    timed_out_id: int = 0
     """The last message that took too long to match; 0: none did."""

@@ -12,7 +12,7 @@ from trimaran.storage.limits import (
     TIME_END_MS,
 )
 from trimaran.storage.operations.command import Command, Done, Returns
-from trimaran.storage.operations.receive import About
+from trimaran.storage.operations.receive import MessageMetadata
 from trimaran.storage.operations.tags import operation_tag, outcome_tag
 from trimaran.storage.records import Event
 
@@ -94,15 +94,15 @@ class GetHistory(Returns["MessageHistory"], frozen=True, tag=operation_tag):
     message_id: int
 
 
-class AskWhy(Returns["Reasons"], frozen=True, tag=operation_tag):
+class ExplainMessage(Returns["Reasons"], frozen=True, tag=operation_tag):
     """Explain why a message is not delivered now. → `Reasons`."""
 
     queue: str
     message_id: int
 
 
-class AwaitFate(Returns["MessageFate"], frozen=True, tag=operation_tag):
-    """Tell how a message is once it is done, gone or given up; else as it is after `wait_ms`. → `MessageFate`"""
+class AwaitCompletion(Returns["MessageStatus"], frozen=True, tag=operation_tag):
+    """Tell how a message is once it is done, gone or given up; else as it is after `wait_ms`. → `MessageStatus`"""
 
     queue: str
     message_id: int
@@ -128,10 +128,10 @@ class MessageInfo(msgspec.Struct, array_like=True, frozen=True):
     """When it was last delivered."""
     consumer: str = ""
     """Who got it then."""
-    about: About | None = None
+    about: MessageMetadata | None = None
 
 
-class Fate(msgspec.Struct, array_like=True, frozen=True):
+class FinalState(msgspec.Struct, array_like=True, frozen=True):
     """The end of a message that is not in its queue any more, as far as it is known."""
 
     what: str
@@ -164,11 +164,11 @@ class MessageHistory(msgspec.Struct, array_like=True, frozen=True, tag=outcome_t
     events: list[Event]
     forgotten: int
     """So many older events of it and its neighbours are not kept any more."""
-    fate: Fate | None = None
+    fate: FinalState | None = None
     """The message's fate, if it is not there."""
 
 
-class MessageFate(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+class MessageStatus(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
     """How a message is, or what became of it, and what its consumer has left with it."""
 
     message_id: int
@@ -177,7 +177,7 @@ class MessageFate(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag)
     reason: str = ""
     """Why it is dead."""
     note: str | None = None
-    fate: Fate | None = None
+    fate: FinalState | None = None
     """The message's fate, if it is not there."""
 
     @property
@@ -205,5 +205,5 @@ class Reasons(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
 
 
 MessageOperation = ChangeMessage | CancelMessage
-MessageQuery = Browse | GetMessage | FindMessages | GetHistory | AskWhy | AwaitFate
-MessageOutcome = MessageList | MessageHistory | Reasons | MessageFate
+MessageQuery = Browse | GetMessage | FindMessages | GetHistory | ExplainMessage | AwaitCompletion
+MessageOutcome = MessageList | MessageHistory | Reasons | MessageStatus

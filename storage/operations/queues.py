@@ -90,7 +90,7 @@ class QueuePut(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
     """It did not exist before."""
     changed: bool
     """Its settings differ from those before."""
-    dead_letters_stay: bool = False
+    dead_letter_queue_missing: bool = False
     """There is no queue yet of the name that its dead-letter queue has."""
 
 

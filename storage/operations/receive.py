@@ -17,7 +17,7 @@ from trimaran.storage.limits import (
 )
 from trimaran.storage.operations.command import Command
 from trimaran.storage.operations.tags import operation_tag, outcome_tag
-from trimaran.storage.records import Dead
+from trimaran.storage.records import DeadLetterInfo
 
 
 class Receive(Command["Received"], frozen=True, tag=operation_tag):
@@ -71,7 +71,7 @@ class Receive(Command["Received"], frozen=True, tag=operation_tag):
         )
 
 
-class About(msgspec.Struct, array_like=True, frozen=True):
+class MessageMetadata(msgspec.Struct, array_like=True, frozen=True):
     """Options of delivered messages, as their consumers see them. See `storage.records.Extras`."""
 
     priority: int = 0
@@ -81,7 +81,7 @@ class About(msgspec.Struct, array_like=True, frozen=True):
     expires_ms: int = 0
     first_ms: int = 0
     """When they were first delivered; 0: never."""
-    dead: Dead | None = None
+    dead: DeadLetterInfo | None = None
     """Why they were given up elsewhere before."""
     topic: str = ""
     publish_id: int = 0
@@ -99,7 +99,7 @@ class Delivery(msgspec.Struct, array_like=True, frozen=True):
     attempt: int
     """1 for their first delivery."""
     sent_ms: int
-    about: About | None = None
+    about: MessageMetadata | None = None
     """None if all is default."""
 
 
@@ -112,7 +112,7 @@ class Received(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
     deliveries: list[Delivery]
     indexing: bool = False
     """There are none because not all messages have been matched yet."""
-    given_up_id: int = 0
+    timed_out_id: int = 0
     """If there are none: the last message that took too long to match; 0: none did."""
     tokens: list[int] = []
     """If several receives were served (`Receive.others`): the token of each delivery, which is one message."""

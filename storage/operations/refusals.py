@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from trimaran.storage.operations.messages import Fate
+from trimaran.storage.operations.messages import FinalState
 from trimaran.storage.operations.tags import outcome_tag
 
 
@@ -25,7 +25,7 @@ class Refused(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
     """Messages that were not held under their claim's token any more."""
     queue: str = ""
     """The offending queue of several."""
-    fate: Fate | None = None
+    fate: FinalState | None = None
     """The fate of the message that was asked for."""
     used: int = 0
     """How much there is of what a quota limits."""
@@ -33,9 +33,9 @@ class Refused(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
 
 QUEUE_NOT_FOUND = "queue_not_found"
 QUEUE_EXISTS = "queue_exists"
-QUEUE_DELETED_LATELY = "queue_deleted_lately"
+QUEUE_DELETED_RECENTLY = "queue_deleted_lately"
 """Its name is kept for another `limit` milliseconds."""
-QUEUE_PURGED_LATELY = "queue_purged_lately"
+QUEUE_PURGED_RECENTLY = "queue_purged_lately"
 QUEUE_LIMIT = "queue_limit"
 QUEUE_FULL = "queue_full"
 """`limit` is the queue's `messages_max` or `bytes_max`, `detail` says which."""
@@ -99,8 +99,8 @@ FILTER_NOT_ALLOWED = "filter_not_allowed"
 """A queue whose groups decide the order cannot be received from through a filter."""
 FILTER_LIMIT = "filter_limit"
 """Consumers ask with as many filters at a time as a queue may have."""
-PARTY_NOT_FOUND = "party_not_found"
-PARTY_LIMIT = "party_limit"
+REGISTRATION_NOT_FOUND = "party_not_found"
+REGISTRATION_LIMIT = "party_limit"
 MALFORMED = "malformed"
 DAMAGED = "damaged"
 """Refusal by the leader: a message is not what its checksum says."""

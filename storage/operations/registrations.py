@@ -6,16 +6,16 @@ from typing import Literal
 
 import msgspec
 
-from trimaran.storage.limits import CONSUMER_BYTES_MAX, PARTY_TEXT_BYTES_MAX, fits
+from trimaran.storage.limits import CONSUMER_BYTES_MAX, REGISTRATION_TEXT_BYTES_MAX, fits
 from trimaran.storage.operations.command import Command, Done, Returns
 from trimaran.storage.operations.tags import operation_tag, outcome_tag
-from trimaran.storage.records import Party
+from trimaran.storage.records import Registration
 
 Kind = Literal["producer", "consumer"]
 
 
-class PutParty(Command["PartyPut"], frozen=True, tag=operation_tag):
-    """Register a producer or a consumer, or change its name and type. → `PartyPut`."""
+class PutRegistration(Command["RegistrationPut"], frozen=True, tag=operation_tag):
+    """Register a producer or a consumer, or change its name and type. → `RegistrationPut`."""
 
     kind: Kind
     id: str
@@ -28,13 +28,13 @@ class PutParty(Command["PartyPut"], frozen=True, tag=operation_tag):
     def is_valid(self) -> bool:
         """See `Command`."""
         return (
-            fits(self.name, PARTY_TEXT_BYTES_MAX)
-            and fits(self.type_, PARTY_TEXT_BYTES_MAX)
+            fits(self.name, REGISTRATION_TEXT_BYTES_MAX)
+            and fits(self.type_, REGISTRATION_TEXT_BYTES_MAX)
             and 0 < len(self.id.encode()) <= CONSUMER_BYTES_MAX
         )
 
 
-class DeleteParty(Command[Done], frozen=True, tag=operation_tag):
+class DeleteRegistration(Command[Done], frozen=True, tag=operation_tag):
     """Forget a producer or a consumer. What it has sent or holds stays. → `Done`."""
 
     kind: Kind
@@ -46,15 +46,15 @@ class DeleteParty(Command[Done], frozen=True, tag=operation_tag):
         return fits(self.id, CONSUMER_BYTES_MAX)
 
 
-class GetParty(Returns["PartyList"], frozen=True, tag=operation_tag):
-    """Show one producer or consumer. → `PartyList` of one, or `Refused`."""
+class GetRegistration(Returns["RegistrationList"], frozen=True, tag=operation_tag):
+    """Show one producer or consumer. → `RegistrationList` of one, or `Refused`."""
 
     kind: Kind
     id: str
 
 
-class ListParties(Returns["PartyList"], frozen=True, tag=operation_tag):
-    """List producers or consumers by id. → `PartyList`."""
+class ListRegistrations(Returns["RegistrationList"], frozen=True, tag=operation_tag):
+    """List producers or consumers by id. → `RegistrationList`."""
 
     kind: Kind
     after: str = ""
@@ -67,7 +67,7 @@ class ListParties(Returns["PartyList"], frozen=True, tag=operation_tag):
 # --- outcomes ---------------------------------------------------------------------------------------------------------
 
 
-class PartyPut(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+class RegistrationPut(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
     """The producer or consumer is registered."""
 
     created: bool
@@ -76,14 +76,14 @@ class PartyPut(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
     """Its name or type differs from the one before."""
 
 
-class PartyList(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+class RegistrationList(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
     """Producers or consumers in order of id."""
 
-    parties: list[Party]
+    parties: list[Registration]
     waiting: list[int] | None = None
     """How many receives of each wait at the leader now; None where it was not the leader that was asked."""
 
 
-PartyOperation = PutParty | DeleteParty
-PartyQuery = GetParty | ListParties
-PartyOutcome = PartyPut | PartyList
+RegistrationOperation = PutRegistration | DeleteRegistration
+RegistrationQuery = GetRegistration | ListRegistrations
+RegistrationOutcome = RegistrationPut | RegistrationList

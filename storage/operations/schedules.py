@@ -39,8 +39,8 @@ class PauseSchedule(Command["SchedulePut"], frozen=True, tag=operation_tag):
     paused: bool
 
 
-class Occur(Command["Occurred"], frozen=True, tag=operation_tag):
-    """Send a schedule's message, the item's block: the leader's own, when its time has come. → `Occurred`.
+class FireSchedule(Command["ScheduleFired"], frozen=True, tag=operation_tag):
+    """Send a schedule's message, the item's block: the leader's own, when its time has come. → `ScheduleFired`.
 
     Nothing happens unless the schedule still is in the state that `version` and `due_ms` name: so it happens once,
     whoever leads.
@@ -101,7 +101,7 @@ class SchedulePut(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag)
     """The same."""
 
 
-class Occurred(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
+class ScheduleFired(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
     """A schedule's time has come."""
 
     what: str
@@ -123,4 +123,4 @@ class ScheduleList(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag
 
 ScheduleOperation = PutSchedule | DeleteSchedule | PauseSchedule
 ScheduleQuery = GetSchedule | ListSchedules
-ScheduleOutcome = SchedulePut | Occurred | ScheduleInfo | ScheduleList
+ScheduleOutcome = SchedulePut | ScheduleFired | ScheduleInfo | ScheduleList

@@ -94,7 +94,7 @@ class Settled(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
 
     stale: list[int]
     """Messages no longer held under their claim's token."""
-    of_claims: list[int] = []
+    stale_per_claim: list[int] = []
     """How many of them each claim has, one after another; empty if there are none, or only one claim."""
 
 

@@ -10,17 +10,17 @@ from trimaran.storage.operations.migration import FindIdempotencyKey, Idempotenc
 from trimaran.storage.operations.queues import QueueQuery
 from trimaran.storage.operations.quotas import QuotaQuery
 from trimaran.storage.operations.redrive import RedriveQuery
-from trimaran.storage.operations.registrations import PartyQuery
+from trimaran.storage.operations.registrations import RegistrationQuery
 from trimaran.storage.operations.schedules import ScheduleQuery
 from trimaran.storage.operations.search import SearchQuery, StuckQuery
 from trimaran.storage.operations.topics import TopicQuery
 from trimaran.storage.queries import (
     access_keys,
     messages,
-    registrations,
     queues,
     quotas,
     redrive,
+    registrations,
     schedules,
     search,
     stuck,
@@ -46,7 +46,7 @@ def _answer(
     | TopicQuery
     | ScheduleQuery
     | RedriveQuery
-    | PartyQuery
+    | RegistrationQuery
     | QuotaQuery
     | AccessKeyQuery
     | SearchQuery,
@@ -59,7 +59,7 @@ def _answer(
         return schedules.answer(state, query)
     if isinstance(query, RedriveQuery):
         return redrive.answer(state, query)
-    if isinstance(query, PartyQuery):
+    if isinstance(query, RegistrationQuery):
         return registrations.answer(state, query)
     if isinstance(query, QuotaQuery):
         return quotas.answer(state)

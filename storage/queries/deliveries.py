@@ -23,7 +23,7 @@ GARBLED = "it was damaged before it was stored"
 _FIRST = attrgetter("first")
 
 
-class Deliverer:
+class DeliveryReader:
     """Looks up what the receives of one entry have taken, and the chunk that they share once.
 
     Nothing may be applied while it is used.

@@ -6,7 +6,7 @@ from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import State
 from trimaran.storage.limits import ID_END
 from trimaran.storage.lookup import find_message, find_queue, state_of
-from trimaran.storage.operations.messages import AwaitFate, Fate, MessageFate, MessageHistory
+from trimaran.storage.operations.messages import AwaitCompletion, FinalState, MessageHistory, MessageStatus
 from trimaran.storage.operations.refusals import MESSAGE_NOT_FOUND, QUEUE_NOT_FOUND, Refused
 from trimaran.storage.records import DEAD, Chunk, Event, History, Note, Queue, Segment
 from trimaran.storage.work import history
@@ -14,7 +14,7 @@ from trimaran.storage.work import history
 MOVES_MAX = 16
 """Queues through which a message is followed: dead letters that are redriven may go round."""
 
-FORGOTTEN, PURGED, UNBORN, DELETED = "forgotten", "purged", "unborn", "deleted"
+FORGOTTEN, PURGED, NEVER_SENT, DELETED = "forgotten", "purged", "unborn", "deleted"
 
 
 def not_found(state: State, queue: Queue, message_id: int) -> Refused:
@@ -33,7 +33,7 @@ def history_of(
     return MessageHistory(kept[0].sent_ms, found is not None, kept[1], kept[0].forgotten, fate)
 
 
-def fate_of(state: State, query: AwaitFate) -> MessageFate | Refused:
+def status_of(state: State, query: AwaitCompletion) -> MessageStatus | Refused:
     """Tell how a message is, or what became of it."""
     queue = find_queue(state, query.queue)
     if queue is None:
@@ -45,11 +45,11 @@ def fate_of(state: State, query: AwaitFate) -> MessageFate | Refused:
     text = None if note is None else note.text
     if found is None:
         fate = _fate(state, queue, message_id)
-        if fate.what == UNBORN:
+        if fate.what == NEVER_SENT:
             return Refused(MESSAGE_NOT_FOUND, fate=fate)
-        return MessageFate(message_id, "", "", text, fate)
+        return MessageStatus(message_id, "", "", text, fate)
     dead = found[2].dead if found[2].due_ms == DEAD else None
-    return MessageFate(message_id, state_of(found[2]), "" if dead is None else dead.reason, text)
+    return MessageStatus(message_id, state_of(found[2]), "" if dead is None else dead.reason, text)
 
 
 def _last_with_key(state: State, queue: Queue, key: str) -> int:
@@ -65,10 +65,10 @@ def _find_note(state: State, queue: Queue, message_id: int) -> Note | None:
     return None if found is None else records.decode_note(found)
 
 
-def _fate(state: State, queue: Queue, message_id: int) -> Fate:
+def _fate(state: State, queue: Queue, message_id: int) -> FinalState:
     end = _end_of(state, queue, message_id)
     if end.what != history.MOVED:
-        return Fate(end.what, end.at_ms, end.why)
+        return FinalState(end.what, end.at_ms, end.why)
     there, place = end, ""
     for _ in range(MOVES_MAX):
         target = find_queue(state, there.who)
@@ -84,15 +84,15 @@ def _fate(state: State, queue: Queue, message_id: int) -> Fate:
         if later.what != history.MOVED:
             break
         there = later
-    return Fate(end.what, end.at_ms, end.why, there.who, there.message_id, place)
+    return FinalState(end.what, end.at_ms, end.why, there.who, there.message_id, place)
 
 
 def _end_of(state: State, queue: Queue, message_id: int) -> Event:
     """Find the event by which a message left a queue."""
     if message_id >= queue.next_id:
-        return Event(0, 1, queue.created_ms, UNBORN)
+        return Event(0, 1, queue.created_ms, NEVER_SENT)
     kept = _find_history(state, queue, message_id)
-    ends = [] if kept is None else [event for event in kept[1] if event.what in history.ENDS]
+    ends = [] if kept is None else [event for event in kept[1] if event.what in history.FINAL_EVENTS]
     if ends:
         return ends[-1]
     note = _find_note(state, queue, message_id)

@@ -11,9 +11,9 @@ from trimaran.storage.limits import BATCH_MESSAGES_MAX, ID_END, KEY_BYTES_MAX, R
 from trimaran.storage.lookup import find_message, find_queue, read_messages, segments_after, state_of
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.messages import (
-    AskWhy,
-    AwaitFate,
+    AwaitCompletion,
     Browse,
+    ExplainMessage,
     FindMessages,
     GetHistory,
     GetMessage,
@@ -29,7 +29,7 @@ from trimaran.storage.queries.shard import clock_ms
 from trimaran.storage.records import DEAD, Chunk, Queue, Segment
 from trimaran.storage.rules import filter_indexes
 from trimaran.storage.work import rates
-from trimaran.storage.work.deliveries import about_messages, fitting
+from trimaran.storage.work.deliveries import fitting, metadata_of
 from trimaran.storage.work.segments import message_sizes
 
 
@@ -42,14 +42,14 @@ def answer(state: State, query: MessageQuery) -> tuple[Outcome, bytes]:
             if isinstance(query, FindMessages) and len(query.key.encode()) > KEY_BYTES_MAX:
                 return Refused(MALFORMED), b""
             return _browse(state, query)
-        case GetMessage() | GetHistory() | AskWhy():
+        case GetMessage() | GetHistory() | ExplainMessage():
             if not 0 <= query.message_id < ID_END:
                 return Refused(MALFORMED), b""
             return _look_at(state, query)
-        case AwaitFate():
+        case AwaitCompletion():
             if not 0 <= query.message_id < ID_END or len(query.key.encode()) > KEY_BYTES_MAX:
                 return Refused(MALFORMED), b""
-            return final_states.fate_of(state, query), b""
+            return final_states.status_of(state, query), b""
 
 
 def _browse(state: State, query: Browse | FindMessages) -> tuple[Outcome, bytes]:
@@ -90,7 +90,7 @@ def _listed(chunk_id: int, chunk: Chunk, segment: Segment, position: int) -> Mes
         max(segment.due_ms, 0),
         segment.last_ms,
         segment.consumer,
-        about_messages(chunk, segment, position),
+        metadata_of(chunk, segment, position),
     )
 
 
@@ -104,7 +104,7 @@ def keyed_after(state: State, queue: Queue, key: str, after: int) -> Iterator[tu
             yield chunk_id, chunk, segment
 
 
-def _look_at(state: State, query: GetMessage | GetHistory | AskWhy) -> tuple[Outcome, bytes]:
+def _look_at(state: State, query: GetMessage | GetHistory | ExplainMessage) -> tuple[Outcome, bytes]:
     queue = find_queue(state, query.queue)
     if queue is None:
         return Refused(QUEUE_NOT_FOUND), b""
@@ -115,7 +115,7 @@ def _look_at(state: State, query: GetMessage | GetHistory | AskWhy) -> tuple[Out
         return final_states.not_found(state, queue, query.message_id), b""
     chunk_id, chunk, segment = found
     position = query.message_id - chunk_id
-    if isinstance(query, AskWhy):
+    if isinstance(query, ExplainMessage):
         return Reasons(state_of(segment), list(_reasons(state, queue, chunk_id, chunk, segment, position))), b""
     return MessageList([_listed(chunk_id, chunk, segment, position)]), join(
         read_messages(state, chunk, position, position + 1)
@@ -135,7 +135,7 @@ def _reasons(
     now_ms, settings = clock_ms(state), queue.settings
     if segment.due_ms:
         yield Reason("delayed", segment.due_ms)
-    waiting = filter_indexes.not_seen_by(state, queue, chunk_id)
+    waiting = filter_indexes.count_pending_indexes(state, queue, chunk_id)
     if waiting:
         yield Reason(
             "unindexed", 0, f"{waiting} of {len(queue.filter_indexes)} filters of consumers have not seen it yet"

@@ -42,7 +42,7 @@ def answer(state: State, query: QueueQuery) -> Outcome:
             return _list_queues(state, query)
 
 
-class Takeable(NamedTuple):
+class Receivable(NamedTuple):
     """Messages that a queue could deliver now.
 
     About so many messages, to `consumer` alone (single-active queues; empty: to anybody). At `changes_ms` (cluster
@@ -54,7 +54,7 @@ class Takeable(NamedTuple):
     changes_ms: int = 0
 
 
-def takeable(state: State, name: str, now_ms: int, receive: Receive | None = None) -> Takeable:
+def receivable(state: State, name: str, now_ms: int, receive: Receive | None = None) -> Receivable:
     """Estimate what a receive would find, with its filter if it has one; None: one without a filter.
 
     A group counts as one message: it has one at least. A receive whose filter has no index yet, or was not used for
@@ -62,15 +62,15 @@ def takeable(state: State, name: str, now_ms: int, receive: Receive | None = Non
     """
     queue = find_queue(state, name)
     if queue is None:
-        return Takeable(0)
+        return Receivable(0)
     settings, changes_ms = queue.settings, 0
     if receive is None or not receive.filter:
         messages = queue.ready - queue.grouped_ready + queue.marks
     else:
         filter_index = filter_indexes.find_filter_index(state, queue, receive)
         if filter_index is None or filter_index.used_ms + FILTER_INDEX_WINDOW_MS // 2 <= now_ms:
-            return Takeable(BATCH_MESSAGES_MAX)
-        messages = filter_indexes.ready_for(state, queue, filter_index)
+            return Receivable(BATCH_MESSAGES_MAX)
+        messages = filter_indexes.count_ready(state, queue, filter_index)
     if settings.rate is not None:
         allowed = rates.allowed(settings.rate, queue.served_us, now_ms)
         if allowed < messages:
@@ -80,9 +80,9 @@ def takeable(state: State, name: str, now_ms: int, receive: Receive | None = Non
         messages = max(0, min(messages, settings.concurrency_max - queue.leased))
     if settings.single_active and (queue.leased or queue.active_until_ms > now_ms):
         if not queue.active:  # what others have from before waits to be given back
-            return Takeable(0)
-        return Takeable(messages, queue.active, max(changes_ms, queue.active_until_ms))
-    return Takeable(messages, "", changes_ms)
+            return Receivable(0)
+        return Receivable(messages, queue.active, max(changes_ms, queue.active_until_ms))
+    return Receivable(messages, "", changes_ms)
 
 
 def is_unindexed(state: State, receive: Receive, next_id: int) -> bool:
@@ -116,7 +116,9 @@ def _info_with_filter_indexes(state: State, queue: Queue) -> QueueInfo:
     for filter_index in queue.filter_indexes:
         known = records.decode_consumer_filter(state.get(keys.filter_key(queue.number, filter_index.number)) or b"")
         unindexed = max(0, queue.next_id - filter_indexes.end_of_indexed(state, queue, filter_index))
-        info = FilterIndexInfo(known.filter, known.filter_on, filter_index.used_ms, unindexed, filter_index.given_up_id)
+        info = FilterIndexInfo(
+            known.filter, known.filter_on, filter_index.used_ms, unindexed, filter_index.timed_out_id
+        )
         infos.append(info)
     return msgspec.structs.replace(_info(queue), filter_indexes=infos, oldest_ms=_oldest(state, queue)[0])
 

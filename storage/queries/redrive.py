@@ -34,7 +34,7 @@ from trimaran.storage.operations.redrive import (
     StepRedrive,
 )
 from trimaran.storage.operations.refusals import MALFORMED, QUEUE_NOT_FOUND, REDRIVE_FILTER, REDRIVE_NOT_FOUND, Refused
-from trimaran.storage.records import DEAD, Chunk, Dead, Queue, Redrive, RedriveFilter, Segment
+from trimaran.storage.records import DEAD, Chunk, DeadLetterInfo, Queue, Redrive, RedriveFilter, Segment
 from trimaran.storage.rules.redrive import destination, is_dead_letter, is_undoable
 from trimaran.storage.work import rates
 from trimaran.storage.work.segments import message_sizes
@@ -98,7 +98,7 @@ class Wanted:
         return True
 
 
-def dead_fields(dead: Dead) -> dict[str, str | int]:
+def dead_fields(dead: DeadLetterInfo) -> dict[str, str | int]:
     """Make the fields that a filter sees of why messages were given up."""
     return {
         "queue": dead.queue,

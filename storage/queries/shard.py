@@ -23,7 +23,7 @@ def clock_ms(state: State) -> int:
     return 0 if found is None else records.decode_shard(found).clock_ms
 
 
-def given_up_count(state: State) -> int:
+def dead_lettered_count(state: State) -> int:
     """Count the messages given up so far, in all queues there were."""
     found = state.get(keys.SHARD_KEY)
     return 0 if found is None else records.decode_shard(found).given_up
@@ -54,10 +54,10 @@ def is_remembered(state: State, session: int, seq: int) -> bool:
 
 def is_key_remembered(state: State, key: bytes) -> bool:
     """Whether an operation under this idempotency key took effect and is remembered."""
-    return state.get(keys.memory_key(key)) is not None
+    return state.get(keys.idempotency_record_key(key)) is not None
 
 
 def stored_fingerprint(state: State, key: bytes) -> bytes | None:
     """Read the fingerprint of the request that took effect under this idempotency key, if one did."""
-    found = state.get(keys.memory_key(key))
-    return None if found is None else records.decode_key_memory(found).fingerprint
+    found = state.get(keys.idempotency_record_key(key))
+    return None if found is None else records.decode_idempotency_record(found).fingerprint

@@ -10,20 +10,20 @@ class Session(msgspec.Struct, array_like=True):
 
     below: int = 0
     """It has its answers to every `seq` below this."""
-    heard_ms: int = 0
+    last_seen_ms: int = 0
     """When it last proposed something."""
     top: int = 0
     """The greatest `seq` whose outcome was remembered."""
 
 
-class KeyMemory(msgspec.Struct, array_like=True):
+class IdempotencyRecord(msgspec.Struct, array_like=True):
     """The encoded outcome of an operation under an `Idempotency-Key`, and the digest of its request."""
 
     fingerprint: bytes
     outcome: bytes
 
 
-class Access(msgspec.Struct, array_like=True, frozen=True):
+class AccessSummary(msgspec.Struct, array_like=True, frozen=True):
     """The access keys as a whole."""
 
     keys: int = 0
@@ -69,7 +69,7 @@ class Usage(msgspec.Struct, array_like=True):
     """Only where a quota limits them."""
 
 
-class Party(msgspec.Struct, array_like=True):
+class Registration(msgspec.Struct, array_like=True):
     """A registered producer or consumer."""
 
     id: str
@@ -84,9 +84,9 @@ class Party(msgspec.Struct, array_like=True):
 
 decode_session = msgspec.msgpack.Decoder(Session).decode
 decode_outcomes = msgspec.msgpack.Decoder(list[bytes]).decode
-decode_key_memory = msgspec.msgpack.Decoder(KeyMemory).decode
-decode_access = msgspec.msgpack.Decoder(Access).decode
+decode_idempotency_record = msgspec.msgpack.Decoder(IdempotencyRecord).decode
+decode_access = msgspec.msgpack.Decoder(AccessSummary).decode
 decode_access_key = msgspec.msgpack.Decoder(AccessKey).decode
 decode_quotas = msgspec.msgpack.Decoder(list[Quota]).decode
 decode_usage = msgspec.msgpack.Decoder(Usage).decode
-decode_party = msgspec.msgpack.Decoder(Party).decode
+decode_registration = msgspec.msgpack.Decoder(Registration).decode

@@ -11,7 +11,7 @@ DEAD = -1
 """The `due_ms` of a segment whose messages were given up and had nowhere to go."""
 
 
-class Dead(msgspec.Struct, array_like=True, frozen=True):
+class DeadLetterInfo(msgspec.Struct, array_like=True, frozen=True):
     """The reason why messages were given up, and what they had come to by then."""
 
     queue: str
@@ -30,7 +30,7 @@ class Dead(msgspec.Struct, array_like=True, frozen=True):
     expired: int = 0
     """Moves in a row because their time was over, received by nobody."""
 
-    def behind(self, position: int) -> Dead:
+    def behind(self, position: int) -> DeadLetterInfo:
         """The same for the messages from `position` of the chunk on, in a chunk of their own."""
         return msgspec.structs.replace(self, message_id=self.message_id + position)
 
@@ -51,7 +51,7 @@ class Segment(msgspec.Struct, array_like=True):
     first_ms: int = 0
     last_ms: int = 0
     consumer: str = ""
-    dead: Dead | None = None
+    dead: DeadLetterInfo | None = None
     """Why they were given up: here, or before they came here."""
     redriven: int = 0
     """The task that gave them another chance since; 0: none did."""
@@ -84,7 +84,7 @@ class Extras(msgspec.Struct, array_like=True, frozen=True):
 NO_EXTRAS = Extras()
 
 
-class Blocks(msgspec.Struct, array_like=True, frozen=True):
+class BlockSlice(msgspec.Struct, array_like=True, frozen=True):
     """Messages `first` … `first + count - 1` of the block of `total` messages at `offset` of the log entry."""
 
     offset: int
@@ -103,7 +103,7 @@ class Chunk(msgspec.Struct, array_like=True):
     index: int
     """The log entry."""
     sent_ms: int
-    blocks: list[Blocks]
+    blocks: list[BlockSlice]
     """Where their bodies lie in it."""
     sizes: bytes
     """Bytes of each (little-endian u32), so that settling a message reads nothing of the log."""
@@ -123,7 +123,7 @@ class Chunk(msgspec.Struct, array_like=True):
         return len(self.sizes) // 4
 
 
-class Start(msgspec.Struct, array_like=True, frozen=True):
+class RetentionStart(msgspec.Struct, array_like=True, frozen=True):
     """The retention of the messages at positions `first` to `end - 1` of a chunk counts from `at_ms`."""
 
     first: int
@@ -136,7 +136,7 @@ class Lifetime(msgspec.Struct, array_like=True):
 
     ttl_ms: int = 0
     """The length of their own time to live; 0: they have none. It is suspended while `Extras.expires_ms` is 0."""
-    starts: list[Start] = []
+    starts: list[RetentionStart] = []
     """By position. The retention of all other messages counts from `Chunk.sent_ms`."""
     check_ms: int = 0
     """When the chunk's lifetime timer is due; 0: none is set."""

@@ -18,7 +18,7 @@ class FilterIndex(msgspec.Struct, array_like=True):
     indexed_id: int
     """Messages from before the index, which have ids below `until_id`, were matched up to here."""
     until_id: int
-    given_up_id: int = 0
+    timed_out_id: int = 0
     """The last message that took too long to match; 0: none did."""
     owner: str = ""
     """The access key it was made for."""
@@ -123,7 +123,7 @@ class Queue(msgspec.Struct, array_like=True):
     """Messages with ids below this had been sent by the last purge."""
     purged_ms: int = 0
     """When that was; 0: never."""
-    alone_round: int = 0
+    ungrouped_round: int = 0
     """Where groups take turns: the rank of the next turn of messages without a group."""
     old_ranks_id: int = 0
     """Chunks with ids below this have ranks of earlier settings, and a timer is set for them; 0: none have."""

@@ -12,7 +12,12 @@ from trimaran.storage import keys, records
 from trimaran.storage.limits import (
     ACCESS_KEYS_MAX,
 )
-from trimaran.storage.operations.access_keys import AccessKeyMade, AccessKeyOperation, CreateAccessKey, RevokeAccessKey
+from trimaran.storage.operations.access_keys import (
+    AccessKeyCreated,
+    AccessKeyOperation,
+    CreateAccessKey,
+    RevokeAccessKey,
+)
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.refusals import (
@@ -25,7 +30,7 @@ from trimaran.storage.operations.refusals import (
     Refused,
 )
 from trimaran.storage.operations.required_level import level_of
-from trimaran.storage.records import Access, AccessKey
+from trimaran.storage.records import AccessKey, AccessSummary
 from trimaran.storage.roles import ADMIN
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
@@ -55,8 +60,8 @@ def create_access_key(work: UnitOfWork, operation: CreateAccessKey) -> Outcome:
         operation.id, operation.sealed, operation.roles, operation.queues, operation.note, created_ms=work.now_ms
     )
     work.state.put(keys.access_key(key.id), records.encode(key))
-    _put(work, Access(access.keys + 1, access.admins + is_admin, work.index))
-    return AccessKeyMade(key)
+    _put(work, AccessSummary(access.keys + 1, access.admins + is_admin, work.index))
+    return AccessKeyCreated(key)
 
 
 def revoke_access_key(work: UnitOfWork, operation: RevokeAccessKey) -> Outcome:
@@ -68,7 +73,7 @@ def revoke_access_key(work: UnitOfWork, operation: RevokeAccessKey) -> Outcome:
     if is_admin and access.admins == 1 and access.keys > 1:
         return Refused(LAST_ADMIN)
     work.state.delete(keys.access_key(operation.id))
-    _put(work, Access(access.keys - 1, access.admins - is_admin, work.index))
+    _put(work, AccessSummary(access.keys - 1, access.admins - is_admin, work.index))
     return Done()
 
 
@@ -77,10 +82,10 @@ def touch(work: UnitOfWork) -> None:
     _put(work, msgspec.structs.replace(_access(work), changed_index=work.index))
 
 
-def _access(work: UnitOfWork) -> Access:
+def _access(work: UnitOfWork) -> AccessSummary:
     found = work.state.get(keys.ACCESS)
-    return Access() if found is None else records.decode_access(found)
+    return AccessSummary() if found is None else records.decode_access(found)
 
 
-def _put(work: UnitOfWork, access: Access) -> None:
+def _put(work: UnitOfWork, access: AccessSummary) -> None:
     work.state.put(keys.ACCESS, records.encode(access))

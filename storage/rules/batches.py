@@ -13,17 +13,17 @@ from trimaran.storage.options import Options, Run
 PLAIN = Options()
 
 
-class Bodies(msgspec.Struct, frozen=True):
+class EntryBlock(msgspec.Struct, frozen=True):
     """The block of a send, and its offset in the log entry."""
 
     block: memoryview
     offset: int
 
 
-class Block(msgspec.Struct, frozen=True):
+class ParsedBlock(msgspec.Struct, frozen=True):
     """A block and the lengths of its messages, read once for all queues that get some of them."""
 
-    bodies: Bodies
+    bodies: EntryBlock
     body_bytes: tuple[int, ...]
     """Bytes of each body, or what counts instead of that."""
     sizes: list[int]
@@ -34,7 +34,7 @@ class Block(msgspec.Struct, frozen=True):
     """The greatest of `body_bytes`."""
 
 
-class Lot(msgspec.Struct, frozen=True):
+class Batch(msgspec.Struct, frozen=True):
     """Messages of a block from position `first` on, and their options."""
 
     first: int
@@ -52,7 +52,7 @@ class Source(NamedTuple):
     """How long dedup ids are known in a queue that has no window of its own. Only at level 7."""
 
 
-class Part(msgspec.Struct, frozen=True):
+class BatchPart(msgspec.Struct, frozen=True):
     """Messages of a block from position `first` on that share their options and are new, or were sent before."""
 
     first: int
@@ -64,17 +64,17 @@ class Part(msgspec.Struct, frozen=True):
     sent_ms: int = 0
 
 
-def read_block(bodies: Bodies, total: int) -> Block | None:
+def read_block(bodies: EntryBlock, total: int) -> ParsedBlock | None:
     """Read a block of `total` messages; None if it is not exactly that."""
     found = lengths(bodies.block, total)
     if found is None:
         return None
     body_bytes, sizes = found
     places = list(accumulate(sizes, initial=bodies.offset + ROW_BYTES * total))
-    return Block(bodies, body_bytes, sizes, places, max(body_bytes))
+    return ParsedBlock(bodies, body_bytes, sizes, places, max(body_bytes))
 
 
-def lots_of(runs: list[Run]) -> list[Lot]:
+def batches_of(runs: list[Run]) -> list[Batch]:
     """Lay the runs of a send over its block, one after another."""
     ends = accumulate(run.count for run in runs)
-    return [Lot(end - run.count, run.count, run.options) for run, end in zip(runs, ends, strict=True)]
+    return [Batch(end - run.count, run.count, run.options) for run, end in zip(runs, ends, strict=True)]

@@ -3,18 +3,18 @@
 from __future__ import annotations
 
 from trimaran.storage import keys
-from trimaran.storage.limits import DEAD_LETTER_STEPS, GIVE_WAY_OWN_CHUNKS
+from trimaran.storage.limits import DEAD_LETTER_STEPS, EVICTION_OWN_CHUNKS
 from trimaran.storage.operations.refusals import QUEUE_FULL, Refused
 from trimaran.storage.records import Queue
-from trimaran.storage.rules.batches import Part
-from trimaran.storage.rules.dead_letters import OVERFLOW, move_to_dead_letters, taker
+from trimaran.storage.rules.batches import BatchPart
+from trimaran.storage.rules.dead_letters import OVERFLOW, available_dead_letter_queue, move_to_dead_letters
 from trimaran.storage.work import history, usage
 from trimaran.storage.work.chunks import OpenChunk
 from trimaran.storage.work.segments import isolate, message_sizes
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
 
-def make_room(work: UnitOfWork, queue: Queue, parts: list[Part], sizes: list[int]) -> Refused | None:
+def ensure_capacity(work: UnitOfWork, queue: Queue, parts: list[BatchPart], sizes: list[int]) -> Refused | None:
     """Make room for the new messages among `parts`, or refuse them."""
     settings = queue.settings
     if not (work.shard.quotas or settings.messages_max or settings.bytes_max):
@@ -35,27 +35,27 @@ def make_room(work: UnitOfWork, queue: Queue, parts: list[Part], sizes: list[int
             return Refused(QUEUE_FULL, limit, detail=what)
     if queue.has_room(count, size):
         return None
-    leaving = None if settings.overflow == "reject" else _give_way(work, queue, count, size)
-    if leaving is None:
+    evictions = None if settings.overflow == "reject" else _choose_evictions(work, queue, count, size)
+    if evictions is None:
         over = settings.messages_max and queue.messages + count > settings.messages_max
         what, limit = ("messages_max", settings.messages_max) if over else ("bytes_max", settings.bytes_max)
         return Refused(QUEUE_FULL, limit, detail=what)
-    for chunk, first, end in leaving:
-        _leave(chunk, first, end)
+    for chunk, first, end in evictions:
+        _evict(chunk, first, end)
     return None
 
 
-def _give_way(work: UnitOfWork, queue: Queue, count: int, size: int) -> list[tuple[OpenChunk, int, int]] | None:
+def _choose_evictions(work: UnitOfWork, queue: Queue, count: int, size: int) -> list[tuple[OpenChunk, int, int]] | None:
     """The oldest ready messages that must go for so much more, as (chunk, first, end); None if they are not enough."""
     settings = queue.settings
     excess = queue.messages + count - settings.messages_max if settings.messages_max else 0
     excess_bytes = queue.bytes + size - settings.bytes_max if settings.bytes_max else 0
-    leaving: list[tuple[OpenChunk, int, int]] = []
+    evictions: list[tuple[OpenChunk, int, int]] = []
     left, left_bytes, start = 0, 0, 0
     steps = 1 if settings.overflow == "drop_oldest" else DEAD_LETTER_STEPS
-    for looked_at in range(GIVE_WAY_OWN_CHUNKS + work.give_way_left // steps):
-        if looked_at >= GIVE_WAY_OWN_CHUNKS:
-            work.give_way_left -= steps
+    for looked_at in range(EVICTION_OWN_CHUNKS + work.eviction_steps_left // steps):
+        if looked_at >= EVICTION_OWN_CHUNKS:
+            work.eviction_steps_left -= steps
         found = work.state.first(keys.chunk_prefix(queue.number), keys.u64(start))
         if found is None:
             return None
@@ -68,15 +68,18 @@ def _give_way(work: UnitOfWork, queue: Queue, count: int, size: int) -> list[tup
                 left_bytes += sizes[taken]
                 taken += 1
             if taken:
-                leaving.append((chunk, segment.first, segment.first + taken))
+                evictions.append((chunk, segment.first, segment.first + taken))
         if left >= excess and left_bytes >= excess_bytes:
-            can = settings.overflow == "drop_oldest" or taker(work, queue, left, left_bytes) is not None
-            return leaving if can else None
+            can = (
+                settings.overflow == "drop_oldest"
+                or available_dead_letter_queue(work, queue, left, left_bytes) is not None
+            )
+            return evictions if can else None
         start = chunk.id + 1
     return None
 
 
-def _leave(chunk: OpenChunk, first: int, end: int) -> None:
+def _evict(chunk: OpenChunk, first: int, end: int) -> None:
     """Drop messages, or move them to the dead-letter queue, to make room."""
     with chunk:
         for segment in isolate(chunk.segments, first, end):

@@ -7,7 +7,7 @@ stays where it is, dead, until it is revived or its retention ends (`storage.wor
 from __future__ import annotations
 
 from trimaran.storage.limits import EXPIRED_MOVES_MAX
-from trimaran.storage.records import DEAD, NO_EXTRAS, Chunk, Dead, Extras, Lifetime, Queue, Segment
+from trimaran.storage.records import DEAD, NO_EXTRAS, Chunk, DeadLetterInfo, Extras, Lifetime, Queue, Segment
 from trimaran.storage.settings import QueueSettings
 from trimaran.storage.work import activity, forwards, history, lifetimes
 from trimaran.storage.work.chunks import OpenChunk
@@ -29,11 +29,11 @@ def backoff_ms(settings: QueueSettings, attempts: int, token: int, message_id: i
     if backoff.kind == "exponential":
         wait_ms = min(backoff.max_ms, wait_ms << min(max(attempts - 1, 0), 40))
     spread_ms = wait_ms * backoff.jitter_percent // 100
-    chance = ((token ^ message_id) * 0x9E3779B97F4A7C15 & (1 << 64) - 1) >> 32
-    return wait_ms - spread_ms + (chance * (spread_ms + 1) >> 32)
+    jitter = ((token ^ message_id) * 0x9E3779B97F4A7C15 & (1 << 64) - 1) >> 32
+    return wait_ms - spread_ms + (jitter * (spread_ms + 1) >> 32)
 
 
-def give_back(chunk: OpenChunk, segment: Segment, delay_ms: int, why: str, *, is_last: bool = False) -> None:
+def release(chunk: OpenChunk, segment: Segment, delay_ms: int, why: str, *, is_last: bool = False) -> None:
     """Take messages back from a lease: they are ready, delayed, given up, or gone if their time is over.
 
     is_last: this was their last attempt, whatever the queue says.
@@ -42,7 +42,7 @@ def give_back(chunk: OpenChunk, segment: Segment, delay_ms: int, why: str, *, is
     segment.ready_ms = min(segment.due_ms, now_ms)
     segment.token, segment.due_ms = -abs(segment.token), 0
     if is_last or (attempts_max and segment.attempts >= attempts_max):
-        _give_up(chunk, segment, why, is_final=is_last)
+        _dead_letter(chunk, segment, why, is_final=is_last)
     elif delay_ms:
         segment.due_ms = now_ms + delay_ms
         chunk.returned.append(segment)
@@ -53,7 +53,7 @@ def give_back(chunk: OpenChunk, segment: Segment, delay_ms: int, why: str, *, is
         chunk.returned += others
 
 
-def _give_up(chunk: OpenChunk, segment: Segment, why: str, *, is_final: bool) -> None:
+def _dead_letter(chunk: OpenChunk, segment: Segment, why: str, *, is_final: bool) -> None:
     """Move messages to the dead-letter queue; else keep them here, dead. Level 7 drops those that are too old."""
     if move_to_dead_letters(chunk, segment, why, is_final=is_final):
         return
@@ -68,7 +68,7 @@ def _keep_dead(chunk: OpenChunk, segment: Segment, why: str) -> None:
     history.note(chunk, segment.first, segment.count, history.DEAD, segment.consumer, why)
     segment.dead = _dead(chunk, segment, chunk.id, why)
     segment.due_ms, segment.redriven = DEAD, 0
-    chunk.work.note_ended(chunk.queue, chunk.id + segment.first, segment.count)
+    chunk.work.record_ended(chunk.queue, chunk.id + segment.first, segment.count)
     chunk.returned.append(segment)
 
 
@@ -95,7 +95,7 @@ def move_to_dead_letters(chunk: OpenChunk, segment: Segment, why: str, *, is_fin
     is_final: their consumer has asked for it, so its receipts cannot ack them there.
     """
     size = sum(message_sizes(chunk.record, segment.first, segment.count))
-    target, extras = taker(chunk.work, chunk.queue, segment.count, size), chunk.record.extras
+    target, extras = available_dead_letter_queue(chunk.work, chunk.queue, segment.count, size), chunk.record.extras
     if target is None or (target.settings.fifo and (extras is None or not extras.group)):
         return False
     dead = _dead(chunk, segment, chunk.id + segment.first, why)
@@ -111,7 +111,7 @@ def _count(chunk: OpenChunk, segment: Segment) -> None:
     chunk.work.shard.given_up += segment.count
 
 
-def taker(work: UnitOfWork, queue: Queue, count: int, size: int) -> Queue | None:
+def available_dead_letter_queue(work: UnitOfWork, queue: Queue, count: int, size: int) -> Queue | None:
     """The queue's dead-letter queue, if there is one that can take so many messages and bytes."""
     name = queue.settings.dead_letter_queue
     target = None if name is None else work.queue(name)
@@ -124,11 +124,11 @@ def move(
     chunk: OpenChunk,
     segment: Segment,
     target: Queue,
-    dead: Dead | None,
+    dead: DeadLetterInfo | None,
     *,
     due_ms: int = 0,
     redriven: int = 0,
-    what: str = history.CAME,
+    what: str = history.ARRIVED,
     why: str = "",
 ) -> int:
     """Move messages to another queue, where they are new but for their `dead`. Their bodies stay where they are in the
@@ -169,17 +169,17 @@ def move(
     target.bytes += sum(message_sizes(record, first, count))
     if ttl_ms:
         lifetimes.write(work, target.number, message_id, Lifetime(ttl_ms))
-    there = work.add_chunk(target, message_id, moved)
+    new_chunk = work.add_chunk(target, message_id, moved)
     if not target.retention_due_ms:
         work.schedule_retention(target)
     history.note(chunk, first, count, history.MOVED, target.name, why, message_id)
-    history.note(there, 0, count, what, queue.name, why, chunk.id + first)
+    history.note(new_chunk, 0, count, what, queue.name, why, chunk.id + first)
     chunk.drop(segment)
     return message_id
 
 
-def _dead(chunk: OpenChunk, segment: Segment, message_id: int, why: str) -> Dead:
-    return Dead(
+def _dead(chunk: OpenChunk, segment: Segment, message_id: int, why: str) -> DeadLetterInfo:
+    return DeadLetterInfo(
         chunk.queue.name,
         message_id,
         why,

@@ -8,11 +8,11 @@ from hashlib import blake2b, sha256
 
 from trimaran.storage import keys, records
 from trimaran.storage.block import unchecked_body
-from trimaran.storage.limits import DEDUP_FORGET_MAX, ID_END, UNIQUE_LOOKS_MAX
+from trimaran.storage.limits import DEDUP_FORGET_MAX, ID_END, UNIQUE_CHECKS_MAX
 from trimaran.storage.lookup import find_migration
 from trimaran.storage.options import Options
 from trimaran.storage.records import DEAD, Dedup, Queue
-from trimaran.storage.rules.batches import Block, Lot, Part, Source
+from trimaran.storage.rules.batches import Batch, BatchPart, ParsedBlock, Source
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
 
@@ -21,20 +21,22 @@ def window_ms(queue: Queue, source: Source | None) -> int:
     return queue.settings.dedup_window_ms or (0 if source is None else source.dedup_window_ms)
 
 
-def parts_of(work: UnitOfWork, queue: Queue, lots: list[Lot], block: Block, known_ms: int) -> Iterable[Part]:
+def parts_of(
+    work: UnitOfWork, queue: Queue, batches: list[Batch], block: ParsedBlock, known_ms: int
+) -> Iterable[BatchPart]:
     """Split lots into new messages and those that were sent before. One with a dedup id is a part of its own."""
     settings = queue.settings
     fresh: dict[bytes, int] = {}
     keyed: dict[str, int] = {}
     """The last new message with a key, by its position."""
-    for lot in lots:
-        first, end, options = lot.first, lot.first + lot.count, lot.options
+    for batch in batches:
+        first, end, options = batch.first, batch.first + batch.count, batch.options
         by_content = settings.dedup_by == "content" and not options.dedup_id
         has_id = known_ms > 0 and bool(options.dedup_id or by_content)
         if not (has_id or options.unique):
-            alone = 1 if options.key else lot.count
+            alone = 1 if options.key else batch.count
             for position in range(first, end, alone):
-                yield Part(position, alone, options)
+                yield BatchPart(position, alone, options)
             keyed[options.key] = end - 1
             continue
         for position in range(first, end):
@@ -45,16 +47,16 @@ def parts_of(work: UnitOfWork, queue: Queue, lots: list[Lot], block: Block, know
                 known = _find(work, queue, _format_2_content_id(queue, options, block, position), known_ms)
             if options.unique and original is None and known is None:
                 original = keyed.get(options.key)
-                known = _find_living(work, queue, options.key) if original is None else None
+                known = _find_live(work, queue, options.key) if original is None else None
             if original is not None:
                 known = -1 - original, work.now_ms
             if known is not None:
-                yield Part(position, 1, options, dedup, *known)
+                yield BatchPart(position, 1, options, dedup, *known)
                 continue
             if has_id:
                 fresh[dedup] = position
             keyed[options.key] = position
-            yield Part(position, 1, options, dedup)
+            yield BatchPart(position, 1, options, dedup)
 
 
 def _find(work: UnitOfWork, queue: Queue, dedup: bytes, known_ms: int) -> tuple[int, int] | None:
@@ -66,22 +68,22 @@ def _find(work: UnitOfWork, queue: Queue, dedup: bytes, known_ms: int) -> tuple[
     return known.message_id, known.until_ms - known_ms
 
 
-def _find_living(work: UnitOfWork, queue: Queue, key: str) -> tuple[int, int] | None:
+def _find_live(work: UnitOfWork, queue: Queue, key: str) -> tuple[int, int] | None:
     """The newest message with a key that waits or is worked on, and when it was sent."""
     prefix, last = keys.key_prefix(queue.number, key), ID_END
-    for _ in range(UNIQUE_LOOKS_MAX):
+    for _ in range(UNIQUE_CHECKS_MAX):
         found = work.state.floor(prefix, keys.u64(last))
         if found is None:
             break
         last = keys.read_u64(found[0][len(prefix) :])
-        chunk = work.look_at(queue, last)
+        chunk = work.peek_chunk(queue, last)
         if any(segment.due_ms != DEAD for segment in chunk.segments):
             return last, chunk.sent_ms
         last -= 1
     return None
 
 
-def _dedup_id(queue: Queue, options: Options, block: Block, position: int) -> bytes:
+def _dedup_id(queue: Queue, options: Options, block: ParsedBlock, position: int) -> bytes:
     """A digest of a message's dedup id. The id of a content is its SHA-256 in hexadecimal, as with SQS: who gives that
     as an id names the same message."""
     scope = options.group.encode() if queue.settings.dedup_scope == "group" else b""
@@ -98,7 +100,7 @@ def _has_format_2_records(work: UnitOfWork) -> bool:
     return migration is not None and work.now_ms < migration.dedup_until_ms
 
 
-def _format_2_content_id(queue: Queue, options: Options, block: Block, position: int) -> bytes:
+def _format_2_content_id(queue: Queue, options: Options, block: ParsedBlock, position: int) -> bytes:
     """The digest under which store format 2 recorded a message's content. Explicit dedup ids did not change."""
     scope = options.group.encode() if queue.settings.dedup_scope == "group" else b""
     hashed = blake2b(bytes((len(scope), 0)) + scope, digest_size=16)

@@ -18,7 +18,7 @@ from itertools import islice
 from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import State
 from trimaran.storage.keys import PRESENT
-from trimaran.storage.limits import FILTER_INDEX_WINDOW_MS, FILTER_INDEXES_MAX, ID_END, TAKEABLE_CHUNKS_MAX
+from trimaran.storage.limits import FILTER_INDEX_WINDOW_MS, FILTER_INDEXES_MAX, ID_END, RECEIVABLE_CHUNKS_MAX
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.filter_indexes import Matched, StepIndexing
@@ -58,18 +58,18 @@ def end_of_indexed(state: State, queue: Queue, filter_index: FilterIndex) -> int
     return end
 
 
-def not_seen_by(state: State, queue: Queue, chunk_id: int) -> int:
+def count_pending_indexes(state: State, queue: Queue, chunk_id: int) -> int:
     """The number of filter indexes that lack a chunk."""
     if queue.unindexed and state.get(keys.unindexed_key(queue.number, chunk_id)) is not None:
         return len(queue.filter_indexes)
     return sum(each.indexed_id <= chunk_id < each.until_id for each in queue.filter_indexes)
 
 
-def ready_for(state: State, queue: Queue, filter_index: FilterIndex) -> int:
-    """The number of messages that a receive would find, in the first `TAKEABLE_CHUNKS_MAX` chunks."""
+def count_ready(state: State, queue: Queue, filter_index: FilterIndex) -> int:
+    """The number of messages that a receive would find, in the first `RECEIVABLE_CHUNKS_MAX` chunks."""
     end, messages = end_of_indexed(state, queue, filter_index), 0
     marks = state.scan(keys.filter_ready_prefix(queue.number, filter_index.number))
-    for key, _ in islice(marks, TAKEABLE_CHUNKS_MAX):
+    for key, _ in islice(marks, RECEIVABLE_CHUNKS_MAX):
         chunk_id = keys.read_u64(key[-8:])
         if chunk_id >= end:
             break
@@ -93,10 +93,10 @@ def filter_index_of(work: UnitOfWork, queue: Queue, receive: Receive) -> FilterI
 
 def _add(work: UnitOfWork, queue: Queue, receive: Receive) -> FilterIndex | Refused:
     if len(queue.filter_indexes) >= FILTER_INDEXES_MAX:
-        spared = _spared(queue, receive.owner)
-        if spared is None:
+        victim = _choose_victim(queue, receive.owner)
+        if victim is None:
             return Refused(FILTER_LIMIT, FILTER_INDEXES_MAX)
-        _let_go(work, queue, spared)
+        _drop(work, queue, victim)
     number, until_id = filter_number(work, queue), queue.next_id
     found = work.state.first(keys.chunk_prefix(queue.number))
     indexed_id = until_id if found is None else keys.read_u64(found[0][5:])
@@ -113,23 +113,23 @@ def _add(work: UnitOfWork, queue: Queue, receive: Receive) -> FilterIndex | Refu
     return filter_index
 
 
-def _spared(queue: Queue, owner: str) -> FilterIndex | None:
+def _choose_victim(queue: Queue, owner: str) -> FilterIndex | None:
     """The index that gives way to one more of an access key: the least lately used of the access key that has most.
     None if that has hardly more than this one: they would only take turns."""
     counts = Counter(each.owner for each in queue.filter_indexes)
-    most = max(counts.values())
-    if most < counts[owner] + 2:
+    highest = max(counts.values())
+    if highest < counts[owner] + 2:
         return None
-    return min((each for each in queue.filter_indexes if counts[each.owner] == most), key=lambda each: each.used_ms)
+    return min((each for each in queue.filter_indexes if counts[each.owner] == highest), key=lambda each: each.used_ms)
 
 
 def drop_filter_indexes(work: UnitOfWork, queue: Queue) -> None:
     """Drop all filter indexes: the queue's settings do not go with them any more. Timers clean what they leave."""
     for filter_index in list(queue.filter_indexes):
-        _let_go(work, queue, filter_index)
+        _drop(work, queue, filter_index)
 
 
-def _let_go(work: UnitOfWork, queue: Queue, filter_index: FilterIndex) -> None:
+def _drop(work: UnitOfWork, queue: Queue, filter_index: FilterIndex) -> None:
     _forget(work, queue, filter_index)
     subject = keys.filter_subject(queue.number, filter_index.number)
     work.set_timer(work.now_ms, keys.TIMER_FILTER, subject)
@@ -196,7 +196,7 @@ def step_indexing(work: UnitOfWork, operation: StepIndexing) -> Outcome:
         if filter_index.number in operation.behind:
             filter_index.indexed_id = min(max(filter_index.indexed_id, operation.upto), filter_index.until_id)
         given_up = [each.given_up.get(filter_index.number, 0) for each in operation.matched]
-        filter_index.given_up_id = max(given_up, default=0) or filter_index.given_up_id
+        filter_index.timed_out_id = max(given_up, default=0) or filter_index.timed_out_id
     _update_backlog(work, queue)
     work.more_ready.add(queue.name)
     return Done()
@@ -204,13 +204,13 @@ def step_indexing(work: UnitOfWork, operation: StepIndexing) -> Outcome:
 
 def _add_matches(work: UnitOfWork, queue: Queue, matched: Matched) -> None:
     """Write down matches. Their chunk may have been cut into pieces since it was looked at, some of them edited."""
-    living = {filter_index.number for filter_index in queue.filter_indexes}
+    live = {filter_index.number for filter_index in queue.filter_indexes}
     for chunk, _, _ in work.chunks_between(queue, matched.first_id, matched.count):
         if chunk is None or chunk.unindexed_since != matched.index:
             continue
         chunk.set_indexed()
         found = cut(matched.matches, chunk.id - matched.first_id, chunk.record.count) or {}
-        found = {number: mine for number, mine in found.items() if number in living}
+        found = {number: bits for number, bits in found.items() if number in live}
         if found:
             with chunk:
                 chunk.record.matches = dict(sorted(((chunk.record.matches or {}) | found).items()))

@@ -18,12 +18,12 @@ from trimaran.storage.operations.refusals import (
     QUEUE_NOT_FOUND,
     Refused,
 )
-from trimaran.storage.records import NO_EXTRAS, Chunk, Lifetime, Queue, Segment, Start
+from trimaran.storage.records import NO_EXTRAS, Chunk, Lifetime, Queue, RetentionStart, Segment
 from trimaran.storage.work import activity, history, lifetimes
 from trimaran.storage.work.chunks import OpenChunk
 from trimaran.storage.work.ranks import rank_of
 from trimaran.storage.work.segments import isolate
-from trimaran.storage.work.splits import set_apart
+from trimaran.storage.work.splits import split_out
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
 
@@ -87,7 +87,7 @@ def change_message(work: UnitOfWork, operation: ChangeMessage) -> Outcome:
             _change_lifetime(work, queue, operation, piece, ttl_ms)
         return operation.properties is not None
 
-    set_apart(chunk, [(message_id - chunk.id, 1)], change)
+    split_out(chunk, [(message_id - chunk.id, 1)], change)
     history.note(work.chunk(queue, message_id), 0, 1, history.CHANGED)
     return Done()
 
@@ -130,7 +130,7 @@ def _change_lifetime(work: UnitOfWork, queue: Queue, operation: ChangeMessage, c
         expires_ms = start_ms + ttl_ms
     extras = msgspec.structs.replace(extras, expires_ms=expires_ms)
     chunk.extras = None if extras == NO_EXTRAS else extras
-    lifetimes.write(work, queue.number, operation.message_id, Lifetime(ttl_ms, [Start(0, 1, work.now_ms)]))
+    lifetimes.write(work, queue.number, operation.message_id, Lifetime(ttl_ms, [RetentionStart(0, 1, work.now_ms)]))
 
 
 def _body_bytes(work: UnitOfWork, chunk: Chunk) -> int:

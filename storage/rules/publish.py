@@ -40,41 +40,41 @@ from trimaran.storage.operations.refusals import (
 from trimaran.storage.options import Options
 from trimaran.storage.records import Placed, Queue, Routed, Routes, Subscription, Topic
 from trimaran.storage.rules import topic_dedup
-from trimaran.storage.rules.batches import PLAIN, Block, Bodies, Lot, Source, lots_of, read_block
+from trimaran.storage.rules.batches import PLAIN, Batch, EntryBlock, ParsedBlock, Source, batches_of, read_block
 from trimaran.storage.rules.send import place
-from trimaran.storage.rules.topics import find_subscription, suits
+from trimaran.storage.rules.topics import find_subscription, is_compatible
 from trimaran.storage.rules.transactions import all_or_nothing
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
 
 @dataclass(frozen=True, slots=True)
 class _Delivery:
-    """Messages of the publish, a bit for each in `wanted`, for a queue. What it refuses goes to `instead`, if any."""
+    """Messages of the publish, a bit for each in `wanted`, for a queue. What it refuses goes to `fallback`, if any."""
 
     target: Target
     queue: str
     wanted: int
-    instead: str = ""
+    fallback: str = ""
 
 
-def publish(work: UnitOfWork, operation: Publish, bodies: Bodies) -> Outcome:
+def publish(work: UnitOfWork, operation: Publish, bodies: EntryBlock) -> Outcome:
     """Send messages to every queue that is to have them."""
     topic, count = work.topic(operation.topic), operation.count
     if topic is None:
         return Refused(TOPIC_NOT_FOUND)
     block = read_block(bodies, count * (1 + operation.enveloped))
-    if block is None or operation.targets is None or not _goes_together(operation):
+    if block is None or operation.targets is None or not _is_consistent(operation):
         return Refused(MALFORMED)
-    lots = lots_of(operation.runs) if operation.runs else [Lot(0, count, PLAIN)]
+    batches = batches_of(operation.runs) if operation.runs else [Batch(0, count, PLAIN)]
     if topic.fifo:
-        for lot in lots:
-            if not lot.options.group:
-                return Refused(GROUP_REQUIRED, 0, lot.first)
-    targets = current(work, operation)
+        for batch in batches:
+            if not batch.options.group:
+                return Refused(GROUP_REQUIRED, 0, batch.first)
+    targets = current_targets(work, operation)
     if targets is None:
         return Refused(TARGETS_CHANGED)
     forms = _Forms(block, count if operation.enveloped else 0, {})
-    repeats, new = topic_dedup.find_repeats(work, topic, operation, lots)
+    repeats, new = topic_dedup.find_repeats(work, topic, operation, batches)
     repeated = sum(1 << repeat.position for repeat in repeats)
 
     def deliver() -> list[Routed] | Refused:
@@ -82,12 +82,12 @@ def publish(work: UnitOfWork, operation: Publish, bodies: Bodies) -> Outcome:
         deliveries = _deliveries(work, topic, targets, forms, repeated)
         if sum(delivery.wanted.bit_count() for delivery in deliveries) > PUBLISH_COPIES_MAX:
             return Refused(COPIES_LIMIT, PUBLISH_COPIES_MAX)
-        if sum(len(list(_runs(lots, delivery.wanted))) for delivery in deliveries) > PUBLISH_RUNS_MAX:
+        if sum(len(list(_runs(batches, delivery.wanted))) for delivery in deliveries) > PUBLISH_RUNS_MAX:
             return Refused(COPIES_LIMIT, PUBLISH_RUNS_MAX)
         for delivery in deliveries:
-            queue, placed = delivery.queue, _place(work, topic, delivery, delivery.queue, lots, forms)
-            if isinstance(placed, Refused) and delivery.instead:
-                queue, placed = delivery.instead, _place(work, topic, delivery, delivery.instead, lots, forms)
+            queue, placed = delivery.queue, _place(work, topic, delivery, delivery.queue, batches, forms)
+            if isinstance(placed, Refused) and delivery.fallback:
+                queue, placed = delivery.fallback, _place(work, topic, delivery, delivery.fallback, batches, forms)
             if isinstance(placed, Refused):
                 return placed
             routed.append(Routed(delivery.target.subscription, queue, placed))
@@ -114,22 +114,22 @@ def target_of(subscription: Subscription, wanted: list[tuple[int, int]]) -> Targ
     return Target(name, version, wanted, queue, subscription.enveloped, subscription.dead_letter_queue)
 
 
-def current(work: UnitOfWork, operation: Publish) -> list[Target] | None:
+def current_targets(work: UnitOfWork, operation: Publish) -> list[Target] | None:
     """The targets of a publish whose subscriptions are still there. None: one has changed since the leader looked."""
     topic, targets = work.topic(operation.topic), operation.targets or []
     if topic is None or topic.version == operation.version:
         return targets
-    there: list[Target] = []
+    remaining: list[Target] = []
     for target in targets:
         found = find_subscription(work, topic, target.subscription)
         if found is not None:
             if found.version != target.version:
                 return None
-            there.append(target_of(found, target.wanted))
-    return there
+            remaining.append(target_of(found, target.wanted))
+    return remaining
 
 
-def _goes_together(operation: Publish) -> bool:
+def _is_consistent(operation: Publish) -> bool:
     """Whether runs, routing keys and targets of a publish are for as many messages as it has."""
     count = operation.count
     return (
@@ -150,16 +150,16 @@ def _is_within(target: Target, count: int) -> bool:
 
 
 class _Forms(NamedTuple):
-    """The block of a publish. The second forms of its messages, if it has them, lie `behind` the first."""
+    """The block of a publish. The second forms of its messages, if it has them, lie `envelope_offset` the first."""
 
-    block: Block
-    behind: int
+    block: ParsedBlock
+    envelope_offset: int
     known: dict[tuple[int, int], int]
     """Messages that are too large, by limit and shift: many queues have the same."""
 
     def shift(self, target: Target) -> int:
         """The distance from the first forms to those that a subscription gets."""
-        return self.behind if target.enveloped else 0
+        return self.envelope_offset if target.enveloped else 0
 
     def too_large(self, target: Target, queue: Queue) -> int:
         """The messages that are too large for a queue, a bit for each."""
@@ -179,36 +179,36 @@ def _deliveries(work: UnitOfWork, topic: Topic, targets: list[Target], forms: _F
     taken: dict[str, int] = {}
     for target in targets:
         wanted = sum(((1 << count) - 1) << first for first, count in target.wanted) & ~repeated
-        queue, instead = (_taker(work, topic, name) for name in (target.queue, target.dead_letter_queue))
+        queue, fallback = (_eligible_queue(work, topic, name) for name in (target.queue, target.dead_letter_queue))
         refused = wanted
         if queue is not None:
             wanted &= ~taken.get(queue.name, 0)
             taken[queue.name] = taken.get(queue.name, 0) | wanted
-            refused = 0 if instead is None else wanted & forms.too_large(target, queue)
+            refused = 0 if fallback is None else wanted & forms.too_large(target, queue)
             if wanted & ~refused:
-                spare = "" if instead is None else instead.name
-                deliveries.append(_Delivery(target, queue.name, wanted & ~refused, spare))
-        if instead is not None and refused:
-            deliveries.append(_Delivery(target, instead.name, refused))
+                fallback_name = "" if fallback is None else fallback.name
+                deliveries.append(_Delivery(target, queue.name, wanted & ~refused, fallback_name))
+        if fallback is not None and refused:
+            deliveries.append(_Delivery(target, fallback.name, refused))
     return deliveries
 
 
-def _taker(work: UnitOfWork, topic: Topic, name: str) -> Queue | None:
+def _eligible_queue(work: UnitOfWork, topic: Topic, name: str) -> Queue | None:
     """The queue of this name, if it may take the topic's messages."""
     queue = work.queue(name) if name else None
-    return queue if queue is not None and suits(topic, queue) else None
+    return queue if queue is not None and is_compatible(topic, queue) else None
 
 
-def _runs(lots: list[Lot], wanted: int) -> Iterator[Lot]:
+def _runs(batches: list[Batch], wanted: int) -> Iterator[Batch]:
     """The runs of wanted messages, lot by lot."""
     position = 0
     while wanted:
         skipped = (wanted & -wanted).bit_length() - 1
         wanted >>= skipped
         position += skipped
-        lot = lots[bisect_right(lots, position, key=attrgetter("first")) - 1]
-        count = min((~wanted & wanted + 1).bit_length() - 1, lot.first + lot.count - position)
-        yield Lot(position, count, lot.options)
+        batch = batches[bisect_right(batches, position, key=attrgetter("first")) - 1]
+        count = min((~wanted & wanted + 1).bit_length() - 1, batch.first + batch.count - position)
+        yield Batch(position, count, batch.options)
         wanted >>= count
         position += count
 
@@ -224,31 +224,31 @@ def _options(topic: Topic, queue: Queue, options: Options) -> Options:
 
 
 def _place(
-    work: UnitOfWork, topic: Topic, delivery: _Delivery, name: str, lots: list[Lot], forms: _Forms
+    work: UnitOfWork, topic: Topic, delivery: _Delivery, name: str, batches: list[Batch], forms: _Forms
 ) -> list[Placed] | Refused:
     """Put a delivery into the queue of this name."""
     queue, shift = work.queue(name), forms.shift(delivery.target)
     assert queue is not None, "it was there a moment ago"
-    runs = _runs(lots, delivery.wanted)
-    mine = [Lot(run.first + shift, run.count, _options(topic, queue, run.options)) for run in runs]
+    runs = _runs(batches, delivery.wanted)
+    shifted = [Batch(run.first + shift, run.count, _options(topic, queue, run.options)) for run in runs]
     window_ms = TOPIC_DEDUP_MS if work.level < 8 and topic.fifo and not queue.settings.fifo else 0
-    placing = place(work, queue, mine, forms.block, Source(topic.name, topic.next_id - shift, window_ms))
-    if isinstance(placing, Refused):
-        position = placing.position - shift if placing.position else 0
-        return msgspec.structs.replace(placing, queue=name, position=position)
+    placement = place(work, queue, shifted, forms.block, Source(topic.name, topic.next_id - shift, window_ms))
+    if isinstance(placement, Refused):
+        position = placement.position - shift if placement.position else 0
+        return msgspec.structs.replace(placement, queue=name, position=position)
     placed: list[Placed] = []
-    for run in placing.runs:
-        here = Placed(run.first - shift, run.count, run.message_id, run.duplicate)
-        if placed and _goes_on(placed[-1], here):
-            placed[-1] = msgspec.structs.replace(placed[-1], count=placed[-1].count + here.count)
+    for run in placement.runs:
+        current = Placed(run.first - shift, run.count, run.message_id, run.duplicate)
+        if placed and _is_continuation(placed[-1], current):
+            placed[-1] = msgspec.structs.replace(placed[-1], count=placed[-1].count + current.count)
         else:
-            placed.append(here)
+            placed.append(current)
     return placed
 
 
-def _goes_on(last: Placed, here: Placed) -> bool:
-    follows = (last.first + last.count, last.message_id + last.count) == (here.first, here.message_id)
-    return follows and last.duplicate == here.duplicate
+def _is_continuation(last: Placed, current: Placed) -> bool:
+    follows = (last.first + last.count, last.message_id + last.count) == (current.first, current.message_id)
+    return follows and last.duplicate == current.duplicate
 
 
 # --- where messages went ----------------------------------------------------------------------------------------------

@@ -12,11 +12,11 @@ from trimaran.storage.operations.refusals import (
     DEAD_LETTER_KIND,
     MALFORMED,
     QUEUE_CHANGED,
-    QUEUE_DELETED_LATELY,
+    QUEUE_DELETED_RECENTLY,
     QUEUE_EXISTS,
     QUEUE_LIMIT,
     QUEUE_NOT_FOUND,
-    QUEUE_PURGED_LATELY,
+    QUEUE_PURGED_RECENTLY,
     SETTING_FIXED,
     SETTINGS_CHANGED,
     Refused,
@@ -27,7 +27,7 @@ from trimaran.storage.rules.filter_indexes import drop_filter_indexes
 from trimaran.storage.rules.redrive import queue_emptied
 from trimaran.storage.work import activity, usage
 from trimaran.storage.work.numbers import queue_number
-from trimaran.storage.work.ranks import rank_anew
+from trimaran.storage.work.ranks import start_reranking
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
 
@@ -59,7 +59,7 @@ def put_queue(work: UnitOfWork, operation: PutQueue) -> Outcome:
     stay = settings.dead_letter_queue is not None and dead_letters is None
     if queue is not None and queue.settings == settings:
         activity.touch(work, queue)
-        return QueuePut(created=False, changed=False, dead_letters_stay=stay)
+        return QueuePut(created=False, changed=False, dead_letter_queue_missing=stay)
     if queue is not None and queue.settings.fifo != settings.fifo:
         return Refused(SETTING_FIXED, detail="fifo")
     if dead_letters is not None and dead_letters.settings.fifo != settings.fifo:
@@ -69,9 +69,9 @@ def put_queue(work: UnitOfWork, operation: PutQueue) -> Outcome:
     if sources is not None and is_new and name not in sources:
         return Refused(DEAD_LETTER_DENIED)
     if queue is None:
-        kept_ms = _name_kept_ms(work, name) if operation.pause else 0
+        kept_ms = _name_reserved_ms(work, name) if operation.pause else 0
         if kept_ms > 0:
-            return Refused(QUEUE_DELETED_LATELY, kept_ms)
+            return Refused(QUEUE_DELETED_RECENTLY, kept_ms)
         if work.shard.queues >= QUEUES_MAX:
             return Refused(QUEUE_LIMIT, QUEUES_MAX)
         refused = usage.take(work, "queues", name, operation.owner, QUEUES_MAX - work.shard.queues)
@@ -81,9 +81,9 @@ def put_queue(work: UnitOfWork, operation: PutQueue) -> Outcome:
         queue = Queue(name, queue_number(work), settings, work.now_ms, history_from_id=1, owner=operation.owner)
         work.add_queue(queue)
         activity.start(work, queue, is_new=True)
-        return QueuePut(created=True, changed=True, dead_letters_stay=stay)
+        return QueuePut(created=True, changed=True, dead_letter_queue_missing=stay)
     if queue.settings.ageing_ms != settings.ageing_ms:
-        rank_anew(work, queue)
+        start_reranking(work, queue)
     activity.stop(work, queue)
     queue.settings = settings
     activity.start(work, queue, is_new=False)
@@ -99,19 +99,19 @@ def put_queue(work: UnitOfWork, operation: PutQueue) -> Outcome:
     work.more_ready.add(name)
     if work.has_groups(queue.number):
         work.set_timer(work.now_ms, keys.TIMER_GROUPS, keys.group_subject(queue.number, ""))
-    return QueuePut(created=False, changed=True, dead_letters_stay=stay)
+    return QueuePut(created=False, changed=True, dead_letter_queue_missing=stay)
 
 
-def _name_kept_ms(work: UnitOfWork, name: str) -> int:
+def _name_reserved_ms(work: UnitOfWork, name: str) -> int:
     """For how long the name of a deleted queue is kept from others; not above 0: it is free."""
-    until = work.state.get(keys.late_name_key(name))
+    until = work.state.get(keys.reserved_name_key(name))
     return 0 if until is None else keys.read_u64(until) - work.now_ms
 
 
 def free_name(work: UnitOfWork, name: str) -> None:
     """The name of a deleted queue is free, unless another that had it was deleted since."""
-    if _name_kept_ms(work, name) <= 0:
-        work.state.delete(keys.late_name_key(name))
+    if _name_reserved_ms(work, name) <= 0:
+        work.state.delete(keys.reserved_name_key(name))
 
 
 def delete_queue(work: UnitOfWork, operation: DeleteQueue) -> Outcome:
@@ -132,7 +132,7 @@ def delete_queue(work: UnitOfWork, operation: DeleteQueue) -> Outcome:
     usage.give_back(work, "queues", name, queue.owner)
     if operation.pause:
         until_ms = work.now_ms + QUEUE_PAUSE_MS
-        work.state.put(keys.late_name_key(name), keys.u64(until_ms))
+        work.state.put(keys.reserved_name_key(name), keys.u64(until_ms))
         work.set_timer(until_ms, keys.TIMER_NAME, name.encode())
     return Done()
 
@@ -154,7 +154,7 @@ def purge_queue(work: UnitOfWork, operation: PurgeQueue) -> Outcome:
     if operation.last_id not in (None, queue.next_id - 1):
         return Refused(QUEUE_CHANGED)
     if operation.pause and queue.purged_ms and work.now_ms < queue.purged_ms + QUEUE_PAUSE_MS:
-        return Refused(QUEUE_PURGED_LATELY)
+        return Refused(QUEUE_PURGED_RECENTLY)
     count = queue.messages
     activity.touch(work, queue)
     work.cancel_retention(queue)

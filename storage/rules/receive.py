@@ -11,7 +11,7 @@ from trimaran.storage.operations.receive import Delivery, Receive, Received
 from trimaran.storage.operations.refusals import CONSUMER_REQUIRED, QUEUE_NOT_FOUND, Refused
 from trimaran.storage.records import FilterIndex, Queue
 from trimaran.storage.rules import filter_indexes
-from trimaran.storage.rules.registrations import note_seen
+from trimaran.storage.rules.registrations import record_seen
 from trimaran.storage.work import activity, bitmaps, groups, history, rates
 from trimaran.storage.work.chunks import OpenChunk
 from trimaran.storage.work.deliveries import delivery, fitting
@@ -20,7 +20,7 @@ from trimaran.storage.work.segments import isolate, isolate_each, message_sizes
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
 
-class _Taking(msgspec.Struct):
+class _Progress(msgspec.Struct):
     """The messages that a receive has taken, and how many more it may take."""
 
     operation: Receive
@@ -61,35 +61,35 @@ def _lease(work: UnitOfWork, queue: Queue, operation: Receive) -> Received | Ref
             return Refused(CONSUMER_REQUIRED)
         if not _is_active(work, queue, operation.consumer, until_ms):
             return Received(operation.token, until_ms, [])
-    has_backlogs = settings.delivers_at_once
+    has_backlogs = settings.delivers_immediately
     wanted = min(operation.messages_max if has_backlogs or not operation.others else 1, _allowance(work, queue))
-    taking = _Taking(operation, until_ms, wanted, min(RECEIVE_BYTES_MAX, work.receive_bytes_left), filter_index)
+    progress = _Progress(operation, until_ms, wanted, min(RECEIVE_BYTES_MAX, work.receive_bytes_left), filter_index)
     prefix, end = keys.ready_prefix(queue.number), ID_END
     if filter_index is not None:
         prefix = keys.filter_ready_prefix(queue.number, filter_index.number)
         end = filter_indexes.end_of_indexed(work.state, queue, filter_index)
-    while taking.messages_left > 0 and taking.bytes_left > 0 and work.takes_left > 0:
+    while progress.messages_left > 0 and progress.bytes_left > 0 and work.takes_left > 0:
         found = work.state.first(prefix)
         if found is not None and settings.fair and queue.marks:
-            found = _whose_turn(work, queue, found, prefix)
+            found = _next_fair_mark(work, queue, found, prefix)
         chunk_id = end if found is None else keys.read_u64(found[0][-8:])
         if chunk_id >= end:
             break
         chunk = work.chunk(queue, chunk_id)
         if filter_index is None and chunk.is_grouped:
-            _take_group(chunk, taking)
+            _take_group(chunk, progress)
         elif settings.fair and queue.marks:
-            _take_alone(chunk, taking)
+            _take_ungrouped(chunk, progress)
         else:
-            _take(chunk, taking, taking.messages_left)
-    taken = wanted - taking.messages_left
+            _take(chunk, progress, progress.messages_left)
+    taken = wanted - progress.messages_left
     if operation.consumer and taken:
-        note_seen(work, "consumer", operation.consumer)
+        record_seen(work, "consumer", operation.consumer)
     if settings.rate is not None and taken:
         queue.served_us = rates.served(settings.rate, queue.served_us, work.now_ms, taken)
     tokens = [operation.token, *operation.others][:taken] if operation.others else []
     backlog = has_backlogs and queue.ready >= BACKLOG_MESSAGES
-    return Received(operation.token, until_ms, taking.deliveries, tokens=tokens, backlog=backlog)
+    return Received(operation.token, until_ms, progress.deliveries, tokens=tokens, backlog=backlog)
 
 
 def _allowance(work: UnitOfWork, queue: Queue) -> int:
@@ -109,43 +109,43 @@ def _is_active(work: UnitOfWork, queue: Queue, consumer: str, until_ms: int) -> 
     return True
 
 
-def _whose_turn(work: UnitOfWork, queue: Queue, first: tuple[bytes, bytes], prefix: bytes) -> tuple[bytes, bytes]:
+def _next_fair_mark(work: UnitOfWork, queue: Queue, first: tuple[bytes, bytes], prefix: bytes) -> tuple[bytes, bytes]:
     """The mark that is next in a fair queue: the first one is a group's, unless there are messages without a group."""
     if keys.read_ready(first[0])[0] > records.RANK_DEFAULT:
         return first
     other = work.state.first(prefix, keys.u64(records.RANK_DEFAULT + 1))
-    return first if other is None or queue.alone_round <= keys.read_ready(other[0])[0] else other
+    return first if other is None or queue.ungrouped_round <= keys.read_ready(other[0])[0] else other
 
 
-def _take_alone(chunk: OpenChunk, taking: _Taking) -> None:
+def _take_ungrouped(chunk: OpenChunk, progress: _Progress) -> None:
     """Serve messages without a group their turn among the groups of a fair queue, chunk after chunk."""
     work, queue = chunk.work, chunk.queue
-    share = min(taking.messages_left, groups.FAIR_QUANTUM)
-    while share > 0 and taking.bytes_left > 0:
-        share -= _take(chunk, taking, share)
+    share = min(progress.messages_left, groups.FAIR_QUANTUM)
+    while share > 0 and progress.bytes_left > 0:
+        share -= _take(chunk, progress, share)
         found = work.state.first(keys.ready_prefix(queue.number))
         assert found is not None, "groups are marked"
         chunk = work.chunk(queue, keys.read_ready(found[0])[1])
         if chunk.is_grouped:
             break
-    queue.round = max(queue.round, queue.alone_round)
-    queue.alone_round = next_round(queue)
+    queue.round = max(queue.round, queue.ungrouped_round)
+    queue.ungrouped_round = next_round(queue)
 
 
-def _take_group(chunk: OpenChunk, taking: _Taking) -> None:
+def _take_group(chunk: OpenChunk, progress: _Progress) -> None:
     """Serve a group its turn, chunk after chunk; of a fifo queue only while they are in order."""
     assert chunk.record.extras is not None
     work, queue, settings = chunk.work, chunk.queue, chunk.queue.settings
     group = work.group(queue, chunk.record.extras.group)
-    share = min(taking.messages_left, group.allowance)
+    share = min(progress.messages_left, group.allowance)
     if settings.fair:
         share = min(share, groups.FAIR_QUANTUM)
     work.serving, left = group, share
-    while share > 0 and taking.bytes_left > 0 and work.takes_left > 0:
-        taken = _take(chunk, taking, share)
+    while share > 0 and progress.bytes_left > 0 and work.takes_left > 0:
+        taken = _take(chunk, progress, share)
         group.record.served_us = rates.served(settings.group_rate, group.record.served_us, work.now_ms, taken)
         share -= taken
-        if settings.fifo and chunk.tally.living > taken:
+        if settings.fifo and chunk.tally.live > taken:
             break  # what is left of the chunk has to come first: ready, delayed or held
         next_id = group.first_chunk(chunk.id)
         if not next_id:
@@ -156,35 +156,35 @@ def _take_group(chunk: OpenChunk, taking: _Taking) -> None:
     group.served(left - share)
 
 
-def _take(chunk: OpenChunk, taking: _Taking, count_max: int) -> int:
+def _take(chunk: OpenChunk, progress: _Progress, count_max: int) -> int:
     """Lease messages of one chunk, from its first ready one on. Returns how many."""
-    work, record, operation, left = chunk.work, chunk.record, taking.operation, count_max
+    work, record, operation, left = chunk.work, chunk.record, progress.operation, count_max
     others = operation.others
     cut = isolate_each if others else isolate
     with chunk:
-        for first, ready in _ready_runs(chunk, taking.filter_index):
+        for first, ready in _ready_runs(chunk, progress.filter_index):
             sizes = message_sizes(record, first, min(ready, left, work.takes_left if others else left))
-            count, taken_bytes = fitting(sizes, taking.bytes_left, at_least=0 if taking.deliveries else 1)
+            count, taken_bytes = fitting(sizes, progress.bytes_left, at_least=0 if progress.deliveries else 1)
             left -= count
             work.takes_left -= count if others else 1
-            taking.bytes_left -= taken_bytes
+            progress.bytes_left -= taken_bytes
             work.receive_bytes_left -= taken_bytes
             for taken in cut(chunk.segments, first, first + count) if count else ():
                 taken.attempts += 1
-                token = others[len(taking.deliveries) - 1] if others and taking.deliveries else operation.token
-                taken.token, taken.due_ms = token, taking.until_ms
+                token = others[len(progress.deliveries) - 1] if others and progress.deliveries else operation.token
+                taken.token, taken.due_ms = token, progress.until_ms
                 taken.last_ms, taken.consumer, taken.ready_ms = work.now_ms, operation.consumer, 0
                 taken.first_ms = taken.first_ms or work.now_ms
-                taking.deliveries.append(delivery(chunk.id, record, taken, taken.first, taken.count))
+                progress.deliveries.append(delivery(chunk.id, record, taken, taken.first, taken.count))
             if chunk.queue.settings.history_ms and count:
                 history.note(chunk, first, count, history.LEASED, operation.consumer)
             if count < len(sizes):
-                taking.bytes_left = 0
-            if left <= 0 or taking.bytes_left <= 0 or work.takes_left <= 0:
+                progress.bytes_left = 0
+            if left <= 0 or progress.bytes_left <= 0 or work.takes_left <= 0:
                 break
     total = count_max - left
     chunk.queue.counts.delivered += total
-    taking.messages_left -= total
+    progress.messages_left -= total
     return total
 
 

@@ -53,7 +53,7 @@ from trimaran.storage.settings import Rate
 from trimaran.storage.work import activity, history, lifetimes, rates
 from trimaran.storage.work.chunks import OpenChunk
 from trimaran.storage.work.segments import isolate, message_sizes
-from trimaran.storage.work.splits import Run, set_apart
+from trimaran.storage.work.splits import Run, split_out
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
 RUNNING, FINISHED, CANCELLED, STOPPED = "running", "done", "cancelled", "stopped"
@@ -113,7 +113,7 @@ def start_redrive(work: UnitOfWork, operation: StartRedrive) -> Outcome:
         targets=targets,
         patterns=operation.patterns,
     )
-    _go_on(work, queue.number, redrive, work.now_ms)
+    _schedule_step(work, queue.number, redrive, work.now_ms)
     return RedriveTask(queue.name, redrive)
 
 
@@ -179,7 +179,7 @@ def _tasks(work: UnitOfWork, number: int) -> list[Redrive]:
     return [records.decode_redrive(value) for _, value in work.state.scan(keys.redrive_prefix(number))]
 
 
-def _go_on(work: UnitOfWork, number: int, redrive: Redrive, due_ms: int) -> None:
+def _schedule_step(work: UnitOfWork, number: int, redrive: Redrive, due_ms: int) -> None:
     """The task's next step is due then."""
     _unset_due(work, number, redrive)
     redrive.due_ms = due_ms
@@ -231,7 +231,7 @@ def step_redrive(work: UnitOfWork, operation: StepRedrive) -> Outcome:
     if is_done:
         _end(work, number, redrive, FINISHED)
     else:
-        _go_on(work, number, redrive, _next_ms(redrive.rate, redrive.served_us, work.now_ms))
+        _schedule_step(work, number, redrive, _next_ms(redrive.rate, redrive.served_us, work.now_ms))
     return Done()
 
 
@@ -293,7 +293,7 @@ class _Step:
             piece.extras = msgspec.structs.replace(piece.extras or NO_EXTRAS, expires_ms=work.now_ms + lifetime.ttl_ms)
             return False
 
-        set_apart(chunk, list(revived), change)
+        split_out(chunk, list(revived), change)
 
     def _move_on(self, chunk: OpenChunk, segment: Segment) -> None:
         work, queue, redrive = self._work, self._queue, self._redrive

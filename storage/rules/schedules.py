@@ -1,7 +1,8 @@
 """Schedules: messages sent at times that the leader computes.
 
 Replicas need not agree on calendars and time zones. A schedule's record says when it is due next; the leader, when that
-time has come, proposes `Occur` with the time after it. Only if the record still is in the state that was meant, the
+time has come, proposes `FireSchedule` with the time after it.
+Only if the record still is in the state that was meant, the
 message is sent and the next time noted, in the same entry. So each time is sent for once, whoever leads, and however
 often that is proposed.
 """
@@ -19,19 +20,19 @@ from trimaran.storage.operations.publish import Publish, Published, originals_of
 from trimaran.storage.operations.refusals import SCHEDULE_LIMIT, SCHEDULE_NOT_FOUND, Refused
 from trimaran.storage.operations.schedules import (
     DeleteSchedule,
-    Occur,
-    Occurred,
+    FireSchedule,
     PauseSchedule,
     PutSchedule,
+    ScheduleFired,
     ScheduleOperation,
     SchedulePut,
 )
 from trimaran.storage.operations.send import Send, Sent
 from trimaran.storage.options import Options, Plan, Run
 from trimaran.storage.records import DEAD, NEVER, Schedule
-from trimaran.storage.rules.batches import Bodies
+from trimaran.storage.rules.batches import EntryBlock
 from trimaran.storage.rules.messages import find_message
-from trimaran.storage.rules.publish import current, publish
+from trimaran.storage.rules.publish import current_targets, publish
 from trimaran.storage.rules.send import send
 from trimaran.storage.work import usage
 from trimaran.storage.work.unit_of_work import UnitOfWork
@@ -106,13 +107,13 @@ def delete_schedule(work: UnitOfWork, name: str) -> Outcome:
     return Done()
 
 
-def occur(work: UnitOfWork, operation: Occur, bodies: Bodies) -> Outcome:
+def fire_schedule(work: UnitOfWork, operation: FireSchedule, bodies: EntryBlock) -> Outcome:
     """A schedule's time has come."""
     schedule = _find(work, operation.schedule)
     if schedule is None or (schedule.version, schedule.next_ms) != (operation.version, operation.due_ms):
-        return Occurred("stale")
-    if operation.targets and current(work, _published(schedule, operation)) is None:
-        return Occurred("stale")  # the leader looks again where it goes
+        return ScheduleFired("stale")
+    if operation.targets and current_targets(work, _published(schedule, operation)) is None:
+        return ScheduleFired("stale")  # the leader looks again where it goes
     _cancel_alarm(work, schedule)
     schedule.next_ms = operation.next_ms
     schedule.caught_up = schedule.caught_up + 1 if operation.missed else 0
@@ -120,17 +121,17 @@ def occur(work: UnitOfWork, operation: Occur, bodies: Bodies) -> Outcome:
         schedule.missed_ms = operation.due_ms
     what = _send(work, schedule, operation, bodies)
     _write(work, schedule)
-    return Occurred(what)
+    return ScheduleFired(what)
 
 
-def _send(work: UnitOfWork, schedule: Schedule, operation: Occur, bodies: Bodies) -> str:
+def _send(work: UnitOfWork, schedule: Schedule, operation: FireSchedule, bodies: EntryBlock) -> str:
     """Send for a time, if there is one. Returns what came of it."""
     if operation.trouble:
         schedule.trouble, schedule.trouble_ms = operation.trouble, work.now_ms
         return "refused"
     if not operation.occurrence_ms:
         return "passed"
-    if schedule.plan.overlap == "skip" and _is_still_there(work, schedule):
+    if schedule.plan.overlap == "skip" and _is_previous_pending(work, schedule):
         schedule.skipped += 1
         schedule.skipped_ms = operation.occurrence_ms
         return "skipped"
@@ -145,7 +146,9 @@ def _send(work: UnitOfWork, schedule: Schedule, operation: Occur, bodies: Bodies
     return "sent"
 
 
-def _sent(work: UnitOfWork, schedule: Schedule, operation: Occur, bodies: Bodies) -> tuple[int, int] | Refused:
+def _sent(
+    work: UnitOfWork, schedule: Schedule, operation: FireSchedule, bodies: EntryBlock
+) -> tuple[int, int] | Refused:
     """Send the message. Returns its id, and the number of its queue; 0 for a topic."""
     plan = schedule.plan
     if plan.topic:
@@ -170,7 +173,7 @@ def publish_of(schedule: Schedule, occurrence_ms: int) -> Publish:
     return Publish(plan.topic, 1, [plan.routing_key], runs)
 
 
-def _published(schedule: Schedule, operation: Occur) -> Publish:
+def _published(schedule: Schedule, operation: FireSchedule) -> Publish:
     """The same, with the targets that the leader has found."""
     publish = publish_of(schedule, operation.occurrence_ms)
     return msgspec.structs.replace(publish, targets=operation.targets, version=operation.topic_version)
@@ -181,7 +184,7 @@ def options_at(schedule: Schedule, occurrence_ms: int) -> Options:
     return msgspec.structs.replace(schedule.plan.options, schedule=schedule.name, occurrence_ms=occurrence_ms)
 
 
-def _is_still_there(work: UnitOfWork, schedule: Schedule) -> bool:
+def _is_previous_pending(work: UnitOfWork, schedule: Schedule) -> bool:
     """Whether the message sent last still waits, or is being handled."""
     queue = work.queue(schedule.plan.queue)
     if queue is None or queue.number != schedule.last_number:

@@ -19,11 +19,20 @@ from trimaran.storage.operations.refusals import (
 )
 from trimaran.storage.operations.send import Send, Sent, SentRun
 from trimaran.storage.options import Options
-from trimaran.storage.records import NO_EXTRAS, Blocks, Chunk, Extras, Lifetime, Queue, Segment
+from trimaran.storage.records import NO_EXTRAS, BlockSlice, Chunk, Extras, Lifetime, Queue, Segment
 from trimaran.storage.rules import dedup
-from trimaran.storage.rules.batches import PLAIN, Block, Bodies, Lot, Part, Source, lots_of, read_block
-from trimaran.storage.rules.capacity import make_room
-from trimaran.storage.rules.registrations import note_seen
+from trimaran.storage.rules.batches import (
+    PLAIN,
+    Batch,
+    BatchPart,
+    EntryBlock,
+    ParsedBlock,
+    Source,
+    batches_of,
+    read_block,
+)
+from trimaran.storage.rules.capacity import ensure_capacity
+from trimaran.storage.rules.registrations import record_seen
 from trimaran.storage.work import activity, lifetimes
 from trimaran.storage.work.ranks import rank_of
 from trimaran.storage.work.unit_of_work import UnitOfWork
@@ -40,14 +49,14 @@ class PlacedRun(msgspec.Struct, frozen=True):
     sent_ms: int
 
 
-class Placing(msgspec.Struct, frozen=True):
+class Placement(msgspec.Struct, frozen=True):
     """The ids of messages put into a queue: new ones have them from `message_id` on."""
 
     message_id: int
     runs: list[PlacedRun]
 
 
-def send(work: UnitOfWork, operation: Send, bodies: Bodies) -> Outcome:
+def send(work: UnitOfWork, operation: Send, bodies: EntryBlock) -> Outcome:
     """Add messages."""
     queue, count = work.queue(operation.queue), operation.count
     if queue is None:
@@ -60,8 +69,8 @@ def send(work: UnitOfWork, operation: Send, bodies: Bodies) -> Outcome:
             return Refused(MALFORMED)
         counted = tuple(operation.counted)
         block = msgspec.structs.replace(block, body_bytes=counted, largest=max(counted))
-    lots = lots_of(operation.runs) if operation.runs else [Lot(0, count, PLAIN)]
-    placed = place(work, queue, lots, block)
+    batches = batches_of(operation.runs) if operation.runs else [Batch(0, count, PLAIN)]
+    placed = place(work, queue, batches, block)
     if isinstance(placed, Refused):
         return placed
     activity.touch(work, queue)
@@ -73,45 +82,47 @@ def send(work: UnitOfWork, operation: Send, bodies: Bodies) -> Outcome:
 
 
 def place(
-    work: UnitOfWork, queue: Queue, lots: list[Lot], block: Block, source: Source | None = None
-) -> Placing | Refused:
+    work: UnitOfWork, queue: Queue, batches: list[Batch], block: ParsedBlock, source: Source | None = None
+) -> Placement | Refused:
     """Put lots of a block into a queue: all of them, or none."""
     settings = queue.settings
     if block.largest > settings.body_bytes_max:
-        for lot in lots:
-            for position in range(lot.first, lot.first + lot.count):
+        for batch in batches:
+            for position in range(batch.first, batch.first + batch.count):
                 if block.body_bytes[position] > settings.body_bytes_max:
                     return Refused(BODY_TOO_LARGE, settings.body_bytes_max, position)
-    is_plain = settings.takes_plain and len(lots) == 1 and lots[0].options is PLAIN
+    is_plain = settings.accepts_plain_messages and len(batches) == 1 and batches[0].options is PLAIN
     if is_plain:
-        parts = [Part(lots[0].first, lots[0].count, PLAIN)]
+        parts = [BatchPart(batches[0].first, batches[0].count, PLAIN)]
     else:
-        refused = _refusal(queue, lots)
+        refused = _refusal(queue, batches)
         if refused is not None:
             return refused
-        parts = list(dedup.parts_of(work, queue, lots, block, dedup.window_ms(queue, source)))
-    refused = make_room(work, queue, parts, block.sizes)
+        parts = list(dedup.parts_of(work, queue, batches, block, dedup.window_ms(queue, source)))
+    refused = ensure_capacity(work, queue, parts, block.sizes)
     if refused is not None:
         return refused
     if not is_plain:
-        for producer in {lot.options.producer: None for lot in lots if lot.options.producer}:
-            note_seen(work, "producer", producer)
+        for producer in {batch.options.producer: None for batch in batches if batch.options.producer}:
+            record_seen(work, "producer", producer)
     return _add(work, queue, parts, block, source)
 
 
-def _refusal(queue: Queue, lots: list[Lot]) -> Refused | None:
+def _refusal(queue: Queue, batches: list[Batch]) -> Refused | None:
     settings = queue.settings
-    for lot in lots:
-        if settings.fifo and not lot.options.group:
-            return Refused(GROUP_REQUIRED, 0, lot.first)
-        if settings.dedup_by == "required_id" and not lot.options.dedup_id:
-            return Refused(DEDUP_ID_REQUIRED, 0, lot.first)
-        if lot.options.priority and settings.groups:
-            return Refused(PRIORITY_NOT_ALLOWED, 0, lot.first)
+    for batch in batches:
+        if settings.fifo and not batch.options.group:
+            return Refused(GROUP_REQUIRED, 0, batch.first)
+        if settings.dedup_by == "required_id" and not batch.options.dedup_id:
+            return Refused(DEDUP_ID_REQUIRED, 0, batch.first)
+        if batch.options.priority and settings.groups:
+            return Refused(PRIORITY_NOT_ALLOWED, 0, batch.first)
     return None
 
 
-def _add(work: UnitOfWork, queue: Queue, parts: list[Part], block: Block, source: Source | None) -> Placing:
+def _add(
+    work: UnitOfWork, queue: Queue, parts: list[BatchPart], block: ParsedBlock, source: Source | None
+) -> Placement:
     start = queue.next_id
     ids: dict[int, int] = {}
     runs: list[PlacedRun] = []
@@ -125,25 +136,25 @@ def _add(work: UnitOfWork, queue: Queue, parts: list[Part], block: Block, source
             ids[first] = message_id
             for begin in range(first, first + count, CHUNK_MESSAGES_MAX):
                 piece = min(CHUNK_MESSAGES_MAX, first + count - begin)
-                _add_chunk(work, queue, Lot(begin, piece, part.options), block, source)
+                _add_chunk(work, queue, Batch(begin, piece, part.options), block, source)
             if part.dedup:
                 dedup.remember(work, queue, part.dedup, message_id, dedup.window_ms(queue, source))
         runs.append(PlacedRun(first, count, message_id, duplicate, part.sent_ms or work.now_ms))
-    return Placing(start, runs)
+    return Placement(start, runs)
 
 
-def _add_chunk(work: UnitOfWork, queue: Queue, lot: Lot, block: Block, source: Source | None) -> None:
+def _add_chunk(work: UnitOfWork, queue: Queue, batch: Batch, block: ParsedBlock, source: Source | None) -> None:
     """Add a few messages: as a chunk of their own, or to the last one of this entry."""
-    message_id, first, count = queue.next_id, lot.first, lot.count
+    message_id, first, count = queue.next_id, batch.first, batch.count
     queue.next_id += count
     queue.counts.sent += count
     lengths = block.sizes if count == len(block.sizes) else block.sizes[first : first + count]
     queue.bytes += sum(lengths)
     sizes = struct.pack(f"<{count}I", *lengths)
     begin, end = block.places[first], block.places[first + count]
-    blocks = Blocks(block.bodies.offset, len(block.sizes), first, count, begin, end - begin)
-    due_ms = _due_ms(queue, lot.options, work.now_ms)
-    extras = _extras(work, queue, lot, due_ms, source)
+    blocks = BlockSlice(block.bodies.offset, len(block.sizes), first, count, begin, end - begin)
+    due_ms = _due_ms(queue, batch.options, work.now_ms)
+    extras = _extras(work, queue, batch, due_ms, source)
     is_plain = extras is None and not due_ms
     tail_id = work.tails.get(queue.number) if is_plain else None
     tail = None if tail_id is None else work.chunk(queue, tail_id)
@@ -153,10 +164,10 @@ def _add_chunk(work: UnitOfWork, queue: Queue, lot: Lot, block: Block, source: S
             tail.record.blocks.append(blocks)
             tail.record.sizes += sizes
         return
-    rank = rank_of(queue.settings, lot.options.priority, work.now_ms)
+    rank = rank_of(queue.settings, batch.options.priority, work.now_ms)
     segment = Segment(0, count, due_ms=due_ms)
-    if lot.options.ttl_ms and work.level >= 8:
-        lifetimes.write(work, queue.number, message_id, Lifetime(lot.options.ttl_ms))
+    if batch.options.ttl_ms and work.level >= 8:
+        lifetimes.write(work, queue.number, message_id, Lifetime(batch.options.ttl_ms))
     work.add_chunk(queue, message_id, Chunk(work.index, work.now_ms, [blocks], sizes, [segment], rank, extras))
     if is_plain:
         work.tails[queue.number] = message_id
@@ -181,9 +192,9 @@ def _due_ms(queue: Queue, options: Options, now_ms: int) -> int:
     return now_ms + delay_ms if delay_ms else 0
 
 
-def _extras(work: UnitOfWork, queue: Queue, lot: Lot, due_ms: int, source: Source | None) -> Extras | None:
+def _extras(work: UnitOfWork, queue: Queue, batch: Batch, due_ms: int, source: Source | None) -> Extras | None:
     """The extras of a lot. Level 7 fixes the expiry of a delayed message by the retention at the time of the send."""
-    options = lot.options
+    options = batch.options
     if options is PLAIN and not due_ms and source is None:
         return None
     expires_ms = 0
@@ -200,6 +211,6 @@ def _extras(work: UnitOfWork, queue: Queue, lot: Lot, due_ms: int, source: Sourc
         occurrence_ms=options.occurrence_ms,
         producer=options.producer,
         topic="" if source is None else source.topic,
-        publish_id=0 if source is None else source.message_id + lot.first,
+        publish_id=0 if source is None else source.message_id + batch.first,
     )
     return None if extras == NO_EXTRAS else extras

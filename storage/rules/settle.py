@@ -14,7 +14,7 @@ from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.refusals import QUEUE_NOT_FOUND, Refused
 from trimaran.storage.operations.settle import Ack, Claim, Extend, Nack, Settled
 from trimaran.storage.records import DEAD, Queue, Segment
-from trimaran.storage.rules.dead_letters import backoff_ms, give_back
+from trimaran.storage.rules.dead_letters import backoff_ms, release
 from trimaran.storage.work import activity, forwards, history
 from trimaran.storage.work.chunks import OpenChunk
 from trimaran.storage.work.segments import isolate
@@ -43,14 +43,14 @@ def settle(work: UnitOfWork, operation: Ack | Nack | Extend) -> Outcome:
             if type(operation) is Ack and not (operation.notes or chunk.is_grouped):
                 last, acked[chunk] = chunk, None
             else:
-                chunk.keep_books()
+                chunk.reconcile()
         start = ends[-1] if ends else 0
         if len(stale) > start and type(operation) is Ack and operation.late and claim.token > 0 and work.level >= 8:
             followed = forwards.ack(work, queue, claim, operation.notes)
             stale[start:] = [message_id for message_id in stale[start:] if message_id not in followed]
         ends.append(len(stale))
     for chunk in acked:
-        chunk.keep_books()
+        chunk.reconcile()
     if not stale or len(ends) == 1:
         return Settled(stale)
     return Settled(stale, [end - before for before, end in pairwise([0, *ends])])
@@ -102,7 +102,7 @@ def _settle_segment(chunk: OpenChunk, operation: Ack | Nack | Extend, segment: S
         case Ack():
             queue.counts.acked += segment.count
             if operation.notes:
-                history.leave_notes(chunk, segment, operation.notes, is_acked=True)
+                history.store_notes(chunk, segment, operation.notes, is_acked=True)
             if queue.settings.history_ms:
                 history.note(chunk, segment.first, segment.count, history.ACKED, segment.consumer)
             chunk.drop(segment)
@@ -118,11 +118,11 @@ def _settle_segment(chunk: OpenChunk, operation: Ack | Nack | Extend, segment: S
                 delay_ms = backoff_ms(queue.settings, segment.attempts, segment.token, chunk.id + segment.first)
             if operation.reason or queue.settings.history_ms or queue.settings.attempts_max:
                 history.note(chunk, segment.first, segment.count, history.NACKED, segment.consumer, operation.reason)
-            give_back(chunk, segment, delay_ms, why, is_last=operation.give_up)
+            release(chunk, segment, delay_ms, why, is_last=operation.give_up)
         case Extend():
             segment.token, segment.due_ms = abs(segment.token), chunk.work.now_ms + operation.lease_ms
             if operation.notes:
-                history.leave_notes(chunk, segment, operation.notes, is_acked=False)
+                history.store_notes(chunk, segment, operation.notes, is_acked=False)
             if queue.active == segment.consumer:
                 queue.active_until_ms = max(queue.active_until_ms, segment.due_ms)
 

@@ -9,7 +9,7 @@ from trimaran.storage import keys
 from trimaran.storage.limits import TIMER_TURN_STEPS
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.timers import TimersRun
-from trimaran.storage.rules.dead_letters import LEASE_ENDED, expire, give_back
+from trimaran.storage.rules.dead_letters import LEASE_ENDED, expire, release
 from trimaran.storage.rules.dedup import dedups_due
 from trimaran.storage.rules.filter_indexes import filter_index_due
 from trimaran.storage.rules.idempotency import keys_due
@@ -72,7 +72,7 @@ def _step(work: UnitOfWork, timer: bytes, due_ms: int, kind: bytes, subject: byt
     work.state.delete(timer)
     match kind:
         case keys.TIMER_KEY:
-            work.state.delete(keys.memory_key(subject))
+            work.state.delete(keys.idempotency_record_key(subject))
             work.shard.keys -= 1
         case keys.TIMER_FORWARD:
             work.state.delete(keys.forward_key(subject))
@@ -119,7 +119,7 @@ def _end_holds(work: UnitOfWork, due_ms: int, number: int, chunk_id: int, steps_
             if segment.token > 0:
                 queue.counts.lease_ended += segment.count
                 history.note(chunk, segment.first, segment.count, history.LEASE_ENDED, segment.consumer)
-                give_back(chunk, segment, 0, LEASE_ENDED)
+                release(chunk, segment, 0, LEASE_ENDED)
             else:
                 segment.due_ms, segment.ready_ms = 0, due_ms
                 for over in lifetimes.split_by_expiry(chunk, [segment])[0]:

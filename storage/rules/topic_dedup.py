@@ -15,30 +15,30 @@ from trimaran.storage.limits import PUBLISH_COPIES_MAX, TOPIC_DEDUP_MS
 from trimaran.storage.operations.publish import Publish, Repeat
 from trimaran.storage.operations.topics import GROUP_SCOPE, SCOPE_LABEL
 from trimaran.storage.records import Original, Placed, Routed, Routes, Topic
-from trimaran.storage.rules.batches import Lot
+from trimaran.storage.rules.batches import Batch
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
 
-class Sorted(NamedTuple):
+class DedupResult(NamedTuple):
     """The messages of a publish that have a dedup id: the repeats, and the new ones by the digest of their id."""
 
     repeats: list[Repeat]
     new: dict[bytes, Original]
 
 
-def find_repeats(work: UnitOfWork, topic: Topic, operation: Publish, lots: list[Lot]) -> Sorted:
+def find_repeats(work: UnitOfWork, topic: Topic, operation: Publish, batches: list[Batch]) -> DedupResult:
     """Find the messages that repeat an earlier one, of this publish or of another."""
-    found = Sorted([], {})
+    found = DedupResult([], {})
     if work.level < 8 or not topic.fifo:
         return found
     by_group = topic.labels.get(SCOPE_LABEL) == GROUP_SCOPE
-    for lot in lots:
-        if not lot.options.dedup_id:
+    for batch in batches:
+        if not batch.options.dedup_id:
             continue
-        scope = lot.options.group.encode() if by_group else b""
-        digest = blake2b(bytes((len(scope),)) + scope + lot.options.dedup_id.encode(), digest_size=16).digest()
+        scope = batch.options.group.encode() if by_group else b""
+        digest = blake2b(bytes((len(scope),)) + scope + batch.options.dedup_id.encode(), digest_size=16).digest()
         original = found.new.get(digest) or _remembered(work, topic.number, digest)
-        for position in range(lot.first, lot.first + lot.count):
+        for position in range(batch.first, batch.first + batch.count):
             if original is None or original.at_ms + TOPIC_DEDUP_MS <= work.now_ms:
                 external_id = operation.external_ids[position] if operation.external_ids else ""
                 original = found.new[digest] = Original(topic.next_id + position, work.now_ms, external_id)

@@ -102,7 +102,7 @@ def put_subscription(work: UnitOfWork, operation: PutSubscription) -> Outcome:
         return Refused(TOPIC_NOT_FOUND)
     if queue is None and not operation.early:
         return Refused(QUEUE_NOT_FOUND)
-    if queue is not None and not suits(topic, queue):
+    if queue is not None and not is_compatible(topic, queue):
         return Refused(TOPIC_KIND)
     old = find_subscription(work, topic, operation.name)
     if operation.instead_of not in (-1, 0 if old is None else old.version):
@@ -151,6 +151,6 @@ def find_subscription(work: UnitOfWork, topic: Topic, name: str) -> Subscription
     return None if found is None else records.decode_subscription(found)
 
 
-def suits(topic: Topic, queue: Queue) -> bool:
+def is_compatible(topic: Topic, queue: Queue) -> bool:
     """Whether a queue may take a topic's messages: a fifo queue needs their groups."""
     return topic.fifo or not queue.settings.fifo

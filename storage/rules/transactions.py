@@ -13,14 +13,14 @@ from trimaran.storage.operations.refusals import MALFORMED, STALE_RECEIPT, Refus
 from trimaran.storage.operations.send import Send, Sent
 from trimaran.storage.operations.settle import Ack, Extend, Nack, Settled
 from trimaran.storage.operations.transactions import Committed, Transaction
-from trimaran.storage.rules.batches import Bodies
+from trimaran.storage.rules.batches import EntryBlock
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
 T = TypeVar("T")
 Step = Send | Ack | Nack | Extend
 
 
-class Undo:
+class UndoLog:
     """A state that remembers what was overwritten, so that it can be taken back."""
 
     def __init__(self, state: State) -> None:
@@ -65,7 +65,7 @@ class Undo:
         """See `storage.base.protocols.State`."""
         return self._state.fingerprint(index)
 
-    def take_back(self) -> None:
+    def roll_back(self) -> None:
         """Put back all that was overwritten."""
         for key, value in reversed(self._old):
             if value is None:
@@ -77,13 +77,13 @@ class Undo:
 def all_or_nothing(work: UnitOfWork, do: Callable[[], T | Refused]) -> T | Refused:
     """Do something of many steps. If it is refused, all of them are taken back."""
     work.write_back()
-    state, held = work.state, work.savepoint()
-    undo = work.state = Undo(state)
+    state, savepoint = work.state, work.savepoint()
+    undo = work.state = UndoLog(state)
     outcome = do()
     if isinstance(outcome, Refused):
-        undo.take_back()
+        undo.roll_back()
         work.state = state
-        work.restore(held)
+        work.restore(savepoint)
         return outcome
     work.write_back()
     work.forget_decoded()  # else all of it is written once more
@@ -92,7 +92,7 @@ def all_or_nothing(work: UnitOfWork, do: Callable[[], T | Refused]) -> T | Refus
 
 
 def transact(
-    work: UnitOfWork, operation: Transaction, bodies: Bodies, do: Callable[[UnitOfWork, Step, Bodies], Outcome]
+    work: UnitOfWork, operation: Transaction, bodies: EntryBlock, do: Callable[[UnitOfWork, Step, EntryBlock], Outcome]
 ) -> Outcome:
     """Do all steps, or nothing. `do` does one."""
     sends = [step for step in operation.steps if isinstance(step, Send)]
@@ -104,9 +104,9 @@ def transact(
         offset, blocks = 0, iter(operation.block_bytes)
         for number, step in enumerate(operation.steps):
             size = next(blocks) if isinstance(step, Send) else 0
-            mine = Bodies(bodies.block[offset : offset + size], bodies.offset + offset)
+            block = EntryBlock(bodies.block[offset : offset + size], bodies.offset + offset)
             offset += size
-            outcome = do(work, step, mine)
+            outcome = do(work, step, block)
             if isinstance(outcome, Refused):
                 return msgspec.structs.replace(outcome, step=number)
             if isinstance(outcome, Settled) and outcome.stale:

@@ -7,9 +7,9 @@ from collections.abc import Iterator
 from trimaran.storage.records import Chunk
 
 
-def bits_of(kept: bytes) -> int:
+def bits_of(encoded: bytes) -> int:
     """The bits as a number."""
-    return int.from_bytes(kept, "little")
+    return int.from_bytes(encoded, "little")
 
 
 def bytes_of(bits: int) -> bytes:
@@ -31,7 +31,7 @@ def cut(matches: dict[int, bytes] | None, first: int, count: int) -> dict[int, b
     if matches is None:
         return None
     inside = (1 << count) - 1
-    pieces = {number: bits_of(mine) >> first & inside for number, mine in matches.items()}
+    pieces = {number: bits_of(bitmap) >> first & inside for number, bitmap in matches.items()}
     return {number: bytes_of(bits) for number, bits in pieces.items() if bits} or None
 
 

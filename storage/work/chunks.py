@@ -45,12 +45,12 @@ class OpenChunk:
 
     def __exit__(self, error: object, _: object, __: object) -> None:
         if error is None:
-            self.keep_books()
+            self.reconcile()
 
-    def keep_books(self) -> None:
+    def reconcile(self) -> None:
         """Have all follow the changes to the segments, as on the way out."""
         if self.returned:
-            splits.put_back(self)
+            splits.requeue_returned(self)
         else:
             self.update()
 
@@ -97,7 +97,7 @@ class OpenChunk:
     def drop(self, segment: Segment) -> None:
         """Remove messages."""
         self.queue.bytes -= sum(message_sizes(self.record, segment.first, segment.count))
-        self.work.note_ended(self.queue, self.id + segment.first, segment.count)
+        self.work.record_ended(self.queue, self.id + segment.first, segment.count)
         self.segments.remove(segment)
 
     @property
@@ -105,12 +105,12 @@ class OpenChunk:
         """Whether a group decides when the messages are delivered."""
         return self.record.extras is not None and self.record.extras.grouped
 
-    def take_out(self) -> None:
+    def remove_for_split(self) -> None:
         """Remove the chunk, whose messages come back in others. Its history stays."""
         self.segments.clear()
         self.update(keeps_history=True)
 
-    def file_under(self, rank: int) -> None:
+    def set_rank(self, rank: int) -> None:
         """Move the chunk's marks to another rank. (Those of a group's chunk are the group's.)"""
         record, state, number = self.record, self.work.state, self.queue.number
         if record.matches is not None:
@@ -147,9 +147,9 @@ class OpenChunk:
 
     def _mark_matches(self) -> None:
         """Mark the chunk in the filter indexes that a ready message of it matches, and in no others."""
-        record, living = self.record, {filter_index.number for filter_index in self.queue.filter_indexes}
-        if record.matches is not None and not living.issuperset(record.matches):
-            record.matches = {number: mine for number, mine in record.matches.items() if number in living} or None
+        record, live = self.record, {filter_index.number for filter_index in self.queue.filter_indexes}
+        if record.matches is not None and not live.issuperset(record.matches):
+            record.matches = {number: bitmap for number, bitmap in record.matches.items() if number in live} or None
         before, after = self._marked, bitmaps.marked(record)
         for number in sorted(before - after):
             self.work.state.delete(self._match_key(number))

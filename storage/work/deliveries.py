@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from trimaran.storage.operations.receive import About, Delivery
+from trimaran.storage.operations.receive import Delivery, MessageMetadata
 from trimaran.storage.records import NO_EXTRAS, Chunk, Segment
 
-_NOTHING = About()
+_NOTHING = MessageMetadata()
 
 
 def fitting(sizes: tuple[int, ...], bytes_max: int, at_least: int) -> tuple[int, int]:
@@ -26,17 +26,17 @@ def delivery(chunk_id: int, chunk: Chunk, segment: Segment, first: int, count: i
     about = (
         None
         if chunk.extras is None and segment.attempts == 1 and segment.dead is None
-        else about_messages(chunk, segment, first)
+        else metadata_of(chunk, segment, first)
     )
     return Delivery(chunk_id + first, count, segment.attempts, chunk.sent_ms, about)
 
 
-def about_messages(chunk: Chunk, segment: Segment, first: int) -> About | None:
+def metadata_of(chunk: Chunk, segment: Segment, first: int) -> MessageMetadata | None:
     """All that messages of a segment have beyond body and properties, from position `first` on; None for nothing."""
     extras, dead = chunk.extras or NO_EXTRAS, None
     if segment.dead is not None and not segment.redriven:
         dead = segment.dead.behind(first)
-    about = About(
+    about = MessageMetadata(
         extras.priority,
         extras.group,
         extras.key,

@@ -60,7 +60,7 @@ def _ack_moved(work: UnitOfWork, target: Queue, old_ids: range, shift: int, note
                 old_id = chunk.id + segment.first - shift
                 acked += range(old_id, old_id + segment.count)
                 target.counts.acked += segment.count
-                history.leave_notes(chunk, segment, shifted, is_acked=True)
+                history.store_notes(chunk, segment, shifted, is_acked=True)
                 history.note(chunk, segment.first, segment.count, history.ACKED)
                 chunk.drop(segment)
     return acked

@@ -46,7 +46,7 @@ class OpenGroup:
         queue = self.queue
         self.record.in_flight += after.leased - before.leased
         queue.grouped_ready += after.ready - before.ready
-        was, is_ = (before.living, after.living) if queue.settings.fifo else (before.ready, after.ready)
+        was, is_ = (before.live, after.live) if queue.settings.fifo else (before.ready, after.ready)
         key = keys.group_chunk_key(queue.number, self.name, chunk_id)
         if is_ and not was:
             self.work.state.put(key, PRESENT)

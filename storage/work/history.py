@@ -31,7 +31,7 @@ NACKED = "nacked"
 LEASE_ENDED = "lease_ended"
 DEAD = "dead"
 MOVED = "moved"
-CAME = "came"
+ARRIVED = "came"
 CHANGED = "changed"
 CANCELLED = "cancelled"
 EXPIRED = "expired"
@@ -39,16 +39,30 @@ DROPPED = "dropped"
 REDRIVEN = "redriven"
 UNDONE = "undone"
 
-EVENTS = (LEASED, ACKED, NACKED, LEASE_ENDED, DEAD, MOVED, CAME, CHANGED, CANCELLED, EXPIRED, DROPPED, REDRIVEN, UNDONE)
+EVENTS = (
+    LEASED,
+    ACKED,
+    NACKED,
+    LEASE_ENDED,
+    DEAD,
+    MOVED,
+    ARRIVED,
+    CHANGED,
+    CANCELLED,
+    EXPIRED,
+    DROPPED,
+    REDRIVEN,
+    UNDONE,
+)
 """All that can happen to a message after it was sent."""
 
-OF_QUEUES = frozenset({MOVED, CAME, REDRIVEN, UNDONE})
+QUEUE_EVENTS = frozenset({MOVED, ARRIVED, REDRIVEN, UNDONE})
 """Events whose `who` is a queue: where it moved to, or came from."""
 
-ENDS = frozenset({ACKED, MOVED, CANCELLED, EXPIRED, DROPPED})
+FINAL_EVENTS = frozenset({ACKED, MOVED, CANCELLED, EXPIRED, DROPPED})
 """After these a message is not in its queue any more."""
 
-_ORDINARY = frozenset({LEASED, ACKED})
+_ROUTINE_EVENTS = frozenset({LEASED, ACKED})
 """Events of every message that goes well."""
 
 
@@ -57,17 +71,17 @@ def note(
 ) -> None:
     """Remember that something happened to messages of a chunk, if it is to be remembered."""
     work, queue = chunk.work, chunk.queue
-    if what in _ORDINARY and not queue.settings.history_ms:
+    if what in _ROUTINE_EVENTS and not queue.settings.history_ms:
         return
     history = _open(chunk)
     history.events.append(Event(first, count, work.now_ms, what, who, why, message_id))
     if len(history.events) > EVENTS_MAX:
-        least = next((place for place, event in enumerate(history.events) if event.what not in ENDS), 0)
+        least = next((place for place, event in enumerate(history.events) if event.what not in FINAL_EVENTS), 0)
         del history.events[least]
         history.forgotten += 1
 
 
-def leave_notes(chunk: OpenChunk, segment: Segment, texts: dict[int, str], *, is_acked: bool) -> None:
+def store_notes(chunk: OpenChunk, segment: Segment, texts: dict[int, str], *, is_acked: bool) -> None:
     """Keep what a consumer leaves with messages of a segment, by their ids, if there is room for it."""
     work, queue = chunk.work, chunk.queue
     start = chunk.id + segment.first
@@ -109,8 +123,8 @@ def delete(work: UnitOfWork, key: bytes) -> None:
     work.state.delete(key)
 
 
-def cut(work: UnitOfWork, queue: Queue, chunk_id: int, pieces: list[tuple[int, int]], living: set[int]) -> None:
-    """Cut the history of a chunk that was cut into `pieces`: where they began, and how many messages they had. `living`
+def cut(work: UnitOfWork, queue: Queue, chunk_id: int, pieces: list[tuple[int, int]], live: set[int]) -> None:
+    """Cut the history of a chunk that was cut into `pieces`: where they began, and how many messages they had. `live`
     are those that still have messages."""
     key = keys.history_key(queue.number, chunk_id)
     history = _read(work, key)
@@ -125,7 +139,7 @@ def cut(work: UnitOfWork, queue: Queue, chunk_id: int, pieces: list[tuple[int, i
         ]
         piece = History(count, history.sent_ms, events, history.forgotten, history.key)
         work.histories[keys.history_key(queue.number, chunk_id + first)] = piece
-        if first not in living:
+        if first not in live:
             chunk_gone(work, queue, chunk_id + first)
 
 
@@ -136,8 +150,8 @@ def chunk_gone(work: UnitOfWork, queue: Queue, chunk_id: int) -> None:
     if history is None:
         return
     keeps_all = queue.settings.history_ms > 0
-    has_ended = any(event.what in ENDS for event in history.events)
-    if not (keeps_all or has_ended or notes.are_any(work, queue, chunk_id, history.count)):
+    has_ended = any(event.what in FINAL_EVENTS for event in history.events)
+    if not (keeps_all or has_ended or notes.exist(work, queue, chunk_id, history.count)):
         delete(work, key)
         return
     work.state.put(keys.gone_key(queue.number, work.now_ms, chunk_id), PRESENT)

@@ -21,7 +21,7 @@ from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING
 
 from trimaran.storage import keys, records
-from trimaran.storage.records import DEAD, NO_EXTRAS, Lifetime, Segment, Start
+from trimaran.storage.records import DEAD, NO_EXTRAS, Lifetime, RetentionStart, Segment
 from trimaran.storage.settings import LIMITS
 from trimaran.storage.work.segments import isolate
 
@@ -62,12 +62,14 @@ def forget(work: UnitOfWork, number: int, chunk_id: int) -> None:
 def piece(lifetime: Lifetime, first: int, count: int) -> Lifetime:
     """The lifetime record for a part of a chunk that becomes a chunk of its own."""
     starts = _clipped(lifetime.starts, first, first + count)
-    return Lifetime(lifetime.ttl_ms, [Start(each.first - first, each.end - first, each.at_ms) for each in starts])
+    return Lifetime(
+        lifetime.ttl_ms, [RetentionStart(each.first - first, each.end - first, each.at_ms) for each in starts]
+    )
 
 
-def _clipped(starts: Iterable[Start], first: int, end: int) -> list[Start]:
+def _clipped(starts: Iterable[RetentionStart], first: int, end: int) -> list[RetentionStart]:
     return [
-        Start(max(each.first, first), min(each.end, end), each.at_ms)
+        RetentionStart(max(each.first, first), min(each.end, end), each.at_ms)
         for each in starts
         if max(each.first, first) < min(each.end, end)
     ]
@@ -79,12 +81,12 @@ def restart(chunk: OpenChunk, segments: list[Segment], at_ms: int) -> None:
     if work.level < 8 or not segments:
         return
     lifetime = read(work, number, chunk.id)
-    starts: list[Start] = []
+    starts: list[RetentionStart] = []
     position = 0
     for segment in segments:
         starts += _clipped(lifetime.starts, position, segment.first)
         position = segment.first + segment.count
-        starts.append(Start(segment.first, position, at_ms))
+        starts.append(RetentionStart(segment.first, position, at_ms))
     lifetime.starts = starts + _clipped(lifetime.starts, position, chunk.record.count)
     write(work, number, chunk.id, lifetime)
 

@@ -22,7 +22,7 @@ def put(work: UnitOfWork, queue: Queue, message_id: int, note: Note) -> None:
     work.state.put(key, encoded)
 
 
-def are_any(work: UnitOfWork, queue: Queue, first_id: int, count: int) -> bool:
+def exist(work: UnitOfWork, queue: Queue, first_id: int, count: int) -> bool:
     """Whether any of these messages has a note."""
     return queue.notes_bytes > 0 and _first(work.state, queue, first_id, count) is not None
 

@@ -26,7 +26,7 @@ def next_round(queue: Queue) -> int:
 # --- other settings ---------------------------------------------------------------------------------------------------
 
 
-def rank_anew(work: UnitOfWork, queue: Queue) -> None:
+def start_reranking(work: UnitOfWork, queue: Queue) -> None:
     """Have timers move all that is there now to other ranks: the setting that ranks follow has changed."""
     if not queue.old_ranks_id:
         work.set_timer(work.now_ms, keys.TIMER_RANKS, keys.u32(queue.number))
@@ -51,6 +51,6 @@ def ranks_due(work: UnitOfWork, number: int, steps_max: int) -> int:
         rank = rank_of(queue.settings, priority, chunk.record.sent_ms)
         if rank != chunk.record.rank:
             with chunk:
-                chunk.file_under(rank)
+                chunk.set_rank(rank)
     work.set_timer(work.now_ms, keys.TIMER_RANKS, keys.u32(number))
     return steps_max

@@ -8,7 +8,7 @@ from operator import attrgetter
 
 import msgspec
 
-from trimaran.storage.records import DEAD, Blocks, Chunk, Segment
+from trimaran.storage.records import DEAD, BlockSlice, Chunk, Segment
 
 _FIRST = attrgetter("first")
 _NONE_MS = -2  # no segment is due then
@@ -24,7 +24,7 @@ class Tally(msgspec.Struct, frozen=True):
     dead: int = 0
 
     @property
-    def living(self) -> int:
+    def live(self) -> int:
         """The number of messages that are not dead."""
         return self.ready + self.leased + self.delayed
 
@@ -114,9 +114,9 @@ def isolate_each(segments: list[Segment], first: int, end: int) -> list[Segment]
     return singles
 
 
-def slice_blocks(chunk: Chunk, first: int, count: int) -> list[Blocks]:
+def slice_blocks(chunk: Chunk, first: int, count: int) -> list[BlockSlice]:
     """The part of a chunk's blocks that holds the `count` messages from position `first` on."""
-    found: list[Blocks] = []
+    found: list[BlockSlice] = []
     base, end = 0, first + count
     for block in chunk.blocks:
         begin, stop = max(first - base, 0), min(end - base, block.count)
@@ -125,7 +125,7 @@ def slice_blocks(chunk: Chunk, first: int, count: int) -> list[Blocks]:
         elif begin < stop:
             place = block.place + sum(message_sizes(chunk, base, begin))
             size = sum(message_sizes(chunk, base + begin, stop - begin))
-            found.append(Blocks(block.offset, block.total, block.first + begin, stop - begin, place, size))
+            found.append(BlockSlice(block.offset, block.total, block.first + begin, stop - begin, place, size))
         base += block.count
     return found
 

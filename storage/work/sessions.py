@@ -70,7 +70,7 @@ class OpenSession:
         self._state.put(key, records.encode(self.record))
 
 
-class OpenKeys:
+class OpenIdempotencyKeys:
     """The memory of one access key's Idempotency-Keys, as an entry works on it."""
 
     def __init__(self, total_bytes: int) -> None:
@@ -92,9 +92,9 @@ def session_due(work: UnitOfWork, timer: bytes, session: int) -> int:
     """Forget a session that was silent for its window; look again later at one that was not. Returns the steps done."""
     record = _find(work, session)
     assert record is not None, "a session's timer belongs to a session"
-    if record.heard_ms + SESSION_WINDOW_MS > work.now_ms:
+    if record.last_seen_ms + SESSION_WINDOW_MS > work.now_ms:
         work.state.delete(timer)
-        work.set_timer(record.heard_ms + SESSION_WINDOW_MS, keys.TIMER_SESSION, keys.u64(session))
+        work.set_timer(record.last_seen_ms + SESSION_WINDOW_MS, keys.TIMER_SESSION, keys.u64(session))
         return 0
     if _drop_runs(work.state, keys.outcomes_prefix(session), inf, FORGET_RUNS_MAX) == FORGET_RUNS_MAX:
         return FORGET_RUNS_MAX  # the timer stays for the others
@@ -111,13 +111,13 @@ def _find(work: UnitOfWork, session: int) -> Session | None:
     return None if found is None else records.decode_session(found)
 
 
-def _drop_runs(state: State, prefix: bytes, below: float, most: int) -> int:
+def _drop_runs(state: State, prefix: bytes, below: float, runs_max: int) -> int:
     """Delete runs of outcomes that lie wholly below a `seq`, so many at most. Returns how many."""
-    dead = []
-    for key, value in islice(state.scan(prefix), most):
+    obsolete = []
+    for key, value in islice(state.scan(prefix), runs_max):
         if keys.read_u64(key[9:]) + len(records.decode_outcomes(value)) > below:
             break
-        dead.append(key)
-    for key in dead:
+        obsolete.append(key)
+    for key in obsolete:
         state.delete(key)
-    return len(dead)
+    return len(obsolete)

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from trimaran.storage import keys
-from trimaran.storage.limits import GO_FIRST_DOUBLINGS_MAX
+from trimaran.storage.limits import REQUEUE_DOUBLINGS_MAX
 from trimaran.storage.records import DEAD, Chunk, Segment
 from trimaran.storage.settings import SECOND_MS
 from trimaran.storage.work import bitmaps, groups, history, lifetimes
@@ -26,7 +26,7 @@ Run = tuple[int, int]
 """Messages of a chunk: the position of the first, and how many."""
 
 
-def set_apart(chunk: OpenChunk, runs: list[Run], change: Callable[[int, Chunk], bool]) -> None:
+def split_out(chunk: OpenChunk, runs: list[Run], change: Callable[[int, Chunk], bool]) -> None:
     """Cut a chunk so that each of `runs` is a chunk of its own.
 
     `change` is given each of these, with its id, before it is in the queue again. It returns whether the messages
@@ -40,7 +40,7 @@ def set_apart(chunk: OpenChunk, runs: list[Run], change: Callable[[int, Chunk], 
     apart = [first for first, _ in runs if first in pieces]
     lifetime = lifetimes.read(work, queue.number, chunk.id)
     with groups.keeping_place(chunk):
-        chunk.take_out()
+        chunk.remove_for_split()
         for first, piece in pieces.items() if lifetime.ttl_ms or lifetime.starts else ():
             lifetimes.write(work, queue.number, chunk.id + first, lifetimes.piece(lifetime, first, piece.count))
         for first in sorted(pieces.keys() - set(apart)):
@@ -82,43 +82,43 @@ def _piece(record: Chunk, first: int, count: int) -> Chunk:
 # --- what comes back --------------------------------------------------------------------------------------------------
 
 
-def put_back(chunk: OpenChunk) -> None:
+def requeue_returned(chunk: OpenChunk) -> None:
     """Update a chunk after some of its messages, `returned`, came back from a lease."""
     work, record, segments = chunk.work, chunk.record, chunk.segments
     returned, chunk.returned = chunk.returned, []
-    runs = _runs_apart(segments, {id(segment) for segment in returned if _goes_apart(record, segment)})
+    runs = _runs_to_split(segments, {id(segment) for segment in returned if _needs_split(record, segment)})
     runs = runs[: work.pieces_left]
     is_whole = bool(runs) and runs[0] == (segments[0].first, _end(segments[-1]) - segments[0].first)
     if is_whole:
-        _let_others_first(chunk, chunk.id, record)
+        _requeue(chunk, chunk.id, record)
     chunk.update()
     if runs and not is_whole:
         work.pieces_left -= len(runs)
 
         def change(chunk_id: int, piece: Chunk) -> bool:
-            _let_others_first(chunk, chunk_id, piece)
+            _requeue(chunk, chunk_id, piece)
             return False
 
-        set_apart(chunk, runs, change)
+        split_out(chunk, runs, change)
 
 
-def _goes_apart(record: Chunk, segment: Segment) -> bool:
+def _needs_split(record: Chunk, segment: Segment) -> bool:
     """Whether returned messages were given up, or came back before and no group says when they are delivered."""
     is_grouped = record.extras is not None and record.extras.grouped
     return segment.due_ms == DEAD or (segment.attempts > 1 and not is_grouped)
 
 
-def _runs_apart(segments: list[Segment], apart: set[int]) -> list[Run]:
+def _runs_to_split(segments: list[Segment], apart: set[int]) -> list[Run]:
     """The runs of segments that go apart (by identity), without others in between."""
     runs: list[Run] = []
-    goes_on = False
+    is_adjacent = False
     for segment in segments if apart else []:
         if id(segment) not in apart:
-            goes_on = False
+            is_adjacent = False
             continue
-        first = runs.pop()[0] if goes_on else segment.first
+        first = runs.pop()[0] if is_adjacent else segment.first
         runs.append((first, _end(segment) - first))
-        goes_on = True
+        is_adjacent = True
     return runs
 
 
@@ -126,7 +126,7 @@ def _end(segment: Segment) -> int:
     return segment.first + segment.count
 
 
-def _let_others_first(chunk: OpenChunk, chunk_id: int, record: Chunk) -> None:
+def _requeue(chunk: OpenChunk, chunk_id: int, record: Chunk) -> None:
     """Messages that came back again let the first that waits go first, and more of them each time: about 2, 4, 8, …
 
     None of those that are sent later, unless only such ones wait that came back as well. Where priorities age, the
@@ -136,7 +136,7 @@ def _let_others_first(chunk: OpenChunk, chunk_id: int, record: Chunk) -> None:
     if attempts < 2 or (record.extras is not None and record.extras.grouped):
         return
     work, queue = chunk.work, chunk.queue
-    doublings = min(attempts - 1, GO_FIRST_DOUBLINGS_MAX)
+    doublings = min(attempts - 1, REQUEUE_DOUBLINGS_MAX)
     if work.tails.get(queue.number) == chunk_id:
         del work.tails[queue.number]
     if queue.settings.ageing_ms:

@@ -21,7 +21,7 @@ from trimaran.storage.levels import read_level
 from trimaran.storage.limits import (
     ENTRY_RECEIVE_BYTES_MAX,
     ENTRY_TAKES_MAX,
-    GIVE_WAY_STEPS_MAX,
+    EVICTION_STEPS_MAX,
     NOTES_FORGET_MAX,
     PIECES_MAX,
     SESSION_WINDOW_MS,
@@ -31,7 +31,7 @@ from trimaran.storage.work import lanes, lifetimes, usage
 from trimaran.storage.work.chunks import OpenChunk
 from trimaran.storage.work.groups import OpenGroup
 from trimaran.storage.work.segments import NO_MESSAGES, tally
-from trimaran.storage.work.sessions import OpenKeys, OpenSession
+from trimaran.storage.work.sessions import OpenIdempotencyKeys, OpenSession
 
 
 class Savepoint(NamedTuple):
@@ -60,7 +60,7 @@ class UnitOfWork:
         """Runs of messages that they may take."""
         self.pieces_left = PIECES_MAX
         """Pieces that the entry's further operations may cut out of chunks, but for those that are changed."""
-        self.give_way_left = GIVE_WAY_STEPS_MAX
+        self.eviction_steps_left = EVICTION_STEPS_MAX
         """Steps that the entry's further sends may take to make room in full queues."""
         self.forgets_left = NOTES_FORGET_MAX
         """Histories that may go for the entry's further notes."""
@@ -79,7 +79,7 @@ class UnitOfWork:
         self.is_upgrade = False
         """Whether the entry has changed the level or the migration record."""
         self.sessions: dict[int, OpenSession] = {}
-        self.keys: dict[str, OpenKeys] = {}
+        self.keys: dict[str, OpenIdempotencyKeys] = {}
         """The memory of Idempotency-Keys, by access key."""
         self.histories: dict[bytes, History] = {}
         """Histories that have changed and are not written yet, by their keys."""
@@ -124,7 +124,7 @@ class UnitOfWork:
             self.state.put(key, records.encode(history))
         self.histories.clear()
 
-    def note_ended(self, queue: Queue, first_id: int, count: int) -> None:
+    def record_ended(self, queue: Queue, first_id: int, count: int) -> None:
         """Tell those who wait for it that these messages have come to an end."""
         self.ended.setdefault(queue.name, []).append(range(first_id, first_id + count))
 
@@ -135,10 +135,10 @@ class UnitOfWork:
             msgspec.structs.replace(self.shard), dict(self.tails), self.receive_bytes_left, set(self.more_ready)
         )
 
-    def restore(self, held: Savepoint) -> None:
+    def restore(self, savepoint: Savepoint) -> None:
         """Go back to a savepoint. The state was taken back to where it was then."""
         self.forget_decoded()
-        self.shard, self.tails, self.receive_bytes_left, self.more_ready = held
+        self.shard, self.tails, self.receive_bytes_left, self.more_ready = savepoint
 
     def forget_decoded(self) -> None:
         """Read records again from here on. Call it after `write_back`."""
@@ -159,7 +159,7 @@ class UnitOfWork:
             record = records.decode_session(found) if found is not None else Session()
             if found is None:
                 self.set_timer(self.now_ms + SESSION_WINDOW_MS, keys.TIMER_SESSION, keys.u64(session))
-            record.heard_ms = self.now_ms
+            record.last_seen_ms = self.now_ms
             known = self.sessions[session] = OpenSession(self.state, session, record)
         return known
 
@@ -197,7 +197,7 @@ class UnitOfWork:
                 return None
             record = self.state.get(keys.queue_key(keys.read_u32(number)))
             assert record is not None, "a named queue has a record"
-            queue = self._know(records.decode_queue(record))
+            queue = self._cache(records.decode_queue(record))
         return queue
 
     def queue_by_number(self, number: int) -> Queue | None:
@@ -206,9 +206,9 @@ class UnitOfWork:
         if record is None:
             return None
         queue = records.decode_queue(record)
-        return self._queues.get(queue.name) or self._know(queue)
+        return self._queues.get(queue.name) or self._cache(queue)
 
-    def _know(self, queue: Queue) -> Queue:
+    def _cache(self, queue: Queue) -> Queue:
         self._queues[queue.name] = queue
         if self.shard.quotas:
             self._counted_sizes[queue.name] = queue.bytes, queue.messages
@@ -218,14 +218,14 @@ class UnitOfWork:
         """Make a queue known under its name and number."""
         self.state.put(keys.name_key(queue.name), keys.u32(queue.number))
         self.state.put(keys.queue_key(queue.number), records.encode(queue))
-        self._know(queue)
+        self._cache(queue)
 
     def remove_queue(self, queue: Queue) -> None:
         """Take a queue's number from its name. Timers clean what the number holds."""
         self._write_histories()  # they may do so in this very entry
         self.state.delete(keys.queue_key(queue.number))
         self.tails.pop(queue.number, None)
-        self.note_ended(queue, 0, queue.next_id)
+        self.record_ended(queue, 0, queue.next_id)
         del self._queues[queue.name]
         if self.shard.quotas:
             size, messages = self._counted_sizes.pop(queue.name)
@@ -316,7 +316,7 @@ class UnitOfWork:
         assert chunk is not None, f"chunk {chunk_id} of queue {queue.number} is marked but missing"
         return chunk
 
-    def look_at(self, queue: Queue, chunk_id: int) -> Chunk:
+    def peek_chunk(self, queue: Queue, chunk_id: int) -> Chunk:
         """The record of a chunk that is there, not to be changed: that costs a fraction of opening it."""
         chunk = self._chunks.get((queue.number, chunk_id))
         if chunk is not None:

@@ -41,8 +41,8 @@ from trimaran.storage.operations.timers import RunTimers
 from trimaran.storage.queries import redrive
 from trimaran.storage.queries.access_keys import access_changed_index
 from trimaran.storage.queries.answer import answer
-from trimaran.storage.queries.deliveries import Deliverer
-from trimaran.storage.queries.shard import given_up_count, queue_count
+from trimaran.storage.queries.deliveries import DeliveryReader
+from trimaran.storage.queries.shard import dead_lettered_count, queue_count
 
 START_MS = 1_700_000_000_000
 
@@ -102,7 +102,7 @@ class FakeClient(ClusterClient):
                         outcome = self._apply(operation).outcome
                     if not isinstance(outcome, Received):
                         return Reply(outcome, memoryview(b""))
-                    held, bodies = Deliverer(self.store).received(receive.queue, outcome)
+                    held, bodies = DeliveryReader(self.store).received(receive.queue, outcome)
                     if held.deliveries or not self._wait_ms(receive):
                         return Reply(held, memoryview(bodies))
                     self.waiting.set()
@@ -196,7 +196,7 @@ class FakeClient(ClusterClient):
             last_index=9,
             file_bytes={"log": 4096, "spare": 1024, "state": 8192},
             queues=queue_count(self.store),
-            given_up=given_up_count(self.store),
+            given_up=dead_lettered_count(self.store),
             clock_ms=self.now_ms,
         )
         return MetricsResponse(1, shard, self.others | {name: own})

@@ -11,7 +11,7 @@ from typing import Any
 
 from tests.api.fake_client import FakeClient, Gateway, gateway
 from trimaran.api.access import sealing
-from trimaran.storage.operations.access_keys import AccessKeyMade, CreateAccessKey
+from trimaran.storage.operations.access_keys import AccessKeyCreated, CreateAccessKey
 
 _PLACE = tempfile.TemporaryDirectory(prefix="trimaran-")
 SEAL = Path(_PLACE.name) / sealing.SEAL_KEY
@@ -31,7 +31,7 @@ def make_key(node: Gateway | FakeClient, key_id: str, secret: str, role: str, *q
     sealed = sealing.Sealer(sealing.read(SEAL)).seal(key_id, secret)
     made = CreateAccessKey(key_id, sealed, [role], list(queues or ["*"]))
     reply = client._apply(made)
-    assert isinstance(reply.outcome, AccessKeyMade)
+    assert isinstance(reply.outcome, AccessKeyCreated)
 
 
 def basic(key_id: str, secret: str) -> str:

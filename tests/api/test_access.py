@@ -28,7 +28,7 @@ from trimaran.cluster.client.reply import Reply
 from trimaran.storage.operations import entry
 from trimaran.storage.operations.access_keys import ListAccessKeys, RevokeAccessKey
 from trimaran.storage.operations.entry import AnyOperation, Keyed, Operation
-from trimaran.storage.operations.messages import AwaitFate
+from trimaran.storage.operations.messages import AwaitCompletion
 from trimaran.storage.operations.queues import ListQueues, PutQueue
 from trimaran.storage.operations.schedules import PutSchedule
 from trimaran.storage.operations.send import Send
@@ -337,7 +337,7 @@ async def test_who_waits_for_a_message_hears_nothing_with_a_key_that_is_revoked_
     submit = node.client.submit
 
     async def revoke_first(operation: Operation, block: bytes = b"", *, timeout_ms: int) -> Reply:
-        if isinstance(operation, AwaitFate):
+        if isinstance(operation, AwaitCompletion):
             await submit(RevokeAccessKey(PRODUCER), timeout_ms=timeout_ms)
         return await submit(operation, block, timeout_ms=timeout_ms)
 

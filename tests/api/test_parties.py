@@ -88,7 +88,7 @@ async def test_what_cannot_be_is_refused(node: Gateway, kind: str, monkeypatch: 
             assert (refused.status, refused["field"], refused["limit"]) == (400, kind, 128)
     refused = await ask(node, "POST", "/v1/queues/jobs/messages", {"body": "a", "producer": "x" * 129})
     assert (refused.status, refused["field"], refused["limit"]) == (400, "$.producer", 128)
-    monkeypatch.setattr("trimaran.storage.rules.registrations.PARTIES_MAX", 1)
+    monkeypatch.setattr("trimaran.storage.rules.registrations.REGISTRATIONS_MAX", 1)
     await ask(node, "PUT", f"/v1/{kind}s/a", {})
     refused = await ask(node, "PUT", f"/v1/{kind}s/b", {})
     assert (refused.status, refused["type"], refused["limit"]) == (409, "urn:trimaran:party-limit", 1)

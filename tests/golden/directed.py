@@ -51,7 +51,7 @@ class Writer:
     def do(self, *operations, session: int = 1) -> None:
         items = []
         for position, operation in enumerate(operations):
-            count = getattr(operation, "count", int(isinstance(operation, schedules.Occur)))
+            count = getattr(operation, "count", int(isinstance(operation, schedules.FireSchedule)))
             block = encode_block([(b"body %d" % each, b"") for each in range(count)]) if count else b""
             items.append(encode_item(session, 10 * len(self.script.payloads) + position + 1, operation, block))
         self.script.payloads.append(encode_entry(self.now_ms, items))
@@ -122,7 +122,7 @@ def _older_timers() -> Writer:
     log, key, due_ms = Writer("timers of an older store, and numbers that wrap"), b"k" * 16, START_MS + 1000
     log.script.records = {
         keys.SHARD_KEY: records.encode(records.Shard(START_MS, (1 << 32) - 2, keys=1)),
-        keys.memory_key(key): records.encode(records.KeyMemory(b"f" * 16, b"\x91\x02")),
+        keys.idempotency_record_key(key): records.encode(records.IdempotencyRecord(b"f" * 16, b"\x91\x02")),
         keys.timer_key(due_ms, keys.TIMER_KEY, key): keys.PRESENT,
         keys.history_key(7, 1): records.encode(records.History(1, START_MS, [])),
         keys.timer_key(due_ms, keys.TIMER_HISTORY, keys.chunk_subject(7, 1)): keys.PRESENT,
@@ -196,7 +196,7 @@ def _scheduled_publishes() -> Writer:
     def occur(**more) -> None:
         schedule = records.decode_schedule(log.stored(keys.schedule_key("s")))
         log.now_ms += 1000
-        occurs = schedules.Occur("s", schedule.version, schedule.next_ms, log.now_ms + 1000, log.now_ms, **more)
+        occurs = schedules.FireSchedule("s", schedule.version, schedule.next_ms, log.now_ms + 1000, log.now_ms, **more)
         log.do(occurs, session=0)
 
     occur(trouble="matching_too_long")
@@ -347,14 +347,14 @@ def _queries(state: dict[bytes, bytes]) -> Iterator[msgspec.Struct]:
     yield from (queues.ListQueues(oldest=True), topics.ListTopics(), schedules.ListSchedules(), quotas.ListQuotas())
     yield from (
         access_keys.ListAccessKeys(),
-        registrations.ListParties("consumer"),
-        registrations.GetParty("producer", "p"),
+        registrations.ListRegistrations("consumer"),
+        registrations.GetRegistration("producer", "p"),
     )
     yield from (search.SearchMessages("k", "key"), FindIdempotencyKey(b"k" * 16))
     yield from (FindStuckMessages(names(keys.QUEUE_NAMES), 2**50), FindFailingSchedules())
     for queue in names(keys.QUEUE_NAMES):
         yield from (queues.GetQueue(queue), messages.Browse(queue, 0, 20), messages.FindMessages(queue, "k", 0, 5))
-        for query in (messages.GetMessage, messages.GetHistory, messages.AskWhy, messages.AwaitFate):
+        for query in (messages.GetMessage, messages.GetHistory, messages.ExplainMessage, messages.AwaitCompletion):
             yield query(queue, 1)
         yield from (redrive.GetRedrive(queue, 1), redrive.ListRedrives(queue), redrive.PreviewRedrive(queue))
         yield from (redrive.GroupDeadLetters(queue), search.SearchContent(queue, "1"), search.ListHolders(queue))

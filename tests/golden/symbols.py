@@ -43,7 +43,25 @@ __all__ = [
     "refusals",
 ]
 
-RENAMED: dict[str, str] = {}
+RENAMED = {
+    "GIVE_WAY_OWN_CHUNKS": "EVICTION_OWN_CHUNKS",
+    "GIVE_WAY_STEPS_MAX": "EVICTION_STEPS_MAX",
+    "GO_FIRST_DOUBLINGS_MAX": "REQUEUE_DOUBLINGS_MAX",
+    "INDEXING_LOOKS_MAX": "INDEXING_PASSES_MAX",
+    "KEYS_BYTES_ROOMY": "KEYS_BYTES_SOFT_MAX",
+    "LATE_NAMES": "RESERVED_NAMES",
+    "PARTIES_MAX": "REGISTRATIONS_MAX",
+    "PARTY_SEEN_STEP_MS": "LAST_SEEN_STEP_MS",
+    "PARTY_TEXT_BYTES_MAX": "REGISTRATION_TEXT_BYTES_MAX",
+    "TAKEABLE_CHUNKS_MAX": "RECEIVABLE_CHUNKS_MAX",
+    "UNIQUE_LOOKS_MAX": "UNIQUE_CHECKS_MAX",
+    "late_name_key": "reserved_name_key",
+    "memory_key": "idempotency_record_key",
+    "owner_key": "idempotency_bytes_key",
+    "party_key": "registration_key",
+    "party_prefix": "registration_prefix",
+    "used_key": "idempotency_batch_key",
+}
 """Limits, key constants and key functions that were renamed: the name in the golden files, and the name today."""
 
 REMOVED = {"chunk_timer_key"}
@@ -62,7 +80,7 @@ STORED = {
     "outcome": entry.Outcome,
     "queue settings": settings.QueueSettings,
     "message properties": properties.Properties,
-    "record: access": records.Access,
+    "record: access": records.AccessSummary,
     "record: access key": records.AccessKey,
     "record: activity": records.Activity,
     "record: chunk": records.Chunk,
@@ -71,13 +89,13 @@ STORED = {
     "record: forward": records.Forward,
     "record: group": records.Group,
     "record: history": records.History,
-    "record: idempotency key": records.KeyMemory,
+    "record: idempotency key": records.IdempotencyRecord,
     "record: lifetime": records.Lifetime,
     "record: membership": membership.Membership,
     "record: migration": records.Migration,
     "record: note": records.Note,
     "record: original": records.Original,
-    "record: party": records.Party,
+    "record: party": records.Registration,
     "record: queue": records.Queue,
     "record: quota": records.Quota,
     "record: redrive": records.Redrive,

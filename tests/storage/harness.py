@@ -18,7 +18,7 @@ from trimaran.storage.database.disk_store import DiskStore
 from trimaran.storage.database.memory_store import MemoryStore
 from trimaran.storage.keys import LEVEL_KEY, chunk_key, entry_key, read_entry_key, u32
 from trimaran.storage.levels import LEVEL_MAX, LEVEL_MIN
-from trimaran.storage.records import Blocks, Chunk, Segment
+from trimaran.storage.records import BlockSlice, Chunk, Segment
 
 _Store = TypeVar("_Store", bound=Store)
 _Work = TypeVar("_Work", Snapshot, BackgroundRead, BodyReader)
@@ -113,7 +113,7 @@ def body(data: bytes) -> bytes:
 def keep(store: Store, index: int, size: int, place: int = ROW_BYTES, chunk_id: int = 0) -> None:
     """Have a chunk that needs `size` bytes of an entry, from `place` on: the message in a `body`."""
     chunk_id = chunk_id or index
-    chunk = Chunk(index, 0, [Blocks(0, 1, 0, 1, place, size)], struct.pack("<I", size), [Segment(0, 1)])
+    chunk = Chunk(index, 0, [BlockSlice(0, 1, 0, 1, place, size)], struct.pack("<I", size), [Segment(0, 1)])
     store.put(chunk_key(QUEUE, chunk_id), records.encode(chunk))
     store.put(entry_key(index, QUEUE, chunk_id), store.fingerprint(index))
 

@@ -19,9 +19,9 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine
 
 from tests.storage.harness import KINDS, Place, at_level, quick_directory, tick
-from tests.storage.naive import UNIQUE_LOOKS_MAX, Body, Message, Naive, Queue, in_order
+from tests.storage.naive import UNIQUE_CHECKS_MAX, Body, Message, Naive, Queue, in_order
 from tests.storage.naive_filter_indexes import FILTER_INDEXES_MAX, WINDOW_MS
-from tests.storage.naive_parties import PARTIES_MAX
+from tests.storage.naive_parties import REGISTRATIONS_MAX
 from tests.storage.naive_redrive import REDRIVES_MAX, as_told
 from trimaran.storage import keys, machine, records
 from trimaran.storage.base.protocols import Store
@@ -36,20 +36,20 @@ from trimaran.storage.operations import refusals
 from trimaran.storage.operations.access_keys import AccessKeyList, ListAccessKeys
 from trimaran.storage.operations.entry import Keyed, Operation, Outcome, encode_entry, encode_item
 from trimaran.storage.operations.messages import (
-    AwaitFate,
+    AwaitCompletion,
     Browse,
     GetHistory,
     GetMessage,
-    MessageFate,
     MessageInfo,
     MessageList,
+    MessageStatus,
 )
 from trimaran.storage.operations.publish import Publish, Published, Target
 from trimaran.storage.operations.queues import GetQueue, ListQueues, QueueInfo, QueueList
-from trimaran.storage.operations.receive import About, Receive, Received
+from trimaran.storage.operations.receive import MessageMetadata, Receive, Received
 from trimaran.storage.operations.redrive import ListRedrives, RedriveTasks
 from trimaran.storage.operations.refusals import Refused
-from trimaran.storage.operations.registrations import Kind, ListParties, PartyList
+from trimaran.storage.operations.registrations import Kind, ListRegistrations, RegistrationList
 from trimaran.storage.operations.schedules import ListSchedules, ScheduleList
 from trimaran.storage.operations.send import Send, Sent, SentRun
 from trimaran.storage.operations.settle import Claim, Settled
@@ -68,9 +68,9 @@ from trimaran.storage.operations.topics import (
 )
 from trimaran.storage.operations.transactions import Committed, Transaction
 from trimaran.storage.queries.answer import answer
-from trimaran.storage.queries.deliveries import Deliverer
+from trimaran.storage.queries.deliveries import DeliveryReader
 from trimaran.storage.queries.redrive import next_step
-from trimaran.storage.queries.shard import clock_ms, given_up_count, next_timer_ms
+from trimaran.storage.queries.shard import clock_ms, dead_lettered_count, next_timer_ms
 from trimaran.storage.records import Extras, Placed, Routed
 from trimaran.storage.rules import quotas
 from trimaran.storage.rules.filter_indexes import find_filter_index
@@ -87,11 +87,11 @@ TOPICS = ("t", "t.fifo")
 STATES = ("ready", "leased", "delayed", "dead")
 NAMES = ("a", "b", "b.fifo", "c", "none", "dead", "dead.fifo")
 SMALL = {
-    "rules.retries.KEYS_BYTES_ROOMY": ROOMY_BYTES,
-    "rules.retries.KEYS_BYTES_MAX": KEYS_BYTES_MAX,
+    "rules.idempotency.KEYS_BYTES_SOFT_MAX": ROOMY_BYTES,
+    "rules.idempotency.KEYS_BYTES_MAX": KEYS_BYTES_MAX,
     "rules.access_keys.ACCESS_KEYS_MAX": ACCESS_KEYS_MAX,
-    "rules.parties.PARTIES_MAX": PARTIES_MAX,
-    "rules.dedup.UNIQUE_LOOKS_MAX": UNIQUE_LOOKS_MAX,
+    "rules.registrations.REGISTRATIONS_MAX": REGISTRATIONS_MAX,
+    "rules.dedup.UNIQUE_CHECKS_MAX": UNIQUE_CHECKS_MAX,
     "rules.send.CHUNK_MESSAGES_MAX": MERGED_MAX,
     "rules.publish.ROUTES_MS": ROUTES_MS,
     "work.history.HISTORY_MS": HISTORY_MS,
@@ -305,7 +305,7 @@ class Life(RuleBasedStateMachine):
         known, _ = answer(self.stores[0], ListAccessKeys())
         assert isinstance(known, AccessKeyList)
         assert known.keys == sorted(self.model.access_keys.known.values(), key=lambda key: key.id)
-        assert given_up_count(self.stores[0]) == self.model.given_up
+        assert dead_lettered_count(self.stores[0]) == self.model.given_up
         for name in NAMES:
             self.compare_queue(self.stores[0], name)
         self.compare_schedules(self.stores[0])
@@ -368,18 +368,18 @@ class Life(RuleBasedStateMachine):
         """What was left with a message is told as long as it is there, and then as long as its history."""
         states = {message.message_id: message.state for message in queue.messages}
         for message_id, note in [*queue.notes.items()][-8:]:
-            told, _ = answer(store, AwaitFate(name, message_id))
-            assert isinstance(told, MessageFate)
+            told, _ = answer(store, AwaitCompletion(name, message_id))
+            assert isinstance(told, MessageStatus)
             assert told.state == states.get(message_id, "")
             if told.note is None and message_id not in states:
                 assert isinstance(answer(store, GetHistory(name, message_id))[0], Refused), "history outlives notes"
             else:
                 assert told.note == note
         living = [message.message_id for message in queue.messages if message.options.key == "k"]
-        last, _ = answer(store, AwaitFate(name, 0, "k"))
-        if isinstance(last, MessageFate) and last.state:
+        last, _ = answer(store, AwaitCompletion(name, 0, "k"))
+        if isinstance(last, MessageStatus) and last.state:
             assert last.message_id == living[-1]
-        elif isinstance(last, MessageFate):
+        elif isinstance(last, MessageStatus):
             assert queue.had_key[last.message_id] == "k"
             assert last.message_id > max(living, default=0)
         else:
@@ -388,9 +388,9 @@ class Life(RuleBasedStateMachine):
     def compare_parties(self, store: Store) -> None:
         kinds: tuple[Kind, ...] = ("producer", "consumer")
         for kind in kinds:
-            told, _ = answer(store, ListParties(kind))
+            told, _ = answer(store, ListRegistrations(kind))
             known = self.model.parties.known
-            assert told == PartyList([known[key] for key in sorted(known) if key[0] == kind])
+            assert told == RegistrationList([known[key] for key in sorted(known) if key[0] == kind])
 
     def compare_schedules(self, store: Store) -> None:
         found: list[records.Schedule] = []
@@ -441,7 +441,7 @@ class Life(RuleBasedStateMachine):
         known = {(m.message_id, m.token): m for m in queue.messages} if queue else {}
         held = [known[claim] for claim in claimed if claim in known]
         for store in self.stores:
-            received, block = Deliverer(store).received(name, outcome)
+            received, block = DeliveryReader(store).received(name, outcome)
             told = [
                 (delivery.message_id + position, delivery.attempt, delivery.sent_ms)
                 for delivery in received.deliveries
@@ -475,7 +475,7 @@ class Life(RuleBasedStateMachine):
         store, due = self.stores[0], dict[bytes, int]()
         for due_ms, kind, subject in timers_of(store):
             if kind == keys.TIMER_KEYS:
-                used = store.get(keys.used_key(subject)) or b""
+                used = store.get(keys.idempotency_batch_key(subject)) or b""
                 due.update((key, due_ms) for key, _ in struct.iter_unpack(">16sI", used))
         return due
 
@@ -534,7 +534,7 @@ def item(session: int, seq: int, operation: Operation, bodies: list[Body]) -> by
 def listed_as(message: Message) -> MessageInfo:
     """A message of the model as the queries list it."""
     options = message.options
-    about = About(
+    about = MessageMetadata(
         options.priority,
         options.group,
         options.key,
@@ -556,7 +556,7 @@ def listed_as(message: Message) -> MessageInfo:
         max(message.due_ms, 0),
         message.last_ms,
         message.consumer,
-        None if about == About() else about,
+        None if about == MessageMetadata() else about,
     )
 
 
@@ -604,7 +604,7 @@ def check_records(store: Store) -> None:
     shard = records.decode_shard(store.get(keys.SHARD_KEY) or b"")
     queues = {queue.number: queue for queue in map(records.decode_queue, (value for _, value in store.scan(b"n")))}
     assert shard.queues == len(queues) == sum(1 for _ in store.scan(keys.QUEUE_NAMES))
-    memories = {key[1:]: len(records.decode_key_memory(value).outcome) for key, value in store.scan(b"k")}
+    memories = {key[1:]: len(records.decode_idempotency_record(value).outcome) for key, value in store.scan(b"k")}
     assert shard.keys == len(memories)
     used, owners = Counter[bytes](), Counter[bytes]()
     for run_key, run in store.scan(b"K"):
@@ -710,7 +710,7 @@ def check_records(store: Store) -> None:
     for quota in usage.table(store).values():
         assert usage.used_by(store, quota.pattern) == quotas.count(store, quota)
     access_keys = [records.decode_access_key(value) for _, value in store.scan(keys.ACCESS, b"\x00")]
-    kept = records.decode_access(store.get(keys.ACCESS) or records.encode(records.Access()))
+    kept = records.decode_access(store.get(keys.ACCESS) or records.encode(records.AccessSummary()))
     assert kept.keys == len(access_keys)
     assert kept.admins == sum("admin" in key.roles for key in access_keys)
     topics = {
@@ -723,7 +723,7 @@ def check_records(store: Store) -> None:
         assert bool(topic.routes) <= bool(topic.routes_due_ms)
     sessions = {key[1:] for key, _ in store.scan(keys.SESSIONS)}
     assert {key[1:9] for key, _ in store.scan(b"o")} <= sessions
-    for key, value in store.scan(keys.LATE_NAMES):
+    for key, value in store.scan(keys.RESERVED_NAMES):
         until_ms = keys.read_u64(value)
         assert (until_ms, keys.TIMER_NAME, key[1:]) in all_timers
     kinds = Counter(kind for _, kind, _ in all_timers)

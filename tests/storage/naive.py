@@ -40,15 +40,15 @@ from trimaran.storage.operations.quotas import DeleteQuota, PutQuota
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.redrive import CancelRedrive, RetryDeadLetter, StartRedrive, StepRedrive
 from trimaran.storage.operations.refusals import Refused
-from trimaran.storage.operations.registrations import DeleteParty, PutParty
-from trimaran.storage.operations.schedules import DeleteSchedule, Occur, PauseSchedule, PutSchedule
+from trimaran.storage.operations.registrations import DeleteRegistration, PutRegistration
+from trimaran.storage.operations.schedules import DeleteSchedule, FireSchedule, PauseSchedule, PutSchedule
 from trimaran.storage.operations.send import Send, Sent, SentRun
 from trimaran.storage.operations.settle import Ack, Claim, Extend, Nack, Settled
 from trimaran.storage.operations.timers import TimersRun
 from trimaran.storage.operations.topics import DeleteSubscription, DeleteTopic, PutSubscription, PutTopic
 from trimaran.storage.operations.transactions import Committed, Transaction
 from trimaran.storage.options import Options
-from trimaran.storage.records import DEAD, Counts, Dead
+from trimaran.storage.records import DEAD, Counts, DeadLetterInfo
 from trimaran.storage.rules.dead_letters import EXPIRED, LEASE_ENDED, OVERFLOW, backoff_ms
 from trimaran.storage.rules.settle import NACKED
 from trimaran.storage.settings import QueueSettings, Rate
@@ -56,7 +56,7 @@ from trimaran.storage.work.groups import FAIR_QUANTUM
 
 Body = tuple[bytes, bytes]
 PLAIN = Options()
-UNIQUE_LOOKS_MAX = 2
+UNIQUE_CHECKS_MAX = 2
 
 
 @dataclass
@@ -81,7 +81,7 @@ class Message:
     first_ms: int = 0
     last_ms: int = 0
     consumer: str = ""
-    dead: Dead | None = None
+    dead: DeadLetterInfo | None = None
     redriven: int = 0
     ready_ms: int = 0
     """Since when it is ready, if not since it was sent."""
@@ -141,7 +141,7 @@ class Queue:
     marks: dict[str, int] = field(default_factory=dict)
     """Groups that may be served, and their rank."""
     round: int = 0
-    alone_round: int = 0
+    ungrouped_round: int = 0
     """When messages without a group have their next turn."""
     bucket: Bucket = field(default_factory=Bucket)
     buckets: dict[str, Bucket] = field(default_factory=dict)
@@ -229,7 +229,9 @@ class Queue:
         turns = [(rank, turn) for group, rank in self.marks.items() if (turn := self.servable(group, now_ms))]
         in_groups = [(rank, turn[0].message_id, turn) for rank, turn in turns]
         if self.settings.fair and in_groups and alone:
-            return min(in_groups)[2] if self.alone_round > min(in_groups)[0] else [message for _, _, message in alone]
+            return (
+                min(in_groups)[2] if self.ungrouped_round > min(in_groups)[0] else [message for _, _, message in alone]
+            )
         if alone and (not in_groups or (alone[0][2].again and alone[0][2].message_id in told[:1])):
             return [alone[0][2]]
         return min([(m.rank, m.message_id, [m]) for _, _, m in alone if not m.again] + in_groups, default=(0, 0, []))[2]
@@ -252,7 +254,7 @@ def as_told(ready: list[Message], told: list[int]) -> list[Message]:
 
 @dataclass
 class Session:
-    heard_ms: int
+    last_seen_ms: int
     below: int = 0
     outcomes: dict[int, Outcome] = field(default_factory=dict)
 
@@ -287,7 +289,7 @@ class Naive:
         if not session_id:
             return self.do(operation, bodies, actual)
         session = self.sessions.setdefault(session_id, Session(self.now_ms))
-        session.heard_ms = self.now_ms
+        session.last_seen_ms = self.now_ms
         if isinstance(operation, Forget):
             session.below = max(session.below, operation.below)
             return Done()
@@ -312,11 +314,11 @@ class Naive:
                 return self.put_queue(operation)
             case Transaction():
                 return self.transact(operation, bodies)
-            case PutSchedule() | DeleteSchedule() | PauseSchedule() | Occur():
+            case PutSchedule() | DeleteSchedule() | PauseSchedule() | FireSchedule():
                 return self.schedules.do(operation, bodies)
             case PutQuota() | DeleteQuota():
                 return self.quotas.do(operation)
-            case PutParty() | DeleteParty():
+            case PutRegistration() | DeleteRegistration():
                 return self.parties.do(operation)
             case StepRedrive():
                 return self.redrives.step(operation)
@@ -368,7 +370,7 @@ class Naive:
                 return Done()
             case PurgeQueue():
                 if operation.pause and queue.purged_ms and self.now_ms < queue.purged_ms + limits.QUEUE_PAUSE_MS:
-                    return Refused(refusals.QUEUE_PURGED_LATELY)
+                    return Refused(refusals.QUEUE_PURGED_RECENTLY)
                 count = len(queue.messages)
                 fresh = Queue(queue.settings, queue.created_ms, queue.next_id, changed_ms=queue.changed_ms)
                 fresh.counts, fresh.activity = queue.counts, queue.activity
@@ -390,8 +392,8 @@ class Naive:
                 return self.redrives.cancel(queue, operation, actual)
             case _:
                 stale = [list(self.settle(queue, operation, claim)) for claim in operation.claims]
-                of_claims = list(map(len, stale)) if any(stale) and len(stale) > 1 else []
-                return Settled([number for ids in stale for number in ids], of_claims)
+                stale_per_claim = list(map(len, stale)) if any(stale) and len(stale) > 1 else []
+                return Settled([number for ids in stale for number in ids], stale_per_claim)
 
     def keyed(self, operation: Keyed, bodies: list[Body], actual: Outcome) -> Outcome:
         known = self.keys.recall(operation)
@@ -432,7 +434,7 @@ class Naive:
             return Refused(refusals.SETTINGS_CHANGED)
         if queue is not None and queue.settings == settings:
             queue.activity.use(self.now_ms)
-            return QueuePut(created=False, changed=False, dead_letters_stay=stay)
+            return QueuePut(created=False, changed=False, dead_letter_queue_missing=stay)
         if queue is not None and queue.settings.fifo != settings.fifo:
             return Refused(refusals.SETTING_FIXED, detail="fifo")
         taker = self.queues.get(settings.dead_letter_queue or "")
@@ -463,10 +465,10 @@ class Naive:
                 group: queue.next_round if settings.takes_turns and rank <= 9 else rank
                 for group, rank in queue.marks.items()
             }
-            return QueuePut(created=False, changed=True, dead_letters_stay=stay)
+            return QueuePut(created=False, changed=True, dead_letter_queue_missing=stay)
         kept_ms = self.late_names.get(operation.queue, 0) - self.now_ms
         if operation.pause and kept_ms > 0:
-            return Refused(refusals.QUEUE_DELETED_LATELY, kept_ms)
+            return Refused(refusals.QUEUE_DELETED_RECENTLY, kept_ms)
         if len(self.queues) >= self.queues_max:
             return Refused(refusals.QUEUE_LIMIT, self.queues_max)
         refused = self.quotas.refuses(operation.queue, operation.owner)
@@ -474,7 +476,7 @@ class Naive:
             return refused
         queue = self.queues[operation.queue] = Queue(settings, self.now_ms, owner=operation.owner)
         queue.activity.start(queue, self.now_ms, is_new=True)
-        return QueuePut(created=True, changed=True, dead_letters_stay=stay)
+        return QueuePut(created=True, changed=True, dead_letter_queue_missing=stay)
 
     # --- sending ---
 
@@ -543,7 +545,7 @@ class Naive:
         mine = [place for place, wish in enumerate(before) if wish.key == key and found[place] is None]
         if mine:
             return -1 - mine[-1], self.now_ms
-        there = [message for message in queue.messages if message.options.key == key][-UNIQUE_LOOKS_MAX:]
+        there = [message for message in queue.messages if message.options.key == key][-UNIQUE_CHECKS_MAX:]
         living = [message for message in there if message.state != "dead"]
         return (living[-1].message_id, living[-1].sent_ms) if living else None
 
@@ -703,8 +705,8 @@ class Naive:
                 queue.round = max(queue.round, rank)
             queue.touch(message.group, self.now_ms)
         elif queue.settings.fair and queue.marks:
-            queue.round = max(queue.round, queue.alone_round)
-            queue.alone_round = queue.next_round
+            queue.round = max(queue.round, queue.ungrouped_round)
+            queue.ungrouped_round = queue.next_round
 
     # --- settling ---
 
@@ -803,11 +805,11 @@ class Naive:
         self.given_up += 1
         self.touched(queue, message)
 
-    def dead(self, queue: Queue, message: Message, why: str) -> Dead:
+    def dead(self, queue: Queue, message: Message, why: str) -> DeadLetterInfo:
         name = next(name for name, each in self.queues.items() if each is queue)
         told = (name, message.message_id, why, message.attempts, message.consumer)
         expired = self.expired_before(message) + 1 if why == EXPIRED else 0
-        return Dead(*told, message.sent_ms, message.first_ms, message.last_ms, self.now_ms, expired)
+        return DeadLetterInfo(*told, message.sent_ms, message.first_ms, message.last_ms, self.now_ms, expired)
 
     def expired_before(self, message: Message) -> int:
         """How often in a row it expired in one queue after another, received by nobody."""
@@ -832,7 +834,7 @@ class Naive:
         return True
 
     def transfer(
-        self, queue: Queue, message: Message, taker: Queue, dead: Dead | None, due_ms: int = 0, why: str = ""
+        self, queue: Queue, message: Message, taker: Queue, dead: DeadLetterInfo | None, due_ms: int = 0, why: str = ""
     ) -> Message:
         old = message.options
         kept = Options(
@@ -927,7 +929,9 @@ class Naive:
         self.indexing.due()
         self.keys.due()
         silent = [
-            number for number, session in self.sessions.items() if session.heard_ms + limits.SESSION_WINDOW_MS <= now_ms
+            number
+            for number, session in self.sessions.items()
+            if session.last_seen_ms + limits.SESSION_WINDOW_MS <= now_ms
         ]
         for number in silent:
             del self.sessions[number]

@@ -33,7 +33,7 @@ class Memory:
 class Memories:
     model: Naive
     known: dict[bytes, Memory] = field(default_factory=dict)
-    roomy_bytes: int = limits.KEYS_BYTES_ROOMY
+    roomy_bytes: int = limits.KEYS_BYTES_SOFT_MAX
     bytes_max: int = limits.KEYS_BYTES_MAX
 
     def bytes_of(self, owner: str) -> int:

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from trimaran.storage.operations import refusals
-from trimaran.storage.operations.access_keys import AccessKeyMade, CreateAccessKey, RevokeAccessKey
+from trimaran.storage.operations.access_keys import AccessKeyCreated, CreateAccessKey, RevokeAccessKey
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.refusals import Refused
@@ -40,7 +40,7 @@ class AccessKeys:
             return Refused(refusals.FIRST_ADMIN)
         told = {name: getattr(operation, name) for name in operation.__struct_fields__}
         key = self.known[operation.id] = AccessKey(**told, created_ms=self.model.now_ms)
-        return AccessKeyMade(key)
+        return AccessKeyCreated(key)
 
     def revoke(self, key_id: str) -> Outcome:
         if key_id not in self.known:

@@ -9,13 +9,13 @@ from trimaran.storage.operations import refusals
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.refusals import Refused
-from trimaran.storage.operations.registrations import DeleteParty, PartyPut, PutParty
-from trimaran.storage.records import Party
+from trimaran.storage.operations.registrations import DeleteRegistration, PutRegistration, RegistrationPut
+from trimaran.storage.records import Registration
 
 if TYPE_CHECKING:
     from tests.storage.naive import Naive
 
-PARTIES_MAX = 3
+REGISTRATIONS_MAX = 3
 MINUTE_MS = 60_000
 
 
@@ -24,24 +24,24 @@ class Parties:
     """Who is registered, by kind and id."""
 
     model: Naive
-    known: dict[tuple[str, str], Party] = field(default_factory=dict)
+    known: dict[tuple[str, str], Registration] = field(default_factory=dict)
 
-    def do(self, operation: PutParty | DeleteParty) -> Outcome:
+    def do(self, operation: PutRegistration | DeleteRegistration) -> Outcome:
         key = operation.kind, operation.id
         party = self.known.get(key)
-        if isinstance(operation, DeleteParty):
-            return Refused(refusals.PARTY_NOT_FOUND) if self.known.pop(key, None) is None else Done()
+        if isinstance(operation, DeleteRegistration):
+            return Refused(refusals.REGISTRATION_NOT_FOUND) if self.known.pop(key, None) is None else Done()
         if party is None:
-            if len(self.known) >= PARTIES_MAX:
-                return Refused(refusals.PARTY_LIMIT, PARTIES_MAX)
-            self.known[key] = Party(operation.id, operation.name, operation.type_, self.model.now_ms)
-            return PartyPut(True, True)
+            if len(self.known) >= REGISTRATIONS_MAX:
+                return Refused(refusals.REGISTRATION_LIMIT, REGISTRATIONS_MAX)
+            self.known[key] = Registration(operation.id, operation.name, operation.type_, self.model.now_ms)
+            return RegistrationPut(True, True)
         changed = (party.name, party.type) != (operation.name, operation.type_)
-        self.known[key] = Party(party.id, operation.name, operation.type_, party.created_ms, party.seen_ms)
-        return PartyPut(False, changed)
+        self.known[key] = Registration(party.id, operation.name, operation.type_, party.created_ms, party.seen_ms)
+        return RegistrationPut(False, changed)
 
     def saw(self, kind: str, party_id: str) -> None:
         party = self.known.get((kind, party_id))
         if party is not None and (not party.seen_ms or self.model.now_ms - party.seen_ms >= MINUTE_MS):
             told = (party.id, party.name, party.type, party.created_ms, self.model.now_ms)
-            self.known[kind, party_id] = Party(*told)
+            self.known[kind, party_id] = Registration(*told)

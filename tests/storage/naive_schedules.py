@@ -13,10 +13,10 @@ from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.schedules import (
     DeleteSchedule,
-    Occur,
-    Occurred,
+    FireSchedule,
     PauseSchedule,
     PutSchedule,
+    ScheduleFired,
     SchedulePut,
 )
 from trimaran.storage.operations.send import Send, Sent
@@ -55,7 +55,7 @@ class Schedules:
         self.model = model
         self.known: dict[str, Schedule] = {}
 
-    def do(self, operation: PutSchedule | DeleteSchedule | PauseSchedule | Occur, bodies: list[Body]) -> Outcome:
+    def do(self, operation: PutSchedule | DeleteSchedule | PauseSchedule | FireSchedule, bodies: list[Body]) -> Outcome:
         match operation:
             case PutSchedule():
                 return self.put_schedule(operation.schedule, operation.plan)
@@ -68,7 +68,7 @@ class Schedules:
                     return Refused(refusals.SCHEDULE_NOT_FOUND)
                 plan = msgspec.structs.replace(found.plan, paused=operation.paused)
                 return self.put_schedule(operation.schedule, plan)
-            case Occur():
+            case FireSchedule():
                 return self.occur(operation, bodies)
 
     def put_schedule(self, name: str, plan: Plan) -> Outcome:
@@ -89,26 +89,26 @@ class Schedules:
             schedule.next_ms, schedule.after_ms, schedule.caught_up = 0, self.model.now_ms, 0
         return SchedulePut(False, True, schedule.next_ms, schedule.after_ms)
 
-    def occur(self, operation: Occur, bodies: list[Body]) -> Outcome:
+    def occur(self, operation: FireSchedule, bodies: list[Body]) -> Outcome:
         schedule = self.known.get(operation.schedule)
         if schedule is None or schedule.version != operation.version or schedule.next_ms != operation.due_ms:
-            return Occurred("stale")
+            return ScheduleFired("stale")
         schedule.next_ms = operation.next_ms
         schedule.caught_up = schedule.caught_up + 1 if operation.missed else 0
         if operation.due_ms and operation.due_ms != operation.occurrence_ms:
             schedule.missed_ms = operation.due_ms
         if operation.trouble:
             schedule.trouble, schedule.trouble_ms = operation.trouble, self.model.now_ms
-            return Occurred("refused")
+            return ScheduleFired("refused")
         if not operation.occurrence_ms:
-            return Occurred("passed")
+            return ScheduleFired("passed")
         plan, queue = schedule.plan, self.model.queues.get(schedule.plan.queue)
         if plan.overlap == "skip" and queue is not None and schedule.last and schedule.last[0] == queue.number:
             last = self.model.found(queue, schedule.last[1])
             if last is not None and last.state != "dead":
                 schedule.skipped += 1
                 schedule.skipped_ms = operation.occurrence_ms
-                return Occurred("skipped")
+                return ScheduleFired("skipped")
         options = msgspec.structs.replace(
             plan.options, schedule=operation.schedule, occurrence_ms=operation.occurrence_ms
         )
@@ -117,7 +117,7 @@ class Schedules:
             outcome = self.model.send(queue, Send(plan.queue, 1, [Run(1, options)]), bodies)
         if isinstance(outcome, Refused):
             schedule.trouble, schedule.trouble_ms = outcome.code, self.model.now_ms
-            return Occurred("refused")
+            return ScheduleFired("refused")
         assert isinstance(outcome, Sent)
         assert queue is not None
         queue.activity.use(self.model.now_ms)
@@ -125,4 +125,4 @@ class Schedules:
         schedule.sent += 1
         schedule.last_ms, schedule.last_sent_ms = operation.occurrence_ms, self.model.now_ms
         schedule.last = queue.number, outcome.runs[0].message_id if outcome.runs else outcome.message_id
-        return Occurred("sent")
+        return ScheduleFired("sent")

@@ -13,8 +13,8 @@ from trimaran.storage import limits
 from trimaran.storage.database.memory_store import MemoryStore
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.access_keys import (
+    AccessKeyCreated,
     AccessKeyList,
-    AccessKeyMade,
     CreateAccessKey,
     ListAccessKeys,
     RevokeAccessKey,
@@ -45,7 +45,7 @@ def test_a_key_is_there_until_it_is_revoked() -> None:
     shard = Shard()
     assert listed(shard) == AccessKeyList([], 0)
     key = AccessKey(ADMIN, b"sealed", ["admin"], ["*"], "for a test", START_MS)
-    assert shard.do(making()) == AccessKeyMade(key)
+    assert shard.do(making()) == AccessKeyCreated(key)
     assert listed(shard) == AccessKeyList([key], shard.store.last_index)
     assert shard.do(making()) == Refused(refusals.ACCESS_KEY_EXISTS)
     made_at = listed(shard).changed_index
@@ -61,7 +61,7 @@ def test_there_is_always_an_admin_while_there_are_keys() -> None:
     shard.do(making())
     shard.do(making(OTHER, "manager"))
     assert shard.do(RevokeAccessKey(ADMIN)) == Refused(refusals.LAST_ADMIN)
-    assert shard.do(making("SECONDADMIN00000")) == AccessKeyMade(
+    assert shard.do(making("SECONDADMIN00000")) == AccessKeyCreated(
         AccessKey("SECONDADMIN00000", b"sealed", ["admin"], ["*"], "for a test", START_MS)
     )
     assert shard.do(RevokeAccessKey(ADMIN)) == Done()
@@ -127,4 +127,4 @@ def test_read_only_roles_need_level_8(role: str) -> None:
     for shard in (old, new):
         shard.do(making())
     assert old.do(making(OTHER, role)) == Refused(refusals.MALFORMED)
-    assert isinstance(new.do(making(OTHER, role)), AccessKeyMade)
+    assert isinstance(new.do(making(OTHER, role)), AccessKeyCreated)

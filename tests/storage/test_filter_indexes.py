@@ -17,7 +17,7 @@ from trimaran.storage.filters.budget import Budget
 from trimaran.storage.filters.indexer import Indexer
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.entry import Operation, Outcome, encode_entry, encode_item
-from trimaran.storage.operations.messages import AskWhy, ChangeMessage, Reason, Reasons
+from trimaran.storage.operations.messages import ChangeMessage, ExplainMessage, Reason, Reasons
 from trimaran.storage.operations.queues import GetQueue, PurgeQueue, PutQueue, QueueInfo
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.refusals import Refused
@@ -26,7 +26,7 @@ from trimaran.storage.operations.settle import Ack, Claim, Nack
 from trimaran.storage.operations.timers import RunTimers
 from trimaran.storage.options import Options, Run
 from trimaran.storage.queries.answer import answer
-from trimaran.storage.queries.queues import takeable
+from trimaran.storage.queries.queues import receivable
 from trimaran.storage.records import Chunk, Queue, Segment
 from trimaran.storage.settings import QueueSettings, Rate
 from trimaran.storage.work import bitmaps
@@ -83,7 +83,7 @@ class Shard:
         return info
 
     def why(self, message_id: int) -> list[Reason]:
-        told, _ = answer(self.store, AskWhy("q", message_id))
+        told, _ = answer(self.store, ExplainMessage("q", message_id))
         assert isinstance(told, Reasons)
         return told.reasons
 
@@ -97,7 +97,7 @@ def cost_behind(skipped: int, batch: int) -> Counter[str]:
     shard.send(RED, BLUE, RED)
     shard.index_messages()
     shard.store.reads.clear()
-    assert takeable(shard.store, "q", shard.now_ms, shard.asked()).messages == 2
+    assert receivable(shard.store, "q", shard.now_ms, shard.asked()).messages == 2
     assert shard.received() == [skipped + 1, skipped + 3]
     return shard.store.reads
 
@@ -272,7 +272,7 @@ def test_limits_of_the_queue_count_for_filters_too() -> None:
     shard.index_messages()
     assert shard.received() == [1, 3]
     assert shard.received() == []
-    assert takeable(shard.store, "q", shard.now_ms, shard.asked()).messages == 0
+    assert receivable(shard.store, "q", shard.now_ms, shard.asked()).messages == 0
 
 
 def test_bodies_beyond_a_size_match_no_filter_of_bodies() -> None:
@@ -298,12 +298,12 @@ def test_a_filter_that_cannot_be_read_here_wants_nothing() -> None:
 def test_a_filter_that_was_not_used_for_long_is_noted_again_though_nothing_is_there() -> None:
     shard = Shard()
     shard.received()
-    assert takeable(shard.store, "q", shard.now_ms, shard.asked()).messages == 0
+    assert receivable(shard.store, "q", shard.now_ms, shard.asked()).messages == 0
     later_ms = shard.now_ms + limits.FILTER_INDEX_WINDOW_MS // 2
-    assert takeable(shard.store, "q", later_ms, shard.asked()).messages > 0
+    assert receivable(shard.store, "q", later_ms, shard.asked()).messages > 0
     shard.now_ms = later_ms
     shard.received()
-    assert takeable(shard.store, "q", shard.now_ms, shard.asked()).messages == 0
+    assert receivable(shard.store, "q", shard.now_ms, shard.asked()).messages == 0
 
 
 def test_records_of_before_there_were_filters_open() -> None:

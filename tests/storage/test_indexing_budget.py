@@ -77,13 +77,13 @@ def test_leaders_that_lead_for_a_moment_come_to_the_end_of_a_large_chunk(judged:
     shard = prepared(*[RED, BLUE] * 50, before=before)
     leaders = 0
     while shard.indexer.is_due:
-        for _ in range(2 * limits.INDEXING_LOOKS_MAX):
+        for _ in range(2 * limits.INDEXING_PASSES_MAX):
             look(shard)
         shard.indexer = Indexer(shard.store)
         leaders += 1
         assert leaders < 50
     assert leaders > 10
-    assert judged["all"] <= 100 * len(FILTERS) + leaders * limits.INDEXING_LOOKS_MAX
+    assert judged["all"] <= 100 * len(FILTERS) + leaders * limits.INDEXING_PASSES_MAX
     assert shard.received(100, FILTERS[1]) == list(range(1, 101, 2))
 
 
@@ -123,6 +123,6 @@ def test_a_message_that_takes_too_long_is_set_aside_for_good_and_told() -> None:
     shard.send(array, b"\x81\xa1a\x81\xa4tags\x07")
     shard.index_messages()
     assert shard.received(wanted=wanted) == [2]
-    assert shard.info().filter_indexes[0].given_up_id == 1
+    assert shard.info().filter_indexes[0].timed_out_id == 1
     shard.indexer = Indexer(shard.store)
     assert not shard.indexer.is_due

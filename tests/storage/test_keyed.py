@@ -6,7 +6,7 @@ import pytest
 
 from tests.storage.test_machine import Shard, claim, shard
 from trimaran.storage.block import encode_block
-from trimaran.storage.limits import KEY_LATE_MS, KEY_WINDOW_MIN_MS, KEY_WINDOW_MS, KEYS_BYTES_MAX, KEYS_BYTES_ROOMY
+from trimaran.storage.limits import KEY_LATE_MS, KEY_WINDOW_MIN_MS, KEY_WINDOW_MS, KEYS_BYTES_MAX, KEYS_BYTES_SOFT_MAX
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.entry import Keyed, encode_item
 from trimaran.storage.operations.refusals import Refused
@@ -39,7 +39,7 @@ def test_no_rate_that_can_be_served_uses_up_the_keys() -> None:
 
 
 def test_who_has_very_much_remembered_is_remembered_for_less_long_and_nobody_else(shard: Shard) -> None:
-    use_up(shard, BUSY, KEYS_BYTES_ROOMY)
+    use_up(shard, BUSY, KEYS_BYTES_SOFT_MAX)
     busy, other = shard.do(send(1, BUSY), BLOCK), shard.do(send(2, OTHER), BLOCK)
     shard.after(KEY_WINDOW_MIN_MS - 1)
     assert (shard.do(send(1, BUSY), BLOCK), shard.do(send(2, OTHER), BLOCK)) == (busy, other)

@@ -9,7 +9,7 @@ from trimaran.storage.limits import LATE_ACK_MS
 from trimaran.storage.operations.queues import PurgeQueue, PutQueue
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.settle import Ack, Extend, Nack, Settled
-from trimaran.storage.queries.deliveries import Deliverer
+from trimaran.storage.queries.deliveries import DeliveryReader
 from trimaran.storage.settings import QueueSettings
 
 
@@ -144,7 +144,7 @@ def test_an_answer_tells_of_the_lease_that_there_is_now(shard: Shard) -> None:
     shard.after(1000)
     again = shard.do(Receive("q", 1, 0, 7))
     assert isinstance(first, Received)
-    told, _ = Deliverer(shard.store).received("q", first)
+    told, _ = DeliveryReader(shard.store).received("q", first)
     assert isinstance(again, Received)
     assert told.deliveries == again.deliveries
     assert told.deliveries[0].attempt == 2

@@ -19,16 +19,16 @@ from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import Forget, Keyed, Operation, Outcome, encode_entry, encode_item
 from trimaran.storage.operations.messages import Browse, FindMessages, MessageList
 from trimaran.storage.operations.queues import DeleteQueue, Purged, PurgeQueue, PutQueue, QueuePut
-from trimaran.storage.operations.receive import About, Delivery, Receive, Received
+from trimaran.storage.operations.receive import Delivery, MessageMetadata, Receive, Received
 from trimaran.storage.operations.refusals import Refused
-from trimaran.storage.operations.registrations import PutParty
-from trimaran.storage.operations.schedules import Occur, PutSchedule
+from trimaran.storage.operations.registrations import PutRegistration
+from trimaran.storage.operations.schedules import FireSchedule, PutSchedule
 from trimaran.storage.operations.send import Send, Sent, SentRun
 from trimaran.storage.operations.settle import Ack, Claim, Extend, Nack, Settled
 from trimaran.storage.operations.timers import RunTimers, TimersRun
 from trimaran.storage.options import Options, Plan, Run
 from trimaran.storage.queries.answer import answer
-from trimaran.storage.queries.deliveries import Deliverer
+from trimaran.storage.queries.deliveries import DeliveryReader
 from trimaran.storage.queries.shard import digest_of
 from trimaran.storage.settings import QueueSettings
 
@@ -65,7 +65,7 @@ class Shard:
     def receive(self, count: int = 10, *, token: int = 1, lease_ms: int = 0) -> list[str]:
         outcome = self.do(Receive("q", count, lease_ms, token))
         assert isinstance(outcome, Received)
-        held, block = Deliverer(self.store).received("q", outcome)
+        held, block = DeliveryReader(self.store).received("q", outcome)
         return [bytes(part.body).decode() for part in messages_in(block, sum(d.count for d in held.deliveries))]
 
     def after(self, pause_ms: int) -> None:
@@ -186,7 +186,7 @@ def test_a_nack_with_a_delay_hides_the_message_for_so_long(shard: Shard) -> None
     shard.after(1)
     outcome = shard.do(Receive("q", 1, 0, 3))
     assert isinstance(outcome, Received)
-    assert outcome.deliveries == [Delivery(1, 1, 2, START_MS, About(first_ms=START_MS))]
+    assert outcome.deliveries == [Delivery(1, 1, 2, START_MS, MessageMetadata(first_ms=START_MS))]
 
 
 @pytest.mark.parametrize(
@@ -233,9 +233,9 @@ BAD_PLANS = [
         *(Receive("q", 1, 0, 0), Receive("q", 1, 0, 2**63), Receive("q", 1, 10**17, 5)),
         *(Ack("q", [claim(-1)]), Ack("q", [claim(2**64 - 1)]), Ack("q", [claim(1, 2**40)]), Ack("q", [claim(1, 0)])),
         *(PutSchedule("s", plan) for plan in BAD_PLANS),
-        *(PutSchedule("no name", PLAN), Occur("s", 1, 2**63, 0), Occur("s", 1, 0, -2)),
-        *(PutParty("consumer", "", "", ""), PutParty("producer", "x" * 129, "", "")),
-        PutParty("producer", "x", "x" * 257, ""),
+        *(PutSchedule("no name", PLAN), FireSchedule("s", 1, 2**63, 0), FireSchedule("s", 1, 0, -2)),
+        *(PutRegistration("consumer", "", "", ""), PutRegistration("producer", "x" * 129, "", "")),
+        PutRegistration("producer", "x", "x" * 257, ""),
         *(Nack("q", [claim(1)], -(10**15)), Extend("q", [claim(1)], 10**18), Keyed(b"k" * 500, b"", DeleteQueue("q"))),
     ],
 )

@@ -212,7 +212,7 @@ class Rules(Life):
             assert not listed
         get = self.stores[0].get
         for key, memory in list(self.model.keys.known.items()):
-            if get(keys.memory_key(key)) is None:
+            if get(keys.idempotency_record_key(key)) is None:
                 assert memory.until_ms <= now_ms
                 del self.model.keys.known[key]
         for key, due_ms in self.keys_due().items():
@@ -223,7 +223,7 @@ class Rules(Life):
                 memory.until_ms = due_ms
         for number, session in list(self.model.sessions.items()):
             if get(keys.session_key(number)) is None:
-                assert session.heard_ms + SESSION_WINDOW_MS <= now_ms
+                assert session.last_seen_ms + SESSION_WINDOW_MS <= now_ms
                 del self.model.sessions[number]
         self.compare()
 

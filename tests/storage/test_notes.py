@@ -12,7 +12,7 @@ from tests.storage.test_machine import Shard, claim
 from tests.storage.test_rules_model import AllRules, sending
 from trimaran.storage.lookup import find_queue
 from trimaran.storage.operations.entry import encode_item
-from trimaran.storage.operations.messages import AwaitFate, CancelMessage, ChangeMessage, MessageFate
+from trimaran.storage.operations.messages import AwaitCompletion, CancelMessage, ChangeMessage, MessageStatus
 from trimaran.storage.operations.queues import PurgeQueue, PutQueue
 from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.send import Send
@@ -33,8 +33,8 @@ def life() -> Iterator[Life]:
 
 def told(life: Life, message_id: int = 0, key: str = "") -> tuple[str, str | None]:
     """How a message is, or what became of it, and its note."""
-    found, _ = answer(life.stores[0], AwaitFate("a", message_id, key))
-    assert isinstance(found, MessageFate)
+    found, _ = answer(life.stores[0], AwaitCompletion("a", message_id, key))
+    assert isinstance(found, MessageStatus)
     return found.fate.what if found.fate else found.state, found.note
 
 

@@ -20,7 +20,7 @@ from trimaran.storage.operations.levels import RaiseLevel
 from trimaran.storage.operations.queues import DeleteQueue, PurgeQueue, PutQueue
 from trimaran.storage.operations.quotas import DeleteQuota, ListQuotas, PutQuota, QuotaList, QuotaPut
 from trimaran.storage.operations.refusals import Refused
-from trimaran.storage.operations.registrations import DeleteParty, PutParty
+from trimaran.storage.operations.registrations import DeleteRegistration, PutRegistration
 from trimaran.storage.operations.schedules import DeleteSchedule, PutSchedule
 from trimaran.storage.operations.send import Send, Sent
 from trimaran.storage.operations.settle import Ack
@@ -59,15 +59,15 @@ def schedule(name: str, owner: str = "") -> PutSchedule:
     return PutSchedule(name, Plan("q", b"", every_ms=EVERY_MS), owner)
 
 
-def party(name: str, owner: str = "") -> PutParty:
-    return PutParty("producer", name, "", "", owner)
+def party(name: str, owner: str = "") -> PutRegistration:
+    return PutRegistration("producer", name, "", "", owner)
 
 
 KINDS: list[tuple[str, Callable[..., Operation], Callable[[str], Operation]]] = [
     ("queues", queue, DeleteQueue),
     ("topics", topic, DeleteTopic),
     ("schedules", schedule, DeleteSchedule),
-    ("parties", party, lambda name: DeleteParty("producer", name)),
+    ("parties", party, lambda name: DeleteRegistration("producer", name)),
 ]
 
 

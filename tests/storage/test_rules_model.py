@@ -20,8 +20,8 @@ from trimaran.storage.operations.messages import CancelMessage, ChangeMessage
 from trimaran.storage.operations.queues import PurgeQueue, PutQueue
 from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.redrive import CancelRedrive, StartRedrive
-from trimaran.storage.operations.registrations import DeleteParty, Kind, PutParty
-from trimaran.storage.operations.schedules import DeleteSchedule, Occur, PauseSchedule, PutSchedule
+from trimaran.storage.operations.registrations import DeleteRegistration, Kind, PutRegistration
+from trimaran.storage.operations.schedules import DeleteSchedule, FireSchedule, PauseSchedule, PutSchedule
 from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.settle import Ack, Claim, Extend, Nack
 from trimaran.storage.operations.transactions import Transaction
@@ -264,7 +264,7 @@ class AllRules(Life):
         more=MORE,
     )
     def register(self, party: tuple[Kind, str], name: str, delete: bool, more: bool) -> None:
-        self.add(1, DeleteParty(*party) if delete else PutParty(*party, name, "worker"), more=more)
+        self.add(1, DeleteRegistration(*party) if delete else PutRegistration(*party, name, "worker"), more=more)
 
     @rule(name=st.sampled_from("xy"), plan=PLANS, delete=st.sampled_from([False] * 4 + [True]), more=MORE)
     def schedule(self, name: str, plan: Plan, delete: bool, more: bool) -> None:
@@ -292,7 +292,7 @@ class AllRules(Life):
         for step_ms in steps_ms:
             next_ms = max(due_ms, self.now_ms) + step_ms
             occurrence_ms = {"": 0, "due": max(due_ms, 0), "later": next_ms}[sends]
-            operation = Occur(name, version + stale, due_ms, next_ms, occurrence_ms, missed, trouble)
+            operation = FireSchedule(name, version + stale, due_ms, next_ms, occurrence_ms, missed, trouble)
             self.add(1, operation, [(b"scheduled", b"")], more=True)
             due_ms = next_ms
         if not more:

@@ -12,7 +12,7 @@ from trimaran.storage.block import encode_block
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.queues import DeleteQueue, PurgeQueue, PutQueue
 from trimaran.storage.operations.receive import Receive
-from trimaran.storage.operations.schedules import Occur, Occurred, PauseSchedule, PutSchedule, SchedulePut
+from trimaran.storage.operations.schedules import FireSchedule, PauseSchedule, PutSchedule, ScheduleFired, SchedulePut
 from trimaran.storage.operations.settle import Ack, Claim, Extend, Nack
 from trimaran.storage.options import Options, Plan
 from trimaran.storage.queries.schedules import find_schedule
@@ -36,7 +36,7 @@ def put(shard: Shard, **plan: Any) -> None:
 
 def occur(shard: Shard, due_ms: int, next_ms: int, *, version: int = 1, occurrence_ms: int | None = None) -> Outcome:
     sends_ms = due_ms if occurrence_ms is None else occurrence_ms
-    return shard.do(Occur("s", version, due_ms, next_ms, sends_ms), BLOCK)
+    return shard.do(FireSchedule("s", version, due_ms, next_ms, sends_ms), BLOCK)
 
 
 def standing(shard: Shard) -> Schedule:
@@ -47,10 +47,10 @@ def standing(shard: Shard) -> Schedule:
 
 def test_a_time_that_is_proposed_twice_is_sent_for_once(shard: Shard) -> None:
     put(shard)
-    assert occur(shard, 0, DUE_MS) == Occurred("passed")
-    assert occur(shard, 0, DUE_MS) == Occurred("stale"), "another leader has found out the same"
-    assert occur(shard, DUE_MS, DUE_MS + 1000) == Occurred("sent")
-    assert occur(shard, DUE_MS, DUE_MS + 1000) == Occurred("stale")
+    assert occur(shard, 0, DUE_MS) == ScheduleFired("passed")
+    assert occur(shard, 0, DUE_MS) == ScheduleFired("stale"), "another leader has found out the same"
+    assert occur(shard, DUE_MS, DUE_MS + 1000) == ScheduleFired("sent")
+    assert occur(shard, DUE_MS, DUE_MS + 1000) == ScheduleFired("stale")
     assert len(shard.browse()) == 1
     assert (standing(shard).sent, standing(shard).next_ms) == (1, DUE_MS + 1000)
 
@@ -59,8 +59,8 @@ def test_what_was_proposed_of_an_older_plan_is_not_sent(shard: Shard) -> None:
     put(shard)
     occur(shard, 0, DUE_MS)
     put(shard, body=b"another")
-    assert occur(shard, DUE_MS, DUE_MS + 1000) == Occurred("stale")
-    assert occur(shard, DUE_MS, DUE_MS + 1000, version=2) == Occurred("sent")
+    assert occur(shard, DUE_MS, DUE_MS + 1000) == ScheduleFired("stale")
+    assert occur(shard, DUE_MS, DUE_MS + 1000, version=2) == ScheduleFired("sent")
 
 
 def test_a_pause_changes_nothing_else(shard: Shard) -> None:
@@ -70,7 +70,7 @@ def test_a_pause_changes_nothing_else(shard: Shard) -> None:
     assert shard.do(PauseSchedule("s", True)) == SchedulePut(False, True, DUE_MS, before.after_ms)
     assert shard.do(PauseSchedule("s", True)) == SchedulePut(False, False, DUE_MS, before.after_ms)
     assert standing(shard).plan == msgspec.structs.replace(before.plan, paused=True)
-    assert occur(shard, DUE_MS, DUE_MS + 1000) == Occurred("stale"), "it was proposed before the pause"
+    assert occur(shard, DUE_MS, DUE_MS + 1000) == ScheduleFired("stale"), "it was proposed before the pause"
     put(shard, cron="", overlap="skip", catch_up="all", body=b"another", paused=True)
     shard.do(PauseSchedule("s", False))
     assert standing(shard).plan.body == b"another", "what was put during the pause stays"
@@ -91,27 +91,27 @@ def test_overlap_looks_for_the_very_message_that_was_sent(shard: Shard) -> None:
     """Not for another with its id in a queue that was made anew, and not for one that nobody will handle."""
     put(shard, overlap="skip")
     occur(shard, 0, DUE_MS)
-    assert occur(shard, DUE_MS, DUE_MS + 1) == Occurred("sent")
-    assert occur(shard, DUE_MS + 1, DUE_MS + 2) == Occurred("skipped")
+    assert occur(shard, DUE_MS, DUE_MS + 1) == ScheduleFired("sent")
+    assert occur(shard, DUE_MS + 1, DUE_MS + 2) == ScheduleFired("skipped")
     shard.do(DeleteQueue("q"))
     shard.do(PutQueue("q", QueueSettings(attempts_max=1)))
     shard.send("not the schedule's")
-    assert occur(shard, DUE_MS + 2, DUE_MS + 3) == Occurred("sent")
+    assert occur(shard, DUE_MS + 2, DUE_MS + 3) == ScheduleFired("sent")
     shard.do(PurgeQueue("q"))
-    assert occur(shard, DUE_MS + 3, DUE_MS + 4) == Occurred("sent")
+    assert occur(shard, DUE_MS + 3, DUE_MS + 4) == ScheduleFired("sent")
     shard.do(Receive("q", 1, 0, 7))
-    assert occur(shard, DUE_MS + 4, DUE_MS + 5) == Occurred("skipped"), "it is leased"
+    assert occur(shard, DUE_MS + 4, DUE_MS + 5) == ScheduleFired("skipped"), "it is leased"
     held = Claim(7, standing(shard).last_id, 1)
     shard.do(Extend("q", [held], 5000))
     shard.do(Nack("q", [held]))
-    assert occur(shard, DUE_MS + 5, DUE_MS + 6) == Occurred("sent"), "its only attempt has failed: it is dead"
+    assert occur(shard, DUE_MS + 5, DUE_MS + 6) == ScheduleFired("sent"), "its only attempt has failed: it is dead"
     shard.do(Receive("q", 1, 0, 8))
     shard.do(Ack("q", [Claim(8, standing(shard).last_id, 1)]))
-    assert occur(shard, DUE_MS + 6, DUE_MS + 7) == Occurred("sent")
+    assert occur(shard, DUE_MS + 6, DUE_MS + 7) == ScheduleFired("sent")
 
 
 def test_a_delayed_message_is_still_there(shard: Shard) -> None:
     put(shard, overlap="skip", options=Options(delay_ms=60_000))
     occur(shard, 0, DUE_MS)
     occur(shard, DUE_MS, DUE_MS + 1)
-    assert occur(shard, DUE_MS + 1, DUE_MS + 2) == Occurred("skipped")
+    assert occur(shard, DUE_MS + 1, DUE_MS + 2) == ScheduleFired("skipped")

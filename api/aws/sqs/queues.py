@@ -259,7 +259,7 @@ async def purge_queue(call: Call, wish: shapes.PurgeQueue) -> None:
     name = queue_of_url(wish.queue_url)
     outcome = (await call.submit(PurgeQueue(name, call.pauses), once=call.once(name))).outcome
     if isinstance(outcome, Refused):
-        if outcome.code != refusals.QUEUE_PURGED_LATELY:
+        if outcome.code != refusals.QUEUE_PURGED_RECENTLY:
             raise refused(outcome)
         raise sqs("PurgeQueueInProgress", f"Only one PurgeQueue operation on {name} is allowed every 60 seconds.")
 

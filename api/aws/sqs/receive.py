@@ -24,12 +24,12 @@ from trimaran.api.aws.sqs.queue_attributes import INTEGERS, check_visibility
 from trimaran.api.http.decoder import AT_ONCE_BYTES
 from trimaran.api.native.receipts import new_token, receipt
 from trimaran.storage.block import messages_in
-from trimaran.storage.operations.receive import About, Delivery, Receive, Received
+from trimaran.storage.operations.receive import Delivery, MessageMetadata, Receive, Received
 
 _, WAIT_S_MAX = INTEGERS["ReceiveMessageWaitTimeSeconds"]
 RECEIVE_MAX = 10
 _MS = 1000
-_NOTHING = About()
+_NOTHING = MessageMetadata()
 
 
 async def receive_message(call: Call, wish: shapes.ReceiveMessage) -> shapes.Received:

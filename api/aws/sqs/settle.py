@@ -12,7 +12,7 @@ from trimaran.api.aws.sqs.batches import check_batch, failed
 from trimaran.api.aws.sqs.queue_attributes import check_visibility
 from trimaran.api.native.receipts import not_held, read_receipt, read_receipts
 from trimaran.storage.operations.command import Returns
-from trimaran.storage.operations.messages import Fate, GetMessage
+from trimaran.storage.operations.messages import FinalState, GetMessage
 from trimaran.storage.operations.queues import GetQueue
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.settle import Ack, Claim, Extend, Nack, Settled
@@ -61,7 +61,7 @@ async def _is_there(call: Call, queue: str, handle: str) -> bool:
     outcome = (await call.submit(GetMessage(queue, known[0]))).outcome
     if not isinstance(outcome, Refused):
         return True
-    return isinstance(outcome.fate, Fate) and outcome.fate.state in ("ready", "leased", "delayed", "dead")
+    return isinstance(outcome.fate, FinalState) and outcome.fate.state in ("ready", "leased", "delayed", "dead")
 
 
 async def change_message_visibility(call: Call, wish: shapes.ChangeMessageVisibility) -> None:

@@ -43,7 +43,7 @@ from trimaran.storage.operations.entry import (
     encode_outcome,
 )
 from trimaran.storage.operations.receive import Receive, Received
-from trimaran.storage.queries.deliveries import Deliverer
+from trimaran.storage.queries.deliveries import DeliveryReader
 
 ControlResponse = Callable[[Connection, Item], None]
 
@@ -136,7 +136,7 @@ class RulesShard(Shard):
         if isinstance(outcome, Received):
             inner = item.operation.operation if isinstance(item.operation, Keyed) else item.operation
             assert isinstance(inner, Receive)
-            outcome, block = Deliverer(self.store).received(inner.queue, outcome)
+            outcome, block = DeliveryReader(self.store).received(inner.queue, outcome)
         return outcome, block
 
     def do(self, connection: Connection, item: Item) -> None:

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from trimaran.cluster.leader.completion_waiters import CompletionWaiters
 from trimaran.cluster.leader.dispatcher import GatewayRequest
-from trimaran.storage.operations.messages import AwaitFate
+from trimaran.storage.operations.messages import AwaitCompletion
 
 
 def waiting(completion_waiters: CompletionWaiters, message_id: int, gateway: str = "g") -> GatewayRequest:
-    request = GatewayRequest(gateway, 1, 5, AwaitFate("q", 0, "k", 1000), b"", arrived_s=0.0, index=0)
+    request = GatewayRequest(gateway, 1, 5, AwaitCompletion("q", 0, "k", 1000), b"", arrived_s=0.0, index=0)
     completion_waiters.park(request, message_id)
     return request
 

@@ -8,7 +8,7 @@ from tests.cluster.memory_cluster import STEP_S, MemoryCluster
 from trimaran.cluster.leader.disk_space import HANDOVER_BACKOFF_S, SETTLE_S, STORE_FULL, DiskSpace, adds_data
 from trimaran.storage.block import encode_block
 from trimaran.storage.operations.entry import Keyed, Operation, Outcome
-from trimaran.storage.operations.messages import AwaitFate, MessageFate
+from trimaran.storage.operations.messages import AwaitCompletion, MessageStatus
 from trimaran.storage.operations.queues import DeleteQueue, PutQueue
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.refusals import Refused
@@ -273,8 +273,8 @@ def test_without_room_what_is_done_is_done_and_its_notes_are_not_kept() -> None:
         Transaction([Ack("q", [Claim(5, last_id, 1)], notes={last_id: "n" * 60_000})]),
     ):
         assert not isinstance(trio.do(operation), Refused)
-    fates = [trio.do(AwaitFate("q", message_id)) for message_id in range(1, last_id + 1)]
-    assert [(fate.state, fate.note) for fate in fates if isinstance(fate, MessageFate)] == [
+    fates = [trio.do(AwaitCompletion("q", message_id)) for message_id in range(1, last_id + 1)]
+    assert [(fate.state, fate.note) for fate in fates if isinstance(fate, MessageStatus)] == [
         ("leased", "half"),
         *[("", None)] * 3,
     ]

@@ -10,7 +10,12 @@ from trimaran.storage.operations.entry import Keyed
 from trimaran.storage.operations.queues import DeleteQueue, GetQueue, PutQueue
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.refusals import QUEUE_NOT_FOUND, Refused
-from trimaran.storage.operations.registrations import GetParty, ListParties, PartyList, PutParty
+from trimaran.storage.operations.registrations import (
+    GetRegistration,
+    ListRegistrations,
+    PutRegistration,
+    RegistrationList,
+)
 from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.settle import Ack, Claim, Settled
 from trimaran.storage.settings import QueueSettings, Rate
@@ -92,17 +97,17 @@ def test_who_waits_for_a_rate_or_a_place_costs_the_log_next_to_nothing() -> None
 def test_consumers_that_wait_are_counted_and_cost_the_log_nothing() -> None:
     trio = ready(QueueSettings(), 0)
     for name in ("one", "two"):
-        trio.do(PutParty("consumer", name, name, "worker"))
+        trio.do(PutRegistration("consumer", name, name, "worker"))
     for token in range(1, 4):
         trio.ask(Receive("q", 1, 0, token, WAIT_MS, "one"))
     assert written(trio, 1.0) == 0
-    told = trio.do(ListParties("consumer"))
-    assert isinstance(told, PartyList)
+    told = trio.do(ListRegistrations("consumer"))
+    assert isinstance(told, RegistrationList)
     assert [(party.id, party.seen_ms) for party in told.parties] == [("one", 0), ("two", 0)]
     assert told.waiting == [3, 0]
     trio.do(Send("q", 1), encode_block([(b"x", b"")]))
-    told = trio.do(GetParty("consumer", "one"))
-    assert isinstance(told, PartyList)
+    told = trio.do(GetRegistration("consumer", "one"))
+    assert isinstance(told, RegistrationList)
     assert told.waiting == [2]
     assert told.parties[0].seen_ms
 

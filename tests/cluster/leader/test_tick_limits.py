@@ -17,14 +17,14 @@ from trimaran.storage.limits import (
     BATCH_MESSAGES_MAX,
     CHUNK_MESSAGES_MAX,
     ENTRY_COST_MAX,
-    GIVE_WAY_OWN_CHUNKS,
-    GIVE_WAY_STEPS_MAX,
+    EVICTION_OWN_CHUNKS,
+    EVICTION_STEPS_MAX,
     NOTE_BYTES_MAX,
     TIMER_STEPS_MAX,
 )
 from trimaran.storage.operations.checks import SPANS_MAX
 from trimaran.storage.operations.entry import encode_item
-from trimaran.storage.operations.messages import AwaitFate
+from trimaran.storage.operations.messages import AwaitCompletion
 from trimaran.storage.operations.publish import Publish
 from trimaran.storage.operations.queues import GetQueue, PutQueue, QueueInfo
 from trimaran.storage.operations.receive import Receive, Received
@@ -151,7 +151,7 @@ def test_large_notes_are_told_over_several_ticks(trio: MemoryCluster, monkeypatc
     monkeypatch.setattr(reads, "TICK_S", 60.0)
     trio.do(Send("q", 1), batch(1))
     trio.do(Receive("q", 1, 60_000, 1))
-    asked = [trio.ask(AwaitFate("q", 1, "", WAIT_MS)) for _ in range(100)]
+    asked = [trio.ask(AwaitCompletion("q", 1, "", WAIT_MS)) for _ in range(100)]
     trio.run(STEP_S)
     outbox = trio.replicas["a"]._outbox
     with patch.object(outbox, "_answer", wraps=outbox._answer) as frames:
@@ -229,7 +229,7 @@ def test_the_sends_of_an_entry_share_one_budget_for_making_room(trio: MemoryClus
         seqs = [trio.ask(Send(name, 1), batch(1)) for name in ["stuck"] * 20 + ["ordinary"]]
         trio.run(STEP_S)
     assert [type(trio.answer(seq)) for seq in seqs] == [Refused] * 20 + [Sent]
-    assert opened.call_count <= GIVE_WAY_STEPS_MAX + len(seqs) * GIVE_WAY_OWN_CHUNKS
+    assert opened.call_count <= EVICTION_STEPS_MAX + len(seqs) * EVICTION_OWN_CHUNKS
 
 
 def test_large_sends_that_make_room_have_an_entry_each(trio: MemoryCluster) -> None:
