@@ -33,7 +33,7 @@ from trimaran.api.openapi.document import DESCRIPTION, document
 from trimaran.api.overview.flow import HISTORY
 from trimaran.api.overview.flow_history import FlowHistory
 from trimaran.api.overview.queue_table import TABLES, QueueTables
-from trimaran.api.routes import RIGHTS, ROUTES
+from trimaran.api.routes import RIGHTS, ROUTES, SERVED
 from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.runtime.process import forever
 
@@ -64,7 +64,7 @@ def application(client: ClusterClient, settings: HttpSettings, around: Sequence[
     app[PUBLIC_URL] = public = PublicUrl(settings.public_url)
     servers = {"servers": [{"url": public.prefix}]} if public.prefix else {}
     app[DESCRIPTION] = msgspec.Raw(msgspec.json.encode(_OPENAPI | servers))
-    for route in ROUTES:
+    for route in SERVED:
         app.router.add_route(route.method, route.path, route.handler)
     add_console(app, ROUTES)
     return app

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from trimaran.api.access.rights import Right
 from trimaran.api.admin import health, metrics, upgrade
 from trimaran.api.aws import endpoint
 from trimaran.api.native import (
@@ -55,5 +56,11 @@ ROUTES: tuple[Route, ...] = (
     *document.ROUTES,
     *endpoint.ROUTES,
 )
-RIGHTS = {(route.method, route.path): route.right for route in ROUTES}
+SERVED = (
+    *ROUTES,
+    *(route._replace(method="HEAD") for route in ROUTES if route.method == "GET" and route.right is not Right.RECEIVE),
+)
+"""`ROUTES`, and HEAD for each GET that changes nothing: GET /receive_message takes a message."""
+
+RIGHTS = {(route.method, route.path): route.right for route in SERVED}
 """The least that any request to a route needs."""

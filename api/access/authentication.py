@@ -36,7 +36,7 @@ from trimaran.api.http.memory_budget import hold_of
 from trimaran.api.http.meter import ABANDONED
 from trimaran.api.http.problem import Problem
 from trimaran.api.http.public_url import PUBLIC_URL
-from trimaran.api.http.request import SETTINGS, read_bytes
+from trimaran.api.http.request import READ_METHODS, SETTINGS, read_bytes
 from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage import records
@@ -237,7 +237,7 @@ async def let_in(request: web.Request, right: Right, handler: Handler) -> web.St
 
     What is to be changed is noted for the audit log. Raises `Problem` and `ClusterError`.
     """
-    if right not in CHANGING or request.method == "GET":
+    if right not in CHANGING or request.method in READ_METHODS:
         _check_route(request, right)
         return await handler(request)
     what, names = request.match_info.handler.__name__.replace("_", " "), [*request.match_info.values(), "", ""]
@@ -324,7 +324,7 @@ def forbidden(grant: Grant, need: Need) -> Problem:
 async def identify(request: web.Request, right: Right) -> Grant:
     """Find out who asks, for something that needs this right. Raises `Problem` and `ClusterError`."""
     ring = request.app[KEYS]
-    here = right in TOLD_BY_THE_NODE or (request.method == "GET" and request.query.get("consistency") == "local")
+    here = right in TOLD_BY_THE_NODE or (request.method in READ_METHODS and request.query.get("consistency") == "local")
     known = await ring.known(here=here)
     if not known.keys:
         if is_local(request) or (request.app[SETTINGS].insecure_listen and not _has(request, _BROWSED)):
@@ -337,7 +337,7 @@ async def identify(request: web.Request, right: Right) -> Grant:
     authorization = request.headers.get("Authorization", "")
     scheme = authorization.partition(" ")[0].lower()
     if scheme == "basic":
-        if request.method != "GET" or right not in _TOLD:
+        if request.method not in READ_METHODS or right not in _TOLD:
             refuse_foreign(request)  # browsers remember a secret, and send it for any page
         key = await _prove(request, known, *_basic(authorization))
         return Grant(key, known.error, known.throttle, known.changed_index)

@@ -110,6 +110,8 @@ def _without_names(found: Finding) -> Finding:
 
 async def get_root(request: web.Request) -> web.Response:
     """Where to look. A browser is led to the console."""
+    if "Action" in request.query:  # only HEAD gets here, and a 200 would suggest that the AWS action was executed
+        raise web.HTTPMethodNotAllowed(request.method, ["GET", "POST"])
     prefix = request.app[PUBLIC_URL].prefix
     if "text/html" in request.headers.get("Accept", ""):
         return web.Response(status=303, headers={"Location": f"{prefix}/console", "Server": SERVER})

@@ -8,6 +8,7 @@ read, and the text is put together beside the loop: it may take 0.1 s, and nobod
 from __future__ import annotations
 
 import asyncio
+import gzip
 import time
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
@@ -23,6 +24,7 @@ from trimaran import __version__
 from trimaran.api.access.authentication import GRANT, admitted
 from trimaran.api.access.rights import Right
 from trimaran.api.http.meter import METER, Meter
+from trimaran.api.http.negotiation import quality
 from trimaran.api.http.problem import SERVER
 from trimaran.api.http.request import SETTINGS
 from trimaran.api.native.submit import CLIENT, look_on
@@ -309,7 +311,9 @@ async def get_metrics(request: web.Request) -> web.Response:
             text = await _read(request)
             kept.put(patterns, text)
     headers = {"Content-Type": CONTENT_TYPE_PLAIN_0_0_4, "Cache-Control": "no-store", "Server": SERVER}
-    return web.Response(body=text, headers=headers)
+    if quality(request.headers.get("Accept-Encoding", ""), "gzip", "*") > 0:
+        text, headers["Content-Encoding"] = await asyncio.to_thread(gzip.compress, text, 1), "gzip"
+    return web.Response(body=text, headers=headers | {"Vary": "Accept-Encoding"})
 
 
 async def _read(request: web.Request) -> bytes:

@@ -273,7 +273,7 @@ _UNKEPT = (refusals.IDEMPOTENCY_WINDOW_FULL, refusals.IDEMPOTENCY_MISMATCH)
 
 async def call_aws(request: web.Request) -> web.StreamResponse:
     """Call SQS or SNS, in the protocols of AWS: see docs/sqs.md."""
-    raise web.HTTPMethodNotAllowed(request.method, ["GET"])
+    raise web.HTTPMethodNotAllowed(request.method, ["GET", "HEAD"])
 
 
 ROUTES = (Route("POST", "/", call_aws, Right.ADMINISTER, None, {200: dict[str, Any]}),)

@@ -21,6 +21,7 @@ from trimaran.api.aws.errors import AwsError, common
 from trimaran.api.aws.shapes import Shape
 from trimaran.api.aws.sns import shapes as sns_shapes
 from trimaran.api.aws.sqs import shapes as sqs_shapes
+from trimaran.api.http.problem import TOO_DEEP
 
 JSON_TYPE, XML_TYPE = "application/x-amz-json-1.0", "text/xml"
 _TARGET = "AmazonSQS."
@@ -97,7 +98,9 @@ class Dialect(NamedTuple):
             if absent is not None:
                 raise self.service.missing(absent[1] or absent[2]) from None
             raise common("SerializationException", f"{error}.") from None
-        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        except RecursionError:
+            raise common("SerializationException", f"Cannot decode the request: {TOO_DEEP}.") from None
+        except (msgspec.DecodeError, UnicodeDecodeError):
             raise common("SerializationException", "The body is not JSON in UTF-8.") from None
 
     def answer(self, action: str, shape: Shape | None, request_id: str) -> Rendered:

@@ -44,10 +44,10 @@ PAGES: tuple[Page, ...] = (
     *first_steps.PAGES,
     *sign_in.PAGES,
 )
-OPEN = {(method, page.path): Right.OPEN for page in PAGES for method in ("GET", "POST")}
+OPEN = {(method, page.path): Right.OPEN for page in PAGES for method in ("GET", "HEAD", "POST")}
 """Pages find out for themselves who looks, and ask for a sign-in; they call the API with the visitor's rights."""
 FILES = {"console.css": "text/css", "console.js": "text/javascript"}
-OPEN |= {("GET", f"/console/{name}"): Right.OPEN for name in FILES}
+OPEN |= {(method, f"/console/{name}"): Right.OPEN for name in FILES for method in ("GET", "HEAD")}
 _FOR_EVER = HEADERS | {"Cache-Control": "public, max-age=31536000, immutable"}
 """Pages name a file by what is in it."""
 
@@ -58,7 +58,7 @@ def add_console(app: web.Application, routes: tuple[Route, ...]) -> None:
     for page in PAGES:
         page.add_to(app)
     for name, kind in FILES.items():
-        app.router.add_route("GET", f"/console/{name}", _file((PLACE / name).read_bytes(), kind))
+        app.router.add_get(f"/console/{name}", _file((PLACE / name).read_bytes(), kind))
 
 
 def _file(content: bytes, kind: str) -> Handler:

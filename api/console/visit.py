@@ -66,7 +66,7 @@ class Page(NamedTuple):
 
     def add_to(self, app: web.Application) -> None:
         """Serve it."""
-        app.router.add_route("GET", self.path, _handler(self.show, self.is_open))
+        app.router.add_get(self.path, _handler(self.show, self.is_open))
         if self.act is not None:
             app.router.add_route("POST", self.path, _handler(self.act, self.is_open))
 
@@ -227,15 +227,15 @@ def _handler(
     async def handle(request: web.Request) -> web.Response:
         visit = Visit(request)
         try:
-            if request.method != "GET":
+            if request.method == "POST":
                 refuse_foreign(request)
             if not is_open:
                 request[GRANT] = await recognize(request)
-            if request.method != "GET":
+            if request.method == "POST":
                 visit.form = await read_form(request, is_known=not is_open)
             return await answer(visit)
         except SignInNeededError as error:
-            to = request.path_qs if request.method == "GET" else request.path
+            to = request.path if request.method == "POST" else request.path_qs
             return visit.go(f"/console/sign-in?{urlencode({'to': to, 'why': 'ended'} if error.why else {'to': to})}")
         except Problem as problem:
             return await visit.show("trouble.html", problem.status, problem=problem.document)

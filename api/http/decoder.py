@@ -22,7 +22,7 @@ import msgspec
 from aiohttp import web
 
 from trimaran.api.http.memory_budget import hold_of
-from trimaran.api.http.problem import Problem
+from trimaran.api.http.problem import Problem, too_deep
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.runtime.process import python
 from trimaran.storage.limits import BATCH_MESSAGES_MAX
@@ -107,7 +107,10 @@ class Beside:
             error, found = await asyncio.shield(task)
         if error:
             raise _error(error, msgspec.msgpack.decode(found))
-        return msgspec.msgpack.decode(found, type=kind)
+        try:
+            return msgspec.msgpack.decode(found, type=kind)
+        except RecursionError:  # the gateway's stack is deeper than that of the decoder process
+            raise too_deep() from None
 
     async def close(self) -> None:
         """End the process."""

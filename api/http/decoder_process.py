@@ -13,7 +13,7 @@ from typing import Any, BinaryIO
 import msgspec
 
 from trimaran.api.http.decoder import LENGTHS, Refusal
-from trimaran.api.http.problem import Problem, invalid
+from trimaran.api.http.problem import Problem, invalid, too_deep
 from trimaran.cluster.runtime.process import die_with_parent
 
 VALUES_MAX = 200_000
@@ -36,7 +36,9 @@ def work(asked: bytes, data: bytes) -> tuple[str, bytes]:
         return f"{type(error).__module__}:{type(error).__name__}", msgspec.msgpack.encode(error.arguments)
     except msgspec.ValidationError as error:
         return "msgspec:ValidationError", msgspec.msgpack.encode([str(error)])
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+    except RecursionError:
+        return "Problem", msgspec.msgpack.encode(too_deep().document)
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
         return "msgspec:DecodeError", msgspec.msgpack.encode([str(error)])
     except MemoryError:
         return "Problem", msgspec.msgpack.encode(_too_many().document)

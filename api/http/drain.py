@@ -34,12 +34,19 @@ class Drain:
         self.begun = asyncio.Event()
         self.polls: set[asyncio.Task[Any]] = set()
         self.deserted = asyncio.Event()
+        self._interrupted: set[asyncio.Task[Any]] = set()
 
     def begin(self) -> None:
         """The gateway is stopping: let no receive wait any longer."""
         self.begun.set()
         for poll in list(self.polls):
-            poll.cancel()
+            self.interrupt(poll)
+
+    def interrupt(self, task: asyncio.Task[Any] | None) -> None:
+        """Make a task respond without further waiting, if it is in a long poll."""
+        if task in self.polls and task not in self._interrupted:
+            self._interrupted.add(task)
+            task.cancel()
 
     async def poll(self, operation: _W, submit: Callable[[_W], Awaitable[Reply[OutcomeT]]]) -> Reply[OutcomeT]:
         """Submit what may wait. If the gateway stops meanwhile, it is asked again, and does not wait.
@@ -55,10 +62,11 @@ class Drain:
         try:
             return await submit(operation)
         except asyncio.CancelledError:
-            if not self.begun.is_set() or task.uncancel():
+            if task not in self._interrupted or task.uncancel():
                 raise  # the client has gone
         finally:
             self.polls.discard(task)
+            self._interrupted.discard(task)
         try:
             return await submit(msgspec.structs.replace(operation, wait_ms=0))
         except ClusterError as error:

@@ -16,6 +16,7 @@ from trimaran.api.http.meter import PROBLEM
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.leader.disk_space import STORE_FULL
 from trimaran.cluster.replica.reset import REPLICA_DAMAGED
+from trimaran.storage.limits import FILTER_NESTING_MAX
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.queries.final_states import FORGOTTEN, PURGED
@@ -99,6 +100,14 @@ def invalid(field: str, detail: str, remedy: str, limit: int | None = None, stat
         more["limit"] = limit
     slug = "too-large" if status == 413 else "invalid-request"
     return Problem(status, slug, "The request is not valid", f"{field}: {detail}", **more)
+
+
+TOO_DEEP = f"this is nested too deeply; in a filter, objects are nested at most {FILTER_NESTING_MAX} deep"
+
+
+def too_deep(field: str = "$") -> Problem:
+    """Return the problem for a value that is nested more deeply than the decoder's stack allows."""
+    return invalid(field, TOO_DEEP, "Use fewer levels of objects and arrays.", FILTER_NESTING_MAX)
 
 
 def out_of_range(field: str, lowest: int, highest: int, limit: int | None = None) -> Problem:
@@ -375,8 +384,12 @@ def of_http(error: web.HTTPException) -> web.Response:
     detail = "Expect: 100-continue is all that can be expected." if error.status == 417 else f"{error.reason}."
     answer = Problem(error.status, "http", error.reason, detail, remedy=remedy).response()
     if "Allow" in error.headers:
-        answer.headers["Allow"] = error.headers["Allow"]
+        answer.headers["Allow"] = _allowed_methods(error)
     return answer
+
+
+def _allowed_methods(error: web.HTTPException) -> str:
+    return ",".join(filter(None, (error.headers.get("Allow"), "OPTIONS")))
 
 
 @web.middleware
@@ -388,6 +401,8 @@ async def tell_problems(request: web.Request, handler: Any) -> web.StreamRespons
     except web.HTTPException as error:
         if error.status < 400:
             raise
+        if request.method == "OPTIONS" and (error.status == 405 or request.raw_path == "*"):
+            return web.Response(status=204, headers={"Allow": _allowed_methods(error), "Server": SERVER})
         return of_http(error)
     except Exception as error:
         return problem_of(error, request.method).response()

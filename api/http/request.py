@@ -21,12 +21,14 @@ from multidict import CIMultiDict
 from trimaran.api.http.decoder import AT_ONCE_BYTES, BESIDE, takes_long
 from trimaran.api.http.encoder import Pieces
 from trimaran.api.http.memory_budget import TRAFFIC_BYTES_MIN, hold_of
-from trimaran.api.http.problem import SERVER, Problem, invalid, out_of_range
+from trimaran.api.http.negotiation import quality
+from trimaran.api.http.problem import SERVER, Problem, invalid, out_of_range, too_deep
 from trimaran.api.input.text import as_utf8
-from trimaran.storage.limits import FILTER_NESTING_MAX, OPERATION_BYTES_MAX
+from trimaran.storage.limits import OPERATION_BYTES_MAX
 from trimaran.storage.settings import QUEUE_NAME, TOPIC_NAME
 
 JSON, MSGPACK = "application/json", "application/msgpack"
+READ_METHODS = ("GET", "HEAD")
 APPLIED_INDEX, STALENESS_MS = "Trimaran-Applied-Index", "Trimaran-Staleness-Ms"
 """Headers of a local read: up to where the answering replica has applied the log, and how stale that may be."""
 ANSWER_HEADERS = {
@@ -133,7 +135,8 @@ def media_type(request: web.Request) -> str:
 
 async def read_bytes(request: web.Request, bytes_max: int = OPERATION_BYTES_MAX) -> bytes:
     """The request's body, within its size and its time. Raises `Problem`."""
-    if "Content-Encoding" in request.headers:
+    encodings = request.headers.getall("Content-Encoding", None)
+    if encodings and {each.strip() for each in ",".join(encodings).lower().split(",")} - {"identity", ""}:
         raise _unreadable("Compressed bodies are not read.", "Send the body as it is, without Content-Encoding.")
     try:
         if request.content.is_eof():
@@ -256,8 +259,7 @@ def _decoded(data: bytes, kind: type[_W], form: ModuleType) -> _W:
     except msgspec.ValidationError as error:
         raise _malformed(error) from None
     except RecursionError:
-        detail = f"this is nested too deeply; in a filter, objects are nested at most {FILTER_NESTING_MAX} deep"
-        raise invalid("$", detail, "Use fewer levels of objects and arrays.", FILTER_NESTING_MAX) from None
+        raise too_deep() from None
     except (msgspec.DecodeError, UnicodeDecodeError):
         if form is msgspec.msgpack:
             raise invalid("$", "this is not msgpack", "Send one map.") from None
@@ -293,7 +295,7 @@ def _refuse_repeated_members(data: bytes) -> None:
         # Numbers stay texts: here they are nobody's concern, and Python does not read the longest.
         json.loads(data, object_pairs_hook=_refuse_repeated, parse_int=str, parse_float=str)
     except RecursionError:
-        raise invalid("$", "values stand within each other too deeply", "Send less nested data.") from None
+        raise too_deep() from None
 
 
 def _refuse_repeated(members: list[tuple[str, Any]]) -> None:
@@ -350,6 +352,10 @@ async def idempotency(request: web.Request, key: str, owner: str) -> tuple[bytes
 def wants_msgpack(request: web.Request) -> bool:
     """Whether the answer should be msgpack: asked for by Accept, or, without one, by the request's own type."""
     accept = request.headers.get("Accept", "*/*")
+    if ";" in accept:
+        wildcards = ("application/*", "*/*")
+        packed = quality(accept, MSGPACK, *(wildcards if media_type(request) == MSGPACK else ()))
+        return packed > 0 and packed >= quality(accept, JSON, *wildcards)
     return MSGPACK in accept or ("*/*" in accept and media_type(request) == MSGPACK)
 
 

@@ -12,7 +12,7 @@ import socket
 import sys
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable
 from http import HTTPStatus
 from typing import Any, cast
 
@@ -21,18 +21,22 @@ import structlog
 from aiohttp import web
 from aiohttp.http_writer import StreamWriter
 from aiohttp.payload import Payload
-from aiohttp.streams import EMPTY_PAYLOAD
+from aiohttp.streams import EMPTY_PAYLOAD, StreamReader
 from aiohttp.web_protocol import RequestHandler
 
+from trimaran.api.http.aiohttp_internals import check_private_names
 from trimaran.api.http.drain import Drain
+from trimaran.api.http.half_close import GRACE_S, HalfClosedTransport
 from trimaran.api.http.hot_path import Shortcut, Shortcuts, is_exactly, whole_answer
 from trimaran.api.http.memory_budget import UNCOUNTED_BYTES, Hold, Traffic
 from trimaran.api.http.meter import ABANDONED, Meter
 from trimaran.api.http.problem import CONTENT_TYPE, Problem, invalid, of_http, problem_of
 from trimaran.api.http.public_url import PUBLIC_URL
-from trimaran.api.http.request import ANSWER_HEADERS, HttpSettings, encode
+from trimaran.api.http.request import ANSWER_HEADERS, READ_METHODS, HttpSettings, encode
 from trimaran.cluster.runtime.process import RateLimitedWarning
 from trimaran.cluster.runtime.time_slices import time_slice
+
+check_private_names()
 
 _log = structlog.get_logger()
 _Handler = Callable[[web.BaseRequest], Awaitable[web.StreamResponse]]
@@ -111,6 +115,7 @@ class _Connection(RequestHandler):
     __slots__ = (
         *("_address", "_came", "_drain", "_encrypted", "_grown", "_guard", "_head", "_head_s", "_unread", "_unread_s"),
         *("_hot", "_is_between", "_latest", "_next", "_remote"),
+        *("_body", "_handler_task", "_is_half_closed", "_is_responding", "_received_s", "_response_count"),
         "hold",
     )
 
@@ -119,7 +124,12 @@ class _Connection(RequestHandler):
         self._guard = server
         self._address: str | None = None
         self._came = self._unread = 0
-        self._encrypted = self._grown = False
+        self._encrypted = self._grown = self._is_half_closed = self._is_responding = False
+        self._received_s = 0.0
+        self._response_count = 0
+        self._body: StreamReader = EMPTY_PAYLOAD
+        """The body of the last request that was parsed."""
+        self._handler_task: asyncio.Task[Any] | None = None
         self._head_s = server.settings.header_timeout_ms / 1000
         self._unread_s = server.settings.body_timeout_ms / 1000
         self._latest = self._next = b""
@@ -159,6 +169,7 @@ class _Connection(RequestHandler):
         if not data:  # aiohttp asks itself whether there is more
             super().data_received(data)
             return
+        self._received_s = self._loop.time()
         if self._encrypted and not self._grown and len(data) > GROWN_BYTES:
             self._grown = True
             self._guard.grown += 1
@@ -176,6 +187,7 @@ class _Connection(RequestHandler):
         heads = self._request_count
         super().data_received(data)
         if self._request_count != heads:
+            self._body = self._messages[-1][1]
             _stop(self._head)
             self._head = None
         elif self._head is None and self._waiter is not None and not self._waiter.done():
@@ -184,6 +196,27 @@ class _Connection(RequestHandler):
         self._came += len(data)
         if self._came > UNCOUNTED_BYTES and not self._force_close:
             self._count(len(data))
+
+    def eof_received(self) -> bool:  # type: ignore[override]
+        """Keep the connection open if the client may still be waiting for a response. See `api.http.half_close`."""
+        if self._is_half_closed:
+            return True
+        is_prompt = self._loop.time() - self._received_s <= GRACE_S
+        if self._encrypted or self._force_close or not (is_prompt and self._owes_response() and self._body.is_eof()):
+            return False
+        if not self._is_responding:
+            assert self.transport is not None
+            self.transport = cast(asyncio.Transport, HalfClosedTransport(self.transport, self._stop_waiting))
+        elif self._messages or self._next:  # no probe fits into a response, and a pipelined receive would need one
+            return False
+        self._is_half_closed = True
+        return True
+
+    def _owes_response(self) -> bool:
+        return self._hot is not None or self._response_count < self._request_count
+
+    def _stop_waiting(self) -> None:
+        self._guard.drain.interrupt(self._hot or self._handler_task)
 
     def _keep_for_later(self, data: bytes) -> None:
         """Keep what comes behind a request on the hot path, until that is answered."""
@@ -265,6 +298,8 @@ class _Connection(RequestHandler):
                 self._hold_unread(0)
                 self.transport.resume_reading()
             self.data_received(data)
+        if self._is_half_closed and not self._owes_response():
+            self.force_close()
 
     def _process_keepalive(self) -> None:
         if self._hot is not None:
@@ -300,15 +335,22 @@ class _Connection(RequestHandler):
         self._force_close = True
         self._loop.call_later(LAST_WORD_S, self.force_close)
 
-    def _handle_request(
+    async def _handle_request(
         self, request: web.BaseRequest, start_time: float | None, request_handler: _Handler
-    ) -> Coroutine[Any, Any, tuple[web.StreamResponse, bool]]:
+    ) -> tuple[web.StreamResponse, bool]:
         """A target ends with its query: a fragment is the browser's own affair, and no client sends it.
 
         What stands before it would be served, and what comes after it might have been signed.
         """
         handler = _refuse_fragment if "#" in request.raw_path else request_handler
-        return super()._handle_request(request, start_time, handler)
+        self._handler_task = asyncio.current_task()
+        try:
+            return await super()._handle_request(request, start_time, handler)
+        finally:
+            self._handler_task = None
+            self._response_count += 1
+            if self._is_half_closed and not self._owes_response():
+                self.close()
 
     async def finish_response(
         self, request: web.BaseRequest, resp: web.StreamResponse, start_time: float | None
@@ -316,7 +358,7 @@ class _Connection(RequestHandler):
         """Make problem documents of aiohttp's own refusals. A gateway that stops says so with every answer."""
         if resp.status >= 400 and isinstance(resp, web.HTTPException):
             resp = of_http(resp)
-        body = resp.body if isinstance(resp, web.Response) else None
+        body = resp.body if isinstance(resp, web.Response) and request.method != "HEAD" else None
         size = body.size or 0 if isinstance(body, Payload) else len(body or b"")
         if size > UNCOUNTED_BYTES and not self.hold.fits(max(self.hold.size, size), must=_is_owed(request)):
             resp = self._refuse(self.hold.refusal())
@@ -325,7 +367,9 @@ class _Connection(RequestHandler):
         elif self._grown and self._guard.grown > GROWN_MAX:
             resp.force_close()
             self._grown, self._guard.grown = False, self._guard.grown - 1
+        self._is_responding = True
         answered = await super().finish_response(request, resp, start_time)
+        self._is_responding = False
         if self._latest and resp.keep_alive and is_exactly(self._latest, request):
             self._is_between = True
             if isinstance(request, web.Request) and resp.status < 300:
@@ -357,6 +401,7 @@ class _Connection(RequestHandler):
             self._hot = None
         super().connection_lost(exc)
         self._messages.clear()  # they know this connection: as a circle, all would wait for the garbage collector
+        self._body = EMPTY_PAYLOAD
         self._latest = self._next = b""
         if self._address is not None:
             self.hold.end()
@@ -382,7 +427,7 @@ class _Connection(RequestHandler):
 
 def _is_owed(request: web.BaseRequest) -> bool:
     """Whether an answer is sent though there is no room: it may tell of a change, or is the metrics that say so."""
-    return request.method != "GET" or "Action" in request.query or request.path == "/metrics"
+    return request.method not in READ_METHODS or "Action" in request.query or request.path == "/metrics"
 
 
 async def _refuse_fragment(_: web.BaseRequest) -> web.StreamResponse:

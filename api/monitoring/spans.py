@@ -26,7 +26,7 @@ from trimaran.api.access.authentication import GRANT
 from trimaran.api.aws.endpoint import ACTION, TRACE_HEADER
 from trimaran.api.aws.sqs.message_format import TRACE
 from trimaran.api.http.meter import ABANDONED, PROBLEM
-from trimaran.api.native.tracing import TRACEPARENT, TRACEPARENT_FORM
+from trimaran.api.native.tracing import TRACEPARENT, TRACEPARENT_FORM, TRACESTATE, TRACESTATE_FORM
 from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.runtime.process import RateLimitedWarning
@@ -44,6 +44,11 @@ SPANS_AT_ONCE_MAX = 100
 X_RAY_CHARACTERS_MAX = 256
 """Characters of an X-Ray header that are read: its ids come first, and a message's may be of any length."""
 
+_STATE_MEMBERS_MAX = 32
+_STATE_MEMBER = re.compile(
+    r"([a-z][a-z0-9_*/-]{0,255}|[a-z0-9][a-z0-9_*/-]{0,240}@[a-z][a-z0-9_*/-]{0,13})=[ -+\--<>-~]{1,256}", re.ASCII
+)
+"""A valid member of `tracestate`. Others are dropped here, because the SDK would log a warning for each."""
 _NS_PER_MS = 1_000_000
 _X_RAY_ROOT = re.compile(r"Root=1-([0-9a-f]{8})-([0-9a-f]{24})")
 _X_RAY_PARENT = re.compile(r"Parent=([0-9a-f]{16})")
@@ -55,13 +60,16 @@ class Parent(NamedTuple):
     trace_id: str
     span_id: str
     is_sampled: bool
+    state: str = ""
+    """The W3C `tracestate`, which child spans inherit."""
 
 
-def read_parent(traceparent: object, x_ray: str) -> Parent | None:
+def read_parent(traceparent: object, x_ray: str, tracestate: object = None) -> Parent | None:
     """Read W3C's trace context, or else that of AWS X-Ray. What is malformed counts as absent."""
     if isinstance(traceparent, str) and TRACEPARENT_FORM.fullmatch(traceparent):
         _, trace_id, span_id, flags = traceparent.split("-")
-        return Parent(trace_id, span_id, bool(int(flags, 16) & TraceFlags.SAMPLED))
+        state = tracestate if isinstance(tracestate, str) and TRACESTATE_FORM.fullmatch(tracestate) else ""
+        return Parent(trace_id, span_id, bool(int(flags, 16) & TraceFlags.SAMPLED), state)
     x_ray = x_ray[:X_RAY_CHARACTERS_MAX]
     if (root := _X_RAY_ROOT.search(x_ray)) and (parent := _X_RAY_PARENT.search(x_ray)):
         return Parent(root[1] + root[2], parent[1], "Sampled=1" in x_ray)
@@ -123,7 +131,8 @@ class Spans:
         self, request: web.Request, response: web.StreamResponse | None, destination: str, began_ns: int
     ) -> list[Link]:
         """Record a request's span if it is sampled, and return a link to it."""
-        parent = read_parent(request.headers.get(TRACEPARENT), request.headers.get(TRACE_HEADER, ""))
+        state = ",".join(request.headers.getall(TRACESTATE, []))
+        parent = read_parent(request.headers.get(TRACEPARENT), request.headers.get(TRACE_HEADER, ""), state)
         if not (self._is_sampled(parent) and self._spend()):
             return []
         status = ABANDONED if response is None else response.status
@@ -192,7 +201,8 @@ def _by_parent(received: Received, block: memoryview) -> Iterator[tuple[Parent |
 
 def _parent_of(message: StoredMessage) -> Parent | None:
     properties = decode_properties(message.properties)
-    return read_parent(properties.attributes.get(TRACEPARENT), properties.system.get(TRACE, ""))
+    attributes = properties.attributes
+    return read_parent(attributes.get(TRACEPARENT), properties.system.get(TRACE, ""), attributes.get(TRACESTATE))
 
 
 def _about(destination: str) -> dict[str, str | int]:
@@ -202,5 +212,8 @@ def _about(destination: str) -> dict[str, str | int]:
 def _context(parent: Parent | None) -> Context:
     if parent is None:
         return Context()
-    remote = trace.SpanContext(int(parent.trace_id, 16), int(parent.span_id, 16), True, TraceFlags(TraceFlags.SAMPLED))
+    members = (member.strip().partition("=") for member in parent.state.split(","))
+    entries = {key: value for key, _, value in members if _STATE_MEMBER.fullmatch(f"{key}={value}")}
+    state, flags = trace.TraceState(list(entries.items())[:_STATE_MEMBERS_MAX]), TraceFlags(TraceFlags.SAMPLED)
+    remote = trace.SpanContext(int(parent.trace_id, 16), int(parent.span_id, 16), True, flags, state)
     return trace.set_span_in_context(trace.NonRecordingSpan(remote), Context())

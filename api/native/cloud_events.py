@@ -21,7 +21,7 @@ from msgspec import UNSET, UnsetType
 
 from trimaran.api.http.decoder import AT_ONCE_BYTES, BESIDE
 from trimaran.api.http.fields import said
-from trimaran.api.http.problem import invalid
+from trimaran.api.http.problem import invalid, too_deep
 from trimaran.api.http.request import json_in_utf8, media_type, read_bytes
 from trimaran.api.native.message_format import MessageIn, PackedMessageIn
 from trimaran.storage.limits import BATCH_MESSAGES_MAX, DEDUP_BYTES_MAX
@@ -29,6 +29,7 @@ from trimaran.storage.limits import BATCH_MESSAGES_MAX, DEDUP_BYTES_MAX
 EVENT, EVENTS = "application/cloudevents+json", "application/cloudevents-batch+json"
 _PREFIX, _PLACE = "ce-", "$[{position}]"
 _NAME = re.compile(r"[a-z0-9]+", re.ASCII)
+_QUOTED = re.compile(r'"(?:[^"\\]|\\.)*"')
 _REQUIRED = ("id", "source", "type")
 _DATA = ("data", "data_base64")
 _JSON = re.compile(r"(.*[/+])json", re.ASCII)
@@ -64,7 +65,7 @@ def is_event(request: web.Request) -> bool:
 
 async def read_events(request: web.Request) -> tuple[list[MessageIn | PackedMessageIn], str]:
     """The events of a request as messages to send, and where each stands. Raises `Problem`."""
-    if "ce-specversion" in request.headers:
+    if media_type(request) not in (EVENT, EVENTS):  # a structured event may have ce- headers as well
         return [await _binary(request)], "$"
     data, form = await read_bytes(request), media_type(request)
     place = "$" if form == EVENT else _PLACE
@@ -88,7 +89,9 @@ def structured(data: bytes, form: str) -> list[MessageIn | PackedMessageIn]:
 def _decoded(data: bytes, kind: type[_T], place: str) -> _T:
     try:
         return msgspec.json.decode(json_in_utf8(data), type=kind)
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except RecursionError:
+        raise too_deep(place) from None
+    except (msgspec.DecodeError, UnicodeDecodeError):
         raise invalid(place, "this is no event in JSON", "Send one object, or an array of them for a batch.") from None
 
 
@@ -99,9 +102,19 @@ async def _binary(request: web.Request) -> MessageIn | PackedMessageIn:
         if name.startswith(_PREFIX):
             if name.removeprefix(_PREFIX) in context:
                 raise invalid(name, "the header stands twice", "Name each attribute once.")
-            context[name.removeprefix(_PREFIX)] = unquote(_checked(value, name))
+            context[name.removeprefix(_PREFIX)] = _header_value(_checked(value, name), name)
     content_type = _checked(request.headers.get("Content-Type", ""), "content-type")
     return _message(context, content_type, await read_bytes(request), _PREFIX)
+
+
+def _header_value(value: str, name: str) -> str:
+    """Decode a `ce-` header: unescape a quoted string, then percent-decode it."""
+    if _QUOTED.fullmatch(value):
+        value = re.sub(r"\\(.)", r"\1", value[1:-1])
+    try:
+        return unquote(value, errors="strict")
+    except UnicodeDecodeError:
+        raise invalid(name, "the percent-encoded bytes are not UTF-8", "Encode the value in UTF-8 first.") from None
 
 
 def _checked(value: str, name: str) -> str:
@@ -140,7 +153,7 @@ def _names(data: bytes, place: str) -> list[str]:
     try:
         return [name for name, _ in json.loads(data, object_pairs_hook=list, parse_int=str, parse_float=str)]
     except (ValueError, RecursionError):  # the data in it is nested deeper than Python reads
-        raise invalid(place, "this is no event in JSON", "Send less nested data, or send it in binary mode.") from None
+        raise invalid(place, "this is nested too deeply", "Send less nested data, or use binary mode.") from None
 
 
 def _as_text(value: Any, field: str) -> str | None:

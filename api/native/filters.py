@@ -8,7 +8,7 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from trimaran.api.http.fields import Id, said
-from trimaran.api.http.problem import invalid
+from trimaran.api.http.problem import invalid, too_deep
 from trimaran.api.http.request import MSGPACK
 from trimaran.storage.filters.compiler import compile_filter
 from trimaran.storage.filters.conditions import FilterError
@@ -46,7 +46,9 @@ def read_filter(form: str, given: msgspec.Raw, on: FilterScope, field: str) -> s
     if form == MSGPACK:
         try:
             raw = msgspec.json.encode(msgspec.msgpack.decode(raw, ext_hook=_refuse_extension))
-        except (msgspec.MsgspecError, TypeError, ValueError, RecursionError) as error:
+        except RecursionError:
+            raise too_deep(field) from None
+        except (msgspec.MsgspecError, TypeError, ValueError) as error:
             detail = f"JSON cannot say this: {str(error)[:100]}"
             raise invalid(field, detail, "Use maps, lists, texts and numbers.") from None
     text = raw.decode()

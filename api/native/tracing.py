@@ -12,7 +12,7 @@ from trimaran.api.native.message_format import ATTRIBUTES_MAX, MessageIn, Packed
 
 TRACEPARENT, TRACESTATE = "traceparent", "tracestate"
 TRACEPARENT_FORM = re.compile(r"(?!ff)[0-9a-f]{2}-(?!0{32})[0-9a-f]{32}-(?!0{16})[0-9a-f]{16}-[0-9a-f]{2}", re.ASCII)
-_TRACESTATE = re.compile(r"[ -~]{1,512}", re.ASCII)
+TRACESTATE_FORM = re.compile(r"[ -~]{1,512}", re.ASCII)
 """As long as every implementation passes it on: https://www.w3.org/TR/trace-context/#tracestate-limits"""
 
 
@@ -22,7 +22,7 @@ def trace_of(request: web.Request) -> dict[str, str]:
     if parent is None or not TRACEPARENT_FORM.fullmatch(parent):
         return {}
     state = ",".join(request.headers.getall("tracestate", []))
-    return {TRACEPARENT: parent, **({TRACESTATE: state} if _TRACESTATE.fullmatch(state) else {})}
+    return {TRACEPARENT: parent, **({TRACESTATE: state} if TRACESTATE_FORM.fullmatch(state) else {})}
 
 
 def carry(trace: Mapping[str, str], messages: Iterable[MessageIn | PackedMessageIn]) -> None:

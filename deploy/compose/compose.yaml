@@ -14,9 +14,6 @@ name: trimaran
 
 x-image: &image
   image: trimaran
-  build:
-    context: ../..
-    dockerfile: deploy/compose/Dockerfile
   init: true
   read_only: true
   cap_drop: [ALL]
@@ -24,6 +21,7 @@ x-image: &image
 
 x-node: &node
   <<: *image
+  pull_policy: never # the service `keys` builds the image
   depends_on:
     keys: {condition: service_completed_successfully}
   environment:
@@ -49,6 +47,9 @@ x-node: &node
 services:
   keys:
     <<: *image
+    build: # only here: services that build the same tag concurrently can fail
+      context: ../..
+      dockerfile: deploy/compose/Dockerfile
     entrypoint: [sh, -c]
     command: ["test -e seal.key || trimaran keys seal-key seal.key"]
     working_dir: /keys

@@ -52,7 +52,9 @@ async def ask(
         body = await response.read()
         kind = response.headers.get("Content-Type", "")
         told = body if kind not in (JSON, MSGPACK, PROBLEM) else None
-        if kind in (JSON, PROBLEM):
+        if method == "HEAD":
+            told = None
+        elif kind in (JSON, PROBLEM):
             told = msgspec.json.decode(body)
             _validate(method, path, response.status, kind, told)
         elif kind == MSGPACK:

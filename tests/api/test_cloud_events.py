@@ -197,3 +197,15 @@ async def test_what_is_no_event_is_named_and_nothing_is_sent(node: Gateway, data
 async def test_headers_of_an_event_are_checked(node: Gateway, headers: dict[str, str], field: str | None) -> None:
     answer = await send_event(node, b"{}", **headers)
     assert (answer.status, answer.document.get("field")) == ((400, field) if field else (201, None))
+
+
+async def test_structured_event_with_ce_headers_is_read_by_its_content_type(node: Gateway) -> None:
+    await send_event(node, json.dumps(EVENT | {"id": "8", "data": {"a": 1}}).encode(), STRUCTURED)
+    (message,) = await received(node)
+    assert (json.loads(message["body"]), message["attributes"]["ce-id"]) == ({"a": 1}, "8")
+
+
+async def test_binary_event_headers_are_unquoted_and_must_be_utf8(node: Gateway) -> None:
+    assert (await send_event(node, b"1", ce_subject="%C0%A0"))["field"] == "ce-subject"
+    await send_event(node, b"1", ce_subject=r'"a \"b\" %E2%82%AC"')
+    assert [message["attributes"]["ce-subject"] for message in await received(node)] == ['a "b" €']

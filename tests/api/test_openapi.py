@@ -19,7 +19,7 @@ from trimaran.api.http.problem import REFUSALS
 from trimaran.api.http.request import HttpSettings
 from trimaran.api.openapi.document import document, template
 from trimaran.api.openapi.examples import EXAMPLES
-from trimaran.api.routes import RIGHTS, ROUTES
+from trimaran.api.routes import RIGHTS, ROUTES, SERVED
 
 DESCRIBED = document(ROUTES)
 DOCS = Path(__file__).parents[2] / "docs"
@@ -41,12 +41,12 @@ def is_page(path: str) -> bool:
 
 def test_every_route_has_a_right() -> None:
     assert all_routes() == set(RIGHTS), "a module's ROUTES say who may use them"
-    assert len(RIGHTS) == len(ROUTES), "one of them would never be asked"
-    assert {method for (method, _), right in RIGHTS.items() if right in TOLD_BY_THE_NODE} == {"GET"}
+    assert len(RIGHTS) == len(SERVED), "one of them would never be asked"
+    assert {method for (method, _), right in RIGHTS.items() if right in TOLD_BY_THE_NODE} == {"GET", "HEAD"}
 
 
 def test_every_route_is_described_and_every_description_is_a_route() -> None:
-    routes = {(method.lower(), path) for method, path in all_routes()}
+    routes = {(method.lower(), path) for method, path in all_routes() if method != "HEAD"}
     described = {(method, path) for path, methods in DESCRIBED["paths"].items() for method in methods}
     assert described == routes
     assert described >= SEED_PATHS

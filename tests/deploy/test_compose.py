@@ -53,6 +53,11 @@ def test_the_file_is_valid_by_the_compose_specification() -> None:
     assert list(validator.iter_errors(broken)), "the schema refuses nothing"
 
 
+def test_compose_builds_the_image_in_one_service_only() -> None:
+    assert [name for name, service in COMPOSE["services"].items() if "build" in service] == ["keys"]
+    assert {(each["image"], each["pull_policy"]) for each in SERVICES.values()} == {(KEYS["image"], "never")}
+
+
 def test_the_nodes_differ_only_in_name_port_and_volume() -> None:
     own = {"command", "ports", "volumes"}
     templates = [{key: value for key, value in service.items() if key not in own} for service in SERVICES.values()]

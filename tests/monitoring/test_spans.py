@@ -129,3 +129,10 @@ async def test_clients_cannot_have_more_spans_made_than_the_limits_allow() -> No
             recorded.now_s = now_s
             assert len((await ask(node, "POST", RECEIVE, {"max": 500}))["messages"]) == 500
             assert len(recorded.take()) == allowed
+
+
+async def test_tracestate_is_inherited_by_gateway_spans() -> None:
+    async with traced() as (node, recorded):
+        await ask(node, "POST", SEND, {"body": "x"}, traceparent=parent(1), tracestate="vendor=1, Bad, other=a:b")
+        await ask(node, "POST", RECEIVE, {})
+    assert [span.context.trace_state.to_header() for span in recorded.take()] == ["vendor=1,other=a:b"] * 2

@@ -407,7 +407,10 @@ async def test_traces_go_on_from_who_enqueues_to_who_runs(monkeypatch: pytest.Mo
         with pytest.raises(TaskFailed):
             await job.result(timeout=10)
     order, sent, run = sorted(spans.get_finished_spans(), key=lambda span: span.start_time or 0)
-    assert (sent.name, run.name) == ("send ship", "process ship")
+    for span, operation in ((sent, "send"), (run, "process")):
+        assert span.name == f"{operation} {ship.queue}"
+        assert span.attributes["messaging.operation.name"] == operation
+        assert span.attributes["messaging.trimaran.task"] == "ship"
     assert sent.parent is not None
     assert run.parent is not None
     assert (sent.parent.span_id, run.parent.span_id) == (order.context.span_id, sent.context.span_id)

@@ -152,7 +152,7 @@ class Nodes:
             headers["Idempotency-Key"] = str(uuid4()) if idempotency_key is None else _header_value(idempotency_key)
         try:
             data = None if document is None else self._encode(document)
-        except (TypeError, UnicodeEncodeError, OverflowError) as error:
+        except (TypeError, UnicodeEncodeError, OverflowError, RecursionError) as error:
             raise Unencodable(f"nothing was sent: {error}") from error
         wait_s = _wait_s(path, document)
         attempts, untrusted, is_repeat, first_failure_s = 0, 0, False, 0.0

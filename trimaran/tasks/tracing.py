@@ -20,14 +20,16 @@ def middleware() -> list[Middleware]:
         """After OpenTelemetry's conventions for messaging: the producer's span is the parent of the consumer's."""
         if isinstance(trace.get_tracer_provider(), trace.ProxyTracerProvider):  # nobody has set it up
             return await call_next()
-        tracer, name = trace.get_tracer("trimaran"), call.task.name
+        tracer, name = trace.get_tracer("trimaran"), call.task.queue
         attributes: dict[str, str] = {"messaging.system": "trimaran", "messaging.destination.name": call.task.queue}
+        operation = "send" if call.message is None else "process"
+        attributes |= {"messaging.operation.type": operation, "messaging.operation.name": operation}
+        attributes["messaging.trimaran.task"] = call.task.name
         if call.message is None:
-            attributes["messaging.operation.type"] = "send"
             with tracer.start_as_current_span(f"send {name}", kind=trace.SpanKind.PRODUCER, attributes=attributes):
                 propagate.inject(call.attributes)
                 return await call_next()
-        attributes |= {"messaging.operation.type": "process", "messaging.message.id": str(call.message.id)}
+        attributes["messaging.message.id"] = str(call.message.id)
         context = propagate.extract({key: str(value) for key, value in call.attributes.items()})
         kind = trace.SpanKind.CONSUMER
         with tracer.start_as_current_span(f"process {name}", context, kind=kind, attributes=attributes):

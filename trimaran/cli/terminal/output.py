@@ -12,6 +12,7 @@ from cyclopts import Parameter, Token
 
 from trimaran.api.input.text import BYTE_ORDER_MARK
 from trimaran.api.input.values import parse_duration_ms
+from trimaran.storage.limits import FILTER_NESTING_MAX
 
 DEFAULT_URL = "http://127.0.0.1:7700"
 CA_VARIABLE = "TRIMARAN_CA"
@@ -126,3 +127,5 @@ def json_option(name: str, text: str) -> Any:
         return json.loads(text.removeprefix(BYTE_ORDER_MARK))
     except ValueError as error:
         raise UsageError(f"{name} is not JSON: {error}") from None
+    except RecursionError:
+        raise UsageError(f"{name} is nested too deeply: objects are nested at most {FILTER_NESTING_MAX} deep") from None
