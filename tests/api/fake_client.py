@@ -68,7 +68,7 @@ class FakeClient(ClusterClient):
         self.found: list[Finding] = []
         self.audit, self.silent = AuditLog(None), list[str]()
         self._calls = {}
-        self._givebacks = set()
+        self._release_tasks = set()
         self._merging = Merging(lambda: None)
         self.waiting, self.cancelled = asyncio.Event(), asyncio.Event()
         self._sent = asyncio.Condition()

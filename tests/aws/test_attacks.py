@@ -118,7 +118,7 @@ async def test_no_route_is_open_to_whoever_has_no_key(node: Gateway, method: str
     claim = f"{PRESIGNED}&X-Amz-Signature=0&X-Amz-Credential={KEY_ID}/{STALE[:8]}/x/trimaran/aws4_request"
     for headers in ({}, {"Authorization": basic(KEY_ID, "x")}, {"X-Amz-Date": STALE}):
         for query in ("", f"?{claim}"):
-            await is_kept_out(node, method, where + query, "unauthorized", headers=headers)
+            await is_kept_out(node, method, where + query, "" if method == "HEAD" else "unauthorized", headers=headers)
 
 
 async def test_a_stranger_does_not_have_forms_read(node: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
