@@ -1,1 +1,1 @@
-"""The cluster: the Raft engine, the network, a node's processes, and the client by which gateways reach a shard."""
+"""The cluster layer: the Raft engine, the network, a node's processes, and the gateways' client for a shard."""

@@ -1,7 +1,7 @@
-"""The audit log of a node: what its gateways were asked to change, by whom, from where, and whether it was refused.
+"""A node's audit log: which changes were requested, with which access key, from where, and with what result.
 
-It is a file of JSON lines, which any tool can read and ship elsewhere, and it is no part of the replicated state: so
-refusals are in it as well, and it can be written and read without a majority.
+The log is a file of JSON lines, so that any tool can read or ship it. It is not part of the replicated state. It can
+therefore include refused requests, and can be written and read without a majority.
 """
 
 from __future__ import annotations
@@ -16,40 +16,40 @@ import msgspec
 import structlog
 
 KEPT = 1000
-"""Records that are kept in memory for those who ask: the file has more."""
+"""Number of recent records that are kept in memory for queries. The file holds more."""
 FILE_BYTES_MAX = 16 * 1024 * 1024
-"""A file that is larger takes the place of the one before: some 100,000 records are in both."""
+"""Size at which the file is rotated. The current and the previous file together hold about 100,000 records."""
 
 _log = structlog.get_logger()
 
 
 class ChangeRecord(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A change that was asked for. `times` is how often within a moment."""
+    """A requested change. `times` counts identical requests in quick succession."""
 
     at_ms: int
     node: str
     key: str
-    """The access key; empty as long as there are none."""
+    """The access key of the request; empty while the cluster has no access keys."""
     address: str
     what: str
     on: str
-    """The names of what was to be changed."""
+    """The names of the resources that the request was to change."""
     status: int
-    """The answer's HTTP status."""
+    """The HTTP status of the response."""
     refusal: str = ""
-    """The kind of problem that was answered."""
+    """The problem type of the response, if the request was refused."""
     times: int = 1
 
 
 class AuditLog:
-    """The log of one node. Without a `path` it is in memory alone."""
+    """The audit log of one node. Without a `path` it is kept only in memory."""
 
     def __init__(self, path: Path | None) -> None:
-        """Read the latest records of an earlier life."""
+        """Load the latest records from the file, if it exists."""
         self._path = path
         self._latest: deque[ChangeRecord] = deque(maxlen=KEPT)
         self._is_torn = False
-        """Whether the last line is of a life that ended while it was written."""
+        """Whether the file ends in a partial line, left by a crash during a write."""
         if path is not None and path.exists():
             decoder = msgspec.json.Decoder(ChangeRecord)
             with path.open("rb") as file:
@@ -59,7 +59,7 @@ class AuditLog:
                     self._is_torn = not line.endswith(b"\n")
 
     def append(self, records: Iterable[ChangeRecord]) -> None:
-        """Add records. They are written, and not synced: a power cut may take the last seconds."""
+        """Append records. The file is not synced, so a power failure may lose the last few seconds."""
         records = list(records)
         self._latest.extend(records)
         if self._path is None or not records:
@@ -73,8 +73,8 @@ class AuditLog:
             if is_full:
                 self._path.replace(self._path.with_suffix(".old"))
         except OSError as error:
-            _log.error("changes cannot be written to the audit log", file=str(self._path), cause=error.strerror)
+            _log.error("cannot write to the audit log", file=str(self._path), cause=error.strerror)
 
     def latest(self, limit: int) -> list[ChangeRecord]:
-        """The latest records, the newest first."""
+        """Return up to `limit` records, newest first."""
         return [record for record, _ in zip(reversed(self._latest), range(limit), strict=False)]

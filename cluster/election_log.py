@@ -13,25 +13,25 @@ from trimaran.cluster.metrics import ReplicaMetrics
 from trimaran.cluster.raft.engine import Engine
 from trimaran.cluster.raft.handover import Cause
 
-ELECTION_STEPS = {"asked": "asks for pre-votes", "campaigned": "campaigns", "won": "won the election"}
-"""The log's words for the steps of an election: `trimaran bench failover` reads from it where the time went."""
+ELECTION_STEPS = {"asked": "requesting pre-votes", "campaigned": "requesting votes", "won": "won the election"}
+"""The log event for each step of an election. `trimaran bench failover` parses these to time a failover."""
 
 HANDOVERS: dict[Cause, str] = {
-    "stop": "this node stops",
-    "removal": "this node is to be removed",
+    "stop": "this node is stopping",
+    "removal": "this node is being removed",
     "damage": "this node's store is damaged",
-    "no_room": "this node's disk has too little room, and others have enough",
+    "no_room": "this node is low on disk space, and other nodes are not",
 }
-"""The log's words for why a leader hands over."""
+"""The logged description of each reason for a handover."""
 
 PRE_VOTE_LOG_S = 60.0
-"""Pause between two lines that say that this replica asks for pre-votes, which it does four times a second."""
+"""Minimum interval between log lines about pre-votes, which a replica without a leader requests four times a second."""
 
 _log = structlog.get_logger()
 
 
 class ElectionLog:
-    """Compares an engine's counters with what it has logged."""
+    """Logs the changes in an engine's election and handover counters, and adds them to the metrics."""
 
     def __init__(self, node: str, metrics: ReplicaMetrics) -> None:
         self._node, self._metrics = node, metrics
@@ -40,12 +40,12 @@ class ElectionLog:
         self._pre_vote_logged_s = -inf
 
     def reset(self) -> None:
-        """Expect another engine, which counts from 0."""
+        """Prepare for a new engine, whose counters start at 0."""
         self._steps.clear()
         self._handovers.clear()
 
     def update(self, engine: Engine, connected: Container[str]) -> None:
-        """Log what has happened since the last look. `connected`: the replicas that are connected."""
+        """Log what has happened since the last call. `connected` has the names of the connected replicas."""
         if engine.election_steps.total() != self._steps.total():
             for step, count in (engine.election_steps - self._steps).items():
                 if step != "asked":
@@ -55,7 +55,7 @@ class ElectionLog:
                     unreachable = [
                         name for name in engine.membership.voters if name != self._node and name not in connected
                     ]
-                    _log.info(ELECTION_STEPS[step], term=engine.current_term, not_reached=unreachable)
+                    _log.info(ELECTION_STEPS[step], term=engine.current_term, unreachable=unreachable)
                 self._metrics.elections[step] = self._metrics.elections.get(step, 0) + count
             self._steps = engine.election_steps.copy()
         if engine.leader is not None:

@@ -1,8 +1,8 @@
-"""Serves the gateways that are connected to a shard's process: reports how things are, and answers questions.
+"""Serves the gateways that are connected to a shard's process: sends them reports, and handles their requests.
 
-Operations are the replica's: it answers them by itself, through `send_outcomes`. Questions
-(`cluster.network.wire.ControlRequest`)
-are about this very replica, leading or not. What reads the store is answered after the next tick.
+Operations are passed to the replica, which responds through `send_outcomes`. Control requests
+(`cluster.network.wire.ControlRequest`) are addressed to this particular replica, whether or not it is the leader. Those
+that read the store are answered after the next tick.
 """
 
 from __future__ import annotations
@@ -49,16 +49,18 @@ from trimaran.cluster.network.wire import (
 )
 from trimaran.cluster.raft.tuning import TICK_S
 from trimaran.cluster.replica.lifecycle import Lifecycle
-from trimaran.cluster.replica.reset import RepairStub
+from trimaran.cluster.replica.stub import RepairStub
 from trimaran.cluster.runtime import garbage_collection
 from trimaran.storage.base.protocols import BackgroundRead, DamageError
 
 REPORT_S = 0.2
-"""Pause between two looks at how things are, and between two reports of which only figures differ."""
+"""Interval between status checks, and the minimum interval between reports that differ only in their counters."""
 SAME_REPORT_S = 0.5
-"""Least pause before a follower sends the very same report again. Of a leader gateways doubt much shorter silences."""
+"""Minimum interval between identical reports from a follower. A leader reports more often, because gateways suspect it
+after a much shorter silence.
+"""
 DIGEST_POLL_S = 0.02
-"""Pause between two looks whether a digest is ready."""
+"""Interval at which a running digest is polled for completion."""
 
 _log = structlog.get_logger()
 
@@ -70,9 +72,9 @@ def send_outcomes(gateway: object, parts: list[bytes]) -> None:
 
 
 def send_change(gateway: object, answer: MemberChangeResponse) -> None:
-    """Tell a gateway what became of the change of the members that it asked for."""
+    """Send a gateway the result of the membership change that it requested."""
     assert isinstance(gateway, Connection)
-    _log.info("change of the members answered", code=answer.code or "done", detail=answer.detail)
+    _log.info("membership change finished", code=answer.code or "done", detail=answer.detail)
     _respond(gateway, answer)
 
 
@@ -81,7 +83,7 @@ def _respond(gateway: Connection, answer: ControlResponse) -> None:
 
 
 class Gateways:
-    """The gateways of all nodes that are connected to this one."""
+    """The gateways, of this node and of others, that are connected to this replica."""
 
     def __init__(
         self,
@@ -96,34 +98,35 @@ class Gateways:
         tick_by: Callable[[float], None],
         audit: AuditLog,
     ) -> None:
-        """Begin without any. `audit` takes what they were asked to change.
+        """Start with no gateways connected.
 
-        measure() returns the numbers of this process. cause() says why no other replica is spoken with, if that is so.
-        refuse_member: why no member can be added through this node, or None. tick_soon() makes a tick due,
-        tick_by(time) one at that time at the latest.
+        `measure()` returns the metrics of this process. `cause()` returns the reason why a peer is being rejected, or
+        None. `add_member_error` explains why this node cannot add members, or is None if it can. `tick_soon()`
+        schedules a tick now, and `tick_by(time)` schedules one no later than `time`. `audit` receives the gateways'
+        audit records.
         """
         self._node, self._lifecycle, self._peers = node, lifecycle, peers
         self._measure, self._cause, self._add_member_error = measure, cause, add_member_error
         self._tick_soon, self._tick_by, self._audit = tick_soon, tick_by, audit
         self._connected: set[Connection] = set()
         self._metrics: dict[Connection, tuple[str, GatewayMetrics]] = {}
-        """Name of each gateway, and the numbers that it last handed in."""
+        """The name of each gateway, and the metrics that it last reported."""
         self._local_reads: deque[tuple[Connection, LocalReadRequest]] = deque()
         self._digests = _Digests(lifecycle, tick_soon)
         self._checks: SelfChecks | None = None
         self._last: Report | None = None
         self._last_s = 0.0
         self._sent, self._sent_s = b"", 0.0
-        """The report that all gateways have, and when it was sent; empty: one of them has got another since."""
+        """The report that all gateways have, and when it was sent. Empty if one gateway has been sent another since."""
         self._local_gone: asyncio.Future[None] | None = None
 
     def connected(self, gateway: Connection) -> None:
-        """Serve one more."""
+        """Start serving a gateway."""
         self._connected.add(gateway)
         self._send_report(gateway)
 
     def lost(self, gateway: Connection) -> None:
-        """Forget one that has gone, and what it waited for."""
+        """Forget a gateway that has disconnected, and drop its waiting requests."""
         self._connected.discard(gateway)
         self._metrics.pop(gateway, None)
         self._lifecycle.replica.forget_gateway(gateway)
@@ -136,7 +139,7 @@ class Gateways:
                 gateway.close()
 
     async def wait_for_local_gateways(self) -> None:
-        """Wait until this node's own gateways have answered what is under way, and have gone."""
+        """Wait until this node's own gateways have finished their requests in flight and disconnected."""
         self._local_gone = asyncio.get_running_loop().create_future()
         self._check_local_gateways()
         await self._local_gone
@@ -146,10 +149,11 @@ class Gateways:
         if self._local_gone is not None and not self._local_gone.done() and not any(own):
             self._local_gone.set_result(None)
 
-    # --- what they send -----------------------------------------------------------------------------------------------
+    # --- frames from gateways
+    # ------------------------------------------------------------------------------------------
 
     def on_frame(self, gateway: Connection, kind: int, payload: memoryview) -> None:
-        """Take a frame. Raises `ValueError` for one that no gateway sends."""
+        """Handle a frame. Raises `ValueError` if it is not a valid gateway frame."""
         if kind == OPERATIONS:
             replica = self._lifecycle.replica
             if replica.request(gateway, payload):
@@ -162,7 +166,7 @@ class Gateways:
         elif kind == CANCEL and len(payload) == CANCEL_PAYLOAD.size:
             self._lifecycle.replica.cancel(*CANCEL_PAYLOAD.unpack(payload))
         else:
-            raise ValueError(f"a gateway does not send such frames of kind {kind}")
+            raise ValueError(f"invalid frame of kind {kind} from a gateway")
 
     def _on_control_request(self, gateway: Connection, request: ControlRequest) -> None:
         match request:
@@ -195,14 +199,15 @@ class Gateways:
     def _begin_scrub(self, number: int) -> ScrubResponse:
         replica = self._lifecycle.replica
         if isinstance(replica, RepairStub) or not replica.report().serving:
-            return ScrubResponse(number, "this replica does not lead")
+            return ScrubResponse(number, "this replica is not the leader")
         replica.scrub.request_pass()
         return ScrubResponse(number, None, replica.clock.now_ms())
 
-    # --- what they are sent after a tick ------------------------------------------------------------------------------
+    # --- responses and reports after a tick
+    # ----------------------------------------------------------------------------
 
     def after_tick(self) -> Report:
-        """Answer questions about the state, and report if something has changed or it is time. Returns the report."""
+        """Answer local reads and digest requests, and send a report if it has changed or is due. Return the report."""
         self._answer_local_reads()
         self._digests.answer()
         report, last, now_s = self._report(), self._last, time.monotonic()
@@ -211,7 +216,7 @@ class Gateways:
         if last is None or (report.leader, report.term, report.serving) != (last.leader, last.term, last.serving):
             _log.info("leader", leader=report.leader, term=report.term, serving=report.serving)
             if last is not None and last.serving and not report.serving:
-                # What was made for a leader's term is over, and nobody waits for this replica.
+                # The objects of the leader's term are garbage now, and a pause delays no client.
                 garbage_collection.unfreeze()
         self._last, self._last_s = report, now_s
         encoded = msgspec.msgpack.encode(self._with_members(report))
@@ -222,15 +227,15 @@ class Gateways:
         return report
 
     def next_wakeup(self) -> float:
-        """Monotonic time in seconds at which a tick is due for the gateways' sake."""
+        """Return the monotonic time in seconds at which reports or digests next need a tick."""
         return time.monotonic() + (DIGEST_POLL_S if self._digests.is_running else REPORT_S)
 
     def reset(self) -> None:
-        """The replica was put on another store."""
+        """Restart running digests, because the replica's store was replaced."""
         self._digests.reset()
 
     def _answer_local_reads(self) -> None:
-        """Answer from what is applied here. Reads beyond the time of one tick wait for the next."""
+        """Answer local reads from the applied state. Those that do not fit into `TICK_S` wait for the next tick."""
         deadline_s = time.monotonic() + TICK_S
         while self._local_reads and time.monotonic() <= deadline_s:
             gateway, request = self._local_reads.popleft()
@@ -240,7 +245,7 @@ class Gateways:
             self._tick_soon()
 
     def _report(self) -> Report:
-        """The replica's report, as far as this process knows better."""
+        """Return the replica's report, corrected with this process's knowledge of connections and self-checks."""
         replica = self._lifecycle.replica
         report, voters = replica.report(), replica.engine.membership.voters
         reachable = sum(name == self._node or self._peers.reachable(name) for name in voters)
@@ -248,15 +253,15 @@ class Gateways:
         has_no_leader = report.leader is None and not report.is_removed
         trouble = (self._cause() if has_no_leader else None) or report.trouble
         if self._checks is not None and not report.is_removed:
-            trouble = self._checks.trouble or trouble  # a wrong seal key may be why no leader is known
-        # A leader that has just lost its majority still believes that it leads: nobody should wait for it.
+            trouble = self._checks.trouble or trouble  # a wrong seal key may be the reason why there is no leader
+        # A leader that has just lost its majority has not stepped down yet, but gateways should not wait for it.
         serving = report.serving and has_quorum
         return msgspec.structs.replace(
             report, has_quorum=has_quorum, serving=serving, trouble=trouble, checks=self._checks
         )
 
     def _with_members(self, report: Report) -> Report:
-        """The report with the members, each at the address where it was found."""
+        """Add the members to a report, each with the address at which it was actually reached."""
         members = [
             msgspec.structs.replace(member, address=self._peers.address(member.name) or member.address)
             for member in self._lifecycle.replica.members()
@@ -269,7 +274,7 @@ class Gateways:
 
 
 def _urgent_fields(report: Report) -> tuple[object, ...]:
-    """Return the part of a report that gateways must know at once when it changes."""
+    """Return the fields of a report whose changes must be sent to gateways immediately."""
     return (
         *(report.leader, report.term, report.serving, report.has_quorum, report.trouble),
         *(report.members_version, report.is_removed, report.access_index, report.cluster, report.shortage),
@@ -278,30 +283,30 @@ def _urgent_fields(report: Report) -> tuple[object, ...]:
 
 
 class _Digests:
-    """Answers those who ask for the digest of this replica's state: one serves all who asked before it was begun."""
+    """Computes digests of this replica's state on request. One digest serves all requests that preceded its start."""
 
     def __init__(self, lifecycle: Lifecycle, tick_soon: Callable[[], None]) -> None:
         self._lifecycle, self._tick_soon = lifecycle, tick_soon
         self._current: BackgroundRead | None = None
         self._served: list[tuple[Connection, int]] = []
         self._waiting: list[tuple[Connection, int]] = []
-        """Questions that wait for the next one."""
+        """Requests that are waiting for the next digest."""
 
     @property
     def is_running(self) -> bool:
-        """Whether one is being made."""
+        """Whether a digest is being computed."""
         return self._current is not None
 
     def add(self, gateway: Connection, number: int) -> None:
-        """Take a question."""
+        """Queue a request."""
         self._waiting.append((gateway, number))
 
     def reset(self) -> None:
-        """Begin anew for everybody: the store was replaced."""
+        """Requeue all requests, because the store was replaced."""
         self._waiting, self._served, self._current = self._served + self._waiting, [], None
 
     def answer(self) -> None:
-        """Begin one if somebody waits for it, and answer when it is done."""
+        """Start a digest if requests are waiting, and respond to them when it has finished."""
         if not (self._waiting or self._served):
             return
         store = None if isinstance(self._lifecycle.replica, RepairStub) else self._lifecycle.store

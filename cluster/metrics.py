@@ -1,8 +1,8 @@
-"""Metrics of a node's processes. They are cheap enough to be taken for every entry and request.
+"""The metrics of a node's processes. They are cheap enough to update for every entry and request.
 
-`api.admin.metrics` has their names for operators. A gateway that is asked for the node's metrics asks its own replica
-(`MetricsRequest`), and hands in its own numbers with the question. The answer has those of all the node's gateways. So
-every gateway can report all of them.
+`api.admin.metrics` maps them to Prometheus names. A gateway that is scraped sends its own metrics to the node's replica
+in a `MetricsRequest`. The response has those of the replica and of all the node's gateways, so any gateway can export
+all of them.
 """
 
 from __future__ import annotations
@@ -19,16 +19,16 @@ import msgspec
 from trimaran.cluster.runtime.aligned_timers import next_aligned_s
 
 LATENCY_S = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0)
-"""Upper bounds of a histogram's buckets: from what a fast disk takes to the longest that a request may."""
+"""Upper bounds of the histogram buckets, from the latency of a fast disk to the longest allowed request."""
 
 LAG_PROBE_S = 0.25
-"""Pause between two measurements of how late the event loop is."""
+"""Interval between measurements of the event loop's lag."""
 
 _PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 
 
 class Histogram(msgspec.Struct, array_like=True):
-    """Counts durations by the buckets of `LATENCY_S` (the last is for longer ones), and sums them up in seconds."""
+    """Counts durations in the buckets of `LATENCY_S`, plus an overflow bucket, and keeps their sum in seconds."""
 
     counts: list[int] = msgspec.field(default_factory=lambda: [0] * (len(LATENCY_S) + 1))
     sum_s: float = 0.0
@@ -49,7 +49,7 @@ class Histogram(msgspec.Struct, array_like=True):
 
 
 class ProcessMetrics(msgspec.Struct):
-    """One process: its resident memory, processor time since its start, and how late its event loop came."""
+    """The resident memory, total CPU time and event-loop lag of one process."""
 
     resident_bytes: int = 0
     cpu_s: float = 0.0
@@ -57,9 +57,10 @@ class ProcessMetrics(msgspec.Struct):
 
 
 class GatewayMetrics(msgspec.Struct):
-    """The counters of one gateway since its start.
+    """The counters of one gateway since it started.
 
-    requests: by "METHOD route", by status. refusals: by the slug of the problem. waiting: operations under way.
+    `requests` is keyed by "METHOD route" and then by status, and `refusals` by problem type. `waiting` is the number of
+    operations in flight.
     """
 
     process: ProcessMetrics = msgspec.field(default_factory=ProcessMetrics)
@@ -71,7 +72,7 @@ class GatewayMetrics(msgspec.Struct):
 
 
 class PeerMetrics(msgspec.Struct):
-    """Another member: whether it is connected, and up to where it holds the log. Only a leader knows the latter."""
+    """Whether a peer is connected, its match index and its snapshot progress. Only the leader knows the last two."""
 
     connected: bool
     held_index: int | None = None
@@ -79,11 +80,11 @@ class PeerMetrics(msgspec.Struct):
 
 
 class ReplicaMetrics(msgspec.Struct):
-    """A replica's work since its process began, through however many engines.
+    """A replica's counters since its process started, across replacements of the engine.
 
-    commits: transactions with something in them, each with fsync. replications: from when an own entry was proposed to
-    when it was applied. elections: its steps, by name. handovers: begun by this replica as leader, by cause.
-    saves: of the state.
+    `commits` times the transactions that appended entries, including the fsync. `replications` times this leader's
+    entries from proposal to apply. `elections` counts election steps by name, and `handovers` counts the handovers that
+    this replica started, by cause. `saves` times checkpoints of the state.
     """
 
     commits: Histogram = msgspec.field(default_factory=Histogram)
@@ -95,13 +96,13 @@ class ReplicaMetrics(msgspec.Struct):
 
 
 class ShardMetrics(msgspec.Struct):
-    """A shard's process and its replica, as they are now."""
+    """The current metrics of a shard's process and its replica."""
 
     process: ProcessMetrics
     replica: ReplicaMetrics
     peers: dict[str, PeerMetrics]
     role: str = "none"
-    """"leader", "follower", "learner", or "none" while the store cannot be used."""
+    """One of "leader", "follower" and "learner", or "none" for a non-member or while the store is unusable."""
     first_index: int = 0
     last_index: int = 0
     store_bytes: int = 0
@@ -117,12 +118,12 @@ class ShardMetrics(msgspec.Struct):
     waiting_receives: int = 0
     gateways: int = 0
     refused: int = 0
-    """Connections that were turned away at the raft port."""
+    """Number of connections that were rejected at the Raft port."""
     taking_trouble: bool = False
 
 
 class ProcessMeter:
-    """Measures this process. `start` needs a running loop."""
+    """Measures this process. `start` needs a running event loop."""
 
     def __init__(self) -> None:
         self._lag = Histogram()
@@ -130,7 +131,7 @@ class ProcessMeter:
         self._loop: asyncio.AbstractEventLoop | None = None
 
     def start(self) -> None:
-        """Begin to measure how late the loop is."""
+        """Start measuring the event loop's lag."""
         self._loop = asyncio.get_running_loop()
         self._due_s = next_aligned_s(self._loop.time(), LAG_PROBE_S)
         self._loop.call_at(self._due_s, self._probe)
@@ -143,6 +144,6 @@ class ProcessMeter:
         self._loop.call_at(self._due_s, self._probe)
 
     def read(self) -> ProcessMetrics:
-        """The numbers now."""
+        """Return the current metrics."""
         resident_pages = int(Path("/proc/self/statm").read_text().split()[1]) if sys.platform == "linux" else 0
         return ProcessMetrics(resident_pages * _PAGE_BYTES, time.process_time(), self._lag.copy())

@@ -1,4 +1,4 @@
-"""The configuration of a shard's process: apart from the shard, so that a supervisor need not load all of that."""
+"""The configuration of a shard process. It is a separate module so that the supervisor need not import the shard."""
 
 from __future__ import annotations
 
@@ -8,10 +8,12 @@ from trimaran.cluster.network.tls import TlsFiles
 
 
 class ShardConfig(msgspec.Struct, frozen=True):
-    """The configuration of a shard's process. `socket` is for this node's gateways, `listen` for other nodes, if any.
+    """The configuration of a shard process.
 
-    `peers` are the configured replicas, itself included: they are the members until the log says otherwise. `founders`
-    are those that were configured when the data directory was made, `cluster` is the identity that they gave it.
+    `socket` is the Unix socket for this node's gateways, and `listen` is the Raft address, or empty if there is none.
+    `peers` are the configured replicas, including this one. They are the members until the log contains a membership
+    change. `founders` are the peers that were configured when the data directory was created, and `cluster` is the id
+    that was derived from them.
     """
 
     parent: int

@@ -1,1 +1,1 @@
-"""The gateway's client of a shard: it finds the leader, and asks again after a failover."""
+"""The client through which a gateway reaches a shard. It finds the leader, and resends requests after a failover."""

@@ -1,16 +1,16 @@
-"""The client: has a shard carry out a gateway's operations. It sends them to the leader, and again to the next one.
+"""Submits a gateway's operations to a shard's leader, and resends them after a leader change.
 
-What is submitted within one pass of the loop leaves as one frame, and what is alike as one operation
-(`cluster.client.merging`). An operation keeps its id (session, seq) however often it is sent, so that it takes effect
-once. The client tells the leader up to where it has all outcomes, and these are forgotten. `cluster.client.links` finds
-the leader; `cluster.client.control` asks what is no operation.
+Operations that are submitted in the same event-loop iteration are sent in one frame, and similar ones are merged into
+one operation (`cluster.client.merging`). An operation keeps its id (session, seq) when it is resent, so it takes effect
+at most once. The client reports up to which seq it has received all outcomes, and the replicas then forget those.
+`cluster.client.links` finds the leader. `cluster.client.control` sends the requests that are not operations.
 
-A refusal promises that the operation has no effect, but it answers only one copy of an operation that was resent:
+A refusal guarantees that the operation had no effect, but for a resent operation it applies to only one copy:
 
 - A refusal of an earlier copy is ignored, because the latest copy may succeed.
 - A refusal that does not come from the log (`UNLOGGED_REFUSALS`) is reported as an unknown outcome, because an earlier
   copy may have succeeded.
-- A refusal from the log is final: an earlier success would have been remembered. From level 8 on the refusal is
+- A refusal from the log is final, because an earlier success would have been remembered. From level 8 on the refusal is
   remembered too, so a copy that was delayed in the network cannot succeed after it.
 """
 
@@ -64,13 +64,13 @@ from trimaran.storage.operations.settle import Claim, Nack
 TIMED_OUT = "the cluster did not answer in time"
 REFUSED_WHEN_RESENT = "the leader changed, and the new one refused the repeated request without knowing its outcome"
 UNLOGGED_REFUSALS = frozenset({STORE_FULL, DAMAGED, MATCHING_TOO_LONG, UPGRADE_NOT_FINISHED, MEMBERS_NOT_READY})
-"""Refusals that a leader or a gateway decides without the log, and so without the remembered outcomes."""
+"""Refusals that a leader or a gateway decides without the log, and therefore without checking remembered outcomes."""
 
 NACK_TIMEOUT_MS = 5000
-"""Time for trying to give back the messages of a consumer that has gone. After that their lease ends by itself."""
+"""Timeout for releasing the messages of a disconnected consumer. If that fails, their lease expires as usual."""
 
 FORGET_AFTER = 16
-"""Outcomes that are forgotten together: to be told so costs each replica a third of a send."""
+"""Number of outcomes that are forgotten in one batch. A `Forget` costs each replica a third as much as a send."""
 
 _R = TypeVar("_R")
 _log = structlog.get_logger()
@@ -78,7 +78,7 @@ _log = structlog.get_logger()
 
 @dataclass(slots=True, eq=False)
 class _Call:
-    """An operation under way, of one request or of several. `sent_to` is where it was last sent."""
+    """An operation in flight, for one request or several merged ones. `sent_to` is the leader it was last sent to."""
 
     seq: int
     operation: Operation
@@ -87,11 +87,11 @@ class _Call:
     receive: Receive | None
     is_keyed: bool
     may_wait: bool
-    """The leader holds it, and is told when nobody waits any more."""
+    """Whether the leader may hold the operation as a long poll, so that abandoning it needs a cancel frame."""
     sent_to: Leader | None = None
     is_resent: bool = False
     is_abandoned: bool = False
-    """Its consumer has gone; a late delivery is given back."""
+    """Whether the consumer has disconnected. Messages that are delivered late are then released."""
 
 
 class ClusterClient(ControlClient):
@@ -100,9 +100,9 @@ class ClusterClient(ControlClient):
     def __init__(
         self, node: str, own: str, tls: Tls | None = None, certificates: Sequence[WatchedCertificates] = ()
     ) -> None:
-        """`node` is this one, `own` the address of its replica: "unix:PATH".
+        """`node` is this node's name, and `own` is the address of its replica, as "unix:PATH".
 
-        `certificates` are others of this node; `status` warns of them, too.
+        `certificates` are the node's other certificates, for which `status` also reports warnings.
         """
         super().__init__(node, own, tls, certificates)
         self._session = secrets.randbits(63) | 1
@@ -118,11 +118,11 @@ class ClusterClient(ControlClient):
         self._release_tasks: set[asyncio.Task[None]] = set()
 
     async def start(self) -> None:
-        """Begin to connect."""
+        """Start connecting to the replicas."""
         self._links.start()
 
     async def close(self) -> None:
-        """Close every connection. What is under way ends with `ClusterError`."""
+        """Close every connection. Requests in flight fail with `ClusterError`."""
         for task in self._release_tasks:
             task.cancel()
         await asyncio.gather(*self._release_tasks, self._links.close(), return_exceptions=True)
@@ -130,13 +130,13 @@ class ClusterClient(ControlClient):
 
     @property
     def in_flight(self) -> int:
-        """Number of requests that have no answer yet."""
+        """Number of requests that are waiting for a response."""
         calls = [len(call.future.parts) if isinstance(call.future, Merged) else 1 for call in self._calls.values()]
         return sum(calls) + self._merging.waiting
 
     @property
     def submitted(self) -> int:
-        """Number of operations that were ever submitted."""
+        """Total number of operations submitted so far."""
         return self._seq
 
     @property
@@ -149,11 +149,13 @@ class ClusterClient(ControlClient):
     async def submit(
         self, operation: Returns[OutcomeT], block: bytes = b"", *, timeout_ms: int
     ) -> Reply[OutcomeT | Refused]:
-        """Have `operation` carried out by the leader and return its outcome.
+        """Submit `operation` to the leader and return its outcome.
 
-        Coalesced with what else is submitted in the same pass of the loop; retried under the same operation id through
-        leader changes. A cancelled receive gives back what it may have leased, unless it has a key.
-        Raises `ClusterError` when there is no answer after `timeout_ms` (plus the `wait_ms` of a `Receive`).
+        The operation is batched with others from the same event-loop iteration, and resent with the same id after a
+        leader change. If a receive is cancelled, any messages that it leased are released, unless it has an idempotency
+        key.
+
+        Raises `ClusterError` if there is no response within `timeout_ms`, plus the `wait_ms` of a `Receive`.
         """
         self._raise_if_unavailable()
         timeout_s = timeout_ms / 1000
@@ -162,14 +164,14 @@ class ClusterClient(ControlClient):
             waiting = self._deadlines.add(part, timeout_s)
             try:
                 reply: Reply[Any] | None = await part.future
-                if time_slice.is_used_up():  # many were answered together
+                if time_slice.is_used_up():  # many requests may have been woken together
                     await time_slice.wait_for_next()
             except (asyncio.CancelledError, ClusterError):
                 self._abandon_part(part)
                 raise
             finally:
-                del waiting[part], part  # it holds the error, whose traceback holds this frame: a cycle with the body
-            if reply is not None:  # else it must be asked for alone
+                del waiting[part], part  # break the cycle part → error → traceback → this frame, which holds the body
+            if reply is not None:  # None means that it must be resubmitted alone
                 return reply
             timeout_s -= time.monotonic() - began_s
         return await self._submit_alone(operation, block, timeout_s)
@@ -182,23 +184,23 @@ class ClusterClient(ControlClient):
         waiting = self._deadlines.add(call, total_s)
         try:
             reply = await future
-            if time_slice.is_used_up():  # many were answered together
+            if time_slice.is_used_up():  # many requests may have been woken together
                 await time_slice.wait_for_next()
             return reply
         except asyncio.CancelledError:
             self._abandon(call)
             raise
         finally:
-            del waiting[call], call, future  # as in `submit`
+            del waiting[call], call, future  # break the same cycle as in `submit`
 
     def _time_out(self, waiter: _Call | MergePart) -> None:
         if isinstance(waiter, MergePart):
             waiter.expire(TIMED_OUT)
-        elif waiter.seq in self._calls:  # else its answer is there, and it waits for its turn to take it
+        elif waiter.seq in self._calls:  # otherwise the response has arrived, and its task has not run yet
             self._fail(waiter, TIMED_OUT)
 
     def _begin(self, operation: Operation, block: bytes, future: asyncio.Future[Reply] | Merged) -> _Call:
-        """Give an operation its id. It leaves with the next flush."""
+        """Assign an id to an operation, and queue it for the next flush."""
         inner = operation.operation if type(operation) is Keyed else operation
         receive = inner if type(inner) is Receive else None
         self._seq += 1
@@ -217,10 +219,10 @@ class ClusterClient(ControlClient):
         self._abandon(call)
 
     def _abandon(self, call: _Call) -> None:
-        """Give up an operation. What was sent may still happen; the messages of a receive are then given back.
+        """Stop waiting for an operation. If it was sent, it may still take effect.
 
-        Those of a receive under a key are not: whoever has the key may ask again, on another node, and gets this very
-        lease.
+        The messages that an abandoned receive leases are released, unless it has an idempotency key: the caller may
+        retry with that key, possibly on another node, and must then get the same lease.
         """
         if not isinstance(call.future, Merged) and (reply := _result_of(call.future)) is not None:
             if call.receive is not None and not call.is_keyed:
@@ -234,11 +236,11 @@ class ClusterClient(ControlClient):
             self._finish(call)
             return
         call.is_abandoned = True
-        # Should the leader have logged it already, its outcome arrives within moments; else it never will.
+        # If the leader has already logged the receive, its outcome arrives shortly. Otherwise it never will.
         asyncio.get_running_loop().call_later(NACK_TIMEOUT_MS / 1000, self._finish, call)
 
     def _abandon_part(self, part: MergePart) -> None:
-        """Give up a request that has company, or waits for it. The others go on."""
+        """Abandon one request that is merged, or waiting to be merged. The other requests are not affected."""
         reply = _result_of(part.future)
         if reply is not None and isinstance(part.operation, Receive):
             self.release_messages(part.operation, reply.outcome)
@@ -266,7 +268,7 @@ class ClusterClient(ControlClient):
             asyncio.get_running_loop().call_soon(self._flush)
 
     def _flush(self) -> None:
-        """Send what waits, as one frame where it fits. Without a leader it goes on waiting."""
+        """Send the queued operations, in one frame if they fit. Without a leader they stay queued."""
         self._flushing = False
         leader = self._links.leader
         if leader is None:
@@ -299,14 +301,15 @@ class ClusterClient(ControlClient):
 
     def _on_leader(self, leader: Leader) -> None:
         super()._on_leader(leader)
-        if leader != self._last_leader:  # reports come all the time, and thousands of receives may wait
+        if leader != self._last_leader:  # reports are frequent, and thousands of receives may be waiting
             self._last_leader = leader
             queued = {call.seq for call in self._unsent}
             resend = [c for c in self._calls.values() if c.sent_to not in (None, leader) and c.seq not in queued]
             self._unsent = resend + self._unsent
         self._schedule_flush()
 
-    # --- answers ------------------------------------------------------------------------------------------------------
+    # --- responses
+    # -----------------------------------------------------------------------------------------------------
 
     def _on_outcomes(self, payload: memoryview, source: Connection) -> None:
         position = 0
@@ -331,7 +334,7 @@ class ClusterClient(ControlClient):
             self._complete(call, Reply(refusal, memoryview(b"")))
 
     def _complete(self, call: _Call, reply: Reply) -> None:
-        """Pass a reply to the requests that wait for it."""
+        """Pass a reply to the requests that are waiting for it."""
         outcome = reply.outcome
         self._finish(call)
         if type(outcome) is Received and call.receive is not None:
@@ -346,18 +349,22 @@ class ClusterClient(ControlClient):
             call.future.set_result(reply)
 
     def release_messages(self, receive: Receive, outcome: Outcome) -> None:
-        """Give back messages that do not reach their consumer. The next one need not wait for the lease to end, and a
-        delivery that nobody saw is no attempt."""
+        """Release messages that did not reach their consumer.
+
+        They become available without waiting for the lease to expire, and the delivery does not count as an attempt.
+        """
         if type(outcome) is not Received or not outcome.deliveries:
             return
         claims = [Claim(outcome.token, delivery.message_id, delivery.count) for delivery in outcome.deliveries]
-        nack = Nack(receive.queue, claims, 0, "the consumer went away before the answer", unseen=True)
+        nack = Nack(receive.queue, claims, 0, "the consumer disconnected before the response", unseen=True)
 
         async def send() -> None:
             try:
                 await self.submit(nack, timeout_ms=NACK_TIMEOUT_MS)
             except ClusterError as error:
-                _log.warning("a lost consumer's messages stay leased", queue=nack.queue, cause=error.detail)
+                _log.warning(
+                    "cannot release the messages of a disconnected consumer", queue=nack.queue, cause=error.detail
+                )
 
         task = asyncio.create_task(send())
         self._release_tasks.add(task)
@@ -365,12 +372,12 @@ class ClusterClient(ControlClient):
 
 
 def _wait_ms(operation: Operation) -> int:
-    """Return how long an operation may wait. If its queue decides that, the longest wait is expected."""
+    """Return how long an operation may wait. If the queue's default applies, assume the longest allowed wait."""
     if type(operation) is Receive:
         return operation.wait_ms if operation.wait_ms >= 0 else WAIT_MS_MAX
     return operation.wait_ms if type(operation) is AwaitCompletion else 0
 
 
 def _result_of(future: asyncio.Future[_R]) -> _R | None:
-    """The answer that has come, if any."""
+    """Return the future's result if it has one, otherwise None."""
     return future.result() if future.done() and not future.cancelled() and future.exception() is None else None

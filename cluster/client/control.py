@@ -1,6 +1,6 @@
-"""Questions of a gateway to replicas: numbers, digests, local reads, and changes of the members.
+"""A gateway's control requests to replicas: metrics, digests, local reads, audit records and membership changes.
 
-They are no operations: they are not remembered, and whoever gets no answer may ask again.
+Unlike operations, their responses are not remembered. A caller that gets no response may simply send the request again.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ from trimaran.storage.operations.refusals import Refused
 
 
 class ShardDigest(msgspec.Struct, frozen=True):
-    """The digest of one replica's state as of `applied_index`: replicas at the same index have the same."""
+    """The digest of one replica's state at `applied_index`. Replicas at the same index have the same digest."""
 
     shard: int
     applied_index: int
@@ -66,17 +66,17 @@ class ShardDigest(msgspec.Struct, frozen=True):
 
 @dataclass(slots=True, eq=False)
 class _PendingChange:
-    """A change of the members under way. `sent_to` is where it was last sent."""
+    """A membership change in flight. `sent_to` is the leader it was last sent to."""
 
     request: bytes
     sent_to: Leader | None = None
 
 
 class ControlClient:
-    """The part of a gateway's client that asks. `cluster.client.client.ClusterClient` is the whole."""
+    """The base class of `ClusterClient`, which sends its control requests and reports the cluster's status."""
 
     def __init__(self, node: str, own: str, tls: Tls | None, certificates: Sequence[WatchedCertificates]) -> None:
-        """`node` is this one, `own` the address of its replica: "unix:PATH"."""
+        """`node` is this node's name, and `own` is the address of its replica, as "unix:PATH"."""
         self._node = node
         self._certificates = [*([tls] if tls is not None else []), *certificates]
         self._findings = FindingTracker()
@@ -101,22 +101,22 @@ class ControlClient:
         raise NotImplementedError
 
     def _on_leader(self, leader: Leader) -> None:
-        """Ask `leader` again what an earlier one has not answered. Called with every report of a leader."""
+        """Resend unanswered membership changes to a new leader. Called after every report while a leader is known."""
         for change in self._changes.values():
             self._send_change(change, leader)
 
     def _on_own_lost(self) -> None:
-        for request in self._responses.values():
-            if not request.done():
-                request.set_exception(_no_shard())
+        for future in self._responses.values():
+            if not future.done():
+                future.set_exception(_no_shard())
 
     def _on_response(self, response: ControlResponse) -> None:
-        request = self._responses.get(response.number)
-        if request is not None and not request.done():
-            request.set_result(response)
+        future = self._responses.get(response.number)
+        if future is not None and not future.done():
+            future.set_result(response)
 
     def _raise_if_unavailable(self) -> None:
-        """Raise `ClusterError` when nothing can come of asking."""
+        """Raise `ClusterError` if this node was removed or cannot reach a majority."""
         own = self._links.own.report
         if own is not None and own.is_removed:
             raise ClusterError("not_done", f"{self._node} was removed from the cluster")
@@ -124,14 +124,14 @@ class ControlClient:
             raise ClusterError("not_done", NO_MAJORITY)
 
     def status(self) -> Status:
-        """Return what this node knows of the cluster now. No I/O."""
+        """Return the cluster's status from the latest reports. Does no I/O."""
         status = read_status(self._node, self._links)
         return msgspec.structs.replace(status, warnings=[found.what for found in self._find_problems(status)])
 
     def problems(self) -> list[Finding]:
-        """Return what is wrong with the cluster, and with the nodes' certificates and seal keys. No I/O."""
+        """Return the problems of the cluster, and of the nodes' certificates and seal keys. Does no I/O."""
         status = read_status(self._node, self._links)
-        # These notes are not among the status's warnings: scripts wait for those to clear between two restarts.
+        # Upgrade notes are left out of `Status.warnings`, because scripts wait for those to clear between restarts.
         return self._findings.stamp([*self._find_problems(status), *find_upgrade_notes(status)])
 
     def _find_problems(self, status: Status) -> list[Finding]:
@@ -140,7 +140,7 @@ class ControlClient:
             for notice in checks.notices if checks is not None else ():
                 if notice.code != "certificate":
                     notices.append(notice)
-                elif name != self._node:  # this node's own are listed already
+                elif name != self._node:  # this node's own certificates are already listed
                     notices.append(msgspec.structs.replace(notice, what=f"{name}: {notice.what}"))
         explained = {notice.node for notice in notices if notice.code == WRONG_SEAL_KEY}
         found = find_problems(status.nodes, status.shards[0])
@@ -164,16 +164,16 @@ class ControlClient:
         return notices
 
     def self_checks(self) -> dict[str, SelfChecks | None]:
-        """Return what each connected member has published, or None if it is about to. No I/O.
+        """Return the self-checks of each connected member, or None for one that has not published yet. Does no I/O.
 
-        Release 0.1.0 publishes nothing, and gets an empty result.
+        Release 0.1.0 never publishes any, so its nodes get an empty result.
         """
         links = {member.name: self._links.of(member.name) for member in self._links.members}
         reports = {name: link.report for name, link in links.items() if link is not None and link.report is not None}
         return {name: each.checks if each.level_max > LEVEL_MIN else SelfChecks() for name, each in reports.items()}
 
     def publish_self_checks(self, checks: SelfChecks) -> None:
-        """Have this node's replica report `checks`, and the problems of the node's certificates, to all gateways."""
+        """Publish `checks` and this node's certificate problems to all gateways, through the local replica's report."""
         checks = msgspec.structs.replace(checks, notices=[*checks.notices, *self._certificate_notices()])
         own = self._links.own
         if own.connection is not None and (own.report is None or own.report.checks != checks):
@@ -184,10 +184,10 @@ class ControlClient:
     async def change_members(
         self, verb: Literal["add", "remove", "move"], name: str, address: str = "", *, timeout_ms: int
     ) -> None:
-        """Have the leader add a learner, or remove or move a member, and wait until that is committed.
+        """Ask the leader to add a learner, or to remove or move a member, and wait until the change is committed.
 
-        Asked of the next leader again when leaders change, which is harmless: what is so already is not done again.
-        Raises `ChangeRefusedError`, and `ClusterError` when there is no answer after `timeout_ms`.
+        The request is idempotent, and is resent after a leader change. Raises `ChangeRefusedError`, or `ClusterError`
+        if there is no response within `timeout_ms`.
         """
         self._raise_if_unavailable()
         self._request_number += 1
@@ -217,12 +217,12 @@ class ControlClient:
             leader.connection.send(CONTROL_REQUEST, change.request)
 
     def access_index(self) -> int | None:
-        """The log entry that last made or revoked an access key, as the leader last said; None while none is known."""
+        """Return the index of the last entry that created or revoked an access key, or None if no leader is known."""
         link = self._links.of(self._links.leader.name) if self._links.leader is not None else None
         return None if link is None or link.report is None else link.report.access_index
 
     async def scrub(self, *, timeout_ms: int) -> int:
-        """Have the leader begin a pass of the scrub, after this cluster time. Raises `ClusterError`."""
+        """Ask the leader for a scrub pass. Return a cluster time that precedes its start. Raises `ClusterError`."""
         if self._links.leader is None:
             raise ClusterError("not_done", "no leader is known")
         response = await self._request(ScrubRequest, timeout_ms, self._links.leader.connection)
@@ -232,7 +232,7 @@ class ControlClient:
         return response.asked_ms
 
     async def resync(self, nodes: list[str], source: str, *, timeout_ms: int) -> None:
-        """Have each of `nodes` replace its state with that of `source`. Raises `ClusterError`."""
+        """Make each of `nodes` replace its state with a snapshot from `source`. Raises `ClusterError`."""
         connections = [link.connection for name in nodes if (link := self._links.of(name)) and link.connection]
         if len(connections) < len(nodes):
             raise ClusterError("not_done", "a node is unreachable")
@@ -255,7 +255,7 @@ class ControlClient:
         return ShardDigest(0, response.applied_index, response.digest.hex(), response.records)
 
     async def metrics(self, name: str, own: GatewayMetrics, *, timeout_ms: int) -> MetricsResponse:
-        """Hand in this gateway's numbers, and get those of the node's replica and of all its gateways.
+        """Report this gateway's metrics, and return those of the node's replica and of all its gateways.
 
         Raises `ClusterError`.
         """
@@ -268,7 +268,9 @@ class ControlClient:
         await self._request(lambda number: AuditRequest(number, records, 0), timeout_ms)
 
     async def audit_records(self, limit: int, *, timeout_ms: int) -> tuple[list[ChangeRecord], list[str]]:
-        """Return the latest records of all nodes' audit logs, the newest first, and the nodes that did not answer."""
+        """Return the latest audit records of all nodes, newest first, and the names of the nodes that did not
+        respond.
+        """
         links = {member.name: self._links.of(member.name) for member in self._links.members}
         links[self._node] = self._links.own
 
@@ -288,7 +290,7 @@ class ControlClient:
         return sorted(records, key=lambda record: -record.at_ms)[:limit], unreachable
 
     async def read_local(self, query: Returns[OutcomeT], *, timeout_ms: int) -> LocalReadResponse[OutcomeT | Refused]:
-        """Answer `query` from what this node's own replica has applied, however stale. Raises `ClusterError`."""
+        """Answer `query` from the local replica's applied state, however stale. Raises `ClusterError`."""
         assert is_query(query), "only queries can be answered locally"
         response = await self._request(lambda number: LocalReadRequest(number, query), timeout_ms)
         assert isinstance(response, LocalReadResponse)
@@ -297,7 +299,7 @@ class ControlClient:
     async def _request(
         self, request: Callable[[int], ControlRequest], timeout_ms: int, connection: Connection | None = None
     ) -> ControlResponse:
-        """Ask this node's replica, or the one at the other end of `connection`."""
+        """Send a control request over `connection`, by default to this node's replica, and wait for the response."""
         connection = connection or self._links.own.connection
         if connection is None:
             raise _no_shard()

@@ -1,4 +1,4 @@
-"""Deadlines of requests. Few are ever reached, so those that are near each other share one timer of the loop."""
+"""Request deadlines. Few of them ever expire, so deadlines that are close together share one event-loop timer."""
 
 from __future__ import annotations
 
@@ -7,20 +7,20 @@ from collections.abc import Callable
 from typing import Generic, TypeVar
 
 GRANULARITY_S = 0.05
-"""A deadline is noticed so much later at most."""
+"""Maximum delay with which an expired deadline is noticed."""
 
 _T = TypeVar("_T")
 
 
 class Deadlines(Generic[_T]):
-    """Calls `expire` with what has waited for too long."""
+    """Calls `expire` for each waiter whose deadline has passed."""
 
     def __init__(self, expire: Callable[[_T], None]) -> None:
         self._expire = expire
         self._buckets: dict[int, dict[_T, None]] = {}
 
     def add(self, waiter: _T, timeout_s: float) -> dict[_T, None]:
-        """Give `waiter` a deadline. Returns all that share it: delete it there when it waits no longer."""
+        """Set a deadline for `waiter`. Return its bucket, from which the caller deletes the waiter when it is done."""
         loop = asyncio.get_running_loop()
         number = int((loop.time() + timeout_s) / GRANULARITY_S) + 1
         bucket = self._buckets.get(number)

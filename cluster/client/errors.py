@@ -1,17 +1,18 @@
-"""Errors that a gateway gets instead of an answer."""
+"""The error that a gateway gets when the cluster does not respond."""
 
 from __future__ import annotations
 
 from typing import Literal
 
-NO_MAJORITY = "this node does not reach a majority of the cluster"
-NO_SHARD = "this node's shard does not answer"
+NO_MAJORITY = "this node cannot reach a majority of the cluster"
+NO_SHARD = "this node's shard is not responding"
 
 
 class ClusterError(Exception):
-    """The cluster could not answer in time.
+    """The cluster did not respond in time.
 
-    `outcome` is "not_done" when the operation surely has not taken effect and never will, "unknown" when it may have.
+    `outcome` is "not_done" if the operation has certainly not taken effect and never will, and "unknown" if it may
+    have.
     """
 
     def __init__(self, outcome: Literal["not_done", "unknown"], detail: str) -> None:

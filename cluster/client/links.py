@@ -1,7 +1,7 @@
-"""A gateway's connections to the replicas of a shard: who belongs to it, who leads it, and whether a majority is there.
+"""A gateway's connections to the replicas of a shard, which track the members, the leader and the quorum.
 
-There is one to every replica; each reports whether it leads, and who the members are, so that a gateway that knows its
-own node's replica finds the others.
+The gateway connects to every replica. Each replica reports whether it is the leader and who the members are, so a
+gateway needs only the address of its own node's replica to discover the others.
 """
 
 from __future__ import annotations
@@ -39,14 +39,15 @@ from trimaran.cluster.runtime.process import forever
 from trimaran.storage.levels import LEVEL_MAX
 
 NO_QUORUM_S = 0.3
-"""Time without a majority after which waiting requests are answered with 503: well under a second after the silence
-began. An ordinary election, which a majority holds, is waited for."""
+"""Time without a majority after which waiting requests fail with 503. It is well under a second, but long enough to
+wait out an ordinary election.
+"""
 
 _log = structlog.get_logger()
 
 
 class Leader(NamedTuple):
-    """A leadership as this gateway reaches it: over another connection it is another one, and is asked again."""
+    """A leader in one term, over one connection. If any of these changes, pending requests are resent."""
 
     name: str
     term: int
@@ -56,14 +57,14 @@ class Leader(NamedTuple):
 
 
 class Link:
-    """The connection to one replica, and what it last reported."""
+    """The connection to one replica, and its latest report."""
 
     def __init__(self) -> None:
         self.connection: Connection | None = None
         self.report: Report | None = None
         self.heard_s = 0.0
         self.cause = ""
-        """The reason why it could not be reached the last time, or why the connection was lost."""
+        """Why the last connection attempt failed, or why the connection was lost."""
 
 
 class Links:
@@ -81,17 +82,17 @@ class Links:
         on_own_lost: Callable[[], None],
         on_isolated: Callable[[], None],
     ) -> None:
-        """`node` is this one, `own` the address of its replica: "unix:PATH".
+        """`node` is this node's name, and `own` is the address of its replica, as "unix:PATH".
 
-        Call on_outcomes(payload, connection) and on_answer(answer) with what replicas send, on_leader(leader) with
-        every report of one, new or not, on_own_lost() when the connection to this node's replica has ended, and
-        on_lonely() time and again while `is_isolated`.
+        `on_outcomes` and `on_response` are called with frames from replicas. `on_leader` is called after every report
+        while a leader is known, even if it has not changed. `on_own_lost` is called when the connection to this node's
+        replica is lost, and `on_isolated` repeatedly while `is_isolated` is true.
         """
         self._node, self._tls = node, tls
         self._on_outcomes, self._on_response = on_outcomes, on_response
         self._on_leader, self._on_own_lost, self._on_isolated = on_leader, on_own_lost, on_isolated
         self.cluster = ""
-        """The cluster's identity, as this node's replica says."""
+        """The cluster id, as reported by this node's replica."""
         self.members: list[MemberReport] = []
         self.leader: Leader | None = None
         self.has_old_idempotency_keys = False
@@ -105,7 +106,7 @@ class Links:
         self._lacks_quorum.set()
 
     def start(self) -> None:
-        """Begin to connect."""
+        """Start connecting to the replicas."""
         self._tasks = {self._node: forever(self._keep_connected(self._node)), "": forever(self._watch())}
 
     async def close(self) -> None:
@@ -116,14 +117,14 @@ class Links:
         await asyncio.gather(*tasks, return_exceptions=True)
 
     def of(self, name: str) -> Link | None:
-        """The connection to a replica, if it is known."""
+        """Return the link to a replica, or None if the replica is unknown."""
         return self._links.get(name)
 
     @property
     def is_isolated(self) -> bool:
-        """Whether this node has been without a majority for longer than an election should be waited for.
+        """Whether this node has had no majority for longer than `NO_QUORUM_S`, and has no responsive leader.
 
-        A leader that is still heard will do. One that was cut off has said no goodbye.
+        An open connection to a leader is not enough, because a network partition does not close it.
         """
         since_s = self._isolated_since_s
         if since_s is None or (now_s := time.monotonic()) - since_s <= NO_QUORUM_S:
@@ -138,7 +139,7 @@ class Links:
                 self._on_isolated()
 
     def note_quorum(self, has_quorum: bool) -> None:
-        """Note whether this node's replica hears a majority."""
+        """Record whether this node's replica is in contact with a majority."""
         if has_quorum:
             self._isolated_since_s = None
             self._lacks_quorum.clear()
@@ -147,7 +148,7 @@ class Links:
             self._lacks_quorum.set()
 
     def _choose_leader(self) -> None:
-        """Follow the newest leader."""
+        """Choose the serving leader with the highest term."""
         leaders = [
             Leader(name, link.report.term, link.connection, link.report.level_max)
             for name, link in self._links.items()
@@ -161,7 +162,9 @@ class Links:
             self._on_leader(chosen)
 
     def _follow_members(self) -> None:
-        """Keep connections to the members: those that the leader names, or else this node's replica."""
+        """Connect to the members that the leader reports, or without a leader to those that the local replica
+        reports.
+        """
         named = [self.leader.name] if self.leader is not None else []
         reports = [self._links[name].report for name in (*named, self._node) if name in self._links]
         report = next((report for report in reports if report is not None and report.members), None)
@@ -191,7 +194,7 @@ class Links:
         await keep_dialling(lambda: (self._addresses[name],), dial_once, failed)
 
     async def _dial(self, name: str, address: str) -> str:
-        """Keep one connection from dialling to its loss. Returns why it was lost, or did not come about, if known."""
+        """Open one connection and serve it until it is lost. Return the reason for the failure or loss, if known."""
         link, lost = self._links[name], asyncio.Event()
         refused = ""
 
@@ -237,17 +240,17 @@ class Links:
         return refused or connection.cause
 
     async def _wait_until_lost(self, name: str, connection: Connection, lost: asyncio.Event) -> None:
-        """Wait until the connection is lost, or end it when it is silent: shards report all the time.
+        """Wait until the connection is lost. Close it if it goes silent, because replicas report continually.
 
-        A machine that loses its power says no goodbye, and its next life knows nothing of the connection. Nothing is
-        sent on it while another replica leads, so that nothing would tell.
+        A machine that loses power does not close its connections, and does not know them after a reboot. The gateway
+        sends nothing to a follower, so without this timeout it would never notice.
         """
         while not lost.is_set():
             silent_s = time.monotonic() - connection.heard_s
             if silent_s > DISCONNECT_AFTER_S:
-                _log.warning("shard is silent", peer=name, silent_s=round(silent_s, 1))
+                _log.warning("shard is not responding", peer=name, silent_s=round(silent_s, 1))
                 connection.close()
             with suppress(TimeoutError):
                 async with asyncio.timeout(max(DISCONNECT_AFTER_S - silent_s, 0.0)):
                     await lost.wait()
-            await asyncio.sleep(0)  # after a pause of this process, what has arrived meanwhile is read first
+            await asyncio.sleep(0)  # if this process was paused, first read what has arrived in the meantime

@@ -1,17 +1,17 @@
-"""Merging: what several requests ask of one queue at the same time leaves as one operation, and its outcome is split.
+"""Merges concurrent requests to one queue into a single operation, and splits its outcome among them.
 
-An operation costs the leader and every replica about the same, whether it is about one message or a hundred. So plain
-sends to a queue, acks, and receives of a message each wait in a line while `IN_FLIGHT_MAX` operations of that line are
-under way, and then go together. Who comes alone goes at once.
+An operation costs the leader and every replica about the same for one message as for a hundred. Plain sends, acks and
+single-message receives therefore wait in a merge queue while `IN_FLIGHT_MAX` operations from it are in flight, and are
+then sent together. A request that finds fewer in flight is sent immediately.
 
-    sends      one block; the ids of one request's messages follow on those of the request before
-    acks       all claims, one after another; the outcome counts what was stale of each
-    receives   as long as there is a backlog; each has its own token, so that nobody can guess another's receipt
+    sends      share one block; each request's message ids follow those of the previous request
+    acks       concatenate their claims; the outcome counts the stale messages of each claim
+    receives   are merged only while there is a backlog; each keeps its own token, so receipts cannot be guessed
 
-What is merged has one id, and takes effect once, however often it is sent to a leader. It never waits at the leader: a
-line always goes on. Whoever gets nothing by it asks alone: a receive that came out empty, and all of them if it was
-refused, for then nothing has changed, and that may be the fault of a single request. Requests under an Idempotency-Key,
-and those with options or filters, always go alone.
+A merged operation has one id and takes effect once, however often it is resent. It never long-polls at the leader, so a
+merge queue always makes progress. A receive that gets no message is resubmitted alone. If the merged operation is
+refused, all its requests are resubmitted alone: nothing has changed, and a single request may have caused the refusal.
+Requests with an Idempotency-Key, options or filters are never merged.
 """
 
 from __future__ import annotations
@@ -37,19 +37,21 @@ if TYPE_CHECKING:
     from typing_extensions import TypeIs
 
 MERGED_MESSAGES_MAX = 256
-"""Messages of one operation: what a leader puts into one entry at most, if each counts by itself."""
+"""Messages per merged operation. This is the most that a leader puts into one entry if it handles them one by one."""
 MERGED_BYTES_MAX = 1024 * 1024
-"""Bytes of one operation: more would hold up what is small."""
+"""Bytes per merged operation. A larger one would delay small requests."""
 REQUEST_MESSAGES_MAX, REQUEST_BYTES_MAX = 32, 64 * 1024
-"""A larger request gains nothing in company, and goes alone."""
+"""Size limits of a mergeable request. A larger one would gain nothing from merging."""
 IN_FLIGHT_MAX = 2
-"""Operations of a line under way: one is on its way to the leader while another is written."""
+"""Operations in flight per merge queue: one travels to the leader while the other is being written."""
 NO_BLOCK = memoryview(b"")
 Mergeable = Send | Ack | Receive
 
 
 class MergePart:
-    """One request's operation, and its future answer: a reply, or None if it must be asked for alone."""
+    """One request's operation, and the future for its reply. A result of None means that it must be resubmitted
+    alone.
+    """
 
     __slots__ = ("block", "future", "merged", "messages", "operation", "was_sent")
 
@@ -58,34 +60,34 @@ class MergePart:
         self.messages = _messages_in(operation)
         self.was_sent = False
         self.merged: Merged | None = None
-        """The merged operation in which it was sent, as long as anybody waits for that."""
+        """The merged operation that carries this request, for as long as any request is waiting for it."""
 
     def expire(self, detail: str) -> None:
-        """Tell who waits that there will be no answer."""
+        """Fail the request, with an unknown outcome if it has been sent."""
         self.fail("unknown" if self.was_sent else "not_done", detail)
 
     def fail(self, outcome: Literal["not_done", "unknown"], detail: str) -> None:
-        """Tell who waits that there will be no answer, and what has become of it."""
+        """Fail the request with a `ClusterError` that has this outcome."""
         if not self.future.done():
             self.future.set_exception(ClusterError(outcome, detail))
 
 
 class Merged:
-    """One operation for the requests of `parts`."""
+    """One operation that carries the requests in `parts`."""
 
     __slots__ = ("_left", "_merge_queue", "block", "operation", "parts", "seq")
 
     def __init__(self, merge_queue: MergeQueue, parts: list[MergePart]) -> None:
         self._merge_queue, self.parts = merge_queue, parts
         self._left = len(parts)
-        """Number of requests that wait for an answer; 0: it is there, or nobody waits."""
+        """Number of requests that are still waiting; 0 once the reply has arrived or all have been abandoned."""
         self.operation, self.block = _merge(parts)
         self.seq = 0
         for part in parts:
             part.merged, part.was_sent = self, True
 
     def abandon_one(self) -> bool:
-        """One of the requests is given up. Returns whether it was the last that waited."""
+        """Record that one request was abandoned. Return whether it was the last one waiting."""
         if self._left == 1:
             self._end()
             return True
@@ -93,15 +95,15 @@ class Merged:
         return False
 
     def _end(self) -> None:
-        """Nobody waits any more."""
+        """Detach the requests, and free this operation's slot in the merge queue."""
         if self._left:
             self._left = 0
             for part in self.parts:
-                part.merged = None  # a cycle would keep the reply, and all that arrived in one piece with it
+                part.merged = None  # a reference cycle would keep the reply and its whole frame in memory
             self._merge_queue.on_completed()
 
     def complete(self, reply: Reply) -> list[tuple[Receive, Outcome]]:
-        """Give each request what is its own of the reply. Returns receives whose messages nobody waits for any more."""
+        """Give each request its share of the reply. Return the receives that got messages but were abandoned."""
         self._end()
         replies: Iterable[Reply | None]
         if type(reply.outcome) is Received:
@@ -121,30 +123,30 @@ class Merged:
         return lost
 
     def fail(self, outcome: Literal["not_done", "unknown"], detail: str) -> None:
-        """Tell those who wait that there will be no answer."""
+        """Fail all requests that are still waiting."""
         self._end()
         for part in self.parts:
             part.fail(outcome, detail)
 
 
 class MergeQueue:
-    """Requests of one kind to one queue, first come, first served."""
+    """A FIFO queue of requests of one kind to one message queue."""
 
     __slots__ = ("_update", "in_flight", "name", "waiting")
 
     def __init__(self, name: tuple[object, ...], on_change: Callable[[MergeQueue], None]) -> None:
-        """Call look(line) when an operation has ended: there may be more to send, or nothing is left."""
+        """`on_change` is called when an operation has finished, so that more can be sent or this object discarded."""
         self.name, self._update = name, on_change
         self.waiting: deque[MergePart] = deque()
         self.in_flight = 0
 
     def on_completed(self) -> None:
-        """One of the line's operations is not under way any more."""
+        """Record that one of the operations is no longer in flight."""
         self.in_flight -= 1
         self._update(self)
 
     def take(self) -> Iterator[Merged]:
-        """Take out what can be sent now."""
+        """Merge and yield the waiting requests that may be sent now."""
         while self.waiting and self.in_flight < IN_FLIGHT_MAX:
             parts, messages, size, spans = list[MergePart](), 0, 0, set[int]()
             while self.waiting:
@@ -155,7 +157,7 @@ class MergeQueue:
                 if parts and (messages > MERGED_MESSAGES_MAX or size > MERGED_BYTES_MAX or len(spans) > SPANS_MAX):
                     break
                 self.waiting.popleft()
-                if not part.future.done():  # else nobody waits for it any more, and it was never sent
+                if not part.future.done():  # skip requests that were abandoned before being sent
                     parts.append(part)
             if parts:
                 self.in_flight += 1
@@ -163,18 +165,18 @@ class MergeQueue:
 
 
 class Merging:
-    """The lines of one gateway."""
+    """The merge queues of one gateway."""
 
     def __init__(self, wake: Callable[[], None]) -> None:
-        """Call wake() when `take` has something to give."""
+        """`wake` is called when `take` has operations to yield."""
         self._wake = wake
         self._merge_queues: dict[tuple[object, ...], MergeQueue] = {}
         self._due: dict[MergeQueue, None] = {}
         self._backlogs: set[str] = set()
-        """Queues that had more for whoever asks when somebody last received from them."""
+        """Queues that still had ready messages after the latest receive."""
 
     def can_merge(self, operation: Operation, block: bytes) -> TypeIs[Mergeable]:
-        """Whether an operation may leave together with others."""
+        """Whether an operation may be merged with others."""
         if type(operation) is Send:
             return not operation.runs and operation.count <= REQUEST_MESSAGES_MAX and len(block) <= REQUEST_BYTES_MAX
         if type(operation) is Receive:
@@ -183,9 +185,9 @@ class Merging:
         return type(operation) is Ack and not operation.notes and 0 < len(operation.claims) <= REQUEST_MESSAGES_MAX
 
     def update_backlog(self, queue: str, received: Received) -> None:
-        """Learn from what was received whether there is a backlog."""
+        """Record whether a queue has a backlog, from the outcome of a receive."""
         if received.backlog:
-            if len(self._backlogs) >= QUEUES_MAX:  # of which most were deleted
+            if len(self._backlogs) >= QUEUES_MAX:  # most of these queues must have been deleted
                 self._backlogs.clear()
             self._backlogs.add(queue)
         else:
@@ -193,11 +195,11 @@ class Merging:
 
     @property
     def waiting(self) -> int:
-        """Number of requests that were not sent yet."""
+        """Number of requests that have not been sent yet."""
         return sum(len(merge_queue.waiting) for merge_queue in self._merge_queues.values())
 
     def add(self, operation: Mergeable, block: bytes) -> MergePart:
-        """Put a request into its line."""
+        """Append a request to its merge queue."""
         part = MergePart(operation, block, asyncio.get_running_loop().create_future())
         name = _merge_key(operation)
         merge_queue = self._merge_queues.get(name)
@@ -208,14 +210,14 @@ class Merging:
         return part
 
     def take(self) -> Iterator[Merged]:
-        """Take out the operations that can be sent now."""
+        """Yield the merged operations that may be sent now."""
         merge_queues, self._due = self._due, {}
         for merge_queue in merge_queues:
             yield from merge_queue.take()
             self._update(merge_queue)
 
     def fail(self, detail: str) -> None:
-        """Tell all who wait in a line that nothing was done."""
+        """Fail all unsent requests as not done."""
         for merge_queue in list(self._merge_queues.values()):
             for part in merge_queue.waiting:
                 part.fail("not_done", detail)
@@ -223,7 +225,9 @@ class Merging:
             self._update(merge_queue)
 
     def _update(self, merge_queue: MergeQueue) -> None:
-        """See whether a line has more to send, or is not needed any more: anybody may name any queue."""
+        """Schedule a merge queue that can send more, or discard an idle one, since clients can name any number of
+        queues.
+        """
         if merge_queue.waiting:
             if merge_queue.in_flight < IN_FLIGHT_MAX:
                 self._due[merge_queue] = None
@@ -232,11 +236,11 @@ class Merging:
             del self._merge_queues[merge_queue.name]
 
 
-# --- what differs from kind to kind -----------------------------------------------------------------------------------
+# --- merging and splitting each kind of operation --------------------------------------------------------------------
 
 
 def _merge_key(operation: Mergeable) -> tuple[object, ...]:
-    """Name the line of an operation: those of one line can be merged."""
+    """Return the key of an operation's merge queue. Operations with the same key can be merged."""
     if type(operation) is Send:
         return (Send, operation.queue, bool(operation.counted))
     if type(operation) is Receive:
@@ -260,7 +264,7 @@ def _claims(part: MergePart) -> list[Claim]:
 
 
 def _merge(parts: list[MergePart]) -> tuple[Mergeable, bytes]:
-    """Make one operation of several, with its block. Receives do not wait in it."""
+    """Combine the parts into one operation and its block. A merged receive never waits for messages."""
     first = parts[0].operation
     if isinstance(first, Receive):
         tokens = [part.operation.token for part in parts if isinstance(part.operation, Receive)]
@@ -275,7 +279,7 @@ def _merge(parts: list[MergePart]) -> tuple[Mergeable, bytes]:
 
 
 def _split(parts: list[MergePart], outcome: Outcome) -> Iterator[Outcome]:
-    """Find each request's own outcome."""
+    """Split the outcome of merged sends or acks into one outcome per request."""
     if type(outcome) is Sent:
         return _split_sent(parts, outcome)
     assert type(outcome) is Settled
@@ -304,7 +308,7 @@ def _split_settled(parts: list[MergePart], settled: Settled) -> Iterator[Settled
 
 
 def _split_received(parts: list[MergePart], received: Received, block: memoryview) -> Iterator[Reply | None]:
-    """Yield each receive's own message; None for one that got nothing."""
+    """Yield the reply for each receive, or None if it got no message."""
     tokens = received.tokens or [received.token] * len(received.deliveries)
     blocks = split_block(block, len(tokens)) if tokens else iter(())
     found = dict(zip(tokens, zip(received.deliveries, blocks, strict=True), strict=True))

@@ -1,8 +1,8 @@
-"""Retries of requests that took effect before the stores were migrated from format 2.
+"""Recognises retries of requests that took effect before the stores were migrated from format 2.
 
-That format's release computed other digests: a key's name did not include the access key, and the fingerprint of a
-receive covered the whole request. While such records may exist, which is for ten minutes after the migration, a
-gateway looks for one before it submits a request with an idempotency key.
+The release that wrote format 2 computed different digests: a key's name did not include the access key, and the
+fingerprint of a receive covered the whole request. Such records may exist for ten minutes after the migration. During
+that time a gateway looks for one before it submits a request with an idempotency key.
 """
 
 from __future__ import annotations
@@ -16,9 +16,9 @@ Digests = tuple[bytes, bytes]
 
 
 async def choose_digests(client: ClusterClient, new: Digests, old: Digests, timeout_ms: int) -> Digests:
-    """Return `old` if a record of format 2 exists under that name, and else `new`.
+    """Return `old` if a format-2 record exists under that name, otherwise `new`.
 
-    Such records are only ever deleted, so a name that has none now never gets one. Raises `ClusterError`.
+    Such records are never created any more, so a name that has none now will never have one. Raises `ClusterError`.
     """
     if old == new:
         return new

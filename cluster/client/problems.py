@@ -1,4 +1,4 @@
-"""Problems of the cluster, as one node knows them without asking: what is wrong, since when, and what to do."""
+"""Derives the cluster's problems from one node's status: what is wrong, since when, and what to do about it."""
 
 from __future__ import annotations
 
@@ -12,35 +12,37 @@ if TYPE_CHECKING:
     from trimaran.cluster.client.status import NodeStatus, ShardStatus, Status
 
 BEHIND_ENTRIES = 10_000
-"""Number of missing entries from which on a node is reported as behind: seconds of a busy cluster."""
+"""A node that lacks more entries than this is reported as behind. A busy cluster writes that many in seconds."""
 WRONG_SEAL_KEY = "wrong-seal-key"
 
 Severity = Literal["critical", "warning", "note"]
-"""critical: somebody is not served. warning: one more failure, or some hours, it is critical. note: worth knowing."""
+"""critical: some clients are not being served. warning: one more failure, or a few more hours, would make it critical.
+note: for information only.
+"""
 SEVERITIES: tuple[Severity, ...] = ("critical", "warning", "note")
 
 
 class Finding(msgspec.Struct, frozen=True):
-    """Something that is wrong, or is about to be."""
+    """A current or imminent problem."""
 
     code: str
     severity: Severity
     what: str
-    """A sentence, without its full stop. It may begin with a name."""
+    """A sentence that describes the problem, without a full stop. It may start with a name."""
     remedy: str
     """Advice for the operator, in sentences."""
     command: str = ""
-    """The command that helps, or that tells more."""
+    """A command that fixes the problem or shows more details."""
     node: str = ""
-    """The node that it is about."""
+    """The affected node, if any."""
     queue: str = ""
-    """The queue that it is about."""
+    """The affected queue, if any."""
     since_ms: int = 0
-    """Since when, by this node's clock; 0: unknown."""
+    """When the problem started, by this node's clock; 0 if unknown."""
 
 
 def sort_by_severity(findings: Iterable[Finding]) -> list[Finding]:
-    """Sort findings: the most severe first, of these the cluster's, and then those that have lasted longest."""
+    """Sort findings by severity, then cluster findings before queue findings, then the oldest first."""
     now_ms = time.time() * 1000
 
     def rank(found: Finding) -> tuple[int, bool, float]:
@@ -50,18 +52,20 @@ def sort_by_severity(findings: Iterable[Finding]) -> list[Finding]:
 
 
 class FindingTracker:
-    """Remembers since when each finding has been there."""
+    """Remembers when each finding first appeared."""
 
     def __init__(self, wall_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000) -> None:
         self._wall_ms = wall_ms
         self._since: dict[tuple[str, str, str], int] = {}
 
     def stamp(self, findings: Iterable[Finding]) -> list[Finding]:
-        """Date all that there is now. What is not among them has ended, and begins anew if it comes back."""
+        """Set `since_ms` on all current findings. A finding that is absent is forgotten, and starts over if it
+        returns.
+        """
         before, now_ms = self._since, self._wall_ms()
         self._since, dated = {}, []
         for found in findings:
-            # Two certificates of a node have the same code: what tells them apart is the sentence.
+            # Certificate findings share one code, so key them by their text too.
             key = found.code, found.node, found.what if found.code == "certificate" else ""
             self._since[key] = since_ms = before.get(key, now_ms)
             dated.append(msgspec.structs.replace(found, since_ms=since_ms))
@@ -69,22 +73,24 @@ class FindingTracker:
 
 
 def find_problems(nodes: list[NodeStatus], shard: ShardStatus) -> Iterator[Finding]:
-    """Find which nodes do not answer and what that means, whether somebody leads, and the troubles of the others."""
+    """Yield findings for unreachable nodes, a missing leader, nodes that are not ready or behind, and diverged
+    states.
+    """
     yield from _find_unreachable(nodes, shard)
     for node in nodes:
         behind = 0 if node.held_index is None else shard.commit_index - node.held_index
         if node.reachable and node.trouble is not None and shard.leader is not None:
             what = f"{node.name}: {node.trouble}"
-            remedy = "If it does not mend by itself within minutes, the node's log says more."
+            remedy = "If it does not recover within a few minutes, check the node's log."
             yield Finding("node-unfit", "warning", what, remedy, node=node.name)
         elif node.copy_percent is not None:
-            what = f"{node.name} gets a copy of everything, and has {node.copy_percent} % of it"
+            what = f"{node.name} is receiving a snapshot: {node.copy_percent} % done"
             yield Finding(
-                "node-copying", "note", what, "Nothing is to be done. Stop no other node meanwhile.", node=node.name
+                "node-copying", "note", what, "No action is needed. Do not stop another node meanwhile.", node=node.name
             )
         elif behind > BEHIND_ENTRIES:
-            what = f"{node.name} is behind: it lacks {behind} entries of the log"
-            remedy = "Stop no other node. If the number grows, look at its disk and at the network to it."
+            what = f"{node.name} is behind by {behind} log entries"
+            remedy = "Do not stop another node. If the lag grows, check this node's disk and network."
             yield Finding("node-behind", "warning", what, remedy, node=node.name)
     for disagreement in {node.scrub.disagreement: None for node in nodes if node.scrub is not None}:
         if disagreement is not None:
@@ -94,7 +100,7 @@ def find_problems(nodes: list[NodeStatus], shard: ShardStatus) -> Iterator[Findi
 
 
 def find_upgrade_notes(status: Status) -> Iterator[Finding]:
-    """Find whether the nodes run different releases, and whether an upgrade waits to be finished."""
+    """Yield a note if the nodes run different releases, and one if an upgrade is waiting to be finished."""
     releases: dict[str, list[str]] = {}
     for node in status.nodes:
         if node.release is not None:
@@ -116,22 +122,22 @@ def _find_unreachable(nodes: list[NodeStatus], shard: ShardStatus) -> Iterator[F
     voters = [node for node in nodes if node.role == "voter"]
     reachable, needed = sum(node.reachable for node in voters), len(voters) // 2 + 1
     if reachable < needed and shard.leader is not None and shard.trouble is None:
-        return  # its replica reaches a majority: this gateway has just started, and is about to
+        return  # the gateway is still connecting, and its replica has a quorum: report nothing
     if not unreachable:
         if nodes and shard.leader is None:
-            what = "Nobody leads, though all nodes answer: nothing is sent or received before somebody does"
-            remedy = "An election takes less than a second. If this stays, the nodes do not meet: see their logs."
+            what = "There is no leader, although all nodes are reachable: messages cannot be sent or received"
+            remedy = "An election takes less than a second. If this persists, check the logs for peer errors."
             yield Finding("no-leader", "critical", what, remedy)
         return
-    names = f"{', '.join(node.name for node in unreachable)} {'does' if len(unreachable) == 1 else 'do'} not answer"
+    names = f"{', '.join(node.name for node in unreachable)} {'is' if len(unreachable) == 1 else 'are'} unreachable"
     causes = "".join(f" {node.name}: {node.trouble}." for node in unreachable if node.trouble)
-    remedy = f"Start what has stopped; its log says why it ended.{causes}"
+    remedy = f"Start any stopped node, and check its log for the cause.{causes}"
     about = unreachable[0].name if len(unreachable) == 1 else ""
     if reachable < needed:
-        what = f"{names}: nothing is sent or received before {needed - reachable} more can be reached"
+        what = f"{names}: messages cannot be sent or received until {needed - reachable} more can be reached"
         yield Finding("no-majority", "critical", what, remedy)
     elif reachable == needed and len(voters) > 1:
-        what = f"{names}: if one more fails, nothing is sent or received"
-        yield Finding("bare-majority", "warning", what, f"{remedy} Stop no other node meanwhile.", node=about)
+        what = f"{names}: if one more node fails, the cluster becomes unavailable"
+        yield Finding("bare-majority", "warning", what, f"{remedy} Do not stop another node meanwhile.", node=about)
     else:
         yield Finding("node-silent", "warning", names, remedy, node=about)

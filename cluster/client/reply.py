@@ -1,4 +1,4 @@
-"""The cluster's answer to an operation."""
+"""The cluster's response to an operation."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from trimaran.storage.operations.entry import OutcomeT_co
 
 
 class Reply(NamedTuple, Generic[OutcomeT_co]):
-    """An outcome, and the block of message bodies that belongs to it (`Received`, `Page`), else empty."""
+    """An outcome, and its block of message bodies. The block is empty for outcomes that carry no messages."""
 
     outcome: OutcomeT_co
     block: memoryview

@@ -1,4 +1,4 @@
-"""The status of the cluster, as one node knows it without asking."""
+"""The cluster's status as one node sees it, built from the replicas' latest reports."""
 
 from __future__ import annotations
 
@@ -13,17 +13,17 @@ from trimaran.cluster.network.wire import MemberReport, ScrubReport
 from trimaran.storage.levels import LEVEL_MIN
 
 STALE_S = 1.5
-"""A replica that has not reported for so long is not shown as reachable."""
+"""A replica that has not reported for this long is shown as unreachable."""
 
 
 class NodeStatus(msgspec.Struct, frozen=True):
-    """A member of the cluster as this node sees it.
+    """A member of the cluster, as this node sees it.
 
-    What the leader says: `held_index`, up to where the member holds the log, and
-    `copy_percent`, how much of a copy it has, while it gets one. What the member itself last reported: `scrub`, and
-    `trouble`: why it is not fit to serve, or to be sent messages; None if it is. Of one that cannot be reached,
-    `trouble` is why not, as far as this node knows. `release` is the version that it runs, and `level_max` the highest
-    level that this version supports; both are null while it is not connected.
+    The leader reports `held_index`, the last log index that the member has, and `copy_percent`, its progress while it
+    receives a snapshot. The member itself reports `scrub` and `trouble`, the reason why it is not ready or its disk is
+    full, or null if it is healthy. For an unreachable member, `trouble` is the connection error, if known. `release` is
+    the version that the member runs, and `level_max` is the highest level that this version supports. Both are null
+    while the member is not connected.
     """
 
     name: str
@@ -39,9 +39,10 @@ class NodeStatus(msgspec.Struct, frozen=True):
 
 
 class ShardStatus(msgspec.Struct, frozen=True):
-    """A shard as this node's replica sees it. `trouble` is None when it can serve, else why not, in one sentence.
+    """A shard, as this node's replica sees it.
 
-    `shortage`: why it should not be sent messages, though those that there are can be received and acked.
+    `trouble` is a sentence that explains why the replica is not ready, or null if it is. `shortage` is set while its
+    disk is full: it should not be sent new messages, but existing ones can still be received and acknowledged.
     """
 
     shard: int
@@ -54,10 +55,10 @@ class ShardStatus(msgspec.Struct, frozen=True):
 
 
 class Status(msgspec.Struct, frozen=True):
-    """The cluster as this node knows it, without asking.
+    """The cluster, as this node sees it from the replicas' latest reports.
 
-    `warnings`: what is wrong with the cluster, in the sentences of `cluster.client.problems`. `cluster`: its identity.
-    `level` selects the rules that all replicas apply; finishing an upgrade raises it.
+    `warnings` describes the cluster's current problems, one sentence each. `cluster` is the cluster id. `level` selects
+    the rules that all replicas apply; finishing an upgrade raises it.
     """
 
     node: str
@@ -73,7 +74,7 @@ class Status(msgspec.Struct, frozen=True):
 
 
 def read_status(node: str, links: Links) -> Status:
-    """Return the status that `node` knows by the last reports of the replicas, without warnings."""
+    """Build the status of `node` from the replicas' latest reports. `warnings` is left empty."""
     now_s = time.monotonic()
     nodes = [_node_status(member, links, now_s) for member in sorted(links.members, key=lambda member: member.name)]
     levels = [link.report.level for each in nodes if (link := links.of(each.name)) and link.report]

@@ -1,1 +1,1 @@
-"""The work that only a leader does."""
+"""The work that only the leader does: batching requests into entries, reads, long polls and scheduled work."""

@@ -1,4 +1,4 @@
-"""Requests that wait for the end of a message, at the leader. Nothing here is logged."""
+"""Requests that wait at the leader until a message reaches its final state. Nothing here is logged."""
 
 from __future__ import annotations
 
@@ -12,15 +12,15 @@ from trimaran.storage.limits import WAIT_MS_MAX
 from trimaran.storage.operations.messages import AwaitCompletion
 
 MessageRef = tuple[str, int]
-"""A queue, and the id of a message there."""
+"""A queue name, and the id of a message in that queue."""
 
 
 class CompletionWaiters:
-    """Those who wait, by the message that they wait for."""
+    """The waiting requests, indexed by the message that they wait for."""
 
     def __init__(self) -> None:
         self._waiting: dict[str, dict[int, dict[tuple[int, int], GatewayRequest]]] = {}
-        """By queue, message, and session with seq."""
+        """Requests by queue, message id, and (session, seq)."""
         self._messages: dict[tuple[int, int], MessageRef] = {}
         self._deadlines: list[tuple[float, int, int]] = []
 
@@ -29,23 +29,23 @@ class CompletionWaiters:
 
     @property
     def next_deadline_s(self) -> float:
-        """Monotonic time at which somebody has waited for long enough; inf: nobody waits."""
+        """Monotonic time at which the next request times out, or inf if none is waiting."""
         while self._deadlines and self._deadlines[0][1:] not in self._messages:
             heapq.heappop(self._deadlines)
         return self._deadlines[0][0] if self._deadlines else inf
 
     def park(self, request: GatewayRequest, message_id: int) -> None:
-        """Let a request wait for the end of a message: of this one, though another may have its key by then."""
+        """Make a request wait for a message. It is tied to the id, because another message may reuse the key."""
         assert isinstance(request.operation, AwaitCompletion)
         request_id, message = (request.session, request.seq), (request.operation.queue, message_id)
         request.operation = msgspec.structs.replace(request.operation, message_id=message_id)
-        self.cancel(*request_id)  # its gateway asks again when it has lost a connection
+        self.cancel(*request_id)  # a gateway resends the request after it has reconnected
         self._messages[request_id] = message
         self._waiting.setdefault(message[0], {}).setdefault(message_id, {})[request_id] = request
         heapq.heappush(self._deadlines, (deadline_s(request), *request_id))
 
     def pop_completed(self, completed: dict[str, list[range]]) -> list[GatewayRequest]:
-        """Take out those who waited for one of these messages."""
+        """Remove and return the requests that wait for any of these messages."""
         found: list[GatewayRequest] = []
         for queue in completed.keys() & self._waiting.keys():
             waiting = self._waiting[queue]
@@ -57,17 +57,17 @@ class CompletionWaiters:
         return found
 
     def pop_timed_out(self, now_s: float) -> list[GatewayRequest]:
-        """Take out those who have waited for long enough."""
+        """Remove and return the requests that are past their deadline."""
         found: list[GatewayRequest] = []
         while self.next_deadline_s <= now_s:
             _, session, seq = heapq.heappop(self._deadlines)
             request = self.cancel(session, seq)
-            assert request is not None, "who has a place waits there"
+            assert request is not None, "every tracked request is waiting"
             found.append(request)
         return found
 
     def cancel(self, session: int, seq: int) -> GatewayRequest | None:
-        """Take out one who waits, if it is here."""
+        """Remove and return a waiting request, or return None if it is not waiting here."""
         message = self._messages.pop((session, seq), None)
         if message is None:
             return None
@@ -81,7 +81,7 @@ class CompletionWaiters:
         return request
 
     def forget_gateway(self, gateway: object) -> None:
-        """Drop what a gateway waited for: it has gone."""
+        """Drop the requests of a gateway that has disconnected."""
         gone = [
             request_id
             for request_id, (queue, message_id) in self._messages.items()
@@ -92,6 +92,6 @@ class CompletionWaiters:
 
 
 def deadline_s(request: GatewayRequest) -> float:
-    """Until when a request waits."""
+    """Return the monotonic time at which a request times out."""
     assert isinstance(request.operation, AwaitCompletion)
     return request.arrived_s + min(request.operation.wait_ms, WAIT_MS_MAX) / 1000

@@ -1,8 +1,8 @@
-"""Costly requests take turns by queue, so that a burst of them to one queue does not delay the other queues.
+"""Schedules costly requests round-robin by queue, so that a burst to one queue does not delay the other queues.
 
-Entries are applied in the order of the log. A cheap request therefore waits for every costly one that was proposed
-before it, however short each tick is. So costly requests wait here, and only two entries with such requests are
-unapplied at a time. Requests that change the same queue keep their order.
+Entries are applied in log order. A cheap request therefore waits for every costly one that was proposed before it,
+however short each tick is. To bound that delay, costly requests wait here, and at most two entries with such requests
+are unapplied at a time. Requests that change the same queue keep their order.
 """
 
 from __future__ import annotations
@@ -16,14 +16,14 @@ from trimaran.storage.operations.settle import Ack, Extend, Nack
 from trimaran.storage.operations.transactions import Transaction
 
 CHEAP_COST_MAX = ENTRY_COST_MAX // 8
-"""The highest cost (`storage.operations.checks.cost_of`) of a request that needs no turn."""
+"""The highest cost (`storage.operations.checks.cost_of`) at which a request still counts as cheap."""
 
 UNAPPLIED_ENTRIES_MAX = 2
-"""Unapplied entries with costly requests: one is replicated while the other is applied."""
+"""Maximum number of unapplied entries with costly requests: one is replicated while the other is applied."""
 
 
 class CostlyRequests:
-    """The costly requests that wait for an entry, each with its cost, in a line for each queue."""
+    """The costly requests that are waiting for an entry, with their costs, in one FIFO line per queue."""
 
     def __init__(self) -> None:
         self._lines: OrderedDict[str, deque[tuple[GatewayRequest, int]]] = OrderedDict()
@@ -31,16 +31,19 @@ class CostlyRequests:
 
     @property
     def is_due(self) -> bool:
-        """Whether the next entry may take requests from here."""
+        """Whether the next entry may include costly requests."""
         return bool(self._lines) and len(self._unapplied) < UNAPPLIED_ENTRIES_MAX
 
     @property
     def next_bytes(self) -> int:
-        """The bytes that the next entry should leave free for the request whose turn it is."""
+        """Bytes that the next entry should reserve for the costly request that is next in turn."""
         return len(next(iter(self._lines.values()))[0][0].raw) if self.is_due else 0
 
     def line_of(self, request: GatewayRequest, cost: int) -> str | None:
-        """Name the line in which a request must wait: it is costly, or follows one that is. None: it need not wait."""
+        """Return the line in which a request must wait, or None if it need not wait.
+
+        A request waits if it is costly, or if a costly request to the same queue is already waiting.
+        """
         if cost <= CHEAP_COST_MAX and not self._lines:
             return None
         operation = request.inner
@@ -51,11 +54,11 @@ class CostlyRequests:
         return operation.queue if cost > CHEAP_COST_MAX or operation.queue in self._lines else None
 
     def add(self, line: str, request: GatewayRequest, cost: int) -> None:
-        """Put a request at the end of its line."""
+        """Append a request to its line."""
         self._lines.setdefault(line, deque()).append((request, cost))
 
     def cancel(self, session: int, seq: int) -> None:
-        """Drop a request for which its gateway no longer waits."""
+        """Drop a request that its gateway has cancelled."""
         for name, line in list(self._lines.items()):
             for waiting in [each for each in line if (each[0].session, each[0].seq) == (session, seq)]:
                 line.remove(waiting)
@@ -63,9 +66,9 @@ class CostlyRequests:
                 del self._lines[name]
 
     def fill(self, entry: list[GatewayRequest], index: int, cost_left: int, bytes_left: int) -> None:
-        """Append requests to the entry at `index`, from the queues in turn.
+        """Append requests to the entry at `index`, taking them from the queues in turn.
 
-        The first one may exceed `cost_left`: otherwise a steady flow of cheap requests would keep it out.
+        The first one may exceed `cost_left`. Otherwise a steady flow of cheap requests would starve it.
         """
         is_first = True
         if not self.is_due:
@@ -86,5 +89,5 @@ class CostlyRequests:
                 del self._lines[name]
 
     def applied(self, index: int) -> None:
-        """Note that an entry was applied."""
+        """Record that the entry at `index` was applied."""
         self._unapplied.discard(index)

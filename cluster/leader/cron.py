@@ -1,16 +1,16 @@
-"""The times of schedules: cron expressions in time zones with daylight saving, and plain intervals.
+"""Computes when schedules fire: cron expressions in time zones with daylight saving time, and fixed intervals.
 
-The leader asks, and stamps the answer into the entry: replicas must not compute with time zone data of their own, which
-differ from machine to machine. So nothing here is part of the replicated rules. No clock is read.
+Only the leader computes these times, and it writes the result into the log entry. Replicas must not use their own time
+zone data, which differs between machines. Nothing here is therefore part of the replicated rules. No function reads a
+clock.
 
-A cron expression has five fields (minute, hour, day of month, month, day of week), or six with seconds in front, or is
-one of the names in `NAMES`. `cronsim` knows the calendar, and follows Debian's cron. What happens when clocks are put
-forward or back is decided here, after Debian's words too:
+A cron expression has five fields (minute, hour, day of month, month, day of week), or six with seconds first, or is one
+of the aliases in `NAMES`. `cronsim` does the calendar arithmetic and follows Debian's cron. Clock changes are handled
+here, also as Debian's cron documents them:
 
-    A schedule at fixed times (neither seconds, minute nor hour begin with `*`) fires once for each of its local times.
-    One that does not exist, because clocks are put forward over it, fires at once when they have been; one that exists
-    twice fires the first time.
-    Any other schedule fires whenever local clocks show a time of it: never for the skipped, twice for the repeated.
+- A fixed-time schedule (second, minute and hour do not start with `*`) fires once for each of its local times. If the
+  clocks skip a time, it fires right after the change. If a time occurs twice, it fires at the first occurrence.
+- Any other schedule fires whenever the local time matches: never for skipped times, and twice for repeated ones.
 """
 
 from __future__ import annotations
@@ -45,9 +45,9 @@ FIELDS = ("second", "minute", "hour", "day of month", "month", "day of week")
 
 _SECOND = timedelta(seconds=1)
 _SHIFT_MAX = timedelta(hours=26)
-"""Longer than clocks were ever put forward or back: Samoa once left out a whole day."""
+"""Longer than any clock change in history. Samoa once skipped a whole day."""
 _YEAR_MAX = 9000
-"""Beyond it nothing fires: calendars in Python end with 9999."""
+"""No schedule fires after this year, because Python's calendar ends in 9999."""
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _END_MS = (datetime(_YEAR_MAX, 1, 1, tzinfo=UTC) - _EPOCH) // _SECOND * 1000
 _FIELD = re.compile(r"\S+")
@@ -57,7 +57,7 @@ _DAY_RANGE = re.compile(rf"(?<=[\s,])({_DAY})-({_DAY})(?:/([1-9]))?(?=(?:,\S*)?\
 
 
 class ScheduleError(Exception):
-    """A schedule that cannot be: `field` says which of its settings, `position` the character in it."""
+    """An invalid schedule. `field` names the invalid setting, and `position` is the character offset in it."""
 
     def __init__(self, field: str, position: int, reason: str) -> None:
         super().__init__(f"{field}, character {position}: {reason}")
@@ -68,24 +68,24 @@ class ScheduleError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Every:
-    """Fires at each multiple of `every_ms` since 1970, so that any leader comes to the same."""
+    """Fires at each multiple of `every_ms` since the Unix epoch, so that every leader computes the same times."""
 
     every_ms: int
 
     def next_after(self, ms: int) -> int:
-        """The first time it fires after `ms` (Unix milliseconds)."""
+        """Return the first fire time after `ms`, in Unix milliseconds."""
         return (ms // self.every_ms + 1) * self.every_ms
 
 
 @dataclass(frozen=True, slots=True)
 class Cron:
-    """A cron expression in a time zone. Made by `parse_cron`."""
+    """A cron expression in a time zone. Create one with `parse_cron`."""
 
     expression: str
     zone: ZoneInfo
 
     def next_after(self, ms: int) -> int | None:
-        """The first time it fires after `ms` (Unix milliseconds), or None if it never does again."""
+        """Return the first fire time after `ms`, in Unix milliseconds, or None if there is none."""
         if ms >= _END_MS:
             return None
         after = _EPOCH + timedelta(seconds=ms // 1000)
@@ -113,7 +113,7 @@ class Cron:
         return again if found is None else found if again is None else min(found, again)
 
     def _first_match(self, start: datetime, after: datetime) -> datetime | None:
-        """The first moment after `after` that shows a time of the calendar behind the local time `start`."""
+        """Return the first instant after `after` whose local time matches and is later than the local time `start`."""
         for local in self._calendar(start):
             for moment in self._moments(local):
                 if moment > after:
@@ -121,7 +121,7 @@ class Cron:
         return None
 
     def _calendar(self, local: datetime) -> Iterator[datetime]:
-        """The local times of the expression after `local`, on clocks that nobody ever touches."""
+        """Yield the matching local times after `local`, ignoring clock changes."""
         times = CronSim(self.expression, local)
         while times.dt.year < _YEAR_MAX and (found := next(times, None)) is not None:
             yield found
@@ -130,24 +130,24 @@ class Cron:
         return moment.astimezone(self.zone).replace(tzinfo=None)
 
     def _moments(self, local: datetime) -> list[datetime]:
-        """Return the moments at which local clocks show this time: one, two in order, or none."""
+        """Return the instants that have this local time, in order: one, two if it repeats, or none if it is skipped."""
         both = {local.replace(tzinfo=self.zone, fold=fold).astimezone(UTC) for fold in (0, 1)}
         return [moment for moment in sorted(both) if self._local(moment) == local]
 
     def _gap_end(self, local: datetime) -> datetime:
-        """Return the moment at which local clocks are put forward over a time that they never show."""
+        """Return the instant of the clock change that skips the local time `local`."""
         before, after = sorted(local.replace(tzinfo=self.zone, fold=fold).astimezone(UTC) for fold in (0, 1))
         return self._change_between(before, after)
 
     def _next_fall_back(self, moment: datetime) -> datetime | None:
-        """Return the moment, if it is soon, at which local clocks are put back and show the same times again."""
+        """Return the instant at which the clocks are put back, if that happens within `_SHIFT_MAX` after `moment`."""
         later = moment + _SHIFT_MAX
         if self._local(later) - self._local(moment) >= _SHIFT_MAX:
             return None
         return self._change_between(moment, later)
 
     def _change_between(self, before: datetime, after: datetime) -> datetime:
-        """The first second with the offset that holds at `after`; at `before` it is another."""
+        """Find the first second that has the UTC offset of `after`. The offset at `before` must be different."""
         offset = after.astimezone(self.zone).utcoffset()
         while after - before > _SECOND:
             middle = before + (after - before) // (2 * _SECOND) * _SECOND
@@ -162,7 +162,7 @@ Schedule = Cron | Every
 
 
 def next_runs(schedule: Schedule, after_ms: int, count: int) -> list[int]:
-    """The next `count` times after `after_ms` that a schedule fires (Unix milliseconds); fewer if there are no more."""
+    """Return up to `count` fire times after `after_ms`, in Unix milliseconds."""
     return list(islice(_runs(schedule, after_ms), count))
 
 
@@ -173,13 +173,13 @@ def _runs(schedule: Schedule, after_ms: int) -> Iterator[int]:
         found = schedule.next_after(found)
 
 
-# --- reading ----------------------------------------------------------------------------------------------------------
+# --- parsing ---------------------------------------------------------------------------------------------------------
 
 
 def parse_every(every_ms: int) -> Every:
-    """An interval. Raises `ScheduleError`."""
+    """Validate an interval and return its schedule. Raises `ScheduleError`."""
     if not SCHEDULE_EVERY_MS_MIN <= every_ms <= SCHEDULE_EVERY_MS_MAX:
-        detail = f"an interval is from {SCHEDULE_EVERY_MS_MIN} to {SCHEDULE_EVERY_MS_MAX} ms"
+        detail = f"the interval must be from {SCHEDULE_EVERY_MS_MIN} to {SCHEDULE_EVERY_MS_MAX} ms"
         raise ScheduleError("every_ms", 0, detail)
     return Every(every_ms)
 
@@ -197,28 +197,28 @@ def unwrap_ranges(expression: str) -> str:
 
 
 def canonical_zone(name: str) -> str:
-    """Return the IANA spelling of a time zone that was given in any case; an unknown name unchanged."""
+    """Return the IANA spelling of a time zone name, ignoring case. An unknown name is returned unchanged."""
     wanted = name.strip().lower()
     return next((zone for zone in _zones() if zone.lower() == wanted), name)
 
 
 def parse_cron(expression: str, time_zone: str = "UTC") -> Cron:
-    """A cron expression in an IANA time zone. Raises `ScheduleError`, also for one that never fires."""
+    """Parse a cron expression in an IANA time zone. Raises `ScheduleError` if it is invalid or never fires."""
     zone = _zone(time_zone)
     if len(expression) > CRON_CHARACTERS_MAX:
         raise ScheduleError("cron", CRON_CHARACTERS_MAX, f"at most {CRON_CHARACTERS_MAX} characters are allowed")
     text = expression.strip()
     if text.startswith("@"):
         if text.lower() not in NAMES:
-            raise ScheduleError("cron", expression.index("@"), f"there is no such name; there are {', '.join(NAMES)}")
+            raise ScheduleError("cron", expression.index("@"), f"unknown alias; use one of {', '.join(NAMES)}")
         return Cron(NAMES[text.lower()], zone)
     fields = list(_FIELD.finditer(expression))
     if len(fields) not in (5, 6):
-        detail = f"five fields are needed, or six with seconds in front; there are {len(fields)}"
+        detail = f"expected five fields, or six with seconds first, but found {len(fields)}"
         raise ScheduleError("cron", len(expression), detail)
     for name, field in zip(FIELDS[-len(fields) :], fields, strict=True):
         if not _is_field(name, field[0]):
-            raise ScheduleError("cron", field.start(), f"{field[0]} is no {name}")
+            raise ScheduleError("cron", field.start(), f"{field[0]} is not a valid {name}")
     cron = Cron(" ".join(field[0] for field in fields), zone)
     if not _ever_fires(cron):
         raise ScheduleError("cron", fields[-3].start(), "this never fires: no month has such a day")
@@ -236,7 +236,7 @@ def _is_field(name: str, text: str) -> bool:
 
 
 def _ever_fires(cron: Cron) -> bool:
-    """Whether the calendar has a time of it: within 50 years, in which every combination of days comes about."""
+    """Whether the expression matches any date within 50 years, in which every combination of days occurs."""
     try:
         return next(cron._calendar(datetime(2000, 1, 1)), None) is not None
     except CronSimError:
@@ -246,14 +246,14 @@ def _ever_fires(cron: Cron) -> bool:
 def _zone(name: str) -> ZoneInfo:
     if name not in _zones():
         similar = get_close_matches(name[:CRON_CHARACTERS_MAX], _zones(), 1)
-        hint = f"; {similar[0]} is one" if similar else ""
-        raise ScheduleError("time_zone", 0, f"this is no IANA time zone{hint}")
+        hint = f"; did you mean {similar[0]}?" if similar else ""
+        raise ScheduleError("time_zone", 0, f"not an IANA time zone{hint}")
     return ZoneInfo(name) if _is_system_data_newer(zoneinfo.TZPATH) else _packaged_zone(name)
 
 
 @cache
 def _is_system_data_newer(folders: tuple[str, ...]) -> bool:
-    """Whether the machine's zone data state a later release, such as 2026f, than the `tzdata` package."""
+    """Whether the system's time zone data has a later version, such as 2026f, than the `tzdata` package."""
     folder = next((path for path in map(Path, folders) if path.is_dir()), None)
     if folder is None:
         return False
@@ -273,5 +273,5 @@ def _packaged_zone(name: str) -> ZoneInfo:
 
 @cache
 def _zones() -> frozenset[str]:
-    """The names of all zones: those of the `tzdata` package, so that they are the same everywhere."""
+    """Return all time zone names. They come from the `tzdata` package, so they are the same on every node."""
     return frozenset(resources.files("tzdata").joinpath("zones").read_text("utf-8").split())

@@ -1,8 +1,9 @@
-"""Disk space: messages are refused before a store is full, while receives, acks and deletes go on.
+"""Disk-full handling: new messages are refused before a store fills up, while receives, acks and deletes continue.
 
-Every replica measures its own store and tells the leader with every answer. The leader refuses operations that add data
-when fewer than a majority have enough space: what it took then would perhaps never be committed. If the leader itself
-has too little, while others have enough, it hands over to one of them. It refuses only when that cannot be.
+Every replica measures its own free space, and reports in each Raft response whether it has enough. The leader refuses
+operations that add data when fewer than a majority have enough, because such operations might never be committed. If
+the leader itself is short of space while a majority is not, it hands over to one of those replicas. It refuses
+operations only if that is not possible.
 """
 
 from __future__ import annotations
@@ -24,20 +25,22 @@ from trimaran.storage.operations.topics import PutSubscription, PutTopic
 from trimaran.storage.operations.transactions import Transaction
 
 STORE_FULL = "store_full"
-"""Refusal by the leader: the data would not leave enough free space on enough replicas."""
+"""Refusal code: too few replicas have enough free space for more data."""
 
 SETTLE_S = 0.3
-"""Time that a leader waits before it acts on its own lack of space, or on another replica's new space. By then it knows
-of all replicas. They hold the same, so they often run out of space, and have it again, at the same time."""
+"""How long a leader waits before it acts on its own lack of space, or on a peer's regained space. By then every replica
+has reported. Replicas hold the same data, so they often run out of space, and regain it, at the same time.
+"""
 
 HANDOVER_BACKOFF_S = 10.0
-"""Time for which a leader without space leads on after it was handed over to, or has tried to hand over. So leadership
-stays where it is for a while when space comes and goes on several disks."""
+"""How long a leader without space keeps leading after it received a handover, or attempted one. This keeps leadership
+from flapping when several disks hover around the limit.
+"""
 
 ELECTION_DELAY_S = 0.1
-"""Delay with which a replica without space campaigns after others. One with space and the whole log has won by then."""
+"""Extra election delay of a replica without space. It lets a replica with space and a complete log win first."""
 
-REMEDY = "Drain queues, or give the node more disk. Messages are refused while a majority of the nodes has no room."
+REMEDY = "Drain queues, or give the node more disk. Messages are refused while most nodes lack free space."
 
 _log = structlog.get_logger()
 
@@ -45,7 +48,7 @@ _ADDING = (Send, Publish, PutQueue, PutTopic, PutSubscription, PutSchedule, Star
 
 
 def adds_data(operation: Operation) -> bool:
-    """Whether an operation is refused while there is little room."""
+    """Whether an operation adds data, and is therefore refused while the disks are full."""
     if type(operation) is Keyed:
         operation = operation.operation
     return type(operation) in _ADDING or (
@@ -54,8 +57,10 @@ def adds_data(operation: Operation) -> bool:
 
 
 def without_notes(operation: Operation) -> Operation:
-    """An operation without what consumers leave with messages: while there is little room, it is not kept, and what is
-    done is done all the same."""
+    """Return the operation without the notes that consumers attach to messages.
+
+    While the disks are full, the notes are dropped so that the rest of the operation can still be applied.
+    """
     match operation:
         case Ack(notes=notes) | Extend(notes=notes) if notes:
             return msgspec.structs.replace(operation, notes={})
@@ -70,41 +75,41 @@ def without_notes(operation: Operation) -> Operation:
 
 
 class DiskSpace:
-    """Knows which replicas have enough free disk space, this one included."""
+    """Tracks which replicas have enough free disk space, including this one."""
 
     def __init__(self, reserve_bytes: int) -> None:
-        """`reserve_bytes`: so much must stay free of a store."""
+        """`reserve_bytes` is the amount of space that must stay free for a store."""
         self.reserve_bytes = reserve_bytes
         self.has_local_space = True
-        """Whether this replica has enough."""
+        """Whether this replica has enough free space."""
         self._since_s = 0.0
         self._peers: dict[str, bool] = {}
         self._recovered_s: dict[str, float] = {}
-        """Time since which others have space that had none."""
+        """Time at which each peer last changed between full and not full."""
         self.full_peers: frozenset[str] = frozenset()
-        """The others that have too little space."""
+        """The peers that have too little free space."""
 
     @property
     def election_delay_s(self) -> float:
-        """Delay with which this replica campaigns after others."""
+        """Extra delay before this replica starts an election."""
         return 0.0 if self.has_local_space else ELECTION_DELAY_S
 
     def measured(self, free_bytes: int, now_s: float) -> None:
-        """Note how many bytes are free for this replica's store."""
+        """Record how many bytes are free for this replica's store."""
         had_space, self.has_local_space = self.has_local_space, free_bytes >= self.reserve_bytes
         if had_space is not self.has_local_space:
             self._since_s = now_s
             if had_space:
                 _log.warning("this node's disk is full", free_bytes=free_bytes, remedy=REMEDY)
             else:
-                _log.info("this node's disk has room again", free_bytes=free_bytes)
+                _log.info("this node's disk has free space again", free_bytes=free_bytes)
 
     def is_confirmed_full(self, now_s: float) -> bool:
-        """Whether this replica has too little, and has had time to hear of the others."""
+        """Whether this replica has been short of space for long enough that all peers have reported theirs."""
         return not self.has_local_space and now_s - self._since_s >= SETTLE_S
 
     def update_peer(self, node: str, has_space: bool, now_s: float) -> None:
-        """Note whether another replica has enough."""
+        """Record whether a peer has enough free space."""
         known = self._peers.get(node)
         if known is not has_space:
             self._peers[node] = has_space
@@ -113,25 +118,25 @@ class DiskSpace:
             self.full_peers = frozenset(name for name, peer_has_space in self._peers.items() if not peer_has_space)
 
     def disconnected(self, node: str) -> None:
-        """Forget `node`, which is not heard any more."""
+        """Forget a peer that has disconnected."""
         self._peers.pop(node, None)
         self._recovered_s.pop(node, None)
         self.full_peers -= {node}
 
     def may_accept_data(self, voters: Collection[str], now_s: float) -> bool:
-        """Whether this replica, as leader, may take operations that add data."""
+        """Whether this replica, as leader, may accept operations that add data."""
         if self.has_local_space and not self.full_peers:
             return True
         if self.is_confirmed_full(now_s):
             return False
         spaces = [self.has_local_space, *(self._peers[name] for name in voters if name in self._peers)]
-        # Without a majority nothing is committed, but not for lack of room.
+        # If no majority is connected, nothing commits anyway, and that must not be reported as a full disk.
         return 2 * len(spaces) <= len(voters) or 2 * sum(spaces) > len(voters)
 
     def transfer_target(self, voters: Collection[str], candidates: Mapping[str, int], now_s: float) -> str | None:
-        """Return the replica that should lead instead of this one, so that data can be added; None: there is none.
+        """Return the replica that should take over so that data can be added, or None if there is none.
 
-        `candidates`: replicas that could lead, and up to where each holds the log.
+        `candidates` maps each replica that could lead to its match index.
         """
         settled_s = now_s - SETTLE_S
         with_space = {

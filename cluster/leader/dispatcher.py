@@ -1,8 +1,9 @@
-"""Receives that wait for messages, at the leader. Nothing here is logged: idle polling costs one small object each.
+"""Long polling at the leader: holds the receives that are waiting for messages.
 
-A queue's receives wait in lines, one for each filter and one for those without, first come, first served, on whatever
-node their consumers poll. A receive that is proposed *claims* the messages it may take until it is applied, so that one
-ready message wakes exactly one consumer of a line.
+Nothing here is logged, so an idle poll costs only one small object. The receives of a queue wait in FIFO *lines*: one
+for each filter, and one for receives without a filter, regardless of which node the consumer polls. A proposed receive
+*claims* as many messages as it may take, until it is applied. One ready message therefore wakes exactly one consumer
+per line.
 """
 
 from __future__ import annotations
@@ -19,11 +20,14 @@ from trimaran.storage.operations.entry import Keyed, Operation
 from trimaran.storage.operations.receive import Receive
 
 STALE_DEADLINES_MAX = 1024
-"""Deadlines of receives that were woken before: so many more than needed are kept before they are swept out."""
+"""Number of obsolete deadlines, left behind by woken receives, that the heap may hold before it is rebuilt."""
 
 
 class GatewayRequest(msgspec.Struct, eq=False):
-    """An operation that a gateway waits for. `raw` is its item as it came; `index` the commit index at its arrival."""
+    """An operation that a gateway is waiting for.
+
+    `raw` is the encoded item as it was received, and `index` is the commit index at its arrival.
+    """
 
     gateway: object
     session: int
@@ -33,81 +37,83 @@ class GatewayRequest(msgspec.Struct, eq=False):
     arrived_s: float
     index: int
     next_id: int = 0
-    """For a receive with a filter whose time is over: the id of the queue's next message at that moment."""
+    """For a filtered receive whose wait has ended: the queue's next message id at that moment."""
     origin: GatewayRequest | None = None
-    """For a publish with its targets filled in: the request as it came."""
+    """For a publish whose targets have been filled in: the original request."""
     is_damaged: bool = False
-    """Whether a message in it is not what its checksum says."""
+    """Whether a message in the request does not match its checksum."""
 
     @property
     def inner(self) -> Operation:
-        """The operation itself, without any idempotency key around it."""
+        """The operation without its idempotency-key wrapper, if it has one."""
         return self.operation.operation if type(self.operation) is Keyed else self.operation
 
     @property
     def receive(self) -> Receive | None:
-        """The receive that this request is."""
+        """The operation if it is a receive, otherwise None."""
         inner = self.operation.operation if type(self.operation) is Keyed else self.operation
         return inner if type(inner) is Receive else None
 
     @property
     def key(self) -> bytes:
-        """The idempotency key that it is asked under, or nothing."""
+        """The request's idempotency key, or empty if it has none."""
         return self.operation.key if type(self.operation) is Keyed else b""
 
     @property
     def filter_id(self) -> str:
-        """The id of a receive's filter; empty: it has none."""
+        """The id of a receive's filter, or empty if it has none."""
         receive = self.receive
         return "" if receive is None else receive.filter_id
 
 
 class Dispatcher:
-    """The lines of waiting receives, and what proposed ones have claimed."""
+    """The lines of waiting receives, and the messages that proposed receives have claimed."""
 
     def __init__(self) -> None:
         self._lines: dict[str, dict[str, dict[GatewayRequest, None]]] = {}
         self._queues: dict[tuple[int, int], tuple[str, GatewayRequest]] = {}
         self._keys: dict[bytes, dict[GatewayRequest, None]] = {}
-        """Those that are asked under an idempotency key, by it."""
+        """Waiting receives that have an idempotency key, by that key."""
         self._deadlines: list[tuple[float, int, GatewayRequest]] = []
         self._counter = count()
         self._expired: dict[GatewayRequest, None] = {}
-        """Requests whose time is over, but whose queue's messages are claimed: they may yet get one that is left."""
+        """Receives past their deadline that still wait, because a proposed receive may not take all that it claimed."""
         self._claimed: Counter[tuple[str, str]] = Counter()
-        """By queue and filter. Lines do not count with each other's: who wants a thousand red messages, of which there
-        is one, keeps nobody from the others. At worst somebody is woken for what another line has got."""
+        """Claimed messages by queue and filter. Lines ignore each other's claims, so a consumer that asks for a
+        thousand messages with a rarely matching filter does not block the others. At worst a consumer is woken for a
+        message that another line has taken.
+        """
 
     def __len__(self) -> int:
         return len(self._queues)
 
     @property
     def deadline_count(self) -> int:
-        """Number of deadlines that are kept, also of requests that do not wait any more."""
+        """Number of deadlines in the heap, including those of requests that no longer wait."""
         return len(self._deadlines)
 
     @property
     def next_deadline_s(self) -> float:
-        """Time at which the next waiting receive gives up; inf: none waits."""
+        """Monotonic time at which the next waiting receive times out, or inf if none is waiting."""
         return self._deadlines[0][0] if self._deadlines else inf
 
     def may_time_out(self, now_s: float) -> bool:
-        """Whether `pop_timed_out` may find anybody."""
+        """Whether `pop_timed_out` may return any receives."""
         return bool(self._expired) or self.next_deadline_s <= now_s
 
     def has_line(self, queue: str) -> bool:
-        """Whether anyone waits for the queue's messages."""
+        """Whether any receive is waiting for the queue."""
         return queue in self._lines
 
     def first_per_filter(self, queue: str) -> list[Receive]:
-        """The lines of a queue, each by a receive that waits in it."""
+        """Return the first receive of each of the queue's lines."""
         first = [next(iter(line)).receive for line in self._lines.get(queue, {}).values()]
         return [receive for receive in first if receive is not None]
 
     def park(self, queue: str, request: GatewayRequest, deadline_s: float) -> None:
-        """Let a receive wait in line until `deadline_s`. One asked again over another connection replaces itself."""
+        """Make a receive wait until `deadline_s`. A receive that is resent on another connection replaces itself."""
         self.cancel(request.session, request.seq)
-        # As it came it is a slice of a whole frame, which would stay in memory for as long as this waits.
+        # Copy, so that a waiting request does not keep its whole frame in memory.
         request.raw = bytes(request.raw)
         self._lines.setdefault(queue, {}).setdefault(request.filter_id, {})[request] = None
         self._queues[request.session, request.seq] = (queue, request)
@@ -119,16 +125,16 @@ class Dispatcher:
             heapq.heapify(self._deadlines)
 
     def count_by_consumer(self) -> Counter[str]:
-        """Count the waiting receives of each consumer, in all queues."""
+        """Count the waiting receives of each consumer, across all queues."""
         receives = [request.receive for _, request in self._queues.values()]
         return Counter(receive.consumer for receive in receives if receive is not None)
 
     def claim(self, queue: str, messages: int, filter_id: str = "") -> None:
-        """Claim messages for a proposed receive, as many as it may take. `unclaim` as many when it is applied."""
+        """Claim as many messages as a proposed receive may take. Call `unclaim` once it is applied."""
         self._claimed[queue, filter_id] += messages
 
     def unclaim(self, queue: str, messages: int, filter_id: str = "") -> None:
-        """Give back the claim of a proposed receive that was applied."""
+        """Release the claim of a proposed receive that has been applied."""
         self._claimed[queue, filter_id] -= messages
         if self._claimed[queue, filter_id] <= 0:
             del self._claimed[queue, filter_id]
@@ -138,15 +144,15 @@ class Dispatcher:
         return ready - self._claimed[queue, filter_id]
 
     def is_claimed(self, queue: str, filter_id: str = "") -> bool:
-        """Whether a proposed receive with the same filter may still take something."""
+        """Whether a proposed receive with the same filter holds a claim."""
         return (queue, filter_id) in self._claimed
 
     def wake(
         self, queue: str, ready: int, consumer: str = "", filter_id: str = "", limit: int = BATCH_MESSAGES_MAX
     ) -> list[GatewayRequest]:
-        """Take from a line those who can be served with what is ready for it, and claim it for them.
+        """Remove and return the receives of a line that the `ready` messages can serve, and claim those messages.
 
-        consumer: only this one may be served; empty: anybody. most: so many are served at a time.
+        If `consumer` is given, only that consumer's receives are woken. At most `limit` receives are returned.
         """
         line, woken = self._lines.get(queue, {}).get(filter_id), list[GatewayRequest]()
         while line and len(woken) < limit and self.available(queue, ready, filter_id) > 0:
@@ -163,7 +169,7 @@ class Dispatcher:
         return woken
 
     def pop_by_key(self, key: bytes) -> list[GatewayRequest]:
-        """Take out those that are asked under an idempotency key, whose outcome is known now."""
+        """Remove and return the receives with this idempotency key, whose outcome is now known."""
         retries = list(self._keys.get(key, ()))
         for request in retries:
             queue, _ = self._queues[request.session, request.seq]
@@ -171,14 +177,14 @@ class Dispatcher:
         return retries
 
     def take_all(self, queue: str) -> list[GatewayRequest]:
-        """Take out every receive that waits for a queue."""
+        """Remove and return every receive that is waiting for a queue."""
         waiting = [request for line in self._lines.get(queue, {}).values() for request in line]
         for request in waiting:
             self._remove(queue, request)
         return waiting
 
     def pop_timed_out(self, now_s: float) -> list[GatewayRequest]:
-        """Take out those who have waited long enough and have nothing to hope for."""
+        """Remove and return the receives that are past their deadline and cannot get a claimed message."""
         while self._deadlines and self._deadlines[0][0] <= now_s:
             request = heapq.heappop(self._deadlines)[2]
             if self._is_waiting(request):
@@ -192,14 +198,14 @@ class Dispatcher:
         return timed_out
 
     def cancel(self, session: int, seq: int) -> bool:
-        """Drop a receive whose consumer has gone. Returns whether it waited in a line."""
+        """Drop a receive whose consumer has disconnected. Return whether it was waiting here."""
         found = self._queues.get((session, seq))
         if found is not None:
             self._remove(*found)
         return found is not None
 
     def forget_gateway(self, gateway: object) -> None:
-        """Drop all receives of a gateway that has gone."""
+        """Drop all receives of a gateway that has disconnected."""
         for queue, request in list(self._queues.values()):
             if request.gateway is gateway:
                 self._remove(queue, request)

@@ -1,4 +1,4 @@
-"""The leader's part in filter indexes: it finds out what matches, and lets an empty receive wait for that."""
+"""Builds filter indexes on the leader, and makes empty filtered receives wait for the index to catch up."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ from trimaran.storage.queries.queues import is_unindexed
 from trimaran.storage.rules.filter_indexes import find_filter_index
 
 _LINE = "indexing"
-"""The line in which this work waits for its turn (`cluster.leader.matching`)."""
+"""The line in which indexing waits for its turn (`cluster.leader.matching`)."""
 
 WAIT_S = 1.0
-"""Time for which a receive with a filter waits beyond its own while earlier messages are still being indexed."""
+"""How long a filtered receive waits past its deadline while earlier messages are still being indexed."""
 
 
 class Indexing:
-    """The leader's part in it. One step is under way at a time."""
+    """Finds and proposes indexing steps. One step is in flight at a time."""
 
     def __init__(self, state: State, matching: Matching) -> None:
         self._state, self._matching = state, matching
@@ -34,11 +34,11 @@ class Indexing:
 
     @property
     def is_due(self) -> bool:
-        """Whether there is something to look at."""
+        """Whether there are messages to index and no step is in flight."""
         return not self._is_in_flight and self._indexer.is_due
 
     def start_search(self) -> None:
-        """Have the next step looked for, if there is one and none is under way."""
+        """Start the search for the next step, if one is due and no search is running."""
         if self.is_due and not self._matching.has_line(_LINE):
             self._matching.add(_LINE, self._search())
 
@@ -48,18 +48,18 @@ class Indexing:
         yield
 
     def take_step(self) -> list[bytes]:
-        """The step that was found, as an item to propose."""
+        """Return the step that the search found, if any, as an item to propose."""
         if self._found is None:
             return []
         found, self._found, self._is_in_flight = self._found, None, True
         return [encode_item(0, 0, found)]
 
     def done(self) -> None:
-        """The step that was under way was taken, or is somebody else's concern by now."""
+        """Record that the step is no longer in flight."""
         self._is_in_flight = False
 
     def log_item(self, request: GatewayRequest) -> bytes | memoryview:
-        """A request as it is logged: the number of a filter index takes the place of the filter, if it is known."""
+        """Return the item to log for a request. A filter is replaced by the number of its index, if one exists."""
         receive = request.receive
         if receive is None or not receive.filter:
             return request.raw
@@ -73,7 +73,7 @@ class Indexing:
         return encode_item(request.session, request.seq, operation)
 
     def is_behind(self, request: GatewayRequest) -> bool:
-        """Whether messages that were there when a receive's time was over are still to be put to its filter."""
+        """Whether messages that existed when a receive timed out have yet to be matched against its filter."""
         receive = request.receive
         if receive is None or not receive.filter:
             return False
@@ -83,7 +83,7 @@ class Indexing:
         return is_unindexed(self._state, receive, request.next_id)
 
     def empty_outcome(self, request: GatewayRequest) -> Received:
-        """Return the empty outcome for a receive whose time is over."""
+        """Return the empty outcome for a receive that has timed out."""
         receive = request.receive
         assert receive is not None
         queue = find_queue(self._state, receive.queue) if receive.filter else None

@@ -1,10 +1,11 @@
-"""Leadership: serves gateways while this replica leads in one term.
+"""Serves the gateways' requests for one term in which this replica is the leader.
 
     requests → reads wait for a majority, receives for messages, all others for the next entry
-    → one entry with all of these, and with what is due by the clock → its outcomes go back to those who asked
+    → one entry with these requests and the scheduled work that is due → outcomes are sent to the gateways
 
-A leadership is made with the term and dropped with it, whatever it still holds. The fate of what it had proposed is
-unknown here, and the gateways ask the next leader under the same ids.
+A `Leadership` is created at the start of the term and dropped at its end, together with all requests that it still
+holds. The outcome of its proposed entries is then unknown here, and the gateways resend those requests to the next
+leader with the same ids.
 """
 
 from __future__ import annotations
@@ -64,17 +65,17 @@ from trimaran.storage.queries.answer import answer
 from trimaran.storage.queries.deliveries import DeliveryReader
 
 _DATA_OPERATIONS = frozenset({Send, Receive, Ack, Nack, Extend, Publish, Transaction})
-"""Operations that move messages, and change nothing else that a replica has to look after at once."""
+"""Operations that only move messages, and change nothing that needs a full tick."""
 
 
 class _Proposal(msgspec.Struct):
     requests: list[GatewayRequest | None]
-    """The request behind each of the entry's operations; None: the leader itself proposed it."""
+    """The request for each of the entry's operations, or None for the leader's own operations."""
     proposed_s: float
 
 
 class Leadership:
-    """The leadership of one term. It is used within ticks, except for `take`, which may come between two."""
+    """The leader's state for one term. Only `submit` may be called between ticks."""
 
     def __init__(
         self,
@@ -89,26 +90,26 @@ class Leadership:
         tuning: Tuning,
         check_level: Callable[[Operation], Outcome | None],
     ) -> None:
-        """`check_level` returns the outcome of a request that the cluster's level decides, or None."""
+        """`check_level` returns the outcome of a request that the cluster's level decides on its own, or None."""
         self._check_level = check_level
         self.term = engine.current_term
         self._engine, self._store, self._clock = engine, store, clock
         self._outbox, self._disk_space = outbox, disk_space
         self._monotonic, self._metrics, self._tuning = monotonic, metrics, tuning
         self._pending: OrderedDict[tuple[int, int], GatewayRequest] = OrderedDict()
-        """Requests that wait for an entry, by session and seq. One that is asked again replaces itself."""
+        """Requests that are waiting for an entry, by (session, seq). A resent request replaces the earlier copy."""
         self._costly = CostlyRequests()
         self._forgets: dict[int, bytes | memoryview] = {}
         self._proposals: dict[int, _Proposal] = {}
         self._data_entries: set[int] = set()
-        """Those of the proposals that only move messages."""
+        """Indexes of the proposed entries that contain only data operations."""
         self._refreshed_index = 0
-        """The applied index at which the duties were last looked up."""
+        """The applied index at which the scheduled work was last refreshed."""
         self._due_ms = inf
         self.lingers_until_s = -inf
-        """Time until which nothing is proposed, unless the entries under way are applied before (`Tuning.linger_s`)."""
+        """Time until which nothing is proposed, unless the entries in flight are applied first (`Tuning.linger_s`)."""
         self._next_handover_s = monotonic() + HANDOVER_BACKOFF_S if engine.was_handover_target else -inf
-        """Time from which on this replica hands over if its disk is nearly full."""
+        """Earliest time at which this replica hands over because its disk is nearly full."""
         self._matching = Matching(monotonic)
         self._router = Router(store, self._matching)
         self._indexing = Indexing(store, self._matching)
@@ -120,23 +121,23 @@ class Leadership:
         self.changes = MemberChanges(engine)
 
     def submit(self, requests: Iterable[GatewayRequest]) -> None:
-        """Take the requests of a gateway."""
+        """Accept a gateway's requests."""
         for request in requests:
             if type(request.operation) is Forget:
                 self._forgets[request.session] = request.raw
             elif is_query(request.operation):
                 self._reads.add(request)
-                self.lingers_until_s = -inf  # it needs a tick now
+                self.lingers_until_s = -inf  # a read needs a tick now
             else:
                 self._enqueue(request)
                 if len(request.raw) >= self._tuning.batch_bytes:
-                    self.lingers_until_s = -inf  # it is worth an entry of its own
+                    self.lingers_until_s = -inf  # large enough for an entry by itself
 
     def _enqueue(self, request: GatewayRequest) -> None:
         self._pending[request.session, request.seq] = request
 
     def cancel(self, session: int, seq: int) -> None:
-        """Drop a receive for which its gateway does not wait any more, unless it is proposed by now."""
+        """Drop a request that its gateway has cancelled, unless it has already been proposed."""
         if not self.receives.dispatcher.cancel(session, seq) and self.completion_waiters.cancel(session, seq) is None:
             self._reads.cancel(session, seq)
             self._matching.cancel((session, seq))
@@ -144,7 +145,7 @@ class Leadership:
             self._costly.cancel(session, seq)
 
     def hand_over_if_disk_full(self, now_s: float) -> None:
-        """Hand over to a replica with free disk space if this one has none: messages then wait and are not refused."""
+        """Hand over to a replica with free disk space if this one has none, so that sends are delayed, not refused."""
         if now_s < self._next_handover_s or not self._disk_space.is_confirmed_full(now_s):
             return
         target = self._disk_space.transfer_target(
@@ -154,21 +155,22 @@ class Leadership:
             self._next_handover_s = now_s + HANDOVER_BACKOFF_S
             self._engine.transfer(target, cause="no_room")
 
-    # --- the entry ----------------------------------------------------------------------------------------------------
+    # --- proposing
+    # -----------------------------------------------------------------------------------------------------
 
     @property
     def has_only_data_entries(self) -> bool:
-        """Whether all entries that are not applied yet only move messages, so that short ticks may apply them."""
+        """Whether all unapplied entries contain only data operations, so that short ticks may apply them."""
         return self._engine.last_index - self._engine.applied_index == len(self._data_entries)
 
     def refresh_scheduled_work(self) -> None:
-        """Look up the duties again: short ticks note new timers, but not what else moving messages has changed."""
+        """Recompute the scheduled work. Short ticks track new timers, but not the other effects of data operations."""
         if self._refreshed_index != self._engine.applied_index:
             self._refreshed_index = self._engine.applied_index
             self._scheduled_work.invalidate()
 
     def propose(self, now_s: float) -> None:
-        """Put all that can be done now into one entry, with what is due by the clock."""
+        """Propose one entry with all requests that can run now, and the scheduled work that is due."""
         if now_s < self.lingers_until_s:
             return
         at_ms = self._clock.now_ms()
@@ -194,13 +196,13 @@ class Leadership:
 
     @property
     def _has_pending(self) -> bool:
-        """Whether requests wait for an entry, or for the matching before it."""
+        """Whether any requests are waiting for an entry, or for filter matching."""
         return bool(self._pending or self._costly.is_due or self._matching.is_due or self._router.routed)
 
     def _due_requests(self, now_s: float, at_ms: int, is_full: bool) -> list[GatewayRequest]:
         """Return the requests to propose now, in order of arrival.
 
-        Receives for which nothing is ready wait instead, and costly requests wait for their turn.
+        Receives for which no message is ready are parked instead, and costly requests wait for their turn.
         """
         chosen = self.receives.wake(ENTRY_COST_MAX)
         reserved_bytes = self._costly.next_bytes
@@ -258,7 +260,7 @@ class Leadership:
         return chosen
 
     def _handles_messages_singly(self, name: str) -> bool:
-        """Whether a queue compares each message with earlier ones, or may have to make room for each."""
+        """Whether a queue must handle messages one by one, to deduplicate by content or to evict on overflow."""
         queue = find_queue(self._store, name)
         if queue is None:
             return False
@@ -269,7 +271,9 @@ class Leadership:
         return spread(self._store, name, claim.message_id, claim.count)
 
     def applied(self, index: int, term: int, result: Result) -> None:
-        """Answer the requests in an applied entry, and the receives that waited for a queue that it deleted."""
+        """Respond to the requests in an applied entry, and to receives that were waiting for a queue that it
+        deleted.
+        """
         self._conclude(index, term, result)
         for queue in result.deleted:
             for request in self.receives.dispatcher.take_all(queue):
@@ -319,22 +323,22 @@ class Leadership:
 
     @property
     def has_reads_due(self) -> bool:
-        """Whether `answer_reads` would answer a query that has waited."""
+        """Whether `answer_reads` would answer a waiting query."""
         return self._reads.are_due
 
     def answer_reads(self) -> None:
-        """Answer queries, and whoever has waited for long enough."""
+        """Answer the queries that are ready, and the waiting requests that have timed out."""
         if self.completion_waiters:
             self._reads.add_all(self.completion_waiters.pop_timed_out(self._monotonic()))
         self._reads.answer()
 
     def _answer(self, request: GatewayRequest) -> bool:
-        """Answer from what is applied. False: what is to be answered is not known yet."""
+        """Answer a read from the applied state. Return False if it must wait longer."""
         receive, operation = request.receive, request.operation
         if (decided := self._check_level(operation)) is not None:
             self._outbox.reply(request, decided)
         elif isinstance(operation, PreviewPublish | PreviewRedrive):
-            line = f"look {operation.topic if isinstance(operation, PreviewPublish) else operation.queue}"
+            line = f"dry run {operation.topic if isinstance(operation, PreviewPublish) else operation.queue}"
             self._matching.add(line, self._dry_run(request, operation), (request.session, request.seq))
         elif receive is None:
             assert is_query(request.operation)
@@ -353,13 +357,14 @@ class Leadership:
         elif self.receives.may_take(receive) or self.receives.is_remembered(request):
             self._enqueue(request)
         elif receive.filter and self.receives.dispatcher.is_claimed(receive.queue, receive.filter_id):
-            self.receives.park(request, receive)  # what was indexed meanwhile is another's, who may leave some
+            # another receive has claimed the newly indexed messages, but may leave some
+            self.receives.park(request, receive)
         else:
             self._outbox.reply(request, self._indexing.empty_outcome(request))
         return True
 
     def _dry_run(self, request: GatewayRequest, query: PreviewPublish | PreviewRedrive) -> Resumable[None]:
-        """Answer a query that puts messages to filters, when it is its turn."""
+        """Answer a dry run, which matches messages against filters, when its turn comes."""
         budget = self._matching.budget
         if isinstance(query, PreviewPublish):
             pieces = topics.preview_publish(self._store, query, budget)
@@ -371,14 +376,15 @@ class Leadership:
             outcome = redrive.answer(self._store, query, budget)
         self._outbox.reply(request, outcome)
 
-    # --- when to go on ------------------------------------------------------------------------------------------------
+    # --- wake-ups
+    # ------------------------------------------------------------------------------------------------------
 
     def compute_next_due(self) -> None:
-        """Find out when something is due by the clock. This reads the store, where damage may be met."""
+        """Compute when timed work is next due. This reads the store, so it may hit damage."""
         self._due_ms = min(self._scheduled_work.next_ms(), self.receives.next_ms)
 
     def next_wakeup(self) -> float:
-        """Monotonic time in seconds at which there is something to do even if nothing arrives."""
+        """Return the monotonic time in seconds at which work is due even if no event arrives."""
         now_s = self._monotonic()
         if self._reads.are_due:
             return now_s

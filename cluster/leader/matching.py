@@ -1,9 +1,9 @@
-"""Matching: puts messages to users' filters and patterns, a little in each tick, whoever asks for however much.
+"""Evaluates users' filters and patterns on the leader, with a bounded budget per tick regardless of the load.
 
-Work is done in pieces (`storage.filters.budget`), and waits in lines: one for each topic that is published to, one for
-dry runs of a topic, one for what consumers' filters want, and so on. A tick has one budget for all. First in it comes
-whose turn it is of those that wait, so that everybody gets on; then whoever has come since, since most need next to
-nothing; then the others in turn. So much work delays only its own line.
+Jobs run in small pieces (`storage.filters.budget`) and wait in FIFO *lines*: one for each topic that is published to,
+one for the dry runs of each topic, one for indexing consumers' filters, and so on. All lines share one budget per tick.
+A tick first serves the line that has waited longest, so that none starves. It then serves the new lines, since most
+need very little, and then the others in turn. An expensive job therefore delays only its own line.
 """
 
 from __future__ import annotations
@@ -17,17 +17,17 @@ from trimaran.storage.filters.subscriptions import MatchingTooLongError
 from trimaran.storage.limits import MATCHING_STEPS_MAX
 
 MATCHING_MS_MAX = 5
-"""Time after which a tick begins no further piece. A piece is short: one message is put to one filter."""
+"""Time after which a tick starts no further piece. A piece is short: it matches one message against one filter."""
 
 TURNS = 4
-"""Number of lines that can share a tick: a turn takes this part of its steps."""
+"""A turn may use 1/TURNS of a tick's steps, so that this many busy lines share a tick."""
 
 TIMEOUT_S = 5.0
-"""Longest time for one request. Its gateway waits longer, so that the user is told why nothing came of it."""
+"""Time limit for one request. Its gateway waits longer, so that the client gets the reason for the failure."""
 
 T = TypeVar("T")
 RequestId = tuple[int, int]
-"""Session and number of a gateway's request."""
+"""Session and sequence number of a gateway's request."""
 
 
 class _Job(NamedTuple):
@@ -36,7 +36,7 @@ class _Job(NamedTuple):
 
 
 class Matching:
-    """The work of one leader. `budget` is what the piece that is being done may use."""
+    """Schedules the matching jobs of one leader. `budget` is the budget of the running piece."""
 
     def __init__(self, monotonic: Callable[[], float]) -> None:
         self._monotonic = monotonic
@@ -45,29 +45,30 @@ class Matching:
         self._new: dict[str, deque[_Job]] = {}
         """Lines that have not had a turn yet, in order of arrival."""
         self._waiting: dict[str, deque[_Job]] = {}
-        """The others, in order of turn."""
+        """Lines that have had a turn, in the order of their next turn."""
         self._jobs_per_request = Counter[RequestId]()
-        """Counts the work in all lines for each request that a gateway waits for."""
+        """Number of jobs, across all lines, for each request that a gateway is waiting for."""
 
     @property
     def is_due(self) -> bool:
-        """Whether there is something to do."""
+        """Whether any job is waiting."""
         return bool(self._new or self._waiting)
 
     def has_line(self, line: str) -> bool:
-        """Whether anything waits in a line."""
+        """Whether any job is waiting in `line`."""
         return line in self._new or line in self._waiting
 
     def add(self, line: str, pieces: Resumable[None], request_id: RequestId | None = None) -> None:
-        """Have something done, behind what waits in the same line."""
+        """Append a job to `line`."""
         waiting = self._waiting.get(line) or self._new.setdefault(line, deque())
         waiting.append(_Job(pieces, request_id))
         if request_id is not None:
             self._jobs_per_request[request_id] += 1
 
     def cancel(self, request_id: RequestId) -> None:
-        """Drop the work for a request for which nobody waits any more."""
-        if not self._jobs_per_request.pop(request_id, 0):  # as of receives, which are cancelled by thousands
+        """Drop the jobs of a cancelled request."""
+        # fast path: receives have no jobs, and are cancelled by the thousand
+        if not self._jobs_per_request.pop(request_id, 0):
             return
         for lines in (self._new, self._waiting):
             for line, waiting in list(lines.items()):
@@ -77,7 +78,7 @@ class Matching:
                         del lines[line]
 
     def with_timeout(self, pieces: Resumable[T], arrived_s: float) -> Resumable[T]:
-        """Do the same work, but raise `MatchingTooLongError` when the request that arrived then takes too long."""
+        """Run `pieces`, but raise `MatchingTooLongError` once `TIMEOUT_S` has passed since `arrived_s`."""
         while True:
             try:
                 next(pieces)
@@ -89,7 +90,7 @@ class Matching:
             yield
 
     def run(self) -> None:
-        """Do what fits into a tick."""
+        """Run jobs until the tick's budget is spent."""
         self._end_s = self._monotonic() + MATCHING_MS_MAX / 1000
         steps_left = MATCHING_STEPS_MAX
         if self._waiting:
@@ -98,7 +99,7 @@ class Matching:
             steps_left -= self._turn(self._new or self._waiting, steps_left)
 
     def _turn(self, lines: dict[str, deque[_Job]], steps_max: int) -> int:
-        """Let the first of these lines have its turn. Returns the steps it took."""
+        """Give the first of these lines its turn. Return the number of steps that it used."""
         line = next(iter(lines))
         waiting, steps = lines.pop(line), min(steps_max, MATCHING_STEPS_MAX // TURNS)
         self.budget.left = steps

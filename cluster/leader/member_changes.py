@@ -1,7 +1,7 @@
-"""Changes of the membership that gateways wait for, at the leader: each is answered when it is committed, or refused.
+"""Membership changes at the leader. Each is answered when it is committed or refused.
 
-What is asked for is how it shall be in the end, so that asking again, of the next leader too, is harmless. A change
-waits for the one before it. A leader that is to be removed hands over; whoever asked finds the next leader by itself.
+A request describes the desired result, so it is idempotent and can be resent, also to the next leader. Changes run one
+at a time. A leader that is to be removed hands over first, and the gateway resends the request to the new leader.
 """
 
 from __future__ import annotations
@@ -23,22 +23,22 @@ class _QueuedChange:
 
 
 class MemberChanges:
-    """The changes that one leader was asked for. Used within its ticks."""
+    """The membership changes that one leader has been asked for. Used only within its ticks."""
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
         self._queue: deque[_QueuedChange] = deque()
 
     def add(self, gateway: object, request: MemberChangeRequest) -> None:
-        """Take the wish of a gateway."""
+        """Queue a gateway's request."""
         self._queue.append(_QueuedChange(gateway, request))
 
     def forget_gateway(self, gateway: object) -> None:
-        """Drop the wishes of a gateway that has gone. What was appended stays."""
+        """Drop the requests of a gateway that has disconnected. Changes that are already in the log stay there."""
         self._queue = deque(change for change in self._queue if change.gateway is not gateway)
 
     def advance(self) -> list[tuple[object, MemberChangeResponse]]:
-        """Do what can be done now, in order. Returns who is to be answer what once this tick is durable."""
+        """Advance the changes in order. Return the responses to send once this tick is durable, with their gateways."""
         responses = []
         for change in list(self._queue):
             response = self._advance(change)
@@ -64,14 +64,14 @@ class MemberChanges:
         return None
 
     def _hand_over(self, change: _QueuedChange) -> None:
-        """Hand over first, because the leader itself is to be removed."""
+        """Hand over leadership first, because the leader itself is to be removed."""
         engine = self._engine
         if not change.has_started_handover:
             engine.transfer(cause="removal")
             change.has_started_handover = True
         elif engine.may_propose:
             raise ChangeRefusedError(
-                "no_heir", f"{engine.name} leads, and no other voter has all it has: nobody could take over from it"
+                "no_heir", f"{engine.name} is the leader, and no other voter is up to date and able to take over"
             )
 
 

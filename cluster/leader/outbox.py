@@ -1,7 +1,7 @@
-"""The outbox: holds acknowledgements and votes back until the tick in which they were given is durable.
+"""The outbox: holds back acknowledgements and votes until the tick that produced them is durable.
 
-Only messages that promise nothing are urgent, and leave at once (`cluster.raft.messages`). Outcomes are gathered
-here, too, so that each gateway gets those of a tick in one frame.
+Messages that promise nothing about durability are *urgent* and are sent immediately (`cluster.raft.messages`). The
+outbox also collects outcomes, so that each gateway gets those of one tick in a single frame.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from trimaran.storage.operations.entry import ITEM_HEADER, Outcome, encode_outco
 
 
 class Outbox:
-    """Holds what was said in a tick until its caller has committed it, and calls `release`."""
+    """Holds the output of a tick until the caller has committed the tick and calls `release`."""
 
     def __init__(
         self,
@@ -23,37 +23,39 @@ class Outbox:
         answer: Callable[[object, list[bytes]], None],
         tell: Callable[[object, MemberChangeResponse], None],
     ) -> None:
-        """`post` to replicas, `answer` gateways (by parts of frames), `tell` them what became of a membership."""
+        """`post` sends a message to a replica. `answer` sends a gateway a frame of outcomes, and `tell` the result of a
+        membership change.
+        """
         self._post, self._answer, self._tell = post, answer, tell
         self._messages: list[tuple[str, Message]] = []
         self._answers: dict[object, list[tuple[bytes, bytes, bytes]]] = {}
         self._changes: list[tuple[object, MemberChangeResponse]] = []
         self.answer_bytes = 0
-        """Bytes of the answers that wait."""
+        """Total size of the outcomes that are waiting to be sent."""
 
     def send(self, node: str, message: Message) -> None:
-        """Send a message to another replica: at once if it is urgent, else with `release`."""
+        """Send a message to another replica: immediately if it is urgent, otherwise at the next `release`."""
         if message.urgent:
             self._post(node, message)
         else:
             self._messages.append((node, message))
 
     def reply(self, request: GatewayRequest, outcome: Outcome) -> None:
-        """Answer a request."""
+        """Queue the outcome of a request."""
         self.reply_encoded(request, encode_outcome(outcome), b"")
 
     def reply_encoded(self, request: GatewayRequest, outcome: bytes, block: bytes) -> None:
-        """Answer a request, with the messages that belong to its outcome."""
+        """Queue the encoded outcome of a request, with the block of messages that belongs to it."""
         header = ITEM_HEADER.pack(request.session, request.seq, len(outcome), len(block))
         self._answers.setdefault(request.gateway, []).append((header, outcome, block))
         self.answer_bytes += len(outcome) + len(block)
 
     def reply_to_changes(self, answers: Iterable[tuple[object, MemberChangeResponse]]) -> None:
-        """Answer those who asked for changes of the members."""
+        """Queue the responses to membership changes."""
         self._changes.extend(answers)
 
     def release(self) -> None:
-        """Send what makes a promise: the tick is durable."""
+        """Send the messages that were held back. Call this once the tick is durable."""
         messages, self._messages = self._messages, []
         for node, message in messages:
             self._post(node, message)
@@ -63,11 +65,11 @@ class Outbox:
 
     @property
     def has_outcomes(self) -> bool:
-        """Whether outcomes wait for `release_outcomes`."""
+        """Whether any outcomes are waiting for `release_outcomes`."""
         return bool(self._answers)
 
     def release_outcomes(self) -> None:
-        """Send the outcomes of requests. They tell of committed entries only, which a majority has on its disks."""
+        """Send the queued outcomes. They reflect only committed entries, which are durable on a majority."""
         if not self._answers:
             return
         answers, self._answers, self.answer_bytes = self._answers, {}, 0

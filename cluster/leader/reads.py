@@ -1,7 +1,8 @@
-"""Linearizable reads: each is answered by a state that has everything that was answered before it was asked.
+"""Linearizable reads: a read sees every operation that was acknowledged before it arrived.
 
-Raft, section 6.4 of Ongaro's thesis: a majority has confirmed, after a read arrived, that this replica leads, and what
-was committed at its arrival is applied. docs/internals/architecture.md has the argument.
+This is Raft's ReadIndex (section 6.4 of Ongaro's thesis). A read is answered once a majority has confirmed this
+replica's leadership after the read arrived, and the commit index at its arrival has been applied.
+docs/internals/architecture.md has the full argument.
 """
 
 from __future__ import annotations
@@ -16,11 +17,11 @@ from trimaran.cluster.raft.tuning import TICK_S
 from trimaran.storage.limits import ENTRY_RECEIVE_BYTES_MAX
 
 TICK_BYTES_MAX = 2 * 1024 * 1024
-"""Bytes of answers after which further reads wait for the next tick: they are copied again when they leave."""
+"""Response bytes after which further reads wait for the next tick. Responses are copied again when they are sent."""
 
 
 class Reads:
-    """Holds the requests that the leader answers from its applied state, until they may be answered."""
+    """Holds read requests until the leader may answer them from its applied state."""
 
     def __init__(
         self,
@@ -29,34 +30,34 @@ class Reads:
         monotonic: Callable[[], float],
         answer: Callable[[GatewayRequest], bool],
     ) -> None:
-        """answer(request) is called when a request may be answered. It returns False to have it wait longer."""
+        """`answer(request)` is called when a request may be answered. It returns False to keep the request waiting."""
         self._engine, self._outbox, self._monotonic, self._answer = engine, outbox, monotonic, answer
         self._waiting: dict[tuple[int, int], GatewayRequest] = {}
-        """Requests by session and seq, since thousands may be cancelled at once."""
+        """Requests by (session, seq), because thousands may be cancelled at the same time."""
         self._is_deferred = False
         self._confirmation_requested_s = -inf
         self._awaited_s = inf
 
     @property
     def are_due(self) -> bool:
-        """Whether some wait only because the last tick had answered enough, or were confirmed since."""
+        """Whether any reads were deferred by the last tick's limits, or have been confirmed since."""
         return self._is_deferred or (self._awaited_s < inf and self._awaited_s <= self._engine.confirmed_since())
 
     def add(self, request: GatewayRequest) -> None:
-        """Take a request that reads."""
+        """Queue a read."""
         self._waiting[request.session, request.seq] = request
 
     def add_all(self, requests: Iterable[GatewayRequest]) -> None:
-        """Take several requests that read."""
+        """Queue several reads."""
         for request in requests:
             self.add(request)
 
     def cancel(self, session: int, seq: int) -> None:
-        """Drop a request for which nobody waits any more."""
+        """Drop a cancelled read."""
         self._waiting.pop((session, seq), None)
 
     def answer(self) -> None:
-        """Answer those that may be, and have a majority asked for the others."""
+        """Answer the reads that are ready, and request a leadership confirmation for the others."""
         self._is_deferred, self._awaited_s = False, inf
         if not self._waiting:
             return

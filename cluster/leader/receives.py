@@ -1,7 +1,8 @@
-"""Receives at the leader: which are proposed, which wait for messages, and which are woken.
+"""Decides which receives the leader proposes, which wait for messages, and which are woken.
 
-None waits while there are messages for it that nobody has claimed. So whatever may have added to what a queue has for
-its receives has it looked at in the next tick: an entry, a receive that took less than it had claimed, or time.
+No receive waits while there are unclaimed messages for it. A queue is therefore rechecked in the next tick after
+anything that may have made messages available: an applied entry, a receive that took less than it had claimed, or the
+passing of time.
 """
 
 from __future__ import annotations
@@ -22,45 +23,46 @@ from trimaran.storage.queries.shard import is_key_remembered, is_remembered
 from trimaran.storage.work import activity
 
 LONG_WAIT_MS, GRANULARITY_S = 10_000, 0.1
-"""Waits from this length on end at whole multiples of the grain, a hundredth later at most. Those that end together
-share a tick, and a frame."""
+"""Waits of at least `LONG_WAIT_MS` are rounded up to a multiple of `GRANULARITY_S`, which adds at most 1 %. Waits that
+end together share a tick and a frame.
+"""
 
 
 class Receives:
-    """The receives of one leader. `lines` holds those that wait, and what those that were proposed have claimed."""
+    """The receives of one leader. `dispatcher` holds the waiting ones, and the claims of the proposed ones."""
 
     def __init__(self, state: State, clock: ClusterClock, monotonic: Callable[[], float], indexing: Indexing) -> None:
         self._state, self._clock, self._monotonic, self._indexing = state, clock, monotonic, indexing
         self.dispatcher = Dispatcher()
         self._found: dict[tuple[str, str], Receivable] = {}
-        """Messages that this tick has found for receives with filters, by queue and filter."""
+        """Cache, for this tick, of the messages available to filtered receives, by queue and filter."""
         self._more_ready: set[str] = set()
         self._revisits: dict[str, int] = {}
-        """Queues that may be able to deliver more at a time (cluster milliseconds), without anything being done."""
+        """Cluster time in milliseconds at which each queue may have more to deliver merely because time has passed."""
 
     @property
     def next_ms(self) -> float:
-        """Cluster time at which a queue must be looked at again; 0: at once; inf: not by the clock."""
+        """Cluster time at which a queue must be rechecked: 0 for immediately, inf for never."""
         if self._more_ready and any(map(self.dispatcher.has_line, self._more_ready)):
             return 0
         return min(self._revisits.values()) if self._revisits else inf
 
     def are_due(self, now_s: float, now_ms: int) -> bool:
-        """Whether a waiting receive may be woken, or has waited for long enough."""
+        """Whether a waiting receive may be woken or has timed out."""
         return self.next_ms <= now_ms or self.dispatcher.may_time_out(now_s)
 
     def applied(self, more_ready: set[str]) -> None:
-        """Look at these queues again in the next tick: an applied entry may have added to them."""
+        """Recheck these queues in the next tick, because an applied entry may have made messages available."""
         self._found.clear()
         self._more_ready |= more_ready
 
     def release_claim(self, receive: Receive) -> None:
-        """Give back the claim of an applied receive, and look at its queue again: it may have taken less."""
+        """Release the claim of an applied receive, and recheck its queue in case it took less than it had claimed."""
         self.dispatcher.unclaim(receive.queue, receive.messages_max, receive.filter_id)
         self._more_ready.add(receive.queue)
 
     def wake(self, limit: int) -> list[GatewayRequest]:
-        """Take out the receives for which there are messages by now, `limit` of them, and claim these for them."""
+        """Remove and return up to `limit` waiting receives that can now be served, and claim their messages."""
         self._found.clear()
         now_ms = self._clock.now_ms()
         woken: list[GatewayRequest] = []
@@ -80,9 +82,10 @@ class Receives:
         return woken
 
     def served_by(self, sends: Iterable[Send], limit: int) -> list[GatewayRequest]:
-        """Take out the receives for which these sends bring messages, `limit` of them, to be proposed behind them.
+        """Remove and return up to `limit` waiting receives that these sends will serve.
 
-        So they need no entry of their own. Who gets nothing, because a send was refused, waits on.
+        They are proposed after the sends in the same entry, which saves an entry. A receive that gets nothing, because
+        a send was refused, goes back to waiting.
         """
         incoming: dict[str, int] = {}
         served: list[GatewayRequest] = []
@@ -97,7 +100,7 @@ class Receives:
         return served
 
     def must_wait(self, request: GatewayRequest, receive: Receive, now_s: float) -> bool:
-        """Let a receive wait if there is nothing for it now; else claim what there is."""
+        """Park a receive and return True if nothing is available for it. Otherwise claim messages and return False."""
         if self.may_take(receive) or self.is_remembered(request) or self._must_log_use(request, receive, now_s):
             self.dispatcher.claim(receive.queue, receive.messages_max, receive.filter_id)
             return False
@@ -105,7 +108,7 @@ class Receives:
         return True
 
     def _must_log_use(self, request: GatewayRequest, receive: Receive, now_s: float) -> bool:
-        """Whether a queue that is deleted when unused does not count as used until this receive's wait ends."""
+        """Whether this receive must be logged to keep an auto-deleting queue alive until its wait ends."""
         queue = find_queue(self._state, receive.queue)
         if queue is None or not queue.settings.delete_unused_after_ms:
             return False
@@ -113,24 +116,24 @@ class Receives:
         return activity.read(self._state, queue.name).used_ms < until_ms
 
     def park(self, request: GatewayRequest, receive: Receive) -> None:
-        """Let a receive that came out empty wait on."""
+        """Make a receive that returned no messages wait again."""
         self.dispatcher.park(receive.queue, request, self._deadline_s(request, receive))
 
     def may_take(self, receive: Receive) -> bool:
-        """Whether there are messages for this receive that nobody else has claimed."""
+        """Whether there are unclaimed messages for this receive."""
         found = self._takeable(receive)
         if found.consumer and found.consumer != receive.consumer:
             return False
         return self.dispatcher.available(receive.queue, found.messages, receive.filter_id) > 0
 
     def awaits_indexing(self, request: GatewayRequest, receive: Receive) -> bool:
-        """Whether a receive whose time is over may soon get one of the messages that were there by then."""
+        """Whether a timed-out receive should wait for the indexing of messages that existed at its deadline."""
         if not self._indexing.is_behind(request) or self.may_take(receive):
             return False
         return self._monotonic() < self._deadline_s(request, receive) + WAIT_S
 
     def _takeable(self, receive: Receive) -> Receivable:
-        """Find what there is for a receive. With a filter this costs a little, and is done once a tick."""
+        """Find the messages available to a receive. With a filter this is costlier, so it is cached for the tick."""
         name = (receive.queue, receive.filter_id)
         found = self._found.get(name)
         if found is None:
@@ -142,7 +145,7 @@ class Receives:
         return found
 
     def _deadline_s(self, request: GatewayRequest, receive: Receive) -> float:
-        """Return until when a receive waits: as long as it says, or else as its queue says."""
+        """Return a receive's deadline, from its own wait time or else the queue's default."""
         wait_ms = receive.wait_ms
         if wait_ms < 0:
             queue = find_queue(self._state, receive.queue)
@@ -151,7 +154,7 @@ class Receives:
         return ceil(deadline_s / GRANULARITY_S) * GRANULARITY_S if wait_ms >= LONG_WAIT_MS else deadline_s
 
     def is_remembered(self, request: GatewayRequest) -> bool:
-        """Whether it had its effect before, and is asked again."""
+        """Whether the request is a retry of one that has already taken effect."""
         if type(request.operation) is Keyed and is_key_remembered(self._state, request.operation.key):
             return True
         return is_remembered(self._state, request.session, request.seq)

@@ -1,7 +1,7 @@
-"""The router: finds out where publishes go, and writes it into the operation before that is logged.
+"""The router: computes the target queues of a publish, and writes them into the operation before it is logged.
 
-A publish waits in the line of its topic until that is known (`cluster.leader.matching`). Should a subscription that is
-to have something be changed before the publish takes effect, it is refused by the rules, and routed anew.
+A publish waits in its topic's line until it has been matched (`cluster.leader.matching`). If a matching subscription
+changes before the publish is applied, the rules refuse the publish and it is routed again.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from trimaran.storage.operations.publish import Publish
 from trimaran.storage.operations.refusals import MALFORMED, MATCHING_TOO_LONG, Refused
 
 TABLES_BYTES_MAX = 64 * 1024 * 1024
-"""Bytes of the subscriptions that are kept compiled, of all topics together, one topic excepted."""
+"""Size limit of the cache of compiled subscriptions, across all topics. A single topic may exceed it."""
 
 
 class Router:
@@ -36,13 +36,13 @@ class Router:
     def __init__(self, state: State, matching: Matching) -> None:
         self._state, self._matching = state, matching
         self._tables: dict[int, SubscriptionTable] = {}
-        """Subscriptions by number of the topic; the topic asked about last is last."""
+        """Compiled subscriptions by topic number, least recently used first."""
         self._bytes = 0
         self.routed: deque[tuple[GatewayRequest, Refused | None]] = deque()
-        """Requests that may be proposed now, or are refused."""
+        """Routed requests, each with None if it may be proposed, or with its refusal."""
 
     def submit(self, request: GatewayRequest) -> bool:
-        """Have a request routed that publishes. False: it does not."""
+        """Start routing a request if it is a publish. Return False if it is not."""
         original = request.operation
         publish = original.operation if type(original) is Keyed else original
         if type(publish) is not Publish:
@@ -67,7 +67,7 @@ class Router:
         self.routed.append((msgspec.structs.replace(request, operation=operation, raw=raw, origin=request), None))
 
     def with_targets(self, publish: Publish, block: memoryview) -> Resumable[Publish | Refused]:
-        """The publish with which subscriptions want which of its messages."""
+        """Return the publish with its targets filled in: which subscriptions get which of its messages."""
         try:
             found = yield from self._match(publish, block)
         except MatchingTooLongError:
@@ -82,12 +82,12 @@ class Router:
             raise BadChecksumError
         table = yield from self._table(publish.topic)
         if table is None:
-            return msgspec.structs.replace(publish, targets=[])  # the rules will say so
+            return msgspec.structs.replace(publish, targets=[])  # the rules will refuse it: no such topic
         targets = yield from table.targets(publish, block, self._matching.budget)
         return msgspec.structs.replace(publish, targets=targets, version=table.version)
 
     def _table(self, name: str) -> Resumable[SubscriptionTable | None]:
-        """The subscriptions of a topic, as new as the asking for them at least."""
+        """Return the compiled subscriptions of a topic, at least as recent as the start of this call."""
         topic = find_topic(self._state, name)
         if topic is None:
             return None
@@ -103,7 +103,7 @@ class Router:
 
 
 def _drop_unused_form(publish: Publish, block: memoryview) -> tuple[Publish, bytes | memoryview]:
-    """A publish without the form of its messages that nobody takes: the log keeps what it is given."""
+    """Drop the raw or the enveloped form of the messages if no target needs it, to keep it out of the log."""
     if not publish.enveloped:
         return publish, block
     forms = {target.enveloped for target in publish.targets or []}

@@ -1,7 +1,7 @@
-"""Duties: operations that a leader proposes by itself when they are due. They end leases and delays, move redrives
-on, fire schedules, index messages for filters, and give up garbled ones.
+"""Scheduled work: operations that the leader proposes on its own when they are due.
 
-One operation of each kind is under way at a time, because what is due next depends on what the last one has done.
+They expire leases and delays, advance redrives, fire schedules, index messages for filters, and dead-letter corrupt
+messages. Only one operation of each kind is in flight at a time, because the next one depends on its result.
 """
 
 from __future__ import annotations
@@ -26,36 +26,39 @@ from trimaran.storage.queries import redrive
 from trimaran.storage.queries.shard import next_timer_ms
 
 _LINE = "redrives"
-"""The line in which the search for steps of redrives waits for its turn (`cluster.leader.matching`)."""
+"""The line in which the search for the next redrive step waits for its turn (`cluster.leader.matching`)."""
 
 _log = structlog.get_logger()
 
 
 class ScheduledWork:
-    """Knows the duties of one leader, and which of them are under way."""
+    """Tracks which scheduled work of one leader is due, and which is in flight."""
 
     def __init__(self, state: State, occurrences: Occurrences, indexing: Indexing, matching: Matching) -> None:
         self._state, self._occurrences, self._indexing, self._matching = state, occurrences, indexing, matching
         self._running_timers = self._redriving = False
         self._step: StepRedrive | None = None
-        """The next step of a redrive, as it was found."""
+        """The next redrive step, once the search has found it."""
         self._nacks: list[Nack] = []
         self._next_ms: float | None = None
-        """When the next duty is due; None: the state must be asked again."""
+        """Cached time at which the next work is due; None if it must be read from the state again."""
 
     def invalidate(self) -> None:
-        """Take note that an entry was applied."""
+        """Drop the cached due time, because an entry was applied."""
         self._next_ms = None
 
     def timer_set(self, due_ms: float) -> None:
-        """Take note of a new timer, without asking the state. While timers run, it is asked when they are done."""
+        """Update the cached due time for a new timer. While timers are running, it is recomputed when they finish."""
         if self._next_ms is not None and due_ms < self._next_ms and not self._running_timers:
             self._next_ms = due_ms
 
     def dead_letter(self, nack: Nack) -> None:
-        """Have garbled messages given up. If this leader goes before, the next meets them when their lease ends."""
+        """Schedule corrupt messages to be dead-lettered.
+
+        If this leader fails first, the next one finds them again after their lease has expired.
+        """
         _log.error(
-            "messages were damaged before they were stored, and are given up",
+            "dead-lettering messages that were corrupted before they were stored",
             queue=nack.queue,
             ids=[claim.message_id for claim in nack.claims],
             remedy="send them again, and test the nodes' memory",
@@ -64,7 +67,7 @@ class ScheduledWork:
         self._next_ms = None
 
     def start_searches(self, now_ms: int) -> None:
-        """Begin the search for messages to index and to redrive, where it is due."""
+        """Start the searches for messages to index and to redrive, if they are due."""
         if now_ms < self.next_ms():
             return
         self._indexing.start_search()
@@ -78,7 +81,10 @@ class ScheduledWork:
         yield
 
     def due(self, now_ms: int, trouble: str) -> list[bytes]:
-        """Items to propose now, and no others before they are `done`. `trouble`: why nothing can be sent, or empty."""
+        """Return the items to propose now. No more of the same kind are returned until `done` is called.
+
+        `trouble` is the reason why schedules cannot send messages, or empty if they can.
+        """
         if now_ms < self.next_ms():
             return []
         self._next_ms = None
@@ -96,7 +102,7 @@ class ScheduledWork:
         return items
 
     def next_ms(self) -> float:
-        """Return the cluster time at which the next duty is due; 0: at once; inf: none."""
+        """Return the cluster time at which the next work is due: 0 for immediately, inf for never."""
         if self._next_ms is None:
             self._next_ms = self._find_next_ms()
         return self._next_ms
@@ -111,7 +117,7 @@ class ScheduledWork:
         return min((due_ms for due_ms in dues_ms if due_ms is not None), default=inf)
 
     def done(self, operation: Operation) -> None:
-        """Note that a proposed operation is applied."""
+        """Record that a proposed operation has been applied."""
         if type(operation) is RunTimers:
             self._running_timers = False
         elif type(operation) is StepRedrive:

@@ -1,8 +1,8 @@
-"""Schedules at the leader: proposes their messages when they are due, and computes the next times.
+"""Fires schedules on the leader: proposes their messages when they are due, and computes their next fire times.
 
-What it proposes happens only if the schedule still is as it was found (`storage.rules.schedules`), so nothing here has
-to be right twice. A time was missed when it comes later than any failover takes, or lay in a pause; what becomes of it
-is the plan's `catch_up`.
+A proposal takes effect only if the schedule has not changed since it was read (`storage.rules.schedules`), so a stale
+or repeated proposal is harmless. A fire time counts as *missed* if it is later than any failover takes, or fell within
+a pause. The plan's `catch_up` setting decides what happens to missed times.
 """
 
 from __future__ import annotations
@@ -29,30 +29,30 @@ from trimaran.storage.records import NEVER, Schedule
 from trimaran.storage.rules.schedules import publish_of
 
 _STEPS_MAX = 64
-"""Times computed for one entry: with a tenth of a millisecond for each, other work hardly waits."""
+"""Fire times computed per entry. Each takes about 0.1 ms, so other work is barely delayed."""
 _BYTES_MAX = 1024 * 1024
-"""Bytes of messages sent by one entry, one excepted: others want to be in it, too."""
+"""Bytes of scheduled messages per entry, which leaves space for other requests. The last message may exceed it."""
 _ROUTING_MAX = 1000
-"""Messages for topics that wait at a time until it is known where they go."""
+"""Maximum number of scheduled publishes that are being routed at a time."""
 
 
 class Occurrences:
-    """Proposes what is due of the schedules in `state`."""
+    """Proposes the due occurrences of the schedules in `state`."""
 
     def __init__(self, state: State, router: Router, matching: Matching) -> None:
         self._state, self._router, self._matching = state, router, matching
         self._is_in_flight = False
         self._routing: set[str] = set()
-        """Schedules that publish, of whose messages it is being found out where they go, or just was."""
+        """Names of the schedules whose publish is being routed, or is routed and not yet proposed."""
         self._routed: deque[tuple[str, bytes]] = deque()
-        """Items to propose for them."""
+        """The routed items that are ready to be proposed, with their schedules' names."""
 
     def next_ms(self) -> int | None:
-        """Return the cluster time at which something is due; None: never, or not before what is under way is done."""
+        """Return the cluster time at which a schedule is next due, or None if none is or a proposal is in flight."""
         return None if self._is_in_flight else next_alarm_ms(self._state)
 
     def due(self, now_ms: int, trouble: str) -> list[bytes]:
-        """Items to propose now. `trouble`: why nothing can be sent, or empty."""
+        """Return the items to propose now. `trouble` is the reason why messages cannot be sent, or empty."""
         due_ms = self.next_ms()
         if due_ms is None or due_ms > now_ms:
             return []
@@ -82,7 +82,7 @@ class Occurrences:
         return items
 
     def _route(self, schedule: Schedule, operation: FireSchedule, block: bytes) -> Resumable[None]:
-        """Find out where a message goes, as for every publish."""
+        """Route a scheduled message like any other publish."""
         publish = publish_of(schedule, operation.occurrence_ms)
         found = yield from self._router.with_targets(publish, memoryview(block))
         if isinstance(found, Refused):
@@ -92,18 +92,18 @@ class Occurrences:
         self._routed.append((schedule.name, encode_item(0, 0, operation, block)))
 
     def done(self) -> None:
-        """Go on: what was proposed is applied, or its fate is unknown."""
+        """Record that the proposal is no longer in flight."""
         self._is_in_flight = False
 
 
 def occurrence(schedule: Schedule, now_ms: int, trouble: str = "") -> tuple[FireSchedule, int]:
-    """Return the operation to propose for a schedule that is due, and how many times were computed for it."""
+    """Return the operation to propose for a due schedule, and the number of fire times that were computed."""
     name, version, due_ms = schedule.name, schedule.version, schedule.next_ms
     try:
         timing = timing_of(schedule.plan)
-    except ScheduleError as error:  # it was read by another node, whose time zones or rules are not those of this one
+    except ScheduleError as error:  # the node that accepted it may have other time zones or another parser
         return FireSchedule(
-            name, version, due_ms, NEVER, trouble=f"{error}, says the leader: put the schedule again"
+            name, version, due_ms, NEVER, trouble=f"the leader cannot parse this schedule ({error}): save it again"
         ), 1
     if not due_ms:
         return FireSchedule(name, version, 0, _next(timing, schedule.after_ms)), 1
@@ -124,19 +124,19 @@ def _timing(cron: str, every_ms: int, time_zone: str) -> Timing:
 
 
 def timing_of(plan: Plan) -> Timing:
-    """Return the times of a plan. Raises `ScheduleError`."""
+    """Parse the timing of a plan. Raises `ScheduleError`."""
     return _timing(*plan.timing)
 
 
 def next_times(schedule: Schedule, count: int) -> list[int]:
-    """The next `count` times of a schedule (cluster milliseconds): none if it is paused or cannot be read here."""
+    """Return a schedule's next `count` fire times in cluster milliseconds; none if it is paused or does not parse."""
     if schedule.plan.paused or schedule.next_ms == NEVER:
         return []
     try:
         timing = timing_of(schedule.plan)
     except ScheduleError:
         return []
-    if not schedule.next_ms:  # the leader finds out the same in a moment
+    if not schedule.next_ms:  # the leader is about to compute the same times
         return next_runs(timing, schedule.after_ms, count)
     return [schedule.next_ms, *next_runs(timing, schedule.next_ms, count - 1)]
 
@@ -147,8 +147,11 @@ def _next(timing: Timing, after_ms: int) -> int:
 
 
 def last_until(timing: Timing, first_ms: int, until_ms: int) -> tuple[int, int]:
-    """The last time from `first_ms`, which is one, to `until_ms`, and how many times were computed to find it."""
-    found_ms, end_ms, steps = first_ms, until_ms, 0  # no time lies between `end_ms` and `until_ms`
+    """Find the last fire time in [`first_ms`, `until_ms`] by bisection. Return it with the number of steps.
+
+    `first_ms` must itself be a fire time.
+    """
+    found_ms, end_ms, steps = first_ms, until_ms, 0  # invariant: no fire time in (`end_ms`, `until_ms`]
     while found_ms < end_ms:
         middle_ms = (found_ms + end_ms) // 2
         next_ms = timing.next_after(middle_ms)

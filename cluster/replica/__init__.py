@@ -1,1 +1,1 @@
-"""One replica of a shard: its tick, its store, and what happens when that is damaged."""
+"""One replica of a shard: its tick loop, its store, and the detection and repair of damage."""

@@ -1,9 +1,9 @@
-"""Mending: a replica gets the bytes of single damaged log entries from whoever has them.
+"""Entry repair: a replica fetches the bytes of individual damaged log entries from any peer that has them.
 
-It goes through the entries in batches, and asks the other replicas for each batch, one after the other. That needs no
-leader and no majority, and a replica that is damaged elsewhere answers like any other
-(`storage.database.entry_repair`). So an
-entry is lost only if it is damaged wherever it lies. The replica forgets nothing, and its word counts as before.
+The replica works through the entries in batches, and requests each batch from one peer after another. This needs
+neither a leader nor a majority, and a peer with other damaged entries responds like any other. An entry is therefore
+lost only if every copy of it is damaged. The replica forgets no vote and no entry, so it still counts towards the
+quorum.
 """
 
 from __future__ import annotations
@@ -18,56 +18,57 @@ from trimaran.storage.log.format import decode_fingerprint
 
 BATCH_ENTRIES = 128
 BATCH_BYTES = 1024 * 1024
-"""Limits of one question: its entries are read between two ticks. A larger entry goes alone."""
+"""Limits of one request, because its entries are read between two ticks. A larger entry is requested alone."""
 
 RESPONSE_TIMEOUT_S = 3.0
-"""Time after which the next replica is asked. An answer that comes later is still used."""
+"""Time after which the next peer is tried. A late response is still used."""
 
 RETRY_S = 1.0
-"""Pause after a pass through all entries that has left some."""
+"""Pause after a pass over all entries that has left some unrepaired."""
 
 PASSES_MAX = 10
-"""Passes in vain, with the same replicas, after which the store may be set aside. Until then this replica may catch up,
-and learn that nobody needs the entries any more."""
+"""Number of passes without progress, with the same peers connected, after which the store may be reset. In the meantime
+this replica may catch up and learn that the entries are no longer needed.
+"""
 
 
 def read_patches(holes: EntryRepair | None, request: PatchRequest) -> PatchResponse:
-    """Read what this replica has of the entries that another one asks for. `holes`: None without a store."""
+    """Read this replica's intact copies of the entries that a peer requests. `holes` is None if no store is open."""
     patches = [] if holes is None else [holes.read_patch(hole) for hole in request.holes]
     return PatchResponse(request.number, [patch for patch in patches if patch is not None])
 
 
 class EntryRepairer:
-    """Asks for the damaged entries of one open store until all are in order. Call it between ticks."""
+    """Requests the damaged entries of one open store until all are repaired. Call its methods between ticks."""
 
     def __init__(self, holes: EntryRepair, entries: Iterable[int], post: Callable[[str, Message], None]) -> None:
         self._holes, self._post = holes, post
         self.entries = set(entries)
-        """Those that are damaged still."""
+        """Indexes of the entries that are still damaged."""
         self._waiting = deque[int]()
-        """The rest of this pass."""
+        """The entries that remain to be requested in this pass."""
         self._batch: list[DamagedEntry] = []
         self._untried: list[str] = []
-        """Replicas that may still be asked for this batch."""
+        """Peers that have not been asked for this batch yet."""
         self._connected: set[str] = set()
         self._number = self._passes = 0
         self.next_s = -inf
-        """Monotonic time at which there is something to do, even if nothing arrives."""
+        """Monotonic time at which `step` must run even if no message arrives."""
 
     @property
     def has_failed(self) -> bool:
-        """Whether nobody who is reached has what is left. It is still asked for."""
+        """Whether no connected peer has the remaining entries. They are still being requested."""
         return self._passes > PASSES_MAX
 
     def on_message(self, node: str, message: Message, now_s: float) -> None:
-        """Take an answer."""
+        """Handle a peer's response."""
         if type(message) is PatchResponse:
             self._apply_patches([patch for patch in message.patches if patch.entry in self.entries])
             if message.number == self._number:
                 self.next_s = now_s
 
     def step(self, connected: Set[str], now_s: float) -> bool:
-        """Ask the next question, if it is time. Returns whether all is mended."""
+        """Send the next request if it is due. Return whether all entries are repaired."""
         if connected != self._connected:
             self._connected, self._passes = set(connected), 0
         if self.entries and now_s >= self.next_s:

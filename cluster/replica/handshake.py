@@ -1,7 +1,7 @@
-"""The handshake: a replica's hello, its answer to the hellos of others, and the cluster that it comes to belong to.
+"""The connection handshake: builds this replica's hello, checks the hellos of peers, and joins or founds a cluster.
 
-`cluster.network.admission` has the rules, and `cluster.replica.identity` the argument. Here is what a replica remembers
-for them.
+The admission rules are in `cluster.network.admission`, and their safety argument is in `cluster.replica.identity`. This
+module keeps the state that the rules need.
 """
 
 from __future__ import annotations
@@ -19,15 +19,16 @@ from trimaran.cluster.network.wire import HELLO_TIMEOUT_S, VERSION, Connection, 
 from trimaran.cluster.raft.engine import Engine
 from trimaran.cluster.replica.identity import new_cluster_id
 from trimaran.cluster.replica.replica import Replica
-from trimaran.cluster.replica.reset import EngineStub, RepairStub
+from trimaran.cluster.replica.stub import EngineStub, RepairStub
 
 _log = structlog.get_logger()
 
 
 class Handshake:
-    """Says hello for one replica, and judges the hellos of others.
+    """Builds the hello of one replica, and checks the hellos of its peers.
 
-    The replica and its connections are made later than this, and may be replaced. So they are asked for each time.
+    The replica and its peer connections are created after this object and may be replaced, so they are passed as
+    getters.
     """
 
     def __init__(
@@ -42,11 +43,11 @@ class Handshake:
         self._node, self._shard, self._configured = node, shard, configured
         self._replica, self._peers = replica, peers
         self._hellos: dict[str, Hello] = {}
-        """The last hello of each replica, on the connection on which it sends."""
+        """The latest hello of each replica, as received on its incoming connection."""
         self._conflicts: dict[str, tuple[str, Refusal]] = {}
-        """Replicas that contradict what is certain here: their data's number, and why they are refused."""
+        """Replicas whose log or term conflicts with ours: the id of their data, and the reason for rejecting them."""
         self._rejections: dict[str, tuple[float, str]] = {}
-        """Time and reason of the last refusal of each configured replica that is refused."""
+        """Time and reason of the latest rejection, for each configured replica that is currently rejected."""
 
     def _engine(self) -> Engine | EngineStub:
         return self._replica().engine
@@ -70,30 +71,39 @@ class Handshake:
             replica.migrated_index,
         )
 
-    # --- others -------------------------------------------------------------------------------------------------------
+    # --- peers
+    # ---------------------------------------------------------------------------------------------------------
 
     def check_incoming(self, connection: Connection, hello: Hello, *, is_local: bool = False) -> Refusal | None:
-        """Return why whoever dialled is refused, or None. `is_local`: over the socket of this node's gateways."""
+        """Return the reason to reject an incoming connection, or None to accept it.
+
+        `is_local` is true for connections over the Unix socket of this node's gateways.
+        """
         if connection.certified not in (None, hello.name):
-            return Refusal(f"the certificate of {connection.certified} does not speak for {hello.name}")
+            return Refusal(f"the certificate of {connection.certified} is not valid for node {hello.name}")
         if is_local and hello.role == "gateway":
             hello = msgspec.structs.replace(hello, cluster=self._engine().membership.cluster)
         if hello.role == "replica" and self._peers().has_other_data(hello):
-            return Refusal(f"{hello.name} is connected already, with other data: two nodes cannot have one name")
+            return Refusal(f"{hello.name} is already connected with different data: node names must be unique")
         refusal = self._check(hello)
         if refusal is None and hello.role == "replica":
             self._hellos[hello.name] = hello
         return refusal
 
     def check_outgoing(self, hello: Hello) -> str:
-        """Return why the replica that answers this one's call is refused, or an empty string."""
+        """Check the hello of a replica that this one has dialled. Return the reason to reject it, or an empty
+        string.
+        """
         refusal = self._check(hello)
         return refusal.detail if refusal is not None else ""
 
     def on_second_hello(self, connection: Connection, hello: Hello) -> None:
-        """Take the second hello of a replica, which was blank. Raises `ValueError` if it has another name now."""
+        """Handle the second hello of a replica that was blank and has now joined a cluster.
+
+        Raises `ValueError` if its name or role has changed.
+        """
         if connection.peer is None or (hello.name, hello.role) != (connection.peer.name, connection.peer.role):
-            raise ValueError("it says that it is somebody else now")
+            raise ValueError("the peer changed its name or role in its second hello")
         refusal = self.check_incoming(connection, hello)
         if refusal is not None:
             connection.refuse(refusal.detail)
@@ -102,7 +112,7 @@ class Handshake:
 
     @property
     def rejection_reason(self) -> str | None:
-        """The reason why a configured replica that was reached lately is refused, or None."""
+        """The reason why a configured replica was recently rejected, or None."""
         since_s = time.monotonic() - 2 * REDIAL_S[1] - HELLO_TIMEOUT_S
         return next((reason for at_s, reason in self._rejections.values() if at_s > since_s), None)
 
@@ -135,29 +145,34 @@ class Handshake:
         )
         refusal = refuse(hello, local)
         if refusal is None:
-            self._conflicts.pop(hello.name, None)  # its disk was replaced
+            self._conflicts.pop(hello.name, None)  # if it was in conflict, its disk has been replaced
         return refusal
 
     def on_conflict(self, node: str, cause: str) -> None:
-        """Part from `node`, which said what cannot be. Which of the two is wrong shows in who has a majority."""
-        _log.error("a replica contradicts what is certain here, and is left", peer=node, cause=cause)
+        """Disconnect `node`, whose log or term conflicts with ours.
+
+        This replica cannot tell which of the two is wrong. The one that is right will be part of a majority.
+        """
+        _log.error("disconnecting peer: its log or term conflicts with ours", peer=node, cause=cause)
         refusal = Refusal(
-            f"{node} and {self._node} contradict each other ({cause}), so one of them may have the data of an earlier "
-            "life or of elsewhere: stop that one, and start it with its own data again, or with an empty data "
-            "directory, which the others fill"
+            f"{node} and {self._node} have conflicting histories ({cause}), so one of them may be using outdated "
+            "data or the data of another cluster: stop that node, then restart it with its own data, or with an "
+            "empty data directory so that it catches up from the others"
         )
         self._conflicts[node] = self._hellos[node].data, refusal
         self._peers().refuse(node, refusal.detail)
 
-    # --- the own cluster ----------------------------------------------------------------------------------------------
+    # --- this replica's cluster
+    # ----------------------------------------------------------------------------------------
 
     def join_cluster(self, node: str | None) -> str:
-        """Join the cluster of `node`, or found one (None). Returns its identity. Only for a blank replica.
+        """Join the cluster of `node`, or found a new one if `node` is None. Return the cluster id.
 
-        Others are told before this is durable, but nothing that follows from it leaves before.
+        Only a blank replica calls this. The id is announced to peers before it is durable, but no message that depends
+        on it is sent until then.
         """
         cluster = self._hellos[node].cluster if node is not None else self._found_cluster()
-        _log.info("belongs to a cluster now", cluster=cluster, by=node or "founding")
+        _log.info("joined cluster", cluster=cluster, by=node or "founding")
         self._peers().announce(msgspec.structs.replace(self.hello(), cluster=cluster, blank=False))
         return cluster
 

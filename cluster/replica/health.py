@@ -1,8 +1,9 @@
-"""Health: which replicas have damaged stores, and what follows from that.
+"""Tracks which replicas have damaged stores, and decides how this replica behaves if it is one of them.
 
-A damaged replica serves nothing while there are others. It hands over if it leads, campaigns later than all others, and
-asks until they can spare it (`cluster.replica.reset`). Nobody hands over to it. A sound replica answers its question.
-A replica that has no free space for a snapshot beside its old store asks the same question.
+Unless it is the only voter, a damaged replica serves no requests. It hands over leadership, delays its own elections,
+is never the target of a handover, and keeps asking its peers to approve a reset (`cluster.replica.reset`). Healthy
+replicas respond to these requests. A replica that has no free space for a snapshot next to its old store requests a
+reset in the same way.
 """
 
 from __future__ import annotations
@@ -15,9 +16,11 @@ from trimaran.cluster.raft.messages import Message, ResetApproved, ResetRequest
 from trimaran.cluster.replica.reset import ELECTION_DELAY_S, ResetPoll
 
 TURN_ROUNDS = 20
-"""Rounds of asking for which a damaged replica lets each one go first whose name is before its own."""
+"""Polling rounds that a damaged replica waits before a resync, for each damaged replica whose name sorts before its
+own.
+"""
 
-NO_SPACE = "it has no free space for a snapshot beside its outdated messages, and waits to delete those"
+NO_SPACE = "no free space for a snapshot next to the outdated store; waiting for approval to delete that store"
 
 
 class Health:
@@ -32,31 +35,36 @@ class Health:
         connected: Set[str],
         cause: str | None,
     ) -> None:
-        """`connected`: the replicas that can be asked now. `cause`: the known damage of the own store, or None."""
+        """`connected` is the live set of connected replicas. `cause` describes known damage to this store, or is
+        None.
+        """
         self._name, self._engine, self._post, self._connected = name, engine, post, connected
         self.damaged_nodes: dict[str, str] = {}
-        """The damage of each damaged replica, by name."""
+        """Description of the damage, by name of the damaged replica."""
         self._reset_poll: ResetPoll | None = None
         self.space_reset_poll: ResetPoll | None = None
-        """Asks whether this replica may delete its store to make space. From then on it spares no other replica."""
+        """Poll for approval to delete the store to free up space. While it exists, this replica approves no other
+        reset.
+        """
         if cause is not None:
             self._start_reset_poll(cause)
 
     @property
     def cause(self) -> str | None:
-        """The damage of this replica's store, or None."""
+        """Description of the damage to this replica's store, or None."""
         return self._reset_poll.cause if self._reset_poll is not None else None
 
     @property
     def is_reset_approved(self) -> bool:
-        """Whether the others can spare this damaged replica, so that its store may be set aside now."""
+        """Whether a majority has approved the reset of this damaged replica, so that its store may be moved aside."""
         return self._reset_poll is not None and self._reset_poll.is_reset_approved
 
     @property
     def may_resync(self) -> bool:
-        """Whether the cluster goes on while this damaged replica takes a state.
+        """Whether the cluster stays available while this damaged replica stops to install a snapshot.
 
-        Damaged replicas do not spare each other, but they still count. So they take turns, by name.
+        Damaged replicas do not approve each other's resets, but they still count towards the quorum. They therefore
+        resync one at a time, in the order of their names.
         """
         engine, voters = self._engine, self._engine.membership.voters.keys()
         has_healthy_leader = engine.leader is not None and engine.leader not in self.damaged_nodes
@@ -72,27 +80,30 @@ class Health:
 
     @property
     def must_step_down(self) -> bool:
-        """Whether this replica must not serve as leader: its store is damaged, and there are others."""
+        """Whether this replica must not serve as leader, because its store is damaged and there are other voters."""
         return self._reset_poll is not None and len(self._engine.membership.voters) > 1
 
     @property
     def election_delay_s(self) -> float:
-        """Delay with which this replica campaigns after others."""
+        """Extra delay before this replica starts an election."""
         return ELECTION_DELAY_S if self.must_step_down else 0.0
 
     @property
     def next_s(self) -> float:
-        """Monotonic time in seconds at which the others are asked again."""
+        """Monotonic time in seconds of the next polling round."""
         poll = self._reset_poll or self.space_reset_poll
         return poll.next_s if poll is not None else inf
 
     def mark_damaged(self, cause: str) -> None:
-        """Stop serving and begin a repair, unless one is in progress."""
+        """Stop serving and start polling for a reset, unless the store is already known to be damaged."""
         if self._reset_poll is None:
             self._start_reset_poll(cause)
 
     def after_tick(self, now_s: float, damage: str | None) -> None:
-        """Ask to be spared, and hand over, if the store is damaged. `damage`: what the scrub has found, or None."""
+        """Poll for a reset if one is needed, and hand over leadership if the store is damaged.
+
+        `damage` is the damage that the scrub has found, or None.
+        """
         if damage is not None:
             self.mark_damaged(damage)
         if self.space_reset_poll is None and self._engine.needs_old_space:
@@ -103,23 +114,23 @@ class Health:
             self._engine.transfer(cause="damage")
 
     def on_reset_request(self, node: str, message: ResetRequest) -> None:
-        """Answer a damaged replica that asks whether it can be spared."""
+        """Record that `node` is damaged, and approve its reset if that is safe."""
         self._set_damage(node, message.cause)
         engine = self._engine
         is_healthy = (
             (self._reset_poll or self.space_reset_poll) is None and engine.is_trusted and engine.leader is not None
         )
-        # Before an entry of the present term is here, the end of this journal may be one that nobody committed.
+        # Until an entry of the current term is applied here, this log may end with entries that were never committed.
         if is_healthy and engine.has_applied_own_term and engine.durable_index >= message.index:
             self._post(node, ResetApproved(engine.current_term, message.round, engine.memberships.known[0]))
 
     def on_reset_approved(self, node: str, message: ResetApproved) -> None:
-        """Count an answer: another replica can spare this one."""
+        """Count a peer's approval of this replica's reset."""
         if (poll := self._reset_poll or self.space_reset_poll) is not None:
             poll.on_approval(node, message)
 
     def disconnected(self, node: str) -> None:
-        """Forget the damage of `node`, which has gone: it comes back repaired, or says again that it is damaged."""
+        """Forget that `node` is damaged. When it reconnects, it is either repaired or reports its damage again."""
         self._set_damage(node, None)
 
     def _start_reset_poll(self, cause: str) -> None:
@@ -142,7 +153,7 @@ class Health:
             self._post(node, message)
 
     def _set_damage(self, node: str, cause: str | None) -> None:
-        """Note that `node` is damaged, or that it is not (None)."""
+        """Record that `node` is damaged, or that it is healthy if `cause` is None."""
         if self.damaged_nodes.get(node) == cause:
             return
         known = {name: known for name, known in self.damaged_nodes.items() if name != node}

@@ -1,24 +1,25 @@
-"""Identity: whose data a directory holds, and which cluster is which.
+"""Node and cluster identity: which node owns a data directory, and how clusters are told apart.
 
-Two clusters may have the same nodes at the same addresses: this one, and an earlier life of it, whose disks may still
-lie around. So the identity of a cluster is random. It is made when the cluster is founded:
+Two clusters can have the same node names and addresses: the current one, and an earlier incarnation whose disks still
+exist. The cluster id is therefore random. It is generated when the cluster is founded:
 
-* Each node makes a random number with its store, and keeps it before it says anything. It says it in every hello.
-* A founding needs all nodes (`cluster.raft.trust`), so who campaigns in one has heard them all. The identity is a
-  digest of all their numbers: two who campaign at once come to the same. It is kept in the transaction of the
-  candidacy, and said anew on all connections before anybody is asked for a vote.
-* Any other empty node is *blank* until it first votes for somebody or follows a leader. Then it takes the identity of
-  that one, in the same transaction, and leaves everybody of another cluster. Being connected does not bind it to
-  anybody: otherwise the first old disk that speaks to it would have it.
+* Each node generates a random data id with its store, persists it before it sends anything, and includes it in every
+  hello.
+* The first election needs all nodes (`cluster.raft.trust`), so a candidate in that election has every node's hello. The
+  cluster id is a digest of all their data ids, so two concurrent candidates compute the same id. A candidate persists
+  the id in the transaction that starts its candidacy, and announces it on all connections before it requests votes.
+* Any other empty node is *blank* until it first votes for a candidate or follows a leader. It then adopts that node's
+  cluster id in the same transaction, and disconnects from the nodes of any other cluster. A connection alone does not
+  bind it to a cluster. Otherwise the first node with an old disk to connect would capture it.
 
-Crashes. Before the first candidacy is durable nobody has heard of an identity, and all begin again with the same
-numbers. After it the candidate has the identity for good, and says so in its next hello; whoever else campaigns in that
-founding takes it over instead of making one. A node whose disk is replaced meanwhile has another number, but is blank,
-and takes the identity that is there. Only if a disk is replaced in the milliseconds between two candidacies at once can
-there be two identities: the two refuse each other, and as nothing was ever stored, either may be emptied.
+Crashes: until the first candidacy is durable, no node has adopted a cluster id, and all restart with the same data ids.
+Afterwards the candidate keeps the id permanently and announces it in its next hello. Any other candidate in the first
+election adopts that id instead of generating one. A node whose disk is replaced in the meantime has a new data id, but
+it is blank and adopts the existing cluster id. Two ids can only arise if a disk is replaced in the milliseconds between
+two concurrent candidacies. The two nodes then reject each other. No data has been stored yet, so either can be wiped.
 
-Until then the nodes of a new cluster know one another by a digest of their configured names and addresses. Clusters
-that were founded by earlier releases have that for their identity, and keep it.
+Until the cluster is founded, its nodes recognise each other by a digest of their configured names and addresses.
+Clusters that were founded by earlier releases keep that digest as their id.
 """
 
 from __future__ import annotations
@@ -36,11 +37,15 @@ FILE = "identity.json"
 
 
 class IdentityError(Exception):
-    """The data directory belongs to another node or cluster, or cannot be used. The message is for the operator."""
+    """The data directory belongs to another node or cluster, or is unusable. The message is meant for the operator."""
 
 
 class Identity(msgspec.Struct, frozen=True):
-    """`cluster` is a digest of the peers at the node's first start: by it the nodes of a new cluster find together."""
+    """The contents of `identity.json`.
+
+    `cluster` is a digest of the peers that were configured at the node's first start. The nodes of a new cluster use it
+    to recognise each other.
+    """
 
     node: str
     cluster: str
@@ -48,12 +53,12 @@ class Identity(msgspec.Struct, frozen=True):
 
 
 def store_name(shard: int, node: str, cluster: str) -> str:
-    """Return the name that a shard's store remembers, so that it is not mistaken for another one's."""
+    """Return the name that is recorded in a shard's store, so that it cannot be mistaken for another store."""
     return f"shard {shard} of node {node} of cluster {cluster}"
 
 
 def read(directory: Path) -> Identity:
-    """The identity in a data directory. Raises `IdentityError`."""
+    """Read the identity file of a data directory. Raises `IdentityError`."""
     path = directory / FILE
     try:
         return msgspec.json.decode(read_private_file(path), type=Identity)
@@ -64,21 +69,22 @@ def read(directory: Path) -> Identity:
 
 
 def initial_identity(node: str, peers: Mapping[str, str]) -> Identity:
-    """The identity of `node` in a new cluster of these peers (name → address)."""
+    """Return the identity of `node` in a new cluster with the given peers (name → address)."""
     text = ",".join(f"{name}={address}" for name, address in sorted(peers.items()))
     return Identity(node, hashlib.blake2b(text.encode(), digest_size=8).hexdigest(), sorted(peers))
 
 
 def new_cluster_id(data_ids: Mapping[str, str]) -> str:
-    """The identity of a cluster that is founded by nodes with these random numbers (name → number)."""
+    """Return the id of a cluster that is founded by nodes with the given data ids (name → data id)."""
     text = ",".join(f"{name}={data_id}" for name, data_id in sorted(data_ids.items()))
     return hashlib.blake2b(text.encode(), digest_size=8).hexdigest()
 
 
 def claim_directory(directory: Path, node: str, peers: Mapping[str, str]) -> Identity:
-    """Check that `directory` is this node's, or make it so if it is new. Raises `IdentityError`.
+    """Check that `directory` belongs to this node, or claim it if it is new. Raises `IdentityError`.
 
-    Whether the peers may be others than at its first start is for the shard to say, which knows the cluster's record.
+    The shard checks whether the configured peers may differ from those of the first start, because it has the cluster's
+    membership record.
     """
     path = directory / FILE
     try:

@@ -32,12 +32,15 @@ class Levels:
     """Tracks the applied level and the levels that the other members support."""
 
     def __init__(self, store: Store, engine: Engine, connected: Set[str], *, level_max: int, auto_finish: bool) -> None:
-        """`level_max` is the highest level that this replica supports. With `auto_finish`, it raises the level as
-        leader as soon as all members support a higher one. Raises `UnsupportedLevelError`."""
+        """Read the level from the store. Raises `UnsupportedLevelError`.
+
+        `level_max` is the highest level that this replica supports. With `auto_finish`, the replica raises the level as
+        soon as it is the leader and all members support a higher one.
+        """
         self._store, self._engine, self._connected = store, engine, connected
         self.level_max, self._auto_finish = level_max, auto_finish
         self._supported = {engine.name: level_max}
-        """The highest level of each replica, as of its last connection."""
+        """The highest level that each replica supports, as announced when it last connected."""
         self.is_founding = store.last_index <= 1 and store.applied[0] <= 1
         """Whether this replica started with an empty store, and has applied no operation since."""
         self.level = self._read()
@@ -59,13 +62,15 @@ class Levels:
             self._store.request_checkpoint()  # from this checkpoint on, older releases refuse to open the store
 
     def announced(self, node: str, level_max: int) -> None:
-        """Record the highest level of a replica that has connected."""
+        """Record the highest supported level of a replica that has connected."""
         self._supported[node] = level_max
 
     # --- on the leader ------------------------------------------------------------------------------------------------
 
     def check(self, operation: Operation) -> Outcome | None:
-        """Return the outcome of a request that must not be logged or answered at this level, or None if it may."""
+        """Return the outcome of a request that the current level decides on its own, or None if the request may
+        proceed.
+        """
         if type(operation) is RaiseLevel:
             if operation.level <= self.level:
                 return CurrentLevel(self.level)
@@ -92,7 +97,7 @@ class Levels:
         return self.is_founding and self._common_level > self.level
 
     def due(self) -> RaiseLevel | None:
-        """Return the raise that the leader proposes without being asked, if one is due."""
+        """Return the level raise that the leader should propose automatically, if one is due."""
         if self.level == self.level_max or not (self.is_founding or self._auto_finish):
             return None
         level = self._common_level

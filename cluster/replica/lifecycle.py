@@ -1,17 +1,16 @@
-"""The lifecycle of a replica: opens its store, again when it has got the state of another one, and repairs damage.
+"""The lifecycle of a replica: opens its store, reopens it after a snapshot is installed, and repairs damage.
 
-Each kind of damage has its cure, and what that does not cure goes by the rules of `cluster.replica.reset`:
+Each kind of damage has its own repair. If that fails, the replica falls back to a reset (`cluster.replica.reset`).
 
-    log entries                  are mended (`cluster.replica.entry_repair`), beside the replica if it can run
-    the state                    is replaced (`cluster.replica.resync`), while a stand-in takes the replica's place
-    a state that does not open   is set aside once the replica is spared, which is lost then; the log stays
-    whatever is left             the whole store is set aside once the replica is spared
+    damaged log entries     fetched from peers (`cluster.replica.entry_repair`), while the replica runs if it can
+    damaged state           replaced with a snapshot (`cluster.replica.resync`), while a stub replaces the replica
+    state does not open     moved aside once a reset is approved; the log is kept and the replica is marked as lost
+    anything else           the whole store is moved aside once a reset is approved
 
-A sound store that leaves no free space for a snapshot is deleted once the replica is spared.
+A healthy store that leaves no free space for a snapshot is deleted once a reset is approved.
 
-The note that a store is damaged is written before anything is done about it. It is removed when the cure is durable, or
-when the store that was opened in the place of the old one knows that it is lost.
-On a full disk cures are tried without the note, but nothing is set aside.
+The damage record is written before any repair starts. It is removed when the repair is durable, or when the replacement
+store has been marked as lost. On a full disk, repairs are attempted without the record, but nothing is moved aside.
 """
 
 from __future__ import annotations
@@ -31,18 +30,18 @@ from trimaran.cluster.raft.messages import Message, PatchRequest, PatchResponse,
 from trimaran.cluster.raft.trust import mark_lost
 from trimaran.cluster.replica.entry_repair import EntryRepairer, read_patches
 from trimaran.cluster.replica.replica import Replica
-from trimaran.cluster.replica.reset import (
-    REPLICA_DAMAGED,
+from trimaran.cluster.replica.reset import REPLICA_DAMAGED
+from trimaran.cluster.replica.resync import StateResync
+from trimaran.cluster.replica.scrub import ScrubCounters
+from trimaran.cluster.replica.side_files import (
     DamageRecord,
-    RepairStub,
     read_damage_record,
     read_members,
     remove_damage_record,
     write_damage_record,
     write_members,
 )
-from trimaran.cluster.replica.resync import StateResync
-from trimaran.cluster.replica.scrub import ScrubCounters
+from trimaran.cluster.replica.stub import RepairStub
 from trimaran.storage.base.disk import DAMAGED_FOLDER, remove_damaged_store, set_aside
 from trimaran.storage.base.protocols import DamageError, StorageFailure
 from trimaran.storage.block import BadChecksumError
@@ -51,16 +50,16 @@ from trimaran.storage.log.preallocation import is_disk_full
 from trimaran.storage.operations.refusals import Refused
 
 CHECKSUM_RETRY_WINDOW_S = 60.0
-"""Time after the store was read anew because of a bad message, in which another one ends the process."""
+"""After a bad message checksum has caused the store to be reopened, a second one within this time exits the process."""
 
 RESYNC_BACKOFF_S = 60.0
-"""Time after a state was taken, or could not be, in which no other is: what is damaged still needs more than that."""
+"""Minimum time between two state resyncs. If damage remains after one, it probably needs a different repair."""
 
 _log = structlog.get_logger()
 
 
 class TickResult(Enum):
-    """The outcome of a tick: the replica is the same, has the state of another one, or begins again after damage."""
+    """Whether a tick kept the replica, replaced it after installing a snapshot, or restarted it because of damage."""
 
     NONE = auto()
     INSTALLED = auto()
@@ -68,7 +67,7 @@ class TickResult(Enum):
 
 
 class Lifecycle:
-    """Holds the replica, or the stand-in for it, and its store."""
+    """Owns the store and the replica, or the stub that replaces the replica during a repair."""
 
     def __init__(
         self,
@@ -83,11 +82,11 @@ class Lifecycle:
     ) -> None:
         """Open the store and build the replica on it.
 
-        make(membership, store, tally, ailing) builds a replica. membership: the one in the node's configuration. It
-        counts until another one is known to have been in force. It tells whom to ask should the store not open, and
-        with what a replica begins that has forgotten everything.
+        `create_replica(membership, store, counters, damage)` builds a replica. `membership` comes from the node's
+        configuration, and applies until a later one is known to have been in effect. It determines which peers are
+        asked for help if the store does not open, and which members a replica starts with after a reset.
 
-        Raises what `open_store` raises, but `DamageError` only when there are no others to get everything from.
+        Raises the errors of `open_store`. `DamageError` is raised only if there are no peers to repair from.
         """
         self._name, self._directory = name, directory
         self._configured, self._persisted = membership, read_members(directory)
@@ -107,7 +106,7 @@ class Lifecycle:
         self._repair: EntryRepairer | StateResync | None = None
         self._inbox: list[tuple[str, Message]] = []
         self._blocking_entries = frozenset[int]()
-        """The damaged entries because of which a stand-in has the replica's place."""
+        """The damaged entries that prevent the replica from running, so that a stub has replaced it."""
         self._resync_attempts, self._next_resync_s = 0, -inf
         self._is_state_aside = False
         self.replica = self._open()
@@ -140,8 +139,10 @@ class Lifecycle:
         return replica
 
     def _mark_lost_if_needed(self, store: DiskStore) -> None:
-        """Write down that the replica may have lost what it had promised, if so. Raises `DamageError` if it is alone
-        with its damage."""
+        """Mark the replica as lost if it may have forgotten votes or acknowledged entries.
+
+        Raises `DamageError` if the store is damaged and there are no other voters.
+        """
         if self._is_alone and (store.has_lost_data or store.damage is not None):
             raise store.damage or DamageError("the log has lost entries that were acknowledged")
         is_empty = self._record is not None and store.checkpoint_index == 0 and store.last_index <= 1
@@ -150,8 +151,8 @@ class Lifecycle:
             return
         if self._record is None and store.damage is None:
             self.counters.damages += 1
-            event = "the log has lost entries" if store.has_lost_data else "the state is gone"
-            _log.critical(event, remedy="the others vouch for this replica when it has all again")
+            event = "the log has lost entries" if store.has_lost_data else "the state database is missing"
+            _log.critical(event, remedy="this replica rejoins the quorum once it has caught up")
         store.begin()
         mark_lost(store)
         store.commit(store.committed_index)
@@ -164,11 +165,11 @@ class Lifecycle:
 
     @property
     def _latest_membership(self) -> Membership:
-        """The latest known membership with this node in it. All the configured nodes may have gone."""
+        """The latest known membership that includes this node. The configured nodes may all have been replaced."""
         return self._membership if self._name in self._membership.members else self._configured
 
     def _create_stub(self, error: DamageError) -> RepairStub:
-        """Make a stand-in that asks the others to be spared. Raises `error` when there are no others."""
+        """Create a stub that polls the peers for a reset. Raises `error` if there are no other voters."""
         record = self._record_damage(str(error), error.entries)
         if self._is_alone:
             self._close()
@@ -179,11 +180,11 @@ class Lifecycle:
         )
 
     def _record_damage(self, cause: str, entries: frozenset[int]) -> DamageRecord:
-        """Write down that the store is damaged, before anything is done about it. Damage to the state comes first."""
+        """Record damage before any repair starts. Damage to the state takes precedence over damaged entries."""
         record = self._record
         if record is None:
             self.counters.damages += 1
-            _log.critical("the store is damaged", cause=cause, remedy="it is repaired from the others")
+            _log.critical("the store is damaged", cause=cause, remedy="it will be repaired from the other nodes")
         elif not record.entries or (entries and entries <= record.entries):
             return record
         elif entries:
@@ -193,16 +194,19 @@ class Lifecycle:
     def _set_record(self, record: DamageRecord) -> DamageRecord:
         self._record, self._repair = record, None
         if not self._write_record(record):
-            _log.error("the disk is too full to note the damage", remedy="make room: a repair needs some")
+            _log.error("cannot record the damage: the disk is full", remedy="free up disk space for the repair")
         return record
 
     def _write_record(self, record: DamageRecord) -> bool:
-        """Returns False on a full disk. That ends nothing: after a restart the damage is found again."""
+        """Write the damage record. Return False if the disk is full.
+
+        A missing record is harmless, because the damage is detected again after a restart.
+        """
         try:
             write_damage_record(self._directory, record)
         except OSError as error:
             if not is_disk_full(error):
-                raise StorageFailure(f"damage cannot be noted: {error}") from error
+                raise StorageFailure(f"cannot record the damage: {error}") from error
             return False
         return True
 
@@ -213,7 +217,7 @@ class Lifecycle:
     # --- ticking ------------------------------------------------------------------------------------------------------
 
     def deliver(self, node: str, message: Message) -> None:
-        """Handle a message of another replica in the next tick."""
+        """Queue a message from another replica for the next tick."""
         kind = type(message)
         if (
             kind is PatchRequest
@@ -230,7 +234,7 @@ class Lifecycle:
         return wakeup_s if self._repair is None else min(wakeup_s, self._repair.next_s)
 
     def short_tick(self) -> float:
-        """See `Replica.short_tick`. -inf: there may be damage, and a whole tick must follow before anything else."""
+        """Run `Replica.short_tick`. Return -inf if the store may be damaged: a full tick must then run first."""
         if (
             isinstance(self.replica, Replica)
             and not self._inbox
@@ -244,7 +248,7 @@ class Lifecycle:
         return -inf
 
     def tick(self) -> TickResult:
-        """Have the replica tick, and replace it if it must be. Raises `StorageFailure` when the disk has failed."""
+        """Run a tick, and replace the replica if necessary. Raises `StorageFailure` if the disk has failed."""
         try:
             if self._pending_error is not None:
                 raise self._pending_error
@@ -256,7 +260,7 @@ class Lifecycle:
             if not (self._make_space() if self._record is None else self._step_repair(self._record)):
                 return TickResult.NONE
         except SnapshotInstalledError:
-            # The others count a replica that has asked to be spared as damaged until it reconnects.
+            # Peers treat a replica that has requested a reset as damaged until it reconnects.
             has_polled = isinstance(self.replica, Replica) and self.replica.space_reset_poll is not None
             self.replica = self._open()
             return TickResult.RESTARTED if has_polled else TickResult.INSTALLED
@@ -285,7 +289,7 @@ class Lifecycle:
             self.counters.damages += 1
             _log.critical(
                 "the log lacks entries that this replica had acknowledged",
-                remedy="the others vouch for it when it has all again; see whether its disk keeps what is synced",
+                remedy="it rejoins the quorum once it has caught up; check that its disk honours fsync",
             )
         elif self._was_lost and not is_lost:
             self._was_lost = False
@@ -295,7 +299,7 @@ class Lifecycle:
             self._persist_membership(replica.engine.membership)
 
     def _persist_membership(self, membership: Membership) -> None:
-        """Write down the membership in force, as a replica knows it that has forgotten nothing."""
+        """Persist the current membership next to the store. It must come from a replica that has lost no data."""
         self._membership = membership
         if membership == self._persisted:
             return
@@ -304,15 +308,16 @@ class Lifecycle:
             write_members(self._directory, membership)
         except OSError as error:
             _log.error(
-                "the members could not be remembered beside the store",
+                "cannot write members.json",
                 cause=error.strerror,
-                remedy="make room; should the store be damaged now, this node asks those it knew before",
+                remedy="free up disk space; until then, a repair would contact the previous members",
             )
 
     def _make_space(self) -> bool:
-        """Delete the store if a snapshot needs its space and the others can spare it.
+        """Delete the store if a snapshot needs its space and a reset has been approved.
 
-        Returns whether the replica was replaced. It also is when the space is no longer needed, to end its request.
+        Return whether the replica was replaced. It is also replaced when the space is no longer needed, which ends its
+        poll.
         """
         replica = self.replica
         if not isinstance(replica, Replica) or replica.space_reset_poll is None:
@@ -331,9 +336,10 @@ class Lifecycle:
     # --- damage -------------------------------------------------------------------------------------------------------
 
     def _on_bad_checksum(self, error: BadChecksumError) -> None:
-        """Go on after a message was read that is not what was logged.
+        """Recover after reading a message whose checksum does not match.
 
-        Its entry is mended. If that is right at a second look, or nobody can be asked, the whole store is read anew.
+        The log entry that holds the message is repaired. If the entry is intact on a second read, or there are no peers
+        to repair from, the store is reopened and verified.
         """
         if not self._is_alone and (damage := self._damage_of(error.entry)) is not None:
             self._on_damage(damage)
@@ -342,7 +348,7 @@ class Lifecycle:
         if self._checksum_error_s is not None and now_s - self._checksum_error_s < CHECKSUM_RETRY_WINDOW_S:
             raise error
         self._checksum_error_s = now_s
-        _log.error("a message does not match its checksum: the store is read anew", cause=str(error))
+        _log.error("a message does not match its checksum: reopening and verifying the store", cause=str(error))
         self._open_and_verify()
 
     def _damage_of(self, index: int | None) -> DamageError | None:
@@ -361,8 +367,11 @@ class Lifecycle:
             self.replica.scrub.verify_log()
 
     def _on_damage(self, error: DamageError) -> None:
-        """Go on after damage was met within a tick, which is undone. Each time that the same is met, do with less: as
-        an ailing replica, as a stand-in, and without the store."""
+        """Recover after a tick was rolled back because it hit damage.
+
+        Each time the same damage recurs, fall back one step: first to a replica that is marked as damaged, then to a
+        stub, then to a stub without a store.
+        """
         if self._is_alone:
             raise error
         known = self._record
@@ -375,7 +384,7 @@ class Lifecycle:
             self.replica = self._create_stub(error)
 
     def _step_repair(self, record: DamageRecord) -> bool:
-        """Take the next step against the damage. Returns whether the replica was replaced."""
+        """Run the next step of the repair. Return whether the replica was replaced."""
         replica, now_s = self.replica, self._monotonic()
         if self._repair is None and self.store is not None:
             if record.entries:
@@ -404,23 +413,23 @@ class Lifecycle:
             and self._blocking_entries.isdisjoint(repair.entries)
         ):
             self._record = DamageRecord(record.cause, frozenset(repair.entries))
-            self.replica = self._open()  # as a follower it may learn that nobody needs the rest
+            self.replica = self._open()  # as a follower it may learn that the remaining entries are no longer needed
         elif replica.is_reset_approved and (repair is None or repair.has_failed) and self._write_record(record):
             self._set_aside()
         return self.replica is not replica
 
     def _finish_repair(self, record: DamageRecord) -> None:
-        """Begin again as a sound replica, and read the log: where there was some damage there may be more."""
+        """Restart as a healthy replica, and verify the whole log, since there may be more damage."""
         self._remove_record()
         self._open_and_verify()
-        if not self._was_lost:  # else it is repaired when a leader vouches for it
+        if not self._was_lost:  # a lost replica counts as repaired only when a leader has readmitted it
             self.counters.repairs += 1
-            _log.warning("the replica is repaired", mended_entries=len(record.entries), new_state=not record.entries)
+            _log.warning("the replica is repaired", repaired_entries=len(record.entries), new_state=not record.entries)
 
     def _set_aside(self) -> None:
         keeps_log = self._is_state_aside = self.store is None and not self._is_state_aside
         _log.critical(
-            "the others can spare this replica: its store is set aside", kept_as=DAMAGED_FOLDER, keeps_log=keeps_log
+            "reset approved by a majority: moving the store aside", kept_as=DAMAGED_FOLDER, keeps_log=keeps_log
         )
         last = self.replica.engine.membership
         if last.cluster == self._membership.cluster and last.age > self._membership.age:
@@ -430,29 +439,29 @@ class Lifecycle:
         self.replica = self._open()
 
     def resync(self, source: str) -> None:
-        """Stop serving, and replace the state with a snapshot from `source`, as the operator has asked."""
+        """Stop serving and replace the state with a snapshot from `source`, at the operator's request."""
         if source == self._name or (self._record is not None and self._record.source == source):
             return
-        cause = f"the operator has chosen the state of {source}"
+        cause = f"the operator requested a resync from {source}"
         self._record_divergence(cause, source)
         if isinstance(self.replica, Replica):
             self.replica.mark_damaged(cause)
 
     def _record_divergence(self, cause: str, source: str = "") -> None:
-        """Note that the state is not the one that was chosen for the cluster."""
+        """Record that this replica's state differs from the one that was chosen for the cluster."""
         self.counters.damages += self._record is None
         _log.warning("the state will be replaced with a snapshot", cause=cause)
         self._set_record(DamageRecord(cause, is_diverged=True, source=source))
         self._next_resync_s = -inf
 
     def report_damage(self, error: DamageError | BadChecksumError) -> None:
-        """Have the next tick deal with damage that was met between ticks."""
+        """Report damage that was found between ticks. The next tick handles it."""
         self._pending_error = error
 
     # --- between ticks ------------------------------------------------------------------------------------------------
 
     def read_local(self, request: LocalReadRequest) -> LocalReadResponse:
-        """Answer a query from what the replica has applied, unless it is damaged."""
+        """Answer a query from the replica's applied state, unless the replica is damaged."""
         if isinstance(self.replica, Replica):
             try:
                 return self.replica.read_local(request)
@@ -462,12 +471,12 @@ class Lifecycle:
 
     @property
     def damaged_entries(self) -> int:
-        """Number of log entries that are known to be damaged, and not mended yet."""
+        """Number of log entries that are known to be damaged and have not been repaired yet."""
         known = self._repair if isinstance(self._repair, EntryRepairer) else self._record
         return 0 if known is None else len(known.entries)
 
     def measure(self, process: ProcessMetrics, connected: Container[str]) -> ShardMetrics:
-        """Return the replica's numbers for operators. Of a damaged one, only those of the process."""
+        """Return the replica's metrics. If its store is damaged, return only those of the process."""
         try:
             return self.replica.measure(process, connected)
         except DamageError as error:

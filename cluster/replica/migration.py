@@ -1,19 +1,19 @@
 """Agreement on one state after the stores were migrated from format 2.
 
-The release that wrote format 2 has no levels, and its rules differ from level 8 in details. Replicas stop at different
-applied indexes, so one replica has applied an entry by the old rules that another one applies by the new rules. Their
-states may then differ. Replicas that were migrated at the same index have the same state.
+The release that wrote format 2 has no levels, and its rules differ from those of level 8 in some details. Replicas stop
+at different applied indexes, so one replica may have applied an entry under the old rules that another applies under
+the new ones. Their states can then differ. Replicas that were migrated at the same index have the same state.
 
-So each migrated state records that index, and each replica announces it in its hello:
+Each migrated state therefore records that index, and each replica announces it in its hello:
 
 1. The first leader serves nothing until it has logged an `AdoptMigration` with the highest index among the members.
-   That state has the most entries applied by the rules under which clients got their responses. The leader waits up to
+   That state has the most entries applied under the rules that produced the clients' responses. The leader waits up to
    `WAIT_S` for members that are not connected yet.
 2. A replica that was migrated at another index treats its state as damaged. It stops serving, keeps voting, and
    replaces its state with a snapshot from a healthy replica (`cluster.replica.resync`).
 
-Both facts are in the state, so a restart forgets neither, and a replica that starts later learns the decision from the
-log. The migration drops the applied part of the log, so no replica builds a state by replaying the old entries.
+Both indexes are part of the state, so they survive a restart, and a replica that starts later learns the decision from
+the log. The migration drops the applied part of the log, so no replica builds a state by replaying the old entries.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Readiness: whether a replica is fit to serve, and whether the cluster can count on it while another node stops."""
+"""Readiness: whether a replica can serve, and whether the cluster can rely on it while another node is stopped."""
 
 from __future__ import annotations
 
@@ -6,29 +6,29 @@ from trimaran.cluster.raft.engine import Engine
 from trimaran.cluster.replica.staleness import Staleness
 
 BEHIND_ENTRIES_MAX = 1000
-"""The number of committed entries that a ready replica may have left to apply."""
+"""Maximum number of committed but unapplied entries on a ready replica."""
 
 
 def not_ready_reason(engine: Engine, damage: str | None, staleness: Staleness, *, is_migrating: bool) -> str | None:
-    """Return one sentence that says why the replica is not ready, or None if it is. Reads nothing from the store."""
+    """Return a sentence that explains why the replica is not ready, or None if it is. Does not read the store."""
     if engine.is_removed:
         return f"{engine.name} was removed from the cluster: stop it"
     if damage is not None:
-        return f"this replica is damaged, and waits for the others to repair it: {damage}"
+        return f"this replica is damaged and is waiting to be repaired from the other nodes: {damage}"
     if engine.leader is not None and engine.snapshot_error is not None:
         return engine.snapshot_error
     if engine.is_lost:
-        return "this replica was damaged, and gets everything anew from the others"
+        return "this replica was reset after damage and is catching up from the other nodes"
     if engine.leader is None and not engine.is_trusted and engine.initialized_peers:
         return (
             f"{engine.name} "
-            f"is empty, and waits for a leader of the cluster of {', '.join(engine.initialized_peers)}: start "
-            "more of its nodes, or, if its data are of an earlier life, stop all and empty its data directory"
+            f"is empty and is waiting for a leader of the cluster of {', '.join(engine.initialized_peers)}: start "
+            "more nodes of that cluster, or, if its data is obsolete, stop all nodes and empty their data directories"
         )
     if engine.leader is None:
         return "no leader is known"
     if not engine.is_trusted:  # stopping another node now would leave the cluster without a majority
-        return "this replica began empty, and its word does not count before the leader welcomes it"
+        return "this replica started empty and cannot vote until it has caught up"
     if engine.needs_snapshot:
         return "this replica is catching up from a snapshot"
     if not staleness.has_caught_up or staleness.commit_index - engine.applied_index > BEHIND_ENTRIES_MAX:

@@ -1,22 +1,24 @@
-"""Recovery: when a majority is lost for good, one stopped node is made a cluster of its own. This is the last resort.
+"""Forced recovery: turns one stopped node into a new single-node cluster after a majority was lost permanently.
 
-Raft cannot do this, for nobody can know what the lost majority had acknowledged without this node. So an operator does
-it by hand, who says that the others will never come back. It makes another cluster:
+This is the last resort. Raft cannot do it safely, because there is no way to know what the lost majority had
+acknowledged without this node. An operator therefore runs it by hand, and confirms that the other nodes will never
+return. The result is a different cluster:
 
-* It has another identity. So a lost node that does come back, with all it has, is a stranger and merges with nothing.
-* The names of all the others count as removed. So an emptied one of them is not taken for a member.
+* It has a new cluster id. A lost node that returns with its data is rejected, so the two histories never merge.
+* All other node names are recorded as removed. A lost node that returns empty is not mistaken for a member.
 
-Nothing else tells the two clusters apart. Should a majority of the lost nodes start again after all, it serves its
-clients as before, as the old cluster.
+Nothing else separates the two clusters. If a majority of the lost nodes does start again, it serves its clients as the
+old cluster.
 
-What is in the journal stays, also what is not known to be committed: most of it was acknowledged, and what was not was
-not refused either. The recovery is an entry after it, so it is in force at once and is committed like everything.
+The whole log is kept, including entries that are not known to be committed: most of them were acknowledged, and none of
+the others was reported as refused. The recovery is a membership entry that is appended after them, so it takes effect
+immediately and is committed like any other entry.
 
-Why one node is recovered, and not all survivors: two that are recovered apart would each believe to be the cluster. The
-node with the newest journal is the cluster; the others join it, empty and under new names.
+Only one node is recovered, because two survivors that were recovered separately would form two clusters. The node with
+the newest log becomes the cluster. The others join it with empty directories and new names.
 
-A node has a store for each shard. All are opened before the first is changed, and all get the same new identity. An
-operator who was interrupted between two of them does it again, and then all have the same one.
+A node has one store per shard. All stores are opened before the first is changed, and all get the same new cluster id.
+If the recovery is interrupted between two stores, running it again gives all of them the same id.
 """
 
 from __future__ import annotations
@@ -33,7 +35,7 @@ from trimaran.cluster.raft.journal import Journal
 from trimaran.cluster.raft.membership import Membership, Memberships, configured, encode_membership
 from trimaran.cluster.raft.trust import is_trusted, mark_initialized
 from trimaran.cluster.replica.identity import Identity, read, store_name
-from trimaran.cluster.replica.reset import read_damage_record, read_members, remove_damage_record, write_members
+from trimaran.cluster.replica.side_files import read_damage_record, read_members, remove_damage_record, write_members
 from trimaran.storage.base.disk import STORE
 from trimaran.storage.base.protocols import Store
 from trimaran.storage.database.disk_store import DiskStore
@@ -41,11 +43,11 @@ from trimaran.storage.queries.shard import clock_ms
 
 _CACHE_BYTES = 1024 * 1024
 _HEADROOM_BYTES = 4 << 30
-"""Room that a store gets beyond what it has: next to nothing is written, and address space may be scarce."""
+"""Size that a store may grow by. Recovery writes almost nothing, and address space may be limited."""
 
 
 class StoreSummary(NamedTuple):
-    """The contents of a store. Of several survivors, the one with the greatest (last_term, last_index) lost least."""
+    """Summary of a store. Among several survivors, the one with the greatest (last_term, last_index) lost the least."""
 
     membership: Membership
     term: int
@@ -53,23 +55,23 @@ class StoreSummary(NamedTuple):
     last_index: int
     applied_index: int
     clock_ms: int
-    """The cluster's time when the last operation was entered here; 0 if there is none."""
+    """Cluster time of the last operation in this store; 0 if there is none."""
     is_complete: bool
-    """False: it may lack what its node once acknowledged, for its disk or some of its log was lost."""
+    """False if the store may lack entries that its node acknowledged, because its disk or part of its log was lost."""
     is_removed: bool
-    """The cluster had removed this node: what it holds is old."""
+    """Whether this node had been removed from the cluster, in which case its data is outdated."""
 
 
 class NotRecoverableError(Exception):
-    """Nothing can be recovered. The message says why."""
+    """The data directory has nothing to recover. The message explains why."""
 
 
 def summarize(store: Store, founders: Membership) -> StoreSummary:
-    """Read what the store holds, and change nothing. Raises `NotRecoverableError`."""
+    """Summarize a store without changing it. Raises `NotRecoverableError`."""
     if store.last_index <= 1:
         raise NotRecoverableError(
-            "it holds nothing but an empty log: recover another node; if none holds more, nothing was ever "
-            "acknowledged, and all can begin anew with empty directories"
+            "its log is empty: recover another node; if every node's log is empty, nothing was ever "
+            "acknowledged, and all nodes can start again with empty data directories"
         )
     adopted = store.meta(ADOPTED_META)
     if adopted is not None:
@@ -90,7 +92,7 @@ def summarize(store: Store, founders: Membership) -> StoreSummary:
 
 
 def recover(store: Store, founders: Membership, node: str, address: str, cluster: str) -> Membership:
-    """Make `node`, which this store belongs to, the only member of a new `cluster`. Raises `NotRecoverableError`."""
+    """Make `node`, the owner of this store, the only member of a new `cluster`. Raises `NotRecoverableError`."""
     summary = summarize(store, founders)
     removed = {*summary.membership.removed, *summary.membership.members} - {node}
     membership_after = Membership(cluster, {node: address}, {}, tuple(sorted(removed)))
@@ -105,7 +107,7 @@ def recover(store: Store, founders: Membership, node: str, address: str, cluster
 
 
 class SurvivorShard(NamedTuple):
-    """One of the survivor's stores, open. `damage`: why it is known not to be what was written, or None."""
+    """One open store of the surviving node. `damage` describes its recorded damage, or is None."""
 
     number: int
     directory: Path
@@ -114,25 +116,25 @@ class SurvivorShard(NamedTuple):
 
 
 class Survivor(NamedTuple):
-    """A stopped node's data directory with all its stores open: `with survivor(directory) as node`."""
+    """The data directory of a stopped node, with all its stores open. Use `with survivor(directory) as node`."""
 
     identity: Identity
     shards: list[SurvivorShard]
 
     @property
     def founders(self) -> Membership:
-        """The membership that was in force before any change."""
+        """The initial membership, before any change."""
         return configured(self.identity.members, self.identity.cluster)
 
     @property
     def address(self) -> str | None:
-        """The address at which others reached the node, if it is remembered: no entry has it before a change."""
+        """The node's Raft address, if it was recorded. The log contains addresses only after a membership change."""
         known = [read_members(self.shards[0].directory), summarize(self.shards[0].store, self.founders).membership]
         addresses = [membership.members.get(self.identity.node) for membership in known if membership is not None]
         return addresses[-1] or addresses[0]
 
     def summarize(self) -> list[StoreSummary]:
-        """Read what each shard holds. Raises `NotRecoverableError`, `StorageFailure`."""
+        """Summarize each shard's store. Raises `NotRecoverableError` or `StorageFailure`."""
         return [summarize(shard.store, self.founders) for shard in self.shards]
 
     def recover(self, address: str, cluster: str) -> Membership:
@@ -142,20 +144,20 @@ class Survivor(NamedTuple):
             write_members(shard.directory, membership_after)
             record = read_damage_record(shard.directory)
             if record is not None and record.is_diverged:
-                remove_damage_record(shard.directory)  # the state is intact, and the one that was to replace it is gone
+                remove_damage_record(shard.directory)  # the state is intact, and its intended replacement is gone
         return membership_after
 
 
 @contextmanager
 def survivor(data: Path) -> Iterator[Survivor]:
-    """Open what a stopped node has in its directory `data`.
+    """Open the stores in `data`, the data directory of a stopped node.
 
-    Raises `IdentityError`, `NotRecoverableError`, `UnusableError` (also when the node runs), `StorageFailure`.
+    Raises `IdentityError`, `NotRecoverableError`, `UnusableError` (also if the node is running) or `StorageFailure`.
     """
     identity = read(data)
     directories = sorted(path for path in data.glob("shard-[0-9]*") if path.is_dir())
     if not directories or any(not (path / STORE).exists() for path in directories):
-        raise NotRecoverableError("it holds no log, or not that of every shard")
+        raise NotRecoverableError("it has no store, or the store of a shard is missing")
     with ExitStack() as stack:
         shards = []
         for directory in directories:

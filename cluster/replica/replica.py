@@ -1,16 +1,15 @@
-"""One replica of a shard: engine, store, rules and what it does as leader in one tick, without I/O.
+"""One replica of a shard: runs the Raft engine, the state machine and the leader's work in ticks, without I/O.
 
-The caller says what has arrived (`deliver`, `connected`, `request`, …) and calls `tick`. What changes nothing durable
-needs none (`receive_now`). A tick is one transaction:
+The caller passes in events (`deliver`, `connected`, `request`, …) and calls `tick`. A message that changes nothing
+durable needs no tick (`receive_now`). A tick is one store transaction:
 
-    take what arrived → let the engine think → propose one entry → hand it to the replicas
-    → answer what is committed → commit with fsync → only then let go of acknowledgements and votes
+    handle queued events → run the engine → propose one entry → send it to the followers
+    → respond to committed requests → commit with fsync → only then send acknowledgements and votes
 
-While messages flow, most ticks are *short* (`short_tick`): they do that much, and look after nothing else.
+Under load, most ticks are *short* (`short_tick`): they run these steps and skip all housekeeping.
 
-`post(node, message)` and `answer(gateway, parts_of_a_frame)` are called in and at the end of a tick. A request that
-this replica cannot answer because it does not lead is dropped: its gateway sees in the report who leads, and asks
-there.
+`post(node, message)` and `answer(gateway, frame_parts)` are called during a tick and at its end. A replica that is not
+the leader drops requests. The gateway learns the leader from the replica's report, and resends them there.
 """
 
 from __future__ import annotations
@@ -57,7 +56,7 @@ from trimaran.storage.queries.shard import clock_ms, dead_lettered_count, queue_
 NO_SCRUB = ScrubSettings(interval_ms=0)
 
 POLL_S = 0.1
-"""Pause between two looks at the wall clocks (by a leader) and at the free disk space (by every replica)."""
+"""Interval at which a leader compares the wall clocks, and at which every replica measures its free disk space."""
 
 
 class Replica:
@@ -89,8 +88,8 @@ class Replica:
     ) -> None:
         """Build a replica on an open store.
 
-        ailing: what is known to be wrong with the store (`cluster.replica.reset`). tally, metrics: counters of this
-        process, which outlive a replica. level_max, auto_finish_upgrade: see `cluster.replica.levels`.
+        `damage` describes known damage to the store (`cluster.replica.reset`). `counters` and `metrics` belong to the
+        process and outlive a replica. See `cluster.replica.levels` for `level_max` and `auto_finish_upgrade`.
         """
         self.name, self.metrics = name, metrics or ReplicaMetrics()
         self._store, self._monotonic, self._wall_ms, self._tuning = store, monotonic, wall_ms, tuning
@@ -100,7 +99,7 @@ class Replica:
         self._connected: set[str] = set()
         self._inbox: list[Callable[[], None]] = []
         self._appends = 0
-        """How much of the inbox only continues the log."""
+        """Number of events in the inbox that only append to the log."""
         self._leadership: Leadership | None = None
         self._access_index = 0
         self._polled_s = -inf
@@ -141,12 +140,13 @@ class Replica:
             term=lambda: self.engine.current_term,
         )
 
-    # --- what arrives -------------------------------------------------------------------------------------------------
+    # --- incoming events
+    # -----------------------------------------------------------------------------------------------
 
     def connected(
         self, node: str, initialized: bool, level_max: int = LEVEL_MAX, migrated_index: int | None = None
     ) -> None:
-        """Begin to speak with another replica in the next tick. The arguments are from its hello."""
+        """Queue the event that a replica has connected. The arguments come from its hello."""
 
         def on_connect() -> None:
             self._connected.add(node)
@@ -158,7 +158,7 @@ class Replica:
         self._inbox.append(on_connect)
 
     def disconnected(self, node: str) -> None:
-        """Stop speaking with another replica in the next tick: its connection is gone."""
+        """Queue the event that a replica has disconnected."""
 
         def lose() -> None:
             self._connected.discard(node)
@@ -170,19 +170,19 @@ class Replica:
         self._inbox.append(lose)
 
     def mark_removed(self) -> None:
-        """Remember that this replica was removed: a member says so."""
+        """Record that this replica was removed from the cluster, as reported by a member."""
         self.engine.mark_removed()
 
     def mark_damaged(self, cause: str) -> None:
-        """Stop serving from this state, and ask the others for a repair."""
+        """Stop serving from this state, and start a repair."""
         self._health.mark_damaged(cause)
 
     def receive_now(self, node: str, message: Message) -> bool:
-        """Take a message of another replica at once, between two ticks, if it needs none (`Engine.receive_now`).
+        """Handle a replica's message immediately if it needs no tick (`Engine.receive_now`).
 
-        Returns False if it must be delivered instead. Nothing overtakes what waits for a tick, and ticks must go on
-        while the clock is not anchored, or a scrub reads beside them. If it returns True, a tick may have become due:
-        see `has_work`.
+        Return False if the message must be passed to `deliver` instead. That is also the case when other events are
+        queued, which it must not overtake, and when ticks must keep running because the clock is not anchored or a
+        scrub is reading in the background. After a return value of True a tick may be due: see `has_work`.
         """
         if (
             self._inbox
@@ -198,7 +198,7 @@ class Replica:
         return True
 
     def deliver(self, node: str, message: Message) -> None:
-        """Handle a message of another replica in the next tick."""
+        """Queue a message from another replica for the next tick."""
 
         def handle() -> None:
             match message:
@@ -218,14 +218,14 @@ class Replica:
         self._appends += self.engine.continues_log(node, message)
 
     def _track_commit_index(self, node: str, message: Message) -> None:
-        """Learn from the leader what is committed."""
+        """Record the leader's commit index, for the staleness estimate."""
         if type(message) is AppendEntries and message.term == self.engine.current_term and node == self.engine.leader:
             self._staleness.committed(message.commit_index, self._monotonic())
 
     def request(self, gateway: object, items: memoryview) -> bool:
-        """Take a gateway's operations. Returns False, and drops them, if this replica does not lead.
+        """Accept a gateway's operations. Return False and drop them if this replica is not serving as leader.
 
-        Raises `ValueError` when the bytes are not items.
+        Raises `ValueError` if `items` is malformed.
         """
         arrived_s, index = self._monotonic(), self.engine.commit_index
         requests = [
@@ -242,11 +242,11 @@ class Replica:
 
     @property
     def requests_due_s(self) -> float:
-        """Monotonic time at which the requests that were taken need a tick."""
+        """Monotonic time at which the accepted requests need a tick."""
         return -inf if self._leadership is None else self._leadership.lingers_until_s
 
     def read_local(self, request: LocalReadRequest) -> LocalReadResponse:
-        """Answer a query from what is applied here, whether this replica leads or not: cheap, and perhaps stale."""
+        """Answer a query from the locally applied state, on leader or follower. This is cheap, but may be stale."""
         refusal = Refused(REPLICA_DAMAGED) if self._health.cause is not None else self._levels.check(request.query)
         if refusal is not None:
             return LocalReadResponse(request.number, refusal, b"", 0, None)
@@ -256,19 +256,19 @@ class Replica:
         return LocalReadResponse(request.number, outcome, block, self.engine.applied_index, staleness_ms)
 
     def cancel(self, session: int, seq: int) -> None:
-        """Drop a receive for which its gateway does not wait any more."""
+        """Drop a waiting request that its gateway has cancelled."""
         if self._leadership is not None:
             self._leadership.cancel(session, seq)
 
     def change_members(self, gateway: object, request: MemberChangeRequest) -> bool:
-        """Take a change of the members. Returns False, and drops it, if this replica does not lead."""
+        """Accept a membership change. Return False and drop it if this replica is not the leader."""
         if self._leadership is None:
             return False
         self._leadership.changes.add(gateway, request)
         return True
 
     def forget_gateway(self, gateway: object) -> None:
-        """Drop what a gateway waited for: it has gone."""
+        """Drop the waiting requests of a gateway that has disconnected."""
         if self._leadership is not None:
             self._leadership.changes.forget_gateway(gateway)
             self._leadership.receives.dispatcher.forget_gateway(gateway)
@@ -277,7 +277,7 @@ class Replica:
     # --- the tick -----------------------------------------------------------------------------------------------------
 
     def tick(self) -> None:
-        """Do all there is to do now, and make it durable. Storage errors and broken invariants end the process."""
+        """Do all work that is due, and make it durable. Storage errors and broken invariants exit the process."""
         engine, now_s = self.engine, self._monotonic()
         self._outbox.release_outcomes()
         self._store.begin()
@@ -293,7 +293,8 @@ class Replica:
         self._update_staleness()
         engine.replicate()
         access_index = access_changed_index(self._store) if is_healthy else self._access_index
-        # Gateways are told of changed keys after this tick. Whoever changed them hears of it only then, in the next.
+        # Gateways learn of changed access keys from the report that follows this tick. The response to the change is
+        # held until the next tick, so that it does not arrive before that report.
         if access_index == self._access_index:
             self._outbox.release_outcomes()
         self._access_index = access_index
@@ -305,10 +306,10 @@ class Replica:
         engine.election_delay_s = max(self._health.election_delay_s, self._disk_space.election_delay_s)
 
     def short_tick(self) -> float:
-        """Do only what clients wait for, or nothing if more has happened. Returns when a whole tick is due.
+        """Do only the work that clients are waiting for, or nothing if other events are pending.
 
-        A follower makes entries durable and acknowledges them. It applies them later, and several in a row, which is
-        cheaper. A leader applies, answers and proposes.
+        Return the time at which a full tick is due. A follower makes entries durable and acknowledges them. It applies
+        them later, several at a time, which is cheaper. A leader applies entries, responds and proposes.
         """
         engine, leadership, now_s = self.engine, self._leadership, self._monotonic()
         if len(self._inbox) != self._appends or self._health.cause is not None or self._outbox.has_outcomes:
@@ -321,7 +322,7 @@ class Replica:
             self._read_inbox()
             self._commit()
             return due_s
-        # A leader without room hands over before it refuses anything, and that takes a whole tick.
+        # A leader without free space must try a handover before it refuses anything, which needs a full tick.
         if self._holds_requests or not (
             self._is_serving and leadership.has_only_data_entries and self._disk_space.has_local_space
         ):
@@ -345,12 +346,12 @@ class Replica:
 
     @property
     def _is_serving(self) -> bool:
-        """Whether this leader may stamp and propose entries."""
+        """Whether this leader may timestamp and propose entries."""
         return self.clock.anchored and self.engine.may_propose and self.engine.confirmed_since() > -inf
 
     @property
     def _holds_requests(self) -> bool:
-        """Whether a leader must first log the level of a new cluster, or the decision after a migration."""
+        """Whether requests must wait until the level of a new cluster, or the decision after a migration, is logged."""
         return self._levels.holds_requests or self._migration.is_undecided
 
     def _read_inbox(self) -> None:
@@ -359,16 +360,16 @@ class Replica:
             handle()
 
     def _commit(self) -> None:
-        """Make the tick durable, and only then let go of what promises that."""
+        """Make the tick durable, and only then send the messages that depend on it."""
         engine, begun_s = self.engine, self._monotonic()
         self._store.commit(engine.commit_index)
-        if engine.last_index != engine.durable_index:  # what a tick without entries takes says nothing of the disk
+        if engine.last_index != engine.durable_index:  # a tick without entries does not measure the disk
             self.metrics.commits.observe(self._monotonic() - begun_s)
         engine.synced()
         self._outbox.release()
 
     def _update_leadership(self) -> Leadership | None:
-        """Return the leadership of the current term, if it is this replica's. Drops that of an earlier term."""
+        """Return the `Leadership` of the current term if this replica is the leader. Drop that of an earlier term."""
         engine = self.engine
         term = self._leadership.term if self._leadership is not None else 0
         if term != (engine.current_term if engine.is_leader else 0):
@@ -416,7 +417,9 @@ class Replica:
             self._upgrade_entry = (engine.current_term, index)
 
     def _update_staleness(self) -> None:
-        """Note how complete the state is by now. A leader knows from its majority what is committed."""
+        """Update the staleness estimate. A leader's commit index is current as of its last confirmation by a
+        majority.
+        """
         engine = self.engine
         if engine.is_leader:
             self._staleness.committed(engine.commit_index, engine.confirmed_since())
@@ -425,7 +428,7 @@ class Replica:
 
     def _apply(self, index: int, term: int, payload: bytes) -> None:
         if len(payload) < ENTRY_HEADER.size:
-            raise ValueError(f"entry {index} is too short to be one")
+            raise ValueError(f"entry {index} is shorter than an entry header")
         result = machine.apply(self._store, index, payload)
         self._levels.is_founding = False
         if result.is_upgrade:
@@ -457,45 +460,46 @@ class Replica:
         self.scrub.verify_log()
         self.scrub.request_pass()
 
-    # --- what the caller sees -----------------------------------------------------------------------------------------
+    # --- status
+    # --------------------------------------------------------------------------------------------------------
 
     @property
     def initialized(self) -> bool:
-        """Whether this replica knows that its cluster was founded. Its connections say so in their hello."""
+        """Whether this replica knows that its cluster was founded. Sent in its hello."""
         return self.engine.initialized
 
     @property
     def migrated_index(self) -> int | None:
-        """The entry at which this replica's state was migrated from store format 2, if it was."""
+        """The log index at which this replica's state was migrated from store format 2, or None."""
         return self._migration.applied_index
 
     @property
     def damage(self) -> str | None:
-        """The damage of this replica's store, or None."""
+        """Description of the damage to this replica's store, or None."""
         return self._health.cause
 
     @property
     def is_reset_approved(self) -> bool:
-        """Whether the others can spare this ailing replica, so that its store may be set aside now."""
+        """Whether a majority has approved the reset of this damaged replica, so that its store may be moved aside."""
         return self._health.is_reset_approved
 
     @property
     def space_reset_poll(self) -> ResetPoll | None:
-        """The request to delete the store to make space for a snapshot, once this replica has made one."""
+        """The poll for approval to delete the store to free up space for a snapshot, if one has started."""
         return self._health.space_reset_poll
 
     @property
     def may_resync(self) -> bool:
-        """Whether the cluster goes on while this ailing replica takes a state."""
+        """Whether the cluster stays available while this damaged replica stops to install a snapshot."""
         return self._health.may_resync
 
     @property
     def connected_peers(self) -> Set[str]:
-        """The replicas that can be asked now."""
+        """Names of the connected replicas."""
         return self._connected
 
     def report(self) -> Report:
-        """Return the report for gateways. It does not read the store, where damage may be met."""
+        """Return the report for gateways. It does not read the store, so it cannot hit damage."""
         engine, health, disk_space = self.engine, self._health, self._disk_space
         serving = (
             engine.is_leader and not health.must_step_down and engine.confirmed_since() > -inf and self.clock.anchored
@@ -524,7 +528,7 @@ class Replica:
         )
 
     def measure(self, process: ProcessMetrics, connected: Container[str]) -> ShardMetrics:
-        """Return the numbers for operators. `connected`: the replicas that are reached. Raises `DamageError`."""
+        """Return the replica's metrics. `connected` has the names of the connected replicas. Raises `DamageError`."""
         engine, members = self.engine, self.engine.membership.members
         role = "leader" if engine.is_leader else "follower"
         if self.name not in engine.membership.voters:
@@ -549,7 +553,7 @@ class Replica:
         )
 
     def members(self) -> list[MemberReport]:
-        """Return the members in force, for the report."""
+        """Return the current members, for the report to gateways."""
         engine, membership = self.engine, self.engine.membership
         return [
             MemberReport(
@@ -560,7 +564,7 @@ class Replica:
 
     @property
     def has_work(self) -> bool:
-        """Whether something can be committed, applied or read now. Only that can come of `receive_now`."""
+        """Whether entries can be committed or applied, or reads answered. `receive_now` causes no other work."""
         engine = self.engine
         if self._leadership is None:
             return engine.commit_index > engine.applied_index

@@ -1,20 +1,20 @@
-"""The scrub: reads again what lies on the disks, and compares the replicas' states, before anybody needs them.
+"""The scrub: rereads the stored data and compares the replicas' states, to find damage before the data is needed.
 
-A *pass* reads everything once. It begins every `interval_ms`, or when somebody asks, and keeps to a pace.
+A *pass* reads everything once, at a limited rate. It starts every `interval_ms`, or on request.
 
-* *The state*, span by span. The leader puts a *mark* into the log: an entry that says at which key a span begins. A
-  replica that applies a mark ends its tick there, so that what it commits next is the state at exactly this index, and
-  sweeps the span as of that commit beside its further ticks. So every replica digests the same span of the same state,
-  whenever it comes to it, whatever is written meanwhile, and however large the whole is. It tells its digest to all
-  others; the leader puts the next mark where its own span ended.
-* *The journal*, and the replica's own values: by each replica on its own, at the pass's first mark.
+* *The state* is read in spans of keys. The leader appends a *marker* to the log: an entry with the key at which a span
+  starts. A replica that applies a marker applies nothing more in that tick, so its next commit is the state at exactly
+  this index. It digests the span as of that commit in the background. Every replica therefore digests the same span of
+  the same state, regardless of when it reaches the marker, of later writes, and of the state's size. Each replica sends
+  its digest to all others. The leader starts the next span where its own span ended.
+* *The log* and the replica's local metadata are verified by each replica independently, at the first marker of a pass.
 
-A bad checksum damages the replica that finds it. Of digests, that of a majority of the voters is right: whoever has
-another one knows by itself that it is the one to be repaired (`cluster.replica.reset`). As long as there is no
-majority nobody is, and every replica says that they differ.
+A replica that finds a bad checksum marks itself as damaged. Among digests, the one that a majority of the voters has is
+correct, and a replica with a different one concludes that it must be repaired (`cluster.replica.reset`). Without a
+majority no replica is repaired, and every replica reports the disagreement.
 
-    mark entry     = kind u8 | pass_ms u64 | key            pass_ms: the cluster time at which the pass began
-    meta "scrub"   = pass_ms u64 | key                      the last mark applied: where another leader goes on
+    marker entry   = kind u8 | pass_ms u64 | key       pass_ms: the cluster time at which the pass started
+    meta "scrub"   = pass_ms u64 | key                 the last applied marker, from which a new leader continues
 """
 
 from __future__ import annotations
@@ -38,17 +38,18 @@ from trimaran.storage.database.formats import FORMAT_MAX, FORMAT_MIN, format_of
 from trimaran.storage.levels import read_level
 
 SPAN_RECORDS = 20_000
-"""Records of a span: they are read in a third of a second, for so long no page of that commit is used again."""
+"""Records per span. Reading them takes about a third of a second, during which no page of that commit can be reused."""
 
 CPU_SHARE = 0.1
-"""Share of one core that a scrub may take."""
+"""Fraction of one core that a scrub may use."""
 
 DIGEST_TIMEOUT_S = 10.0
-"""Time for which the next mark waits for replicas that have not told their digest, and for which digests may differ
-before a missing majority is reported."""
+"""How long the next marker waits for missing digests, and how long digests may differ without a majority before that is
+reported.
+"""
 
 DIGESTS_KEPT = 8
-"""Marks of which the digests are remembered, and as many disputed ones: replicas may be so many spans apart."""
+"""Number of undisputed markers, and of disputed ones, whose digests are kept. Replicas may be this many spans apart."""
 
 _MARKER = struct.Struct("<BQ")
 _log = structlog.get_logger()
@@ -56,7 +57,7 @@ _log = structlog.get_logger()
 
 @dataclass(frozen=True, slots=True)
 class ScrubSettings:
-    """`interval_ms`: from the beginning of a pass to that of the next, 0 for none; `bytes_per_s` at most are read."""
+    """`interval_ms` is the time between the starts of two passes, or 0 for none. `bytes_per_s` limits the read rate."""
 
     interval_ms: int = 0
     bytes_per_s: int = 16 * 1024 * 1024
@@ -64,9 +65,9 @@ class ScrubSettings:
 
 @dataclass(slots=True)
 class ScrubCounters:
-    """Counts what was scrubbed, found and repaired since the process began, through however many replicas in turn.
+    """Counts scrubbed bytes, damage and repairs since the process started, across replacements of the replica.
 
-    `began_ms` and `ended_ms`: cluster times of the last pass that has ended here, 0 for none.
+    `began_ms` and `ended_ms` are the cluster times of the last pass that finished on this node, or 0 if none has.
     """
 
     bytes: int = 0
@@ -77,7 +78,7 @@ class ScrubCounters:
     repairs: int = 0
 
     def report(self, disagreement: str | None, ailing: dict[str, str]) -> ScrubReport:
-        """Return the counts for the report to gateways."""
+        """Return the counters for the report to gateways."""
         return ScrubReport(
             self.bytes,
             self.passes,
@@ -104,7 +105,7 @@ def _decode(payload: bytes) -> _Marker:
 
 @dataclass(slots=True)
 class _Votes:
-    """The replicas' digests of the span that one mark asked for."""
+    """The replicas' digests of the span of one marker."""
 
     since_s: float
     pass_ms: int
@@ -117,7 +118,7 @@ class _Votes:
 
 
 class Scrub:
-    """Does one replica's part of the scrub."""
+    """Runs one replica's part of the scrub."""
 
     def __init__(
         self,
@@ -132,7 +133,11 @@ class Scrub:
         send: Callable[[str, Message], None],
         term: Callable[[], int],
     ) -> None:
-        """tell(node, message) sends. Digests of voters() count, connected() are told, ailing() are not waited for."""
+        """Load the last marker from the store.
+
+        Digests are sent to the `connected()` replicas. Only the digests of `voters()` count, and the leader does not
+        wait for those of `damaged_nodes()`.
+        """
         self._name, self._store, self._settings, self.counters = name, store, settings, counters
         self._voters, self._connected, self._damaged_nodes = voters, connected, damaged_nodes
         self._send, self._term = send, term
@@ -141,7 +146,7 @@ class Scrub:
         self._marker = _decode(found) if found is not None else None
         self._marker_index = 0
         self._format = FORMAT_MIN
-        """The store's format at the last mark."""
+        """The store format at the last marker."""
         self._marked_s = -inf
         self._has_new_marker = False
         self._digesting: BackgroundRead | None = None
@@ -154,18 +159,18 @@ class Scrub:
         self._awaited_index = 0
         self._is_requested = False
         self.damage: str | None = None
-        """The damage of this replica's store, or None."""
+        """Description of the damage that the scrub has found in this replica's store, or None."""
         self.damaged_entries = frozenset[int]()
-        """The damaged log entries, if the damage is theirs alone."""
+        """The damaged log entries, if nothing else is damaged."""
         self.disagreement: str | None = None
-        """A sentence that says that the replicas' states differ and no majority agrees, or None."""
+        """A message that the replicas' states differ and that no majority agrees, or None."""
 
     # --- on every replica ---------------------------------------------------------------------------------------------
 
     def on_marker(self, index: int, payload: bytes) -> None:
-        """Remember an applied mark. Nothing is applied after it in this transaction."""
+        """Record an applied marker. No further entry is applied in this transaction."""
         self._store.set_meta("scrub", payload)
-        self._store.request_checkpoint()  # what is digested is a saved state: that of exactly this index
+        self._store.request_checkpoint()  # the digest reads a checkpoint, which must be at exactly this index
         self._marker, self._marker_index, self._digested = _decode(payload), index, None
         self._format = format_of(read_level(self._store))
         self._has_new_marker = True
@@ -173,7 +178,7 @@ class Scrub:
             self._awaited_index = 0
 
     def after_commit(self, now_ms: int, now_s: float) -> None:
-        """Begin what a mark has asked for, and take what is done. Call this when the tick's transaction is durable."""
+        """Start the digest for a new marker, and collect finished reads. Call this once the tick is durable."""
         if self.damage is not None:
             return
         if self._has_new_marker:
@@ -197,11 +202,11 @@ class Scrub:
 
     @property
     def is_reading(self) -> bool:
-        """Whether something is read beside the ticks, of which the next tick may hear the end."""
+        """Whether a background read is running. Only a tick can notice that it has finished."""
         return self._digesting is not None or self._log_check is not None
 
     def verify_log(self) -> None:
-        """Read the journal again now, beside whatever pass there is."""
+        """Verify the log now, independently of any pass."""
         if self._log_check is None:
             self._log_check, self._log_check_ms = self._store.start_check(self._pace), -1
 
@@ -214,7 +219,7 @@ class Scrub:
         if index == self._marker_index:
             self._digested = digested
         self._vote(index, pass_ms, self._name, digested.digest, now_s)
-        for node in self._connected() if index in self._votes else ():  # else it is too old for anybody
+        for node in self._connected() if index in self._votes else ():  # otherwise the marker is too old to compare
             self._send_digest(node, index)
 
     def _poll_log_check(self) -> None:
@@ -230,27 +235,27 @@ class Scrub:
             self._log_check, self._log_check_ms = self._store.start_check(self._pace), self._marker.pass_ms
 
     def _count_finished_pass(self, now_ms: int) -> None:
-        """Count a pass as ended here when both the last span and the journal have been read."""
+        """Count the pass as finished on this node once both the last span and the log have been read."""
         marker, digested = self._marker, self._digested
         if marker is None or digested is None or digested.next_key or self._log_checked_ms != marker.pass_ms:
             return
         if self.counters.began_ms != marker.pass_ms:
             self.counters.began_ms, self.counters.ended_ms = marker.pass_ms, now_ms
             self.counters.passes += 1
-            _log.info("scrub ended", took_ms=now_ms - marker.pass_ms)
-            # What the last pass could not decide was looked at again in this one.
+            _log.info("scrub finished", took_ms=now_ms - marker.pass_ms)
+            # This pass has rechecked the spans that the previous one left undecided.
             self._votes = {index: votes for index, votes in self._votes.items() if votes.pass_ms >= marker.pass_ms}
 
     # --- digests ------------------------------------------------------------------------------------------------------
 
     def connected(self, node: str) -> None:
-        """Tell `node` the digests again, which it may not have heard."""
+        """Resend this replica's digests to `node`, which may have missed them."""
         for index, votes in self._votes.items():
             if self._name in votes.digests:
                 self._send_digest(node, index)
 
     def on_digest(self, node: str, message: Digest, now_s: float) -> None:
-        """Take the digest of another replica."""
+        """Record the digest of another replica."""
         if message.format <= FORMAT_MAX:
             self._vote(message.index, message.pass_ms, node, message.digest, now_s)
 
@@ -283,11 +288,11 @@ class Scrub:
                 listed = ", ".join(f"{node}: {found.hex()}" for node, found in sorted(votes.digests.items()))
                 disagreement = f"the replicas' states differ at entry {index}, and no majority agrees ({listed})"
         if disagreement is not None and disagreement != self.disagreement:
-            _log.error("the replicas differ", cause=disagreement)
+            _log.error("the replicas' states differ", cause=disagreement)
         self.disagreement = disagreement
 
     def _apply_majority(self, index: int, votes: _Votes, digest: bytes) -> None:
-        """Say who is damaged, given that a majority has `digest`."""
+        """Mark this replica as damaged, or log which others are, given that a majority has `digest`."""
         own = votes.digests.get(self._name)
         if own is not None and own != digest:
             self.damage = f"the state differs from that of a majority at entry {index}"
@@ -299,11 +304,11 @@ class Scrub:
     # --- on the leader ------------------------------------------------------------------------------------------------
 
     def request_pass(self) -> None:
-        """Begin a pass as soon as the one under way has ended."""
+        """Start a pass as soon as the current one has finished."""
         self._is_requested = True
 
     def due(self, now_ms: int, now_s: float) -> bytes | None:
-        """Return the mark to propose now, or None. Call `proposed` with it when it is in the log."""
+        """Return the marker to propose now, or None. Call `proposed` once it has been appended to the log."""
         marker, digested = self._marker, self._digested
         if self.damage is not None or self._awaited_index or self._digesting is not None or self._has_new_marker:
             return None
@@ -313,7 +318,7 @@ class Scrub:
                 return _Marker(now_ms, b"").encode()
             return None
         if digested is None:
-            return marker.encode()  # whoever led before has not said where its span ended
+            return marker.encode()  # repeat the span, because its end is not known here
         waited_s = now_s - self._marked_s
         if waited_s < digested.bytes / self._settings.bytes_per_s:
             return None
@@ -327,11 +332,11 @@ class Scrub:
         return _Marker(marker.pass_ms, digested.next_key).encode()
 
     def proposed(self, index: int, payload: bytes) -> None:
-        """Wait for the mark that was due, which is the entry `index`."""
+        """Record that the marker was appended at `index`. No other is due until it is applied."""
         self._awaited_index = index
         if not _decode(payload).start:
             self._is_requested = False
 
     def stop_leading(self) -> None:
-        """Forget the proposed mark: a later leader decides whether it is applied."""
+        """Forget the proposed marker. A later leader decides whether it is committed."""
         self._awaited_index, self._is_requested = 0, False

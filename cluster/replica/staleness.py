@@ -1,12 +1,13 @@
-"""Staleness: the age of a replica's state, as far as the replica can know it.
+"""Estimates how stale a replica's state is.
 
-A replica hears now and then what is committed: a follower from its leader, a leader from its majority, which confirms
-that nobody else commits anything. When it has applied that much, its state was complete at the moment at which it heard
-it. What was committed since is unknown, so the state is as stale as that moment is long ago. The time that the leader's
-message was on its way cannot be known and is not counted.
+A replica periodically learns the current commit index: a follower from its leader, and a leader from a majority, which
+confirms that no other leader is committing entries. Once the replica has applied that index, its state was complete at
+the moment it learned the index. Later commits are unknown, so the staleness is the time since that moment. The network
+delay of the leader's message cannot be measured and is not included.
 
-A new leader has all that those before it committed, but does not know that this is committed before an entry of its own
-term is. So what it says counts for nothing until such an entry is applied: `applied` is not called before.
+A new leader has every entry that earlier leaders committed, but it does not know that they are committed until an entry
+of its own term is. Its commit index is therefore ignored until such an entry has been applied: `applied` is not called
+before then.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from math import inf
 import msgspec
 
 CAUGHT_UP_S = 2.0
-"""A replica has caught up when its state is at most this stale."""
+"""A replica has caught up when its staleness is at most this."""
 
 
 class _CommitReport(msgspec.Struct, frozen=True):
@@ -25,27 +26,27 @@ class _CommitReport(msgspec.Struct, frozen=True):
 
 
 class Staleness:
-    """Keeps the latest moment at which this replica's state was complete."""
+    """Tracks the latest moment at which this replica's state was complete."""
 
     def __init__(self) -> None:
         self.since_s = -inf
-        """Monotonic time of that moment; -inf: none since the start."""
+        """Monotonic time of that moment, or -inf if there has been none since the replica started."""
         self.has_caught_up = False
-        """Whether the state has been recent at some moment since the start."""
+        """Whether the replica has caught up at least once since it started."""
         self.commit_index = 0
-        """The last commit index that was heard. A follower's own ends with its log."""
-        # The first goal not reached yet is kept while newer ones arrive: under load the newest is never reached.
+        """The latest commit index that was reported. A follower's own commit index is capped at the end of its log."""
+        # Keep the oldest unreached goal while newer ones arrive, because under load the newest is never reached.
         self._goal: _CommitReport | None = None
         self._newest: _CommitReport | None = None
 
     def committed(self, commit_index: int, at_s: float) -> None:
-        """Note that at `at_s` everything up to `commit_index` was committed, and nothing else."""
+        """Record that the cluster's commit index was exactly `commit_index` at `at_s`."""
         self._newest = _CommitReport(commit_index, at_s)
         self.commit_index = commit_index
         self._goal = self._goal or self._newest
 
     def applied(self, index: int, now_s: float) -> None:
-        """Note that everything up to `index` is applied here."""
+        """Record that this replica has applied the log up to `index`."""
         for _ in range(2):
             if self._goal is None or index < self._goal.commit_index:
                 return

@@ -1,6 +1,6 @@
-"""Beats: what recurs in a process does so at whole multiples of its period, and so shares wake-ups.
+"""Aligned timers: periodic tasks run at whole multiples of their period, so that they share wake-ups.
 
-To wake a process that has slept costs more than most of what it then does, and an idle node does nothing else.
+Waking a sleeping process costs more than most periodic tasks do, and an idle node does nothing else.
 """
 
 from __future__ import annotations
@@ -9,11 +9,11 @@ import asyncio
 
 
 def next_aligned_s(now_s: float, period_s: float) -> float:
-    """Return the multiple of `period_s` that is nearest to one period from now: timers may go off a little early."""
+    """Return the multiple of `period_s` that is nearest to one period from now. Rounding allows for early timers."""
     return (round(now_s / period_s) + 1) * period_s
 
 
 async def sleep_until_aligned(period_s: float) -> None:
-    """Sleep until then."""
+    """Sleep until the next multiple of `period_s`."""
     now_s = asyncio.get_running_loop().time()
     await asyncio.sleep(next_aligned_s(now_s, period_s) - now_s)

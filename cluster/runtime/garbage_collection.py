@@ -1,9 +1,10 @@
-"""Short pauses of Python's garbage collector.
+"""Keeps the pauses of Python's garbage collector short.
 
-Whenever what is there has grown by a quarter, Python looks through all of it for cycles: 50 ms for a thousand compiled
-filters, and nobody is served meanwhile. Here, whatever has been looked through once is left alone from then on; it
-still goes with its last reference. Cycles that outlive a look are found when there is time for it: a shard's when it
-leads no more (`unfreeze`), a gateway's when nobody asks for anything (`collect_all_when_idle`).
+Python scans all objects for cycles whenever their number has grown by a quarter. That takes 50 ms with a thousand
+compiled filters, and no request is served in the meantime. This module freezes the objects that survive a full
+collection, so that they are not scanned again. Reference counting still frees them. Frozen cycles are collected when a
+pause is harmless: in a shard when it stops being the leader (`unfreeze`), and in a gateway when it is idle
+(`collect_all_when_idle`).
 """
 
 from __future__ import annotations
@@ -17,22 +18,22 @@ from typing import Any
 from trimaran.cluster.runtime.aligned_timers import sleep_until_aligned
 
 _OLDEST = 2
-"""The generation that is everything."""
+"""The oldest generation. Collecting it is a full collection."""
 _THRESHOLDS = (5000, 1, 1)
-"""When Python looks through the youngest, through those that outlived such looks, and through everything. The requests
-of some hundred connections are fewer than the first, and so are never looked at. The last comes after some 30,000 new
-objects, which takes some milliseconds."""
+"""Collection thresholds of the three generations. The requests of a few hundred connections stay below the first, so
+they are never scanned. A full collection runs after about 30,000 new objects, and takes a few milliseconds.
+"""
 
 UNCOLLECTED_MAX, COUNT_S = 3000, 0.25
-"""Objects that may wait for a look, and the pause between two counts of them."""
+"""Number of unfrozen objects that triggers a collection, and the interval at which they are counted."""
 
 FULL_COLLECTION_S, IDLE_TIMEOUT_S = 600.0, 3600.0
-"""How long a gateway leaves alone what it has looked through, and how long it then waits for a quiet moment at most."""
+"""Interval between a gateway's collections of frozen objects, and how long it waits at most for an idle moment."""
 IDLE_S = 0.1
 
 
 def configure_collector() -> None:
-    """From now on, in this process."""
+    """Configure this process's collector to freeze the survivors of each full collection."""
     gc.freeze()
     gc.set_threshold(*_THRESHOLDS)
     gc.callbacks.append(_freeze_survivors)
@@ -44,25 +45,25 @@ def _freeze_survivors(phase: str, info: dict[str, Any]) -> None:
 
 
 async def collect_periodically() -> None:
-    """Look through what is new before it is much.
+    """Collect new objects before there are many of them.
 
-    Python goes by how many more objects were made than freed. Where long polls replace each other that stays at none,
-    and its next look would meet all of them at once.
+    Python triggers a collection by the number of allocations minus deallocations. When long polls replace each other,
+    that number stays near zero, and the next collection would have to scan all of them at once.
     """
     while True:
         await sleep_until_aligned(COUNT_S)
-        # In one call, so that no thread runs while these lists refer to a tuple that it is still building.
+        # Count in a single call, so that no other thread runs while these lists refer to a tuple that it is building.
         if sum(map(len, map(gc.get_objects, range(_OLDEST + 1)))) > UNCOLLECTED_MAX:
             gc.collect()
 
 
 def unfreeze() -> None:
-    """Have the next look go through everything once more."""
+    """Make the next full collection scan all objects again."""
     gc.unfreeze()
 
 
 async def collect_all_when_idle(request_count: Callable[[], int]) -> None:
-    """Look through everything from time to time, after a moment without a request; `request_count` counts them."""
+    """Periodically collect all objects, after a moment in which `request_count()` has not changed."""
     while True:
         await asyncio.sleep(FULL_COLLECTION_S)
         count, latest_s = -1, time.monotonic() + IDLE_TIMEOUT_S

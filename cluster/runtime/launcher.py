@@ -1,7 +1,6 @@
-"""Runs a module of ours without rich: `python -m trimaran.cluster.runtime.launcher MODULE ARGUMENT…`.
+"""Runs a module with `rich` disabled: `python -m trimaran.cluster.runtime.launcher MODULE ARGUMENT…`.
 
-structlog loads it for tracebacks in colour, if it is there, and that takes a third of the time that a process needs to
-start.
+structlog imports `rich` for coloured tracebacks if it is installed, which takes a third of a process's start-up time.
 """
 
 from __future__ import annotations
@@ -10,6 +9,6 @@ import runpy
 import sys
 
 if __name__ == "__main__":
-    sys.modules["rich"] = None  # type: ignore[assignment]  # whoever imports it is told that it is not there
+    sys.modules["rich"] = None  # type: ignore[assignment]  # importing it now raises ImportError
     del sys.argv[0]
     runpy.run_module(sys.argv[0], run_name="__main__", alter_sys=True)

@@ -1,4 +1,4 @@
-"""Processes of a node: they die with their parent, log in one way, and end at the first unexpected error."""
+"""Set-up shared by a node's processes: they die with their parent, log in one format, and exit on unexpected errors."""
 
 from __future__ import annotations
 
@@ -19,45 +19,45 @@ import structlog
 PR_SET_PDEATHSIG = 1
 M_TRIM_THRESHOLD, M_MMAP_THRESHOLD = -1, -3
 REUSED_BYTES = 16 * 1024 * 1024
-"""Free memory that a process keeps: enough for the copies of some large batches."""
+"""Freed memory that a process keeps for reuse. It is enough for the copies of a few large batches."""
 
 EXIT_FAILED = 70
-"""Exit code of a process that could not trust itself any more (EX_SOFTWARE)."""
+"""Exit code after an internal error (EX_SOFTWARE)."""
 
 EXIT_DISK_FAILED = 74
-"""Exit code when the disk has failed (EX_IOERR): nothing gets better by starting again, so do not."""
+"""Exit code after a disk failure (EX_IOERR). A restart will not help, so the service manager should not try one."""
 
 
 def python(module: str, *arguments: str) -> tuple[str, ...]:
-    """The command line of a module of ours, run by this Python.
+    """Return the command line that runs a module with this Python interpreter.
 
-    -P: else the current folder came first, and whoever has put a `signal.py` there would be run as this user.
+    -P keeps the current directory off `sys.path`. Otherwise a `signal.py` placed there would run as this user.
     """
     return (sys.executable, "-P", "-m", module, *arguments)
 
 
 def worker(module: str, *arguments: str) -> tuple[str, ...]:
-    """The command line of one of a node's processes."""
+    """Return the command line for one of a node's processes."""
     return python("trimaran.cluster.runtime.launcher", module, *arguments)
 
 
 def die_with_parent(parent: int) -> None:
-    """Have the kernel kill this process when its parent dies, even by SIGKILL. `parent` is the parent's pid."""
+    """Make the kernel kill this process when its parent dies, even by SIGKILL. `parent` is the parent's pid."""
     ctypes.CDLL(None, use_errno=True).prctl(PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
-    if os.getppid() != parent:  # it died before the kernel was asked
+    if os.getppid() != parent:  # the parent died before the prctl call
         os._exit(EXIT_FAILED)
 
 
 def reuse_memory() -> None:
-    """Have malloc keep some memory that was freed. Else each buffer of a large frame is new pages from the kernel."""
-    mallopt = getattr(ctypes.CDLL(None), "mallopt", None)  # musl has none
+    """Make malloc keep some freed memory. Otherwise every buffer of a large frame needs new pages from the kernel."""
+    mallopt = getattr(ctypes.CDLL(None), "mallopt", None)  # musl has no mallopt
     if mallopt is not None:
         mallopt(M_MMAP_THRESHOLD, REUSED_BYTES // 4)
         mallopt(M_TRIM_THRESHOLD, REUSED_BYTES)
 
 
 def raise_descriptor_limit(wanted: int) -> int:
-    """Raise the number of files and sockets this process may have open towards `wanted`. Returns what it is then."""
+    """Raise this process's limit on open files towards `wanted`. Return the usable limit, at most `wanted`."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft == resource.RLIM_INFINITY or soft >= wanted:
         return wanted
@@ -67,9 +67,9 @@ def raise_descriptor_limit(wanted: int) -> int:
 
 
 def configure_logging(log_format: str, level: str, **context: Any) -> None:
-    """Log to stderr: "json" for machines, "console" for people. `context` is in every line.
+    """Log to stderr, in the format "json" or "console". `context` is added to every line.
 
-    A node's processes share it: a line is one write, so that none gets into another's.
+    All processes of a node share stderr. Each line is a single write, so that lines do not interleave.
     """
     renderer: Any = structlog.processors.JSONRenderer()
     if log_format == "console":
@@ -100,10 +100,10 @@ class RateLimitedWarning:
     def __init__(self, event: str) -> None:
         self._event, self._count, self._logged_s = event, 0, -inf
         self.total = 0
-        """Number of times that it was due since the process began."""
+        """Number of occurrences since the process started, logged or not."""
 
     def warn(self, **context: Any) -> None:
-        """Log the warning with this `context`, or only count it if one was logged lately."""
+        """Log the warning with this `context`, or only count it if it was logged recently."""
         self._count += 1
         self.total += 1
         now_s = time.monotonic()
@@ -113,14 +113,14 @@ class RateLimitedWarning:
 
 
 def fail(event: str, error: BaseException, *, code: int = EXIT_FAILED, with_traceback: bool = True) -> NoReturn:
-    """Log why, and end this process at once: nothing it holds can be trusted, and nothing more may leave it."""
+    """Log the error and exit immediately, because the process's state is unreliable and it must send nothing more."""
     structlog.get_logger().critical(event, error=f"{type(error).__name__}: {error}", exc_info=with_traceback and error)
     sys.stderr.flush()
     os._exit(code)
 
 
 def exit_on_unhandled_error(loop: asyncio.AbstractEventLoop) -> None:
-    """An exception that nobody caught in a callback or task ends the process instead of being logged and forgotten."""
+    """Exit the process on an unhandled exception in a callback or task, instead of merely logging it."""
 
     def handle(_: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
         error = context.get("exception") or RuntimeError(context["message"])
@@ -130,17 +130,17 @@ def exit_on_unhandled_error(loop: asyncio.AbstractEventLoop) -> None:
 
 
 def forever(coroutine: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-    """A task that only ends when it is cancelled. Any other end is a surprise, and told at once.
+    """Start a task that should run until it is cancelled. Report any other exit to the loop's exception handler.
 
-    asyncio tells of a task's exception only when the task is collected: never, for one that somebody holds. And a task
-    may cancel itself, by a future that it waits for: then it tells nobody at all.
+    asyncio reports a task's exception only when the task is garbage-collected, which never happens while a reference to
+    it exists. A task can also be cancelled through a future that it awaits, which asyncio does not report at all.
     """
     task = asyncio.ensure_future(coroutine)
 
     def on_done(task: asyncio.Task[None]) -> None:
         if not task.cancelling():
             error = None if task.cancelled() else task.exception()
-            message = f"{task.get_coro()} has ended"
+            message = f"{task.get_coro()} exited unexpectedly"
             task.get_loop().call_exception_handler({"message": message, "exception": error or RuntimeError(message)})
 
     task.add_done_callback(on_done)

@@ -1,7 +1,7 @@
-"""The first process of a node: starts its shards and gateways, watches them, and stops them in order.
+"""The parent process of a node: starts its shards and gateways, watches them, and shuts them down.
 
-Crash-only: a child that ends unasked takes the whole node with it, and whatever started the node starts it again. If
-the supervisor itself dies, even by SIGKILL, the kernel ends its children (`cluster.runtime.process.die_with_parent`).
+The design is crash-only: if a child exits unexpectedly, the whole node stops, and the service manager restarts it. If
+the supervisor itself dies, even by SIGKILL, the kernel kills its children (`cluster.runtime.process.die_with_parent`).
 """
 
 from __future__ import annotations
@@ -25,10 +25,11 @@ class Child:
 
 
 async def supervise(children: Sequence[Child], *, stop_s: float) -> int:
-    """Run the children until SIGTERM or SIGINT, or until one of them ends. Returns the node's exit code.
+    """Run the children until SIGTERM or SIGINT, or until one of them exits. Return the node's exit code.
 
-    All are asked to stop at once, since each knows what to wait for: a shard hands over first, and serves the node's
-    gateways until they have answered everything. One that takes longer than `stop_s` is killed.
+    All children are signalled at the same time, because they order their own shutdown: a shard first hands over
+    leadership, then serves the node's gateways until they have finished their requests. A child that takes longer than
+    `stop_s` is killed.
     """
     loop = asyncio.get_running_loop()
     stopping = asyncio.Event()
@@ -45,7 +46,7 @@ async def supervise(children: Sequence[Child], *, stop_s: float) -> int:
 
 
 def _ignore_ctrl_c() -> None:
-    """A child that is still being started would answer Ctrl-C with a traceback; it is told to stop in its turn."""
+    """Ignore SIGINT in a child, which would print a traceback if it was still starting. The supervisor stops it."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
 
 
@@ -57,7 +58,7 @@ async def _watch(running: dict[str, asyncio.subprocess.Process], stopping: async
     for exited, name in exits.items():
         if exited.done() and not stop_requested.done():
             code = exited.result() if exited.result() > 0 else 1
-            _log.error("a process of this node has ended: stopping the node", process=name, code=exited.result())
+            _log.error("a child process exited: stopping the node", process=name, code=exited.result())
     for task in [*exits, stop_requested]:
         task.cancel()
     return code
@@ -71,6 +72,6 @@ async def _stop(name: str, process: asyncio.subprocess.Process, stop_s: float) -
         async with asyncio.timeout(stop_s):
             await process.wait()
     except TimeoutError:
-        _log.warning("a process does not stop: killing it", process=name, waited_s=stop_s)
+        _log.warning("a child process did not stop in time: killing it", process=name, waited_s=stop_s)
         process.kill()
         await process.wait()

@@ -1,7 +1,8 @@
-"""Passes of the event loop: what is ready runs one after the other, and only then does the loop ask for what is new.
+"""Limits how long one event-loop iteration runs.
 
-A crowd that comes or is woken together would make one very long pass, in which nobody else is heard. So work for a
-request begins only while a pass is young, and waits for the next one otherwise.
+The loop runs all ready callbacks before it polls for I/O again. A burst of requests that arrive or wake up together
+would cause one very long iteration, during which no other connection is served. Work on a request therefore starts only
+while the iteration's time slice has time left, and otherwise waits for the next iteration.
 """
 
 from __future__ import annotations
@@ -10,26 +11,29 @@ import asyncio
 import time
 
 SLICE_S = 0.02
-"""So old may a pass be when further work begins in it; what has begun takes 30 ms at worst."""
+"""Age of an iteration after which no new work starts in it. Work that has already started takes at most 30 ms."""
 
 
 class TimeSlice:
-    """Tells when this process's loop should turn to others. Between crowds it may guess wrong, which costs one pass."""
+    """Tracks the time slice of the current event-loop iteration.
+
+    Between bursts it may wrongly report the slice as used up, which costs one extra iteration.
+    """
 
     def __init__(self) -> None:
         self._since_s = 0.0
-        """A moment in the latest pass of which anything is known."""
+        """A time within the latest iteration that was observed."""
 
     def is_used_up(self) -> bool:
-        """Whether this pass has taken long already: `await next()` then, and begin."""
+        """Whether this iteration's time is used up. If so, call `wait_for_next` before starting work."""
         return time.monotonic() - self._since_s > SLICE_S
 
     async def wait_for_next(self) -> None:
-        """Go on in a pass that is young; who came first does so first."""
+        """Yield until an event-loop iteration has time left. Waiters resume in arrival order."""
         while True:
             known_s = self._since_s
             await asyncio.sleep(0)
-            if self._since_s == known_s:  # nobody has come to this pass before
+            if self._since_s == known_s:  # this is the first waiter to run in this iteration
                 self._since_s = time.monotonic()
                 return
             if not self.is_used_up():

@@ -16,7 +16,7 @@ from trimaran.cluster.raft.journal import Journal
 from trimaran.cluster.raft.membership import Membership
 from trimaran.cluster.replica.identity import claim_directory
 from trimaran.cluster.replica.recovery import survivor
-from trimaran.cluster.replica.reset import DamageRecord, read_members, write_damage_record, write_members
+from trimaran.cluster.replica.side_files import DamageRecord, read_members, write_damage_record, write_members
 from trimaran.storage.base.disk import lock_directory
 from trimaran.storage.database.disk_store import DiskStore
 from trimaran.storage.operations.entry import encode_entry

@@ -62,7 +62,7 @@ from trimaran.cluster.replica import identity
 from trimaran.cluster.replica.levels import UnsupportedLevelError
 from trimaran.cluster.replica.lifecycle import Lifecycle
 from trimaran.cluster.replica.replica import Replica
-from trimaran.cluster.replica.reset import RepairStub
+from trimaran.cluster.replica.stub import RepairStub
 from trimaran.cluster.runtime.time_slices import TimeSlice
 from trimaran.cluster.shard import Shard
 from trimaran.cluster.shard_config import ShardConfig

@@ -12,7 +12,7 @@ from trimaran.cluster.raft.membership import configured
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.replica import migration
 from trimaran.cluster.replica.recovery import Survivor, SurvivorShard
-from trimaran.cluster.replica.reset import read_damage_record
+from trimaran.cluster.replica.side_files import read_damage_record
 from trimaran.storage import keys, machine, records
 from trimaran.storage.base.disk import DAMAGED_FOLDER
 from trimaran.storage.block import encode_block

@@ -15,7 +15,8 @@ from tests.cluster.replica.test_repair import cut_short, damages, flip, follower
 from tests.storage.harness import quick_directory
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.replica import entry_repair, health
-from trimaran.cluster.replica.reset import RepairStub, read_damage_record
+from trimaran.cluster.replica.side_files import read_damage_record
+from trimaran.cluster.replica.stub import RepairStub
 from trimaran.storage.base.disk import DAMAGED_FOLDER, LOG, STORE, set_aside
 from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.block import ROW_BYTES, encode_block, messages_in

@@ -54,7 +54,7 @@ def test_a_survivor_without_its_majority_never_leads() -> None:
     assert not harness.engine.is_leader
 
 
-@pytest.mark.parametrize("born", [True, False], ids=["whole", "once wiped, and never welcomed"])
+@pytest.mark.parametrize("initialized", [True, False], ids=["whole", "once wiped, and never welcomed"])
 def test_recovered_it_leads_alone_and_has_all_it_had(initialized: bool) -> None:
     store = survivor(initialized=initialized)
     assert recover(store, FOUNDERS, "a", "A", "new") == ALONE

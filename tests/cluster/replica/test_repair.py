@@ -22,15 +22,10 @@ from trimaran.cluster.raft.messages import AppendEntries, Message, ResetApproved
 from trimaran.cluster.replica import entry_repair, replica, scrub
 from trimaran.cluster.replica.lifecycle import Lifecycle, TickResult
 from trimaran.cluster.replica.replica import Replica
-from trimaran.cluster.replica.reset import (
-    ROUND_S,
-    DamageRecord,
-    RepairStub,
-    ResetPoll,
-    read_damage_record,
-    write_members,
-)
+from trimaran.cluster.replica.reset import ROUND_S, ResetPoll
 from trimaran.cluster.replica.scrub import ScrubCounters, ScrubSettings
+from trimaran.cluster.replica.side_files import DamageRecord, read_damage_record, write_members
+from trimaran.cluster.replica.stub import RepairStub
 from trimaran.storage.base.disk import DAMAGED_FOLDER, STORE
 from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.block import BadChecksumError, encode_block, messages_in
@@ -626,7 +621,7 @@ def test_damage_on_a_full_disk_ends_nobody_and_waits_for_room(ward: DiskCluster)
     wrong = follower(ward)
     flip(ward.path(wrong))
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("trimaran.cluster.replica.reset.write_atomically", write)
+        patch.setattr("trimaran.cluster.replica.side_files.write_atomically", write)
         ward.scrub_now()
         ward.run(3.0)
     assert (damages(ward)[wrong], (ward.path(wrong) / DAMAGED_FOLDER).exists()) == ((1, 0), False)

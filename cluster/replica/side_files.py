@@ -1,0 +1,66 @@
+"""The files next to a store, which stay readable when the store itself is not.
+
+* `ailing.json` is the damage record: the cause, and the damaged entries. It exists from when damage is found until the
+  store is repaired or moved aside.
+* `members.json` is the current membership, for finding the peers when the store cannot be read. The configuration is
+  not enough: it may be outdated, and on a node that joined later it yields a cluster id that the members would reject.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import msgspec
+
+from trimaran.cluster.raft.membership import Membership
+from trimaran.storage.base.disk import sync_directory
+from trimaran.storage.base.private_files import write_atomically
+
+_DAMAGE_FILE = "ailing.json"
+_MEMBERS_FILE = "members.json"
+
+
+class DamageRecord(msgspec.Struct, frozen=True):
+    """A record that a store is damaged, kept in a file next to the store."""
+
+    cause: str
+    entries: frozenset[int] = frozenset()
+    """The damaged log entries, if nothing else is known to be damaged."""
+    is_diverged: bool = False
+    """Whether the state is intact, and merely differs from the one that was chosen for the cluster."""
+    source: str = ""
+    """The only replica whose snapshot may replace this state, if the operator has named one."""
+
+
+def read_damage_record(directory: Path) -> DamageRecord | None:
+    """Read the damage record in `directory`. Return None if the store is not known to be damaged."""
+    try:
+        return msgspec.json.decode((directory / _DAMAGE_FILE).read_bytes(), type=DamageRecord)
+    except FileNotFoundError:
+        return None
+    except msgspec.MsgspecError as error:
+        return DamageRecord(f"{_DAMAGE_FILE} is damaged: {error}")
+
+
+def write_damage_record(directory: Path, record: DamageRecord) -> None:
+    """Durably record that the store in `directory` is damaged. Raises `OSError`."""
+    write_atomically(directory / _DAMAGE_FILE, msgspec.json.encode(record))
+
+
+def remove_damage_record(directory: Path) -> None:
+    """Remove the damage record after the store has been repaired or moved aside."""
+    (directory / _DAMAGE_FILE).unlink(missing_ok=True)
+    sync_directory(directory)
+
+
+def read_members(directory: Path) -> Membership | None:
+    """Read the membership that was in effect when the store was last readable. Return None if it is unknown."""
+    try:
+        return msgspec.json.decode((directory / _MEMBERS_FILE).read_bytes(), type=Membership)
+    except (FileNotFoundError, msgspec.MsgspecError):
+        return None
+
+
+def write_members(directory: Path, membership: Membership) -> None:
+    """Persist the membership, so that the peers are known even if the store fails to open. Raises `OSError`."""
+    write_atomically(directory / _MEMBERS_FILE, msgspec.json.encode(membership))

@@ -1,0 +1,149 @@
+"""The stub that takes a replica's place while its store is unusable (`cluster.replica.reset`)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container
+from math import inf
+from typing import NamedTuple
+
+import msgspec
+
+from trimaran import __version__
+from trimaran.cluster.metrics import PeerMetrics, ProcessMetrics, ReplicaMetrics, ShardMetrics
+from trimaran.cluster.network.wire import MemberChangeRequest, MemberReport, Report
+from trimaran.cluster.raft.membership import Membership
+from trimaran.cluster.raft.messages import Message, ResetApproved
+from trimaran.cluster.replica.reset import ResetPoll
+from trimaran.cluster.replica.scrub import ScrubCounters
+from trimaran.storage.levels import LEVEL_MAX
+
+
+class EngineStub:
+    """Replaces the Raft engine while the store is unusable. It only tracks the membership."""
+
+    is_leader = is_blank = False
+    initialized = True  # a damaged store implies that the cluster was founded
+    data_id = ""
+
+    class _Memberships(NamedTuple):
+        applied: Membership
+        known: list[Membership]
+        version: int = 0
+        is_changed: bool = True
+
+    def __init__(self, membership: Membership) -> None:
+        self.is_removed = False
+        self.membership = membership
+        self.memberships = self._Memberships(membership, [membership])
+
+    def learn(self, membership: Membership) -> None:
+        """Replace the membership with a later one."""
+        self.membership = membership
+        self.memberships = self._Memberships(membership, [membership], self.memberships.version + 1)
+
+
+class RepairStub:
+    """Replaces a replica whose store is unusable. It has the interface of `Replica`, but only polls for a reset."""
+
+    has_work = False
+    migrated_index = None
+
+    def __init__(
+        self,
+        name: str,
+        cause: str,
+        membership: Membership,
+        counters: ScrubCounters,
+        *,
+        post: Callable[[str, Message], None],
+        monotonic: Callable[[], float],
+    ) -> None:
+        self.name, self._cause, self._counters = name, cause, counters
+        self.engine = EngineStub(membership)
+        self.initialized = self.engine.initialized
+        self.connected_peers: set[str] = set()
+        """Names of the connected replicas."""
+        self._post, self._monotonic = post, monotonic
+        self._reset_poll = ResetPoll(
+            name, cause, voters=lambda: self.engine.membership.voters, broadcast=self._broadcast
+        )
+
+    def _broadcast(self, message: Message) -> None:
+        for node in sorted(self.engine.membership.members.keys() - {self.name}):
+            self._post(node, message)
+
+    @property
+    def is_reset_approved(self) -> bool:
+        """Whether the store may be moved aside."""
+        return self._reset_poll.is_reset_approved
+
+    def tick(self) -> None:
+        """Poll for a reset."""
+        self._reset_poll.step(self._monotonic())
+
+    def receive_now(self, node: str, message: Message) -> bool:
+        """Return False: a stub handles no messages between ticks."""
+        return False
+
+    def deliver(self, node: str, message: Message) -> None:
+        """Count a reset approval, and adopt the membership in it if that is newer. Ignore all other messages."""
+        if type(message) is ResetApproved:
+            theirs, known = message.membership, self.engine.membership
+            if theirs is not None and theirs.cluster == known.cluster and theirs.age > known.age:
+                self.engine.learn(theirs)
+            self._reset_poll.on_approval(node, message)
+
+    def connected(
+        self, node: str, initialized: bool, level_max: int = LEVEL_MAX, migrated_index: int | None = None
+    ) -> None:
+        """Record that a replica has connected."""
+        self.connected_peers.add(node)
+
+    def disconnected(self, node: str) -> None:
+        """Record that a replica has disconnected. It is polled again when it reconnects."""
+        self.connected_peers.discard(node)
+
+    @property
+    def requests_due_s(self) -> float:
+        """Infinity, because a stub accepts no requests."""
+        return inf
+
+    def request(self, gateway: object, items: memoryview) -> bool:
+        """Reject operations."""
+        return False
+
+    def change_members(self, gateway: object, request: MemberChangeRequest) -> bool:
+        """Reject membership changes."""
+        return False
+
+    def mark_removed(self) -> None:
+        """Record that this replica was removed from the cluster."""
+        self.engine.is_removed = True
+
+    def measure(self, process: ProcessMetrics, connected: Container[str]) -> ShardMetrics:
+        """Return the metrics that are available without a store."""
+        others = self.engine.membership.members.keys() - {self.name}
+        return ShardMetrics(process, ReplicaMetrics(), {name: PeerMetrics(name in connected) for name in others})
+
+    def members(self) -> list[MemberReport]:
+        """Return the members, for the report to gateways."""
+        membership = self.engine.membership
+        return [MemberReport(name, at, name in membership.voters) for name, at in membership.members.items()]
+
+    def cancel(self, session: int, seq: int) -> None:
+        """Do nothing, because a stub has no waiting receives."""
+
+    def forget_gateway(self, gateway: object) -> None:
+        """Do nothing, because a stub holds no requests of gateways."""
+
+    def report(self) -> Report:
+        """Return the report for gateways."""
+        trouble = f"this replica's store is unusable and is waiting to be repaired from the other nodes: {self._cause}"
+        scrub = self._counters.report(None, {self.name: self._cause})
+        cluster = self.engine.membership.cluster
+        report = Report(self.name, None, 0, 0, 0, False, True, trouble, cluster, scrub=scrub)
+        return msgspec.structs.replace(report, release=__version__, level_max=LEVEL_MAX)
+
+    def next_wakeup(self) -> float:
+        """Monotonic time in seconds at which `tick` must run."""
+        return self._reset_poll.next_s
