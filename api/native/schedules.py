@@ -163,7 +163,7 @@ def _plan(wish: ScheduleIn | PackedScheduleIn) -> Plan:
         body,
         properties,
         options,
-        cron="" if wish.cron is UNSET else unwrap_ranges(wish.cron),
+        cron="" if wish.cron is UNSET else wish.cron,
         every_ms=0 if wish.every_ms is UNSET else wish.every_ms,
         time_zone="UTC" if wish.time_zone is UNSET else canonical_zone(wish.time_zone),
         overlap=wish.overlap,
@@ -173,6 +173,7 @@ def _plan(wish: ScheduleIn | PackedScheduleIn) -> Plan:
         routing_key="" if wish.routing_key is UNSET else wish.routing_key,
     )
     try:
+        plan = msgspec.structs.replace(plan, cron=unwrap_ranges(plan.cron))
         timing_of(plan)
     except ScheduleError as error:
         too_long = len(getattr(plan, error.field)) > _LIMITS.get(error.field, inf)

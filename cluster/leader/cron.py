@@ -25,6 +25,7 @@ from functools import cache
 from importlib import resources
 from itertools import islice
 from pathlib import Path
+from typing import NamedTuple
 from zoneinfo import ZoneInfo
 
 import tzdata
@@ -52,8 +53,27 @@ _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _END_MS = (datetime(_YEAR_MAX, 1, 1, tzinfo=UTC) - _EPOCH) // _SECOND * 1000
 _FIELD = re.compile(r"\S+")
 _DAYS = ("SUN", "MON", "TUE", "WED", "THU", "FRI", "SAT")
-_DAY = "|".join((*_DAYS, "[0-7]"))
-_DAY_RANGE = re.compile(rf"(?<=[\s,])({_DAY})-({_DAY})(?:/([1-9]))?(?=(?:,\S*)?\s*$)", re.IGNORECASE | re.ASCII)
+_MONTHS = ("JAN", "FEB", "MAR", "APR", "MAY", "JUN", "JUL", "AUG", "SEP", "OCT", "NOV", "DEC")
+_RANGE = re.compile(r"(\w{1,3})-(\w{1,3})(?:/([1-9]\d?))?", re.ASCII)
+
+
+class _Cycle(NamedTuple):
+    """The values of a cron field: `length` numbers from `first` on, with their names if they have any."""
+
+    first: int
+    length: int
+    names: tuple[str, ...] = ()
+
+    def value(self, text: str) -> int | None:
+        """Return the value of a number or a name, or None if the field does not allow it."""
+        if text.upper() in self.names:
+            return self.first + self.names.index(text.upper())
+        end = self.first + self.length + (self.names is _DAYS)  # Sunday is both 0 and 7
+        return int(text) if text.isdigit() and self.first <= int(text) < end else None
+
+
+_CYCLES = (_Cycle(0, 60), _Cycle(0, 60), _Cycle(0, 24), _Cycle(1, 31), _Cycle(1, 12, _MONTHS), _Cycle(0, 7, _DAYS))
+"""The cycle of each of `FIELDS`."""
 
 
 class ScheduleError(Exception):
@@ -185,15 +205,47 @@ def parse_every(every_ms: int) -> Every:
 
 
 def unwrap_ranges(expression: str) -> str:
-    """Rewrite ranges of weekdays that pass Saturday, such as SAT-SUN or FRI-MON, as lists, which any leader reads."""
+    """Rewrite ranges that wrap around, such as SAT-SUN, NOV-FEB or 22-2, as lists.
 
-    def unwrap(found: re.Match[str]) -> str:
-        first, last = (int(day) if day.isdigit() else _DAYS.index(day.upper()) for day in found.group(1, 2))
-        if first <= last:
-            return found[0]
-        return ",".join(_DAYS[day % 7] for day in range(first, last + 8, int(found[3] or 1)))
+    The leader of any release can parse the result, so this syntax needs no level. Raises `ScheduleError`, with a
+    position in `expression`, if an expression with such a range is invalid in another way.
+    """
+    fields = list(_FIELD.finditer(expression))
+    if len(fields) not in (5, 6) or len(expression) > CRON_CHARACTERS_MAX:
+        return expression
+    texts = [
+        ",".join(_unwrap(term, cycle) for term in field[0].split(","))
+        for field, cycle in zip(fields, _CYCLES[-len(fields) :], strict=True)
+    ]
+    if texts == [field[0] for field in fields]:
+        return expression
+    unwrapped = " ".join(texts)
+    if len(unwrapped) > CRON_CHARACTERS_MAX:
+        detail = f"longer than {CRON_CHARACTERS_MAX} characters once its wrapping ranges are written as lists"
+        raise ScheduleError("cron", 0, detail)
+    try:
+        parse_cron(unwrapped)
+    except ScheduleError as error:
+        field = fields[unwrapped.count(" ", 0, error.position)]
+        raise ScheduleError("cron", field.start(), error.reason) from None
+    return unwrapped
 
-    return _DAY_RANGE.sub(unwrap, expression)
+
+def _unwrap(term: str, cycle: _Cycle) -> str:
+    """Rewrite one term of a field if it is a range that wraps around. A step continues across the wrap."""
+    found = _RANGE.fullmatch(term)
+    if found is None:
+        return term
+    first, last, step = cycle.value(found[1]), cycle.value(found[2]), int(found[3] or 1)
+    if first is None or last is None or first <= last:
+        return term
+    values = range(first, last + cycle.length + 1, step)
+    if cycle.names:
+        return ",".join(cycle.names[(value - cycle.first) % cycle.length] for value in values)
+    end = cycle.first + cycle.length
+    runs = [value for value in values if value < end], [value - cycle.length for value in values if value >= end]
+    suffix = f"/{step}" if step > 1 else ""
+    return ",".join(f"{run[0]}-{run[-1]}{suffix}" if len(run) > 1 else str(run[0]) for run in runs if run)
 
 
 def canonical_zone(name: str) -> str:

@@ -374,7 +374,7 @@ async def test_without_a_leader_nothing_is_done_by_keys_that_may_have_been_revok
     make_key(node, PRODUCER, SECRET, "producer", "jobs")
     assert (await asked(node, ADMIN, "GET", "/v1/queues")).status == 200
     node.client.has_leader = False
-    node.client.fails_with = ClusterError("not_done", "this node does not reach a majority of the cluster")
+    node.client.fails_with = ClusterError("not_done", "this node cannot reach a majority of the cluster")
     for method, path, content in (
         ("GET", "/v1/queues", None),
         ("POST", "/v1/queues/jobs/messages", {"body": "a"}),

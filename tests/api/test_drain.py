@@ -100,7 +100,7 @@ async def test_a_long_poll_that_had_taken_something_under_its_key_gets_it(
 async def test_a_long_poll_whose_cluster_has_gone_is_not_told_that_nothing_is_there(node: Gateway) -> None:
     polling = asyncio.create_task(node.http.post("/v1/queues/jobs/receive", json={"wait_ms": 20000}))
     await node.client.waiting.wait()
-    node.client.fails_with = ClusterError("not_done", "this node does not reach a majority of the cluster")
+    node.client.fails_with = ClusterError("not_done", "this node cannot reach a majority of the cluster")
     stopping = asyncio.create_task(node.stop())
     async with await polling as answer:
         assert (answer.status, (await answer.json())["outcome"]) == (503, "unknown")

@@ -258,7 +258,7 @@ async def test_the_digest_is_of_this_nodes_state(node: Gateway) -> None:
     after = (await ask(node, "GET", "/v1/cluster/digest"))["shards"][0]
     assert after["applied_index"] > before["applied_index"]
     assert after["digest"] != before["digest"]
-    node.client.fails_with = ClusterError("not_done", "this node's shard does not answer")
+    node.client.fails_with = ClusterError("not_done", "this node's shard is not responding")
     assert (await ask(node, "GET", "/v1/cluster/digest")).status == 503
 
 
@@ -270,7 +270,7 @@ async def test_a_local_read_is_answered_without_the_leader_and_says_how_stale_it
     await send(node, "jobs", "a")
     whole = await ask(node, "GET", path)
     assert "Trimaran-Staleness-Ms" not in whole.headers
-    node.client.fails_with = ClusterError("not_done", "this node does not reach a majority of the cluster")
+    node.client.fails_with = ClusterError("not_done", "this node cannot reach a majority of the cluster")
     assert (await ask(node, "GET", f"{path}?consistency=linearizable")).status == 503
     local = await ask(node, "GET", f"{path}?consistency=local")
     assert local.document == whole.document

@@ -53,7 +53,8 @@ class SwitchBySnapshot(SwitchRelease):
         return "it installed a snapshot"
 
     def _count_installs(self) -> int:
-        return self.fleet.nodes[self.hit[0]].log.read_text(errors="replace").count("state was installed")
+        log = self.fleet.nodes[self.hit[0]].log.read_text(errors="replace")
+        return log.count("snapshot installed") + log.count("state was installed")  # the wording of release 0.1.0
 
 
 SWITCHES = (SwitchRelease.name, SwitchBySnapshot.name)

@@ -36,8 +36,11 @@ NEVER_SAID = frozenset(
         "this release is too old for the cluster",
         "unexpected error",
         "a request failed unexpectedly",
-        "the replicas differ",
+        "the replicas' states differ",
         "other replicas differ from the majority",
+        "disconnecting peer: its log or term conflicts with ours",
+        # The same events, as release 0.1.0 words them.
+        "the replicas differ",
         "a replica contradicts what is certain here, and is left",
     }
 )

@@ -34,7 +34,7 @@ async def test_a_soak_is_content_until_a_leader_is_lost(tmp_path: Path) -> None:
         cluster.nodes[leader].start()
         troubles = " ".join((await going_on).troubles)
         assert "terms were" in troubles
-        assert "asks for pre-votes" in troubles
+        assert "requesting pre-votes" in troubles
         assert "requests failed" in troubles
 
 

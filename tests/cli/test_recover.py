@@ -169,4 +169,4 @@ def test_what_cannot_be_recovered_is_refused_with_a_reason(
     assert recover(empty, capsys, monkeypatch)[0] == 1
     claim_directory(empty, "n1", PEERS)
     code, _, said = recover(empty, capsys, monkeypatch)
-    assert (code, "holds no log" in said) == (1, True)
+    assert (code, "has no store" in said) == (1, True)

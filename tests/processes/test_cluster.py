@@ -183,7 +183,7 @@ async def test_without_a_majority_it_says_so_and_keeps_nothing(cluster: Cluster)
     status, problem = await cluster.call("n1", "POST", "/v1/queues/q/messages", {"body": "a"})
     assert status == 503
     assert problem["outcome"] in ("unknown", "not_done")
-    assert "does not reach a majority" in problem["detail"], "it did not wait for the request timeout"
+    assert "cannot reach a majority" in problem["detail"], "it did not wait for the request timeout"
     assert (await cluster.call("n1", "GET", "/v1/queues/q"))[0] == 503
     assert await n1_has_it(), "what it has it shows, if that will do"
     status, unready = await cluster.call("n1", "GET", "/readyz")

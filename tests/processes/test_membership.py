@@ -165,7 +165,7 @@ async def test_a_lone_survivor_is_recovered_and_the_lost_ones_stay_out(
         async def is_stuck() -> bool:
             log = survivor.log.read_text()
             status, _ = await cluster.call(leader, "GET", "/readyz")
-            return status == 503 and "asks for pre-votes" in log
+            return status == 503 and "requesting pre-votes" in log
 
         await eventually(is_stuck, "the survivor asks, and nobody can help")
 

@@ -144,7 +144,7 @@ async def test_broken_new_certificates_are_told_of_and_harm_nobody(cluster: TlsC
 
 
 def hello(cluster: TlsCluster, name: str) -> bytes:
-    (identity,) = {line["cluster"] for line in cluster.log("n1") if line["event"] == "belongs to a cluster now"}
+    (identity,) = {line["cluster"] for line in cluster.log("n1") if line["event"] == "joined cluster"}
     return frame(HELLO, msgspec.json.encode(Hello(VERSION, str(identity), 0, "replica", name, True)))
 
 
@@ -207,7 +207,7 @@ async def attack_wave(cluster: TlsCluster, leader: str, kinds: dict[str, tuple[b
     answers = await asyncio.gather(*(attack(cluster.port(leader), *kinds[kind]) for kind in names))
     for kind, answer in zip(names, answers, strict=True):
         # Only a member may be told why, if its frame was whole; and nobody is ever answered with a hello.
-        assert not answer or (kind == "another node's certificate" and b"does not speak for n2" in answer), kind
+        assert not answer or (kind == "another node's certificate" and b"is not valid for node n2" in answer), kind
 
 
 @asynccontextmanager

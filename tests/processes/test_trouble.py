@@ -69,7 +69,7 @@ async def test_a_full_leader_hands_over_and_no_send_is_refused(tmp_path: Path) -
         assert await cluster.leader() == full
         await cluster.ok(full, "PUT", "/v1/queues/q", {})
         log, sent = cluster.nodes[full].log, 0
-        while b"too little room" not in log.read_bytes():
+        while b"low on disk space" not in log.read_bytes():
             await cluster.ok(full, "POST", "/v1/queues/q/messages", {"messages": [{"body": "x" * 100_000}] * 3})
             sent += 3
             assert sent < 600, "a store of 64 MiB took 60 MB, and was not full"
@@ -102,7 +102,7 @@ async def test_a_wiped_follower_gets_a_copy_while_the_leader_serves(tmp_path: Pa
             nonlocal sent
             await cluster.ok(leader, "POST", "/v1/queues/q/messages", {"body": "meanwhile"})
             sent += 1
-            return b"another replica's state was installed" in cluster.nodes[wiped].log.read_bytes()
+            return b"snapshot installed" in cluster.nodes[wiped].log.read_bytes()
 
         await eventually(installed, "the copy is installed")
         await cluster.ready(wiped)

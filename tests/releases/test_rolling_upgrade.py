@@ -112,7 +112,8 @@ async def upgrade_by_snapshot(cluster, name, folder):
         assert f"must not stop now: {name} is not ready (this replica is catching up from a snapshot)" in result.output
     flag.unlink()
     await cluster.take_in(name)
-    assert "another replica's state was installed" in node.log.read_text()
+    log = node.log.read_text()
+    assert "snapshot installed" in log or "state was installed" in log  # the wording of release 0.1.0
 
 
 async def check_finish_is_refused(cluster, asked, old_nodes):

@@ -15,7 +15,7 @@ def test_its_log_says_once_a_minute_that_it_asks() -> None:
         life.boot("n1")
         life.go_on(50.0)
         assert [line for line in life.said if "pre-votes" in line] == [
-            "n1 shard: asks for pre-votes term=1 not_reached=['n2', 'n3']"
+            "n1 shard: requesting pre-votes term=1 unreachable=['n2', 'n3']"
         ]
         life.boot("n2")
         assert life.serves("n2")

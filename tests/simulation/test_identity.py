@@ -120,5 +120,5 @@ def test_where_both_lives_have_one_identity_who_is_wrong_is_left_and_nobody_ends
             life.go_on(3.0)
         assert life.serves("n1")
         assert life.serves("n2")
-        assert any("contradict each other" in line for line in life.said)
+        assert any("have conflicting histories" in line for line in life.said)
     assert "no process fails" not in life.violations

@@ -152,7 +152,7 @@ def test_a_leader_whose_disk_is_full_hands_over_and_no_send_is_refused() -> None
     assert outcome.totals["sends acknowledged"] > 20
     assert "refused store_full" not in outcome.totals
     (line,) = (line for line in outcome.transcript if "handing over" in line)
-    assert "too little room" in line
+    assert "low on disk space" in line
 
 
 def test_with_two_disks_full_what_adds_is_refused_and_nobody_hands_over() -> None:
@@ -175,7 +175,7 @@ def test_replicas_that_are_damaged_at_once_all_come_back(story: str, damaged: in
     outcome = lived(quiet(Event(2.0, story, ["leader", "follower"])), transcript=True)
     assert outcome.check is None, told(outcome)
     assert sum("the replica is repaired" in line for line in outcome.transcript) == damaged
-    assert not any("set aside" in line for line in outcome.transcript)
+    assert not any("moving the store aside" in line for line in outcome.transcript)
 
 
 def test_planned_stops_are_no_failures() -> None:

@@ -189,7 +189,7 @@ async def test_the_own_replica_is_asked_for_what_it_has(shard: Shard, client: Cl
 async def test_a_question_to_a_replica_that_goes_away_is_given_up_at_once(shard: Shard, client: ClusterClient) -> None:
     await client.submit(PurgeQueue("q"), timeout_ms=5000)
     shard.on_question = lambda connection, question: connection.close()
-    with pytest.raises(ClusterError, match="does not answer") as trouble:
+    with pytest.raises(ClusterError, match="is not responding") as trouble:
         await client.read_local(GetQueue("q"), timeout_ms=60_000)
     assert trouble.value.outcome == "not_done"
 

@@ -19,17 +19,21 @@ SILENT = [NodeStatus("n2", "b:1", False), NodeStatus("n3", "c:1", False)]
     [
         ([FINE, *OTHERS], "n1", []),
         ([FINE], "n1", []),
-        ([FINE, OTHERS[0], SILENT[1]], "n1", ["n3 does not answer: if one more fails, nothing is sent or received"]),
+        (
+            [FINE, OTHERS[0], SILENT[1]],
+            "n1",
+            ["n3 is unreachable: if one more node fails, the cluster becomes unavailable"],
+        ),
         (
             [FINE, *SILENT],
             None,
-            ["n2, n3 do not answer: nothing is sent or received before 1 more can be reached"],
+            ["n2, n3 are unreachable: messages cannot be sent or received until 1 more can be reached"],
         ),
         ([FINE, *SILENT], "n1", []),  # a gateway that has just started, beside a replica that reaches a majority
         (
             [FINE, *OTHERS],
             None,
-            ["Nobody leads, though all nodes answer: nothing is sent or received before somebody does"],
+            ["There is no leader, although all nodes are reachable: messages cannot be sent or received"],
         ),
         (
             [FINE, OTHERS[0], NodeStatus("n3", "c:1", True, trouble="the disk is full")],
@@ -39,12 +43,12 @@ SILENT = [NodeStatus("n2", "b:1", False), NodeStatus("n3", "c:1", False)]
         (
             [FINE, OTHERS[0], NodeStatus("n3", "c:1", True, held_index=1000)],
             "n1",
-            ["n3 is behind: it lacks 49000 entries of the log"],
+            ["n3 is behind by 49000 log entries"],
         ),
         (
             [FINE, OTHERS[0], NodeStatus("n3", "c:1", True, "learner", 1000, 40)],
             "n1",
-            ["n3 gets a copy of everything, and has 40 % of it"],
+            ["n3 is receiving a snapshot: 40 % done"],
         ),
     ],
 )

@@ -4,7 +4,7 @@ import re
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from functools import cache
-from itertools import pairwise
+from itertools import pairwise, product
 from pathlib import Path
 from typing import Any
 from zoneinfo import ZoneInfo
@@ -175,25 +175,25 @@ def test_intervals() -> None:
 @pytest.mark.parametrize(
     ("cron", "position", "reason"),
     [
-        ("", 0, "five fields are needed, or six with seconds in front; there are 0"),
-        ("* * * *", 7, "five fields are needed, or six with seconds in front; there are 4"),
-        ("* * * * * * *", 13, "five fields are needed, or six with seconds in front; there are 7"),
-        ("60 * * * *", 0, "60 is no minute"),
-        ("0  24 * * *", 3, "24 is no hour"),
-        ("0 0 32 * *", 4, "32 is no day of month"),
-        ("0 0 * 13 *", 6, "13 is no month"),
-        ("0 0 * * 8", 8, "8 is no day of week"),
-        ("60 0 0 * * *", 0, "60 is no second"),
-        ("5-1 * * * *", 0, "5-1 is no minute"),
-        ("*/0 * * * *", 0, "*/0 is no minute"),
-        ("1,,2 * * * *", 0, "1,,2 is no minute"),
-        ("٣ * * * *", 0, "٣ is no minute"),
-        ("0 0 ? * *", 4, "? is no day of month"),
+        ("", 0, "expected five fields, or six with seconds first, but found 0"),
+        ("* * * *", 7, "expected five fields, or six with seconds first, but found 4"),
+        ("* * * * * * *", 13, "expected five fields, or six with seconds first, but found 7"),
+        ("60 * * * *", 0, "60 is not a valid minute"),
+        ("0  24 * * *", 3, "24 is not a valid hour"),
+        ("0 0 32 * *", 4, "32 is not a valid day of month"),
+        ("0 0 * 13 *", 6, "13 is not a valid month"),
+        ("0 0 * * 8", 8, "8 is not a valid day of week"),
+        ("60 0 0 * * *", 0, "60 is not a valid second"),
+        ("5-1 * * * *", 0, "5-1 is not a valid minute"),
+        ("*/0 * * * *", 0, "*/0 is not a valid minute"),
+        ("1,,2 * * * *", 0, "1,,2 is not a valid minute"),
+        ("٣ * * * *", 0, "٣ is not a valid minute"),
+        ("0 0 ? * *", 4, "? is not a valid day of month"),
         ("0 0 30 2 *", 4, "this never fires"),
         ("0 0 31 4,6,9,11 *", 4, "this never fires"),
         ("0 0 0 31 2 *", 6, "this never fires"),
         ("0 0 */20 * 1L", 4, "this never fires"),
-        (" @reboot", 1, "there is no such name; there are @yearly"),
+        (" @reboot", 1, "unknown alias; use one of @yearly"),
         ("0 " * 128 + "0", CRON_CHARACTERS_MAX, "at most 256 characters"),
     ],
 )
@@ -214,7 +214,7 @@ def test_refused_time_zones(zone: str) -> None:
 
 
 def test_a_misspelt_time_zone_is_told_its_name() -> None:
-    with pytest.raises(ScheduleError, match="Europe/Berlin is one"):
+    with pytest.raises(ScheduleError, match="did you mean Europe/Berlin"):
         parse_cron("@daily", "Europe/Berln")
 
 
@@ -371,4 +371,49 @@ def test_in_utc_it_is_cronsim_itself() -> None:
 )
 def test_weekday_ranges_that_wrap_around_become_lists(days: str, stored: str) -> None:
     assert parse_cron(unwrap_ranges(f"0 9 * * {days}")).expression == f"0 9 * * {stored}"
-    assert unwrap_ranges(f"0 5-1 * * {days}") == f"0 5-1 * * {stored}"
+
+
+@pytest.mark.parametrize(
+    ("given", "stored"),
+    [
+        ("0 0 1 NOV-FEB *", "0 0 1 NOV,DEC,JAN,FEB *"),
+        ("0 0 1 jun,11-2/2 *", "0 0 1 jun,NOV,JAN *"),
+        ("0 22-2 * * *", "0 22-23,0-2 * * *"),
+        ("0 23-0 * * *", "0 23,0 * * *"),
+        ("0 23-6/3 * * *", "0 23,2-5/3 * * *"),
+        ("50-10/5 * * * *", "50-55/5,0-10/5 * * * *"),
+        ("50-10/30 * * * *", "50 * * * *"),
+        ("0 0 28-3 * *", "0 0 28-31,1-3 * *"),
+        ("58-1 0 0 * * 7-1", "58-59,0-1 0 0 * * SUN,MON"),
+        ("0  2-22 L * *", "0  2-22 L * *"),
+        ("@daily", "@daily"),
+    ],
+)
+def test_ranges_wrap_around_in_every_field(given: str, stored: str) -> None:
+    assert unwrap_ranges(given) == stored
+    parse_cron(stored)
+
+
+def test_a_wrapping_range_fires_at_every_step_across_the_wrap() -> None:
+    for first, last, step in product(range(24), range(24), (1, 2, 5)):
+        if first > last:
+            expected = {hour % 24 for hour in range(first, last + 25, step)}
+            assert CronSim(unwrap_ranges(f"0 {first}-{last}/{step} * * *"), datetime(2026, 1, 1)).hours == expected
+
+
+@pytest.mark.parametrize(
+    ("expression", "position", "reason"),
+    [
+        ("0 24-2 * * *", 2, "24-2 is not a valid hour"),
+        ("0 0 5-0 * *", 4, "5-0 is not a valid day of month"),
+        ("0 22-2/0 * * *", 2, "22-2/0 is not a valid hour"),
+        ("0 0 * SAT-SUN *", 6, "SAT-SUN is not a valid month"),
+        ("0 22-2  * 13 *", 10, "13 is not a valid month"),
+        ("0 22-2 30 2 *", 7, "never fires"),
+        ("0 0 1 " + ",".join(["2-1"] * 6) + " *", 0, "longer than 256 characters"),
+    ],
+)
+def test_errors_near_wrapping_ranges_point_into_the_original_text(expression: str, position: int, reason: str) -> None:
+    with pytest.raises(ScheduleError, match=reason) as raised:
+        parse_cron(unwrap_ranges(expression))
+    assert raised.value.position == position

@@ -225,7 +225,7 @@ def test_a_leader_that_cannot_read_a_schedule_says_so() -> None:
     trio.run(2.0)
     schedule = standing(trio)
     assert (schedule.next_ms, schedule.sent) == (NEVER, 0)
-    assert schedule.trouble.startswith("time_zone, character 0: this is no IANA time zone")
+    assert schedule.trouble.startswith("time_zone, character 0: not an IANA time zone")
     assert sent(trio)
     put(trio, every_ms=0, cron="* * * * * *")
     trio.run(2.0)

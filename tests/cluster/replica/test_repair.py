@@ -397,7 +397,7 @@ def test_of_two_that_are_damaged_neither_is_set_aside(ward: DiskCluster) -> None
     for name in wrong:
         assert isinstance(ward.replicas[name], RepairStub)
         assert state_of(ward.path(name)).read_bytes() == before[name]
-        assert "waits for the others to repair it" in str(ward.replicas[name].report().trouble)
+        assert "waiting to be repaired from the other nodes" in str(ward.replicas[name].report().trouble)
     assert not any(replica.report().serving for replica in ward.replicas.values())
 
 
