@@ -128,6 +128,7 @@ BAD: list[tuple[dict[str, Any], str, int | None]] = [
     (CRON | {"cron": "* * * *"}, "$.cron", None),
     (CRON | {"cron": "0 0 30 2 *"}, "$.cron", None),
     (CRON | {"cron": "99 * * * *"}, "$.cron", None),
+    (CRON | {"cron": "0 22-2 * 13 *"}, "$.cron", None),
     (CRON | {"cron": "*" * 257}, "$.cron", 256),
     (CRON | {"time_zone": "Europe/Berlim"}, "$.time_zone", None),
     (CRON | {"time_zone": "x" * 65}, "$.time_zone", 64),
