@@ -1,1 +1,1 @@
-"""Programs that use Trimaran as anyone would: over plain HTTP."""
+"""Example applications built on the Python client."""

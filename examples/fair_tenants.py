@@ -1,7 +1,7 @@
-"""A fair multi-tenant worker: one tenant has a large backlog, and the others hardly notice.
+"""A fair multi-tenant worker: one tenant's large backlog barely delays the other tenants.
 
-Every message's group is its tenant. In a `fair` queue tenants take turns, so a quiet tenant's message waits for at most
-eight messages of each other tenant, and not for the backlog.
+Each message has its tenant as its group. A `fair` queue serves groups round-robin, so a quiet tenant's message waits
+for at most eight messages from each other tenant instead of the whole backlog.
 
     python -m examples.fair_tenants --backlog 2000
 """
@@ -13,11 +13,11 @@ import asyncio
 
 from trimaran import AsyncClient
 
-AT_A_TIME = 5
+BATCH_SIZE = 5
 
 
 async def run(backlog: int, quiet: int = 5, workers: int = 3) -> list[str]:
-    """Send a backlog of one tenant, then a message of each of some quiet ones; tenants in the order of being served."""
+    """Send one tenant's backlog, then one message for each quiet tenant. Returns the tenants in the order served."""
     served: list[str] = []
     async with AsyncClient() as client:
         reports = await client.queue("tenants", int).create(fair=True)
@@ -28,7 +28,7 @@ async def run(backlog: int, quiet: int = 5, workers: int = 3) -> list[str]:
 
         async def work(name: str) -> None:
             while len(served) < backlog + quiet:
-                messages = await reports.receive_batch(AT_A_TIME, wait=1, consumer=name)
+                messages = await reports.receive_batch(BATCH_SIZE, wait=1, consumer=name)
                 served.extend(message.group for message in messages)
                 await asyncio.gather(*(message.ack() for message in messages))
 

@@ -1,8 +1,8 @@
-"""An order saga: reserve, pay and ship, each a service of its own with a queue of its own.
+"""An order saga: reserving, paying and shipping are separate services, each with its own queue.
 
-What a service does ends with one transaction: the message is acked, and what follows from it is sent, or neither. A
-declined payment is compensated: the reservation is released. Shipping is down at first, so its messages are given up to
-a dead-letter queue; when it is repaired they are redriven, and every order ends as if nothing had happened.
+Each step ends with a transaction that atomically acks its message and sends the next one. A declined payment is
+compensated by releasing the reservation. Shipping is down at first, so its messages go to a dead-letter queue. After
+shipping recovers they are redriven, and every order completes normally.
 
     python -m examples.order_saga --orders 40
 """
@@ -29,7 +29,7 @@ class Order:
 
 @dataclass
 class Shop:
-    """What the services know. Every step may be done twice for an order: a worker may die before its transaction."""
+    """The services' state. Each step is idempotent, because a worker may die before its transaction commits."""
 
     reserved: set[int] = field(default_factory=set)
     paid: set[int] = field(default_factory=set)
@@ -58,21 +58,21 @@ class Shop:
 
 
 async def serve(client: AsyncClient, queue: str, step: Callable[[Order], str]) -> None:
-    """Work for one service, for ever: each step does its part, and names the queue that the order goes to next."""
+    """Run one service until cancelled. `step` processes an order, and returns the name of its next queue."""
     async for message in client.queue(queue, Order).receive(prefetch=10, lease=5):
         async with message.transaction() as transaction:
             transaction.send(client.queue(step(message.body), Order), message.body)
 
 
-async def wait_for(queue: AsyncQueue[Order], least: int) -> int:
-    """Wait until so many messages are there; returns how many are."""
-    while (ready := (await queue.info())["ready"]) < least:  # noqa: ASYNC110 - it is the cluster's
+async def wait_for(queue: AsyncQueue[Order], minimum: int) -> int:
+    """Wait until the queue has at least `minimum` ready messages, and return their number."""
+    while (ready := (await queue.info())["ready"]) < minimum:  # noqa: ASYNC110 - the state is remote
         await asyncio.sleep(0.05)
     return int(ready)
 
 
 async def run(count: int) -> tuple[Shop, Counter[str]]:
-    """Let so many orders run through; the shop, and how many messages were where in between and at the end."""
+    """Run `count` orders through the saga. Returns the shop, and the numbers of dead-lettered and ended orders."""
     shop, seen = Shop(), Counter[str]()
     services = {
         "saga-orders": shop.reserve,
@@ -89,7 +89,7 @@ async def run(count: int) -> tuple[Shop, Counter[str]]:
             workers = [group.create_task(serve(client, queue, step)) for queue, step in services.items()]
             orders = [Order(number, 250 * number) for number in range(1, count + 1)]
             await client.queue("saga-orders", Order).send_batch(orders)
-            seen["given up"] = await wait_for(failed, sum(order.cents < DECLINED_FROM_CENTS for order in orders))
+            seen["dead-lettered"] = await wait_for(failed, sum(order.cents < DECLINED_FROM_CENTS for order in orders))
             shop.shipping_is_down = False
             await failed.redrive(reason=FROZEN)
             seen["ended"] = await wait_for(ended, count)
@@ -104,7 +104,8 @@ def main() -> None:
     shop, seen = asyncio.run(run(parser.parse_args().orders))
     declined = seen["ended"] - len(shop.shipped)
     print(f"{seen['ended']} orders have ended: {len(shop.shipped)} shipped, {declined} declined")
-    print(f"{seen['given up']} were given up while shipping was down, and redriven; {len(shop.reserved)} are reserved")
+    print(f"{seen['dead-lettered']} were dead-lettered while shipping was down, and redriven")
+    print(f"{len(shop.reserved)} are reserved")
 
 
 if __name__ == "__main__":

@@ -4,7 +4,7 @@ from trimaran import Client
 
 with Client() as client:
     orders = client.queue("orders").create()
-    orders.send({"item": "one sloop"}, delay=60)
+    orders.send({"item": "sloop"}, delay=60)
     for message in orders.receive():
         with message:
             print(message.body)
@@ -32,8 +32,9 @@ if TYPE_CHECKING:
         Unavailable,
     )
     from trimaran.client.messages import AsyncMessage
-    from trimaran.client.queues import AsyncQueue, AsyncTopic
+    from trimaran.client.queues import AsyncQueue
     from trimaran.client.schedules import AsyncSchedule
+    from trimaran.client.topics import AsyncTopic
 
 __version__ = "0.2.0"
 __all__ = [
@@ -68,13 +69,14 @@ _MODULES = {
     "trimaran.client.blocking": ("Client", "Message", "Queue", "Schedule", "Topic"),
     "trimaran.client.client": ("AsyncClient",),
     "trimaran.client.messages": ("AsyncMessage",),
-    "trimaran.client.queues": ("AsyncQueue", "AsyncTopic"),
+    "trimaran.client.queues": ("AsyncQueue",),
     "trimaran.client.schedules": ("AsyncSchedule",),
+    "trimaran.client.topics": ("AsyncTopic",),
 }
 
 
 def __getattr__(name: str) -> object:
-    """Import the client when it is asked for: nodes, which are in this package too, do without it."""
+    """Import the client lazily, because the server is part of this package and does not need it."""
     if name not in __all__:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     from importlib import import_module

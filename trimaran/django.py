@@ -1,6 +1,7 @@
-"""Django's tasks on Trimaran: `TASKS = {"default": {"BACKEND": "trimaran.django.TrimaranBackend"}}`.
+"""A backend for Django's tasks framework: `TASKS = {"default": {"BACKEND": "trimaran.django.TrimaranBackend"}}`.
 
-Those of Django 6, and of `django-tasks` before. `trimaran work trimaran.django:default` runs them: see docs/django.md.
+It supports Django 6, and the `django-tasks` package on earlier versions. Start a worker with `trimaran work
+trimaran.django:default`.
 """
 
 from __future__ import annotations
@@ -31,14 +32,15 @@ TASKS = "django.tasks" if find_spec("django.tasks") is not None else "django_tas
 _base = import_module(f"{TASKS}.base")
 _Backend: Any = import_module(f"{TASKS}.backends.base").BaseTaskBackend
 TRACEBACK_CHARACTERS_MAX = 20_000
-"""So much of a traceback is kept, its end: a note has 64 KiB."""
+"""Only the end of a longer traceback is stored, because a note is limited to 64 KiB."""
 TIMES = ("enqueued_at", "started_at", "last_attempted_at", "finished_at")
 
 
 class TrimaranBackend(_Backend):
-    """A backend with all that Django knows: `run_after`, coroutines, results, priorities.
+    """A task backend that supports `run_after`, coroutines, results and priorities.
 
-    OPTIONS: `URL`, `KEY` and `CA` as of `App`, and `SETTINGS` for its queues.
+    Its `OPTIONS` are `URL`, `KEY` and `CA`, which correspond to the arguments of `App`, and `QUEUE_SETTINGS`, a
+    dictionary of settings for all its queues.
     """
 
     supports_defer = supports_async_task = supports_get_result = supports_priority = True
@@ -57,10 +59,10 @@ class TrimaranBackend(_Backend):
         self._task = self.app.task(name="django")(self.run)
 
     def enqueue(self, task: Any, args: Any, kwargs: Any) -> Any:
-        """Enqueue a task. It is on the disks of a majority when this returns."""
+        """Enqueue a task, and return its `TaskResult` once a majority of the nodes has it on disk."""
         self.validate_task(task)
         record = {"task": task.module_path, "args": list(args), "kwargs": dict(kwargs)}
-        result = self._result(record, "", "READY", task=task)  # raises for what has no form in JSON
+        result = self._result(record, "", "READY", task=task)  # Raises if an argument is not JSON serializable.
         options = Options(priority=round((task.priority - _base.TASK_MIN_PRIORITY) * 9 / 200))
         if task.run_after is not None:
             options["at"] = task.run_after
@@ -72,9 +74,9 @@ class TrimaranBackend(_Backend):
         return result
 
     def run(self, path: str, args: list[Any], kwargs: dict[str, Any]) -> dict[str, Any]:
-        """Run a task, on a worker; returns all that `get_result` tells of it."""
+        """Internal: run a task on a worker, and return the record from which `get_result` builds its result."""
         run = current_task()
-        started = max(datetime.now(UTC), run.sent_at)  # the cluster's clock may be ahead of this one
+        started = max(datetime.now(UTC), run.sent_at)  # The cluster's clock may be ahead of the local one.
         now = started.isoformat()
         record: dict[str, Any] = {"task": path, "args": args, "kwargs": kwargs, "errors": []}
         record |= {"enqueued_at": run.sent_at.isoformat(), "started_at": now, "last_attempted_at": now}
@@ -103,13 +105,14 @@ class TrimaranBackend(_Backend):
         return record
 
     def get_result(self, result_id: str) -> Any:
-        """What has become of a task. Raises `TaskResultDoesNotExist`."""
+        """Return the current `TaskResult` of a task. Raises `TaskResultDoesNotExist` if the id is unknown."""
         name, _, number = result_id.rpartition(":")
         missing = import_module(f"{TASKS}.exceptions").TaskResultDoesNotExist(result_id)
         if not (NAME.fullmatch(name) and re.fullmatch("[1-9][0-9]{0,14}", number)):
             raise missing
         path, message = f"/v1/queues/{name}", None
-        with suppress(NotFound):  # first: a task that ends between the two requests has its note by the second
+        # Fetch the message first: if the task finishes between the requests, the second one returns its result.
+        with suppress(NotFound):
             message = self.app.client.request("GET", f"{path}/messages/{number}")
         try:
             status = self.app.client.request("GET", f"{path}/await?message_id={number}")
@@ -124,7 +127,7 @@ class TrimaranBackend(_Backend):
         record = {"task": arguments["path"], "args": arguments["args"], "kwargs": arguments["kwargs"]}
         record |= {"enqueued_at": message["timestamp"], "last_attempted_at": message.get("last_delivered")}
         record["worker_ids"] = [""] * message["attempts"]
-        if message["state"] == "dead":  # its workers have died
+        if message["state"] == "dead":  # Dead-lettered without a result: its workers died.
             record["errors"] = [["builtins.RuntimeError", status.get("reason", "")]]
         return self._result(record, result_id, {"leased": "RUNNING", "dead": "FAILED"}.get(message["state"], "READY"))
 
@@ -152,7 +155,7 @@ class TrimaranBackend(_Backend):
 
 
 def __getattr__(alias: str) -> App:
-    """The application of a backend, for `trimaran work`."""
+    """Return the `App` of the backend with this alias, so that `trimaran work trimaran.django:ALIAS` finds it."""
     if alias.startswith("_"):
         raise AttributeError(alias)
     django.setup()

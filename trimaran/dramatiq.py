@@ -1,6 +1,6 @@
-"""dramatiq on Trimaran: `dramatiq.set_broker(TrimaranBroker("http://a:7700,http://b:7700"))`.
+"""A broker and a result backend for dramatiq: `dramatiq.set_broker(TrimaranBroker("http://a:7700"))`.
 
-What is delayed waits in the cluster, and results need no backend of their own: see docs/dramatiq.md.
+The cluster holds delayed messages and stores results, so no other service is needed.
 """
 
 from __future__ import annotations
@@ -27,11 +27,18 @@ from trimaran.client.options import Options
 from trimaran.client.prefetcher import Prefetcher
 
 POLL_S = 0.1
-"""How often `join` looks, and a wait for the result of a message that is not sent yet."""
+"""Polling interval for `join`, and for the result of a message that has not been sent yet."""
 
 
 class TrimaranBroker(Broker):
-    """A broker on any of these nodes; without arguments as `Client`."""
+    """A dramatiq broker backed by a Trimaran cluster.
+
+    Args:
+        urls: Comma-separated node URLs. Defaults to `TRIMARAN_URL`, then to the nodes of `trimaran local`.
+        key: An access key, as `ID:SECRET`. Defaults to `TRIMARAN_KEY`.
+        ca: The path of the CA certificate to trust for HTTPS. Defaults to `TRIMARAN_CA`.
+        middleware: dramatiq middleware. Defaults to dramatiq's standard set.
+    """
 
     def __init__(
         self, urls: str | None = None, *, key: str | None = None, ca: str | None = None, middleware: Any = None
@@ -41,18 +48,18 @@ class TrimaranBroker(Broker):
         self.client = Client(urls, key=key, ca=ca)
 
     def queue(self, name: str) -> Queue[str]:
-        """The queue that dramatiq calls so."""
+        """Return the Trimaran queue for a dramatiq queue name."""
         return self.client.queue(sanitize_name(name), str)
 
     def declare_queue(self, queue_name: str) -> None:
-        """Note the queue. It is created at its first use, so that actors can be imported without a cluster."""
+        """Register a queue. It is created on first use, so that actors can be imported without a cluster."""
         if queue_name not in self.queues:
             self.emit_before("declare_queue", queue_name)
             self.queues[queue_name] = None
             self.emit_after("declare_queue", queue_name)
 
     def enqueue(self, message: Message[Any], *, delay: int | None = None) -> Message[Any]:
-        """Send it. It can be found by its `message_id`. delay: in milliseconds, up to ten years."""
+        """Send a message, with its `message_id` as the lookup key. `delay` is in milliseconds, up to ten years."""
         self.emit_before("enqueue", message, delay)
         options = Options(key=message.message_id)
         if delay:
@@ -68,20 +75,20 @@ class TrimaranBroker(Broker):
         return message
 
     def consume(self, queue_name: str, prefetch: int = 1, timeout: int = 30_000) -> Consumer:
-        """Fetch up to `prefetch` messages."""
+        """Return a consumer that holds up to `prefetch` messages. `timeout` is its polling time in milliseconds."""
         return _Consumer(self.queue(queue_name).create(), prefetch, timeout)
 
     def flush(self, queue_name: str) -> None:
-        """Forget all messages of a queue."""
+        """Delete all messages of a queue."""
         self.queue(queue_name).create().purge()
 
     def flush_all(self) -> None:
-        """The same for all queues."""
+        """Delete all messages of all declared queues."""
         for queue_name in self.queues:
             self.flush(queue_name)
 
     def join(self, queue_name: str, *, timeout: int | None = None) -> None:
-        """Wait until all is done. What was given up is."""
+        """Wait until a queue is empty except for dead letters. Raises `QueueJoinTimeout` after `timeout` ms."""
         until_ms = None if timeout is None else current_millis() + timeout
         queue = self.queue(queue_name).create()
         while (now := queue.info())["ready"] + now["leased"] + now["delayed"]:
@@ -107,7 +114,7 @@ class _Consumer(Consumer):
 
     def __next__(self) -> MessageProxy | None:
         if not self._prefetcher.fetched:
-            LOOP.start(self._prefetcher.resume())  # the stock is used up
+            LOOP.start(self._prefetcher.resume())  # The buffer is empty.
             self._wakeup.wait(self._timeout_s)
         self._wakeup.clear()
         if self._error is not None:
@@ -119,7 +126,7 @@ class _Consumer(Consumer):
                 proxy: Any = MessageProxy(Message.decode(message.body.encode()))
             except (DecodeError, TypeError, ValueError):
                 in_background(
-                    self._prefetcher.settle(receipt, lambda message: message.dead_letter("dramatiq has not sent it"))
+                    self._prefetcher.settle(receipt, lambda message: message.dead_letter("not a dramatiq message"))
                 )
                 continue
             proxy.receipt, proxy.result = receipt, None
@@ -127,48 +134,59 @@ class _Consumer(Consumer):
         return None
 
     def ack(self, message: Any) -> None:
-        """It is done; what `TrimaranResults` has of it is left with it."""
+        """Ack the message, together with any result that `TrimaranResults` attached to it."""
         in_background(self._prefetcher.settle(message.receipt, lambda received: received.ack(message.result)))
 
     def nack(self, message: Any) -> None:
-        """It has failed for good: it is a dead letter, with its last exception as the reason."""
+        """Dead-letter a message that has permanently failed, with its last exception as the reason."""
         error = message._exception
-        reason = "it was rejected" if error is None else f"{type(error).__name__}: {error}"
+        reason = "rejected" if error is None else f"{type(error).__name__}: {error}"
         in_background(self._prefetcher.settle(message.receipt, lambda received: received.dead_letter(reason)))
 
     def requeue(self, messages: Iterable[Any]) -> None:
-        """Hand back what was not begun."""
+        """Release messages that were not processed."""
         for message in messages:
             in_background(self._prefetcher.settle(message.receipt, AsyncMessage.release))
 
     def close(self) -> None:
-        """Hand back what is not settled."""
+        """Release all unsettled messages."""
         in_background(self._prefetcher.close())
 
 
 class TrimaranResults(ResultBackend):
-    """Results that the cluster keeps with its messages, as long as their history: for dramatiq's `Results`."""
+    """A backend for dramatiq's `Results` middleware that stores each result in its message's history.
+
+    Args:
+        broker: The broker that delivers the messages.
+        **options: Arguments for dramatiq's `ResultBackend`, such as `encoder`.
+    """
 
     def __init__(self, broker: TrimaranBroker, **options: Any) -> None:
         super().__init__(**options)
         self._broker = broker
 
     def store_result(self, message: Any, result: Any, ttl: int) -> None:
-        """Leave it with the message, which is acked next."""
+        """Attach the result to the message, to be stored by its ack. `ttl` is ignored."""
         message.result = self.encoder.encode(wrap_result(result)).decode()
 
     def store_exception(self, message: Any, exception: Exception, ttl: int) -> None:
-        """The reason of the dead letter says it."""
+        """Do nothing, because the dead letter's reason records the exception."""
 
     def get_result(self, message: Message[Any], *, block: bool = False, timeout: int | None = None) -> Any:
-        """Get what the actor has returned."""
+        """Return the actor's result. With `block`, wait up to `timeout` milliseconds for it.
+
+        Raises:
+            ResultMissing: The result is not available, and `block` is false.
+            ResultTimeout: The result did not become available in time.
+            ResultFailure: The actor failed, or the message was removed without running.
+        """
         queue, previous_id = self._broker.queue(message.queue_name), 0
         until_ms = current_millis() + (DEFAULT_TIMEOUT if timeout is None else timeout)
-        while True:  # a retry is another message with the same key
+        while True:  # dramatiq retries by sending a new message with the same key.
             left_s = max(0, until_ms - current_millis()) / 1000 if block else 0
             try:
                 status = queue.wait_for(key=message.message_id, timeout=left_s)
-            except NotFound:  # a pipeline sends a step only when the one before is done
+            except NotFound:  # A pipeline sends each step only after the previous one has finished.
                 if not left_s:
                     raise (ResultTimeout if block else ResultMissing)(message) from None
                 time.sleep(min(POLL_S, left_s))
@@ -179,7 +197,7 @@ class TrimaranResults(ResultBackend):
                 return self.unwrap_result(self.encoder.decode(status["note"].encode()))
             fate = status.get("fate", {})
             if status["state"] == "dead" or fate["event"] != "acked":
-                reason = status.get("reason") or fate.get("reason") or f"it was {fate['event']}"
+                reason = status.get("reason") or fate.get("reason") or f"the message was {fate['event']}"
                 kind, colon, text = reason.partition(": ")
                 raise ResultFailure(f"actor raised {reason}", kind, text) if colon else ResultFailure(reason)
             if status["message_id"] == previous_id:

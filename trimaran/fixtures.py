@@ -1,6 +1,6 @@
-"""Fixtures for pytest, which finds them wherever this package is installed.
+"""pytest fixtures, which are registered as a plugin when this package is installed.
 
-Every run of pytest imports this module, so the client and the node are imported only when a test asks for them.
+Every pytest run imports this module, so the client and the server are imported only when a fixture is used.
 """
 
 from __future__ import annotations
@@ -17,13 +17,13 @@ if TYPE_CHECKING:
 
 @pytest.fixture
 def trimaran_app() -> App | None:
-    """The application whose tasks run beside `trimaran_client`: override this fixture to return yours."""
+    """Override this fixture to return your `App`. `trimaran_client` then runs a worker for its tasks."""
     return None
 
 
 @pytest.fixture
 def trimaran_client(trimaran_app: App | None, monkeypatch: pytest.MonkeyPatch) -> Iterator[TestClient]:
-    """A client of an empty cluster in this process. Clients that the test makes without a URL find it, too."""
+    """Provide a client for an empty in-process cluster. Sets `TRIMARAN_URL`, so that new clients use it too."""
     from trimaran.testing import InMemoryCluster
 
     monkeypatch.delenv("TRIMARAN_KEY", raising=False)

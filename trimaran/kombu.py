@@ -1,7 +1,7 @@
-"""Celery and kombu on Trimaran: `trimaran://ID:SECRET@a:7700;trimaran://b:7700`.
+"""A transport for Celery and kombu: `trimaran://ID:SECRET@a:7700;trimaran://b:7700`.
 
-To import this module makes such addresses known to kombu. An exchange is a topic here, and a binding a subscription.
-What is to wait, to expire or to go first is the cluster's to keep.
+Importing this module registers the URL scheme with kombu. Exchanges map to topics, and bindings to subscriptions. The
+cluster handles delays, expiry and priorities.
 """
 
 from __future__ import annotations
@@ -30,17 +30,17 @@ from trimaran.client.options import Options
 from trimaran.client.prefetcher import Prefetcher
 
 NO_KEY = "-"
-"""Stands for the empty routing key: a subscription without a pattern would get everything."""
+"""Replaces the empty routing key, because a subscription with an empty pattern would match every message."""
 RETRY_TIMEOUT_S = 10.0
-"""How long a request is repeated until kombu hears of it, which then connects anew."""
+"""How long a request is retried before the error is raised to kombu, which then reconnects."""
 RETENTION_MIN_S = 60
 TRANSIENT = 1
-"""The delivery mode of what may be lost."""
+"""The AMQP delivery mode of messages that may be dropped."""
 log = logging.getLogger("trimaran")
 
 
 class Channel(virtual.Channel):
-    """kombu's words for what the client does. Of kombu's own rules for brokers that know little it uses none."""
+    """A kombu channel on the Trimaran client. It bypasses kombu's emulation of acks and routing for simpler brokers."""
 
     do_restore = False
 
@@ -50,14 +50,14 @@ class Channel(virtual.Channel):
         self._prefetcher = Prefetcher(connection.notify)
         self._prefix: str = connection.client.transport_options.get("queue_name_prefix", "")
         self._consumers: dict[str, str] = {}
-        """Names of queues by tags of consumers."""
+        """Queue names by consumer tag."""
         self._callbacks: dict[str, tuple[Callable[[Any], None], bool]] = {}
-        """What to do with messages of a queue, and whether they are acked before."""
+        """For each queue, its callback and whether messages are acked before the callback runs."""
         self._temporary: set[str] = set()
-        """Queues that end with their consumer."""
+        """Queues that are deleted when their consumer is cancelled."""
 
     def close(self) -> None:
-        """Hand back what is not settled."""
+        """Cancel the consumers, and release all unsettled messages."""
         if not self.closed and self.connection.belongs_to_this_process:
             for tag in list(self._consumers):
                 self.basic_cancel(tag)
@@ -65,10 +65,10 @@ class Channel(virtual.Channel):
         self._consumers.clear()
         super().close()
 
-    # queues
+    # Queues
 
     def prepare_queue_arguments(self, arguments: dict[str, Any], **options: Any) -> dict[str, Any]:
-        """What kombu wants of a queue as settings of Trimaran, which `queue_arguments` may have as well."""
+        """Convert kombu's queue options to queue settings, merged with those given in `queue_arguments`."""
         settings = {name: value for name, value in arguments.items() if not name.startswith("x-")}
         if lifetimes := [options[name] for name in ("expires", "message_ttl") if options.get(name)]:
             settings["retention"] = max(min(lifetimes), RETENTION_MIN_S)
@@ -86,7 +86,7 @@ class Channel(virtual.Channel):
         arguments: dict[str, Any] | None = None,
         **_: Any,
     ) -> Any:
-        """Create the queue if it is not there. Settings of one that is there are left alone."""
+        """Create the queue if it does not exist. An existing queue keeps its settings."""
         queue = queue or f"amq.gen-{uuid4()}"
         try:
             ready = self._queue(queue).info()["ready"]
@@ -95,14 +95,14 @@ class Channel(virtual.Channel):
                 raise
             self._queue(queue).create(**arguments or {})
             ready = 0
-        if ready and exclusive and queue not in self._temporary:  # it was another's, who died, and so are the messages
+        if ready and exclusive and queue not in self._temporary:  # Discard the messages of a previous owner that died.
             ready -= self._purge(queue)
         if exclusive or auto_delete:
             self._temporary.add(queue)
         return queue_declare_ok_t(queue, ready, 0)
 
     def queue_delete(self, queue: str, if_unused: bool = False, if_empty: bool = False, **_: Any) -> None:
-        """Forget the queue, and what it was bound to here."""
+        """Delete the queue, and the bindings that this connection declared for it."""
         if if_empty and self._size(queue):
             return
         for binding in list(self.state.queue_bindings(queue)):
@@ -120,7 +120,7 @@ class Channel(virtual.Channel):
     def _queue(self, name: str) -> Queue[str]:
         return self._client.queue(sanitize_name(self._prefix + name), str)
 
-    # exchanges
+    # Exchanges
 
     def exchange_declare(
         self,
@@ -129,13 +129,13 @@ class Channel(virtual.Channel):
         passive: bool = False,
         **_: Any,
     ) -> None:
-        """Create the topic if it is not there."""
+        """Create the exchange's topic if it does not exist."""
         exchange = exchange or f"amq.{type}"
         self._client.request("GET" if passive else "PUT", self._topic(exchange), None if passive else {})
         self.state.exchanges[exchange] = {"type": type, "table": []}
 
     def exchange_delete(self, exchange: str, **_: Any) -> None:
-        """Forget the topic; queues stay."""
+        """Delete the exchange's topic. Bound queues remain."""
         with suppress(NotFound):
             self._client.request("DELETE", self._topic(exchange))
         self.state.exchanges.pop(exchange, None)
@@ -143,7 +143,7 @@ class Channel(virtual.Channel):
     def queue_bind(
         self, queue: str, exchange: str = "", routing_key: str = "", arguments: Any = None, **_: Any
     ) -> None:
-        """Have the queue get what is published with such a key; of a fanout exchange, everything."""
+        """Subscribe the queue to a routing key, or to all messages if the exchange is a fanout."""
         exchange = exchange or "amq.direct"
         is_fanout = self.state.exchanges.get(exchange, {}).get("type") == "fanout"
         params = {"queue": self._queue(queue).name, "pattern": "#" if is_fanout else routing_key or NO_KEY}
@@ -153,7 +153,7 @@ class Channel(virtual.Channel):
     def queue_unbind(
         self, queue: str, exchange: str = "", routing_key: str = "", arguments: Any = None, **_: Any
     ) -> None:
-        """Have it get that no more."""
+        """Delete the subscription that `queue_bind` created."""
         exchange = exchange or "amq.direct"
         with suppress(NotFound):
             self._client.request("DELETE", self._subscription(queue, exchange, routing_key))
@@ -165,10 +165,10 @@ class Channel(virtual.Channel):
     def _subscription(self, queue: str, exchange: str, routing_key: str) -> str:
         return f"{self._topic(exchange)}/subscriptions/{sanitize_name(f'{queue} {routing_key}')}"
 
-    # messages
+    # Messages
 
     def basic_publish(self, message: dict[str, Any], exchange: str = "", routing_key: str = "", **_: Any) -> None:
-        """Send it to the queue of this name, or publish it. It is on the disks of a majority then."""
+        """Publish to the exchange, or else send to the queue `routing_key`. Returns once the message is durable."""
         self._inplace_augment_message(message, exchange, routing_key)
         body, options = dumps(message), self._options(message)
         if exchange:
@@ -182,7 +182,7 @@ class Channel(virtual.Channel):
                 raise
 
     def _options(self, message: dict[str, Any]) -> Options:
-        """What the cluster is to do with it. Celery's tasks can be found by their ids, and wait for their ETA there."""
+        """Return the send options for a message. A Celery task's id becomes its key, and its ETA its delivery time."""
         headers, properties, options = message["headers"], message["properties"], Options()
         if priority := self._get_message_priority(message):
             options["priority"] = priority
@@ -196,28 +196,28 @@ class Channel(virtual.Channel):
         return options
 
     def encode_body(self, body: str | bytes, encoding: str | None = None) -> tuple[str, str | None]:
-        """Leave text as it is, so that it can be read in the queue."""
+        """Leave text unencoded so that it is readable in the queue, and encode bytes as base64."""
         if isinstance(body, str):
             return body, None
         encoded: tuple[str, str] = super().encode_body(body, "base64")
         return encoded
 
     def basic_qos(self, prefetch_size: int = 0, prefetch_count: int = 0, apply_global: bool = False) -> None:
-        """Have at most so many messages here that are not settled."""
+        """Limit the number of unsettled messages on this channel to `prefetch_count`."""
         super().basic_qos(prefetch_size, prefetch_count, apply_global)
         LOOP.run(self._prefetcher.resume(prefetch_count))
 
     def basic_consume(
         self, queue: str, no_ack: bool, callback: Callable[[Any], None], consumer_tag: str, **_: Any
     ) -> None:
-        """Fetch messages for this callback from now on."""
+        """Start fetching messages from a queue for `callback`."""
         found = self._queue(queue)
         self._consumers[consumer_tag] = queue
         self._callbacks[found.name] = callback, no_ack
         LOOP.run(self._prefetcher.add_queue(found.core))
 
     def basic_cancel(self, consumer_tag: str) -> None:
-        """Fetch no more for it."""
+        """Stop a consumer, and delete its queue if that is exclusive or auto-delete."""
         queue = self._consumers.pop(consumer_tag, None)
         if queue is None:
             return
@@ -226,18 +226,18 @@ class Channel(virtual.Channel):
             self.queue_delete(queue)
 
     def basic_get(self, queue: str, no_ack: bool = False, **_: Any) -> Any:
-        """Fetch a message, if there is one now."""
+        """Return one message without waiting, or None if the queue is empty."""
         message = LOOP.run(self._prefetcher.get(self._queue(queue).core))
         if message is None:
             return None
         return self._to_kombu(message, no_ack)
 
     def deliver(self) -> int:
-        """Give the consumers what has been fetched; returns how many messages that were."""
+        """Pass the prefetched messages to their callbacks, and return how many there were."""
         count = 0
         for receipt in list(self._prefetcher.fetched):
             message = self._prefetcher.fetched.pop(receipt, None)
-            if message is None:  # its consumer was cancelled by the one before
+            if message is None:  # An earlier callback cancelled this message's consumer.
                 continue
             self._prefetcher.unsettled[receipt] = message
             count += 1
@@ -249,31 +249,31 @@ class Channel(virtual.Channel):
         return count
 
     def _to_kombu(self, message: AsyncMessage[str], no_ack: bool) -> Any:
-        """The message as kombu has it; None for what is not from kombu."""
+        """Convert a message to kombu's class. A message in another format is dead-lettered, and None is returned."""
         try:
             payload = loads(message.body)
             payload["properties"]["delivery_tag"] = message.receipt
             payload["properties"]["delivery_info"]["redelivered"] = message.attempt > 1
             converted = self.Message(payload, channel=self)
         except (ValueError, TypeError, KeyError) as error:
-            log.error("%r of %s is given up, as kombu has not sent it: %r", message, message.queue.name, error)
-            self._settle(message.receipt, lambda message: message.dead_letter("kombu has not sent it")).result()
+            log.error("dead-lettering %r from %s: not a kombu message: %r", message, message.queue.name, error)
+            self._settle(message.receipt, lambda message: message.dead_letter("not a kombu message")).result()
             return None
         if no_ack:
             self.basic_ack(message.receipt)
         return converted
 
     def basic_ack(self, delivery_tag: str, multiple: bool = False) -> None:
-        """It is done. As in AMQP nobody waits for that; acks at the same time travel together."""
+        """Ack a message. As in AMQP, this does not wait for a response. Concurrent acks are batched."""
         self._settle(delivery_tag, AsyncMessage.ack)
 
     def basic_reject(self, delivery_tag: str, requeue: bool = False) -> None:
-        """Have it delivered again, as the queue's backoff says; else it is a dead letter."""
+        """With `requeue`, redeliver the message after the queue's backoff. Otherwise dead-letter it."""
         action = AsyncMessage.nack if requeue else AsyncMessage.dead_letter
         self._settle(delivery_tag, lambda message: action(message, "rejected")).result()
 
     def basic_recover(self, requeue: bool = False) -> None:
-        """Hand back all that is not settled."""
+        """Release all unsettled messages."""
         for receipt in list(self._prefetcher.unsettled):
             self._settle(receipt, AsyncMessage.release).result()
 
@@ -282,9 +282,9 @@ class Channel(virtual.Channel):
 
 
 class Transport(virtual.Transport, Aliased):
-    """A connection of kombu's: a client of all nodes that the addresses name.
+    """A kombu transport with one client for all nodes in the connection's URLs.
 
-    With `ssl` (`broker_use_ssl`) it is HTTPS; `{"ca_certs": "ca.pem"}` says whom to trust.
+    `ssl` (`broker_use_ssl` in Celery) enables HTTPS. Pass `{"ca_certs": "ca.pem"}` to trust a private CA.
     """
 
     Channel = Channel
@@ -299,7 +299,7 @@ class Transport(virtual.Transport, Aliased):
     def __init__(self, client: Any, **kwargs: Any) -> None:
         super().__init__(client, **kwargs)
         if without_scheme := [address for address in client.alt if "://" not in address]:
-            raise ValueError(f"every address begins with trimaran://, also {without_scheme[0]}")
+            raise ValueError(f"every broker URL must start with trimaran://, but got {without_scheme[0]}")
         addresses = [(client.hostname, client.port)]
         addresses += [(parsed["hostname"], parsed["port"]) for parsed in map(parse_url, client.alt)]
         urls = [self._node_url(host or "127.0.0.1", port or self.default_port, client.ssl) for host, port in addresses]
@@ -320,29 +320,29 @@ class Transport(virtual.Transport, Aliased):
 
     @property
     def belongs_to_this_process(self) -> bool:
-        """Kombu closes connections in processes that were forked, too: there it must not concern their parent's."""
+        """Whether this process opened the connection. Closing it in a forked child must not affect the parent."""
         return self._process == os.getpid()
 
     def driver_version(self) -> str:
-        """The version of the client."""
+        """Return the client's version."""
         return trimaran.__version__
 
     def establish_connection(self) -> Transport:
-        """See whether the node that kombu has chosen is there; later, any will do."""
+        """Check that the node chosen by kombu is reachable. Later requests can fail over to any node."""
         with Client(self._url, retry_timeout=0, **self._credentials) as client:
             client.request("GET", "/v1/cluster")
         super().establish_connection()
         return self
 
     def close_connection(self, connection: Transport) -> None:
-        """Hand back what is not settled, and close."""
+        """Release all unsettled messages, and close the client."""
         super().close_connection(connection)
         self._hub = self._error = None
         if self.belongs_to_this_process:
             self.cluster.close()
 
     def drain_events(self, connection: Transport, timeout: float | None = None) -> None:
-        """Give consumers what has come, or what comes first. Raises `TimeoutError`."""
+        """Deliver prefetched messages to consumers, waiting for one if necessary. Raises `TimeoutError`."""
         until_s = None if timeout is None else time.monotonic() + timeout
         while True:
             self._wakeup.clear()
@@ -351,17 +351,17 @@ class Transport(virtual.Transport, Aliased):
             if sum([channel.deliver() for channel in list(self.channels)]):
                 return
             if not self._wakeup.wait(None if until_s is None else max(0.0, until_s - time.monotonic())):
-                raise TimeoutError("no message has come")
+                raise TimeoutError("no message arrived before the timeout")
 
     def notify(self, error: Exception | None) -> None:
-        """There are messages for `drain_events`, or an error and never any more."""
+        """Internal: wake `drain_events`, because messages have arrived or fetching has failed with `error`."""
         self._error = self._error or error
         self._wakeup.set()
         if self._hub is not None:
             self._hub.call_soon(self._deliver_all)
 
     def register_with_event_loop(self, connection: Transport, loop: Any) -> None:
-        """Deliver on kombu's own loop from now on, as Celery's workers want it."""
+        """Deliver messages on kombu's event loop from now on, as Celery workers require."""
         self._hub = loop
         loop.call_soon(self._deliver_all)
 

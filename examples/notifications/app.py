@@ -1,9 +1,10 @@
-"""The web application: takes notifications and queues them.
+"""The web application, which accepts notifications and enqueues them.
 
     python -m examples.notifications.app --port 8080
     curl -X POST localhost:8080/notify -d '{"user": "zoë", "text": "Your order is on its way"}'
 
-POST /notify takes one, POST /notify/many a list of up to 1000. Give an "id" to be able to repeat a request safely.
+POST /notify accepts one notification, and POST /notify/many a list of up to 1000. Include an "id" to make a request
+safe to retry.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from examples.notifications.outbox import Notification
 from trimaran import AsyncClient, AsyncQueue, TrimaranError
 
 QUEUE: web.AppKey[AsyncQueue[Notification]] = web.AppKey("queue", AsyncQueue)
-MANY_MAX = 1000
+BATCH_MAX = 1000
 
 
 async def notify(request: web.Request) -> web.Response:
@@ -31,8 +32,8 @@ async def notify(request: web.Request) -> web.Response:
 
 async def notify_many(request: web.Request) -> web.Response:
     documents = await _document(request)
-    if not isinstance(documents, list) or not 1 <= len(documents) <= MANY_MAX:
-        raise web.HTTPBadRequest(text=f"a list of 1 to {MANY_MAX} notifications is expected")
+    if not isinstance(documents, list) or not 1 <= len(documents) <= BATCH_MAX:
+        raise web.HTTPBadRequest(text=f"expected a list of 1 to {BATCH_MAX} notifications")
     _, notifications = await _queue(request, documents)
     return web.json_response({"ids": [notification["id"] for notification in notifications]}, status=202)
 
@@ -49,14 +50,14 @@ def _notification(document: Any) -> Notification:
     match document:
         case {"user": str(user), "text": str(text), **rest} if user and text and rest.keys() <= {"id"}:
             return {"id": str(rest.get("id") or uuid.uuid4()), "user": user, "text": text}
-    raise web.HTTPBadRequest(text='a notification is {"user": …, "text": …}, with an "id" if you like')
+    raise web.HTTPBadRequest(text='expected {"user": …, "text": …}, with an optional "id"')
 
 
 async def _document(request: web.Request) -> Any:
     try:
         return json.loads(await request.read())
     except ValueError as error:
-        raise web.HTTPBadRequest(text=f"this is no JSON: {error}") from error
+        raise web.HTTPBadRequest(text=f"invalid JSON: {error}") from error
 
 
 def application() -> web.Application:

@@ -1,4 +1,4 @@
-"""Real sentences for many users: what Python's own documentation says, in the company of the characters of Unicode."""
+"""Realistic test notifications, made of sentences from Python's documentation and of Unicode characters."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ MODULES_MAX = 200
 
 @functools.cache
 def sentences() -> list[str]:
-    """The sentences of the language reference and of the standard library's docstrings, each once."""
+    """Return the distinct sentences of the language reference and of the standard library's docstrings."""
     texts = itertools.chain(topics.values(), _docstrings())
     found = (" ".join(part.split()) for text in texts for part in re.split(r"(?<=[.!?])\s+|\n\s*\n", text))
     return list(dict.fromkeys(sentence for sentence in found if len(sentence) > 20))
@@ -49,15 +49,15 @@ def _docstrings() -> Iterator[str]:
 
 
 def characters() -> Iterator[str]:
-    """Every named character with its name, in the order of Unicode, for ever."""
+    """Cycle endlessly through all named Unicode characters, each followed by its name."""
     named = (chr(code) for code in range(0x20, sys.maxunicode) if unicodedata.name(chr(code), ""))
     return itertools.cycle(f"{mark} {unicodedata.name(mark).lower()}" for mark in named)
 
 
 def notifications(count: int, seed: int = 1, prefix: str = "n") -> Iterator[dict[str, str]]:
-    """`count` notifications, the same for the same seed and prefix; of quite different lengths."""
-    chance, known, marks = random.Random(seed), sentences(), characters()
+    """Yield `count` notifications of varying length. The same seed and prefix give the same notifications."""
+    rng, known, marks = random.Random(seed), sentences(), characters()
     for number in range(count):
-        said = chance.choices(known, k=1 + min(7, int(chance.expovariate(1))))
-        user = f"{chance.choice(USERS)}-{chance.randrange(10_000)}"
-        yield {"id": f"{prefix}-{number:08}", "user": user, "text": f"{next(marks)}: {' '.join(said)}"}
+        chosen = rng.choices(known, k=1 + min(7, int(rng.expovariate(1))))
+        user = f"{rng.choice(USERS)}-{rng.randrange(10_000)}"
+        yield {"id": f"{prefix}-{number:08}", "user": user, "text": f"{next(marks)}: {' '.join(chosen)}"}

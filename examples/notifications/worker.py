@@ -1,8 +1,8 @@
-"""The worker: takes notifications from the queue and sends them to the outbox.
+"""The worker, which moves notifications from the queue to the outbox.
 
     python -m examples.notifications.worker --outbox outbox.sqlite
 
-Start as many as you like.
+Any number of workers can run at the same time.
 """
 
 from __future__ import annotations
@@ -25,10 +25,10 @@ async def work(outbox: Outbox) -> None:
         while True:
             messages = await queue.receive_batch(BATCH, lease=5)
             new = outbox.add(message.body for message in messages)
-            # Only now: were we to die before this line, they would come again, and the outbox would know them.
+            # Ack only after the write. A crash before this line causes a redelivery, which the outbox deduplicates.
             acks = await asyncio.gather(*(message.ack() for message in messages), return_exceptions=True)
             late = sum(isinstance(ack, LeaseLost) for ack in acks)
-            print(f"sent {new}, known already {len(messages) - new}, acked too late {late}", flush=True)
+            print(f"sent {new}, duplicates {len(messages) - new}, acked too late {late}", flush=True)
 
 
 def main() -> None:

@@ -1,9 +1,10 @@
-"""Two services that talk through queues: a shop that takes orders, and payments that settles them.
+"""Two services that communicate through queues: a shop that takes orders, and a service that charges for them.
 
     customer → shop → queue "payments" → payments → queue "payment-results" → shop → customer
 
-Neither calls the other, so either may be down while the other goes on. Both keep what they did in SQLite, do it once
-for each order, and send what follows under a key made from the order, so that being interrupted anywhere is harmless.
+Neither calls the other, so each keeps working while the other is down. Both store their state in SQLite and process
+each order idempotently. The shop sends with an idempotency key and the payments service with a transaction, so either
+can be interrupted at any point.
 
     trimaran local
     python -m examples.orders.shop

@@ -1,4 +1,4 @@
-"""The payments service: settles each order once, and says so to whoever asked.
+"""The payments service, which charges for each order once and sends the result to the shop.
 
 python -m examples.orders.payments --ledger ledger.sqlite
 """
@@ -15,12 +15,12 @@ from pathlib import Path
 from trimaran import AsyncClient
 
 CENTS_MAX = 1_000_000
-"""More than ten thousand is declined, so that there is something to see."""
+"""Larger payments are declined, so that the example shows both results."""
 
 
 @dataclass
 class Payment:
-    """What a shop asks for."""
+    """A shop's request to charge for an order."""
 
     order: str
     cents: int
@@ -28,14 +28,14 @@ class Payment:
 
 @dataclass
 class Result:
-    """What became of it."""
+    """The result of a payment request."""
 
     order: str
     paid: bool
 
 
 class Ledger:
-    """Who paid what, each order once."""
+    """The record of payments, with one row per order."""
 
     def __init__(self, path: Path) -> None:
         self._db = sqlite3.connect(path, isolation_level=None)
@@ -44,12 +44,12 @@ class Ledger:
         )
 
     def settle(self, order: str, cents: int) -> bool:
-        """Charge for an order, unless that was done before; returns whether it is paid."""
+        """Charge for an order unless it was already processed, and return whether it is paid."""
         self._db.execute("INSERT OR IGNORE INTO payments VALUES (?, ?, ?)", (order, cents, cents <= CENTS_MAX))
         return bool(self._db.execute("SELECT paid FROM payments WHERE shop_order = ?", (order,)).fetchone()[0])
 
     def total(self) -> tuple[int, int]:
-        """(orders settled, cents taken)"""
+        """Return the number of processed orders, and the total charged in cents."""
         return tuple(self._db.execute("SELECT count(*), coalesce(sum(cents * paid), 0) FROM payments").fetchone())
 
     def close(self) -> None:
@@ -62,7 +62,7 @@ async def work(ledger: Ledger) -> None:
         payments = await client.queue("payments", Payment).create()
         results = await client.queue("payment-results", Result).create()
         async for message in payments.receive(prefetch=100, lease=5):
-            # The result is sent when the payment's message is done, in one step: whoever repeats this repeats nothing.
+            # The ack and the result commit atomically, so a redelivery cannot send the result twice.
             async with message.transaction() as transaction:
                 paid = ledger.settle(message.body.order, message.body.cents)
                 transaction.send(results, Result(message.body.order, paid))

@@ -1,4 +1,4 @@
-"""The shop: takes orders, asks for their payment, and learns what became of it.
+"""The shop, which takes orders, requests their payment and records the results.
 
 python -m examples.orders.shop --port 8081 --data shop.sqlite
 """
@@ -22,7 +22,9 @@ from trimaran import AsyncClient, AsyncQueue
 
 
 class Orders:
-    """The shop's book. An order is *new*, then *asked* for payment, then *paid* or *declined*, and nothing after."""
+    """The order database. An order's state goes from `new` to `asked` (payment requested), then `paid` or
+    `declined`.
+    """
 
     def __init__(self, path: Path) -> None:
         self._db = sqlite3.connect(path, isolation_level=None)
@@ -37,11 +39,11 @@ class Orders:
         self._shop = self._db.execute("SELECT name FROM shop").fetchone()[0]
 
     def name(self, order: int) -> str:
-        """What the world calls an order: no other shop has one of that name, nor this one after a fresh start."""
+        """Return an order's global name, which is unique across shops and across fresh databases."""
         return f"{self._shop}-{order}"
 
     def number(self, name: str) -> int | None:
-        """The order of that name, if it is one of this shop's."""
+        """Return the order number in a global name, or None if the name belongs to another shop."""
         shop, _, order = name.rpartition("-")
         return int(order) if shop == self._shop else None
 
@@ -62,7 +64,7 @@ class Orders:
         return cursor.rowcount == 1
 
     def waiting(self) -> list[dict[str, Any]]:
-        """Orders whose payment was not asked for: the shop was interrupted."""
+        """Return the orders whose payment was never requested, because the shop was interrupted."""
         return [dict(row) for row in self._db.execute("SELECT * FROM orders WHERE state = 'new'")]
 
 
@@ -79,30 +81,30 @@ async def take_order(request: web.Request) -> web.Response:
         case {"item": str(item), "cents": int(cents)} if item and cents > 0:
             orders = request.app[ORDERS]
             order = orders.add(item, cents)
-            await ask(request.app[PAYMENTS], orders, {"id": order, "cents": cents})
+            await request_payment(request.app[PAYMENTS], orders, {"id": order, "cents": cents})
             return web.json_response(orders.get(order), status=201)
-    raise web.HTTPBadRequest(text='an order is {"item": …, "cents": …}')
+    raise web.HTTPBadRequest(text='expected {"item": …, "cents": …}')
 
 
 async def show_order(request: web.Request) -> web.Response:
     order = request.app[ORDERS].get(int(request.match_info["order"]))
     if order is None:
-        raise web.HTTPNotFound(text="there is no such order")
+        raise web.HTTPNotFound(text="order not found")
     return web.json_response(order)
 
 
-async def ask(payments: AsyncQueue[Payment], orders: Orders, order: dict[str, Any]) -> None:
-    """Ask for an order's payment. Doing so twice asks once, because the send is named after the order."""
+async def request_payment(payments: AsyncQueue[Payment], orders: Orders, order: dict[str, Any]) -> None:
+    """Request an order's payment. The idempotency key is derived from the order, so repeating this is safe."""
     name = orders.name(order["id"])
     await payments.send(Payment(name, order["cents"]), idempotency_key=f"pay-{name}")
     orders.move(order["id"], ("new",), "asked")
 
 
-async def learn(results: AsyncQueue[Result], orders: Orders) -> None:
-    """Take the results of payments into the book, until cancelled."""
+async def record_results(results: AsyncQueue[Result], orders: Orders) -> None:
+    """Record payment results in the database until cancelled."""
     async for message in results.receive(prefetch=100, lease=5):
         async with message:
-            # A result that came before is no news: the order is in its last state already.
+            # A duplicate result changes nothing, because the order is already in its final state.
             order = orders.number(message.body.order)
             if order is not None:
                 orders.move(order, ("new", "asked"), "paid" if message.body.paid else "declined")
@@ -114,13 +116,13 @@ def application(path: Path) -> web.Application:
         async with AsyncClient() as client:
             app[PAYMENTS] = await client.queue("payments", Payment).create()
             for order in orders.waiting():
-                await ask(app[PAYMENTS], orders, order)
+                await request_payment(app[PAYMENTS], orders, order)
             results = await client.queue("payment-results", Result).create()
-            learning = asyncio.create_task(learn(results, orders))
+            recording = asyncio.create_task(record_results(results, orders))
             yield
-            learning.cancel()
+            recording.cancel()
             with contextlib.suppress(asyncio.CancelledError):
-                await learning
+                await recording
 
     app = web.Application()
     app.cleanup_ctx.append(run)

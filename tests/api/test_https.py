@@ -216,14 +216,14 @@ async def test_commands_believe_the_authority_that_they_are_told(
         loaded = await bench_client.Connection.open(url)
         assert (await loaded.request("GET", "/healthz")).status == 200
         loaded.close()
-        assert "name the file of its authority with --ca, or TRIMARAN_CA" in await said(url, None)
+        assert "pass the CA certificate with --ca or TRIMARAN_CA" in await said(url, None)
         (tmp_path / "trimaran").mkdir()
         (tmp_path / "trimaran" / "ca.crt").write_bytes(ca.read_bytes())
         assert "alive" in await said(url, None), "as in the user's configuration"
         resolve = socket.getaddrinfo
         monkeypatch.setattr(socket, "getaddrinfo", lambda host, *more: resolve("127.0.0.1", *more))
-        assert "by a name or address that is in it" in await said(f"https://other.test:{port}", ca)
-        assert "say https://" in await said(f"http://localhost:{port}", ca)
+        assert "a host name or address that the certificate lists" in await said(f"https://other.test:{port}", ca)
+        assert "use https://" in await said(f"http://localhost:{port}", ca)
     trusting.cache_clear()
 
 

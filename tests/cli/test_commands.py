@@ -188,7 +188,7 @@ def test_a_refusal_tells_what_to_do(trimaran: Trimaran) -> None:
         (("send", "", "x"), "name is empty"),
         (("send", "orders", "x", "-a", "colour"), "'colour' is not NAME=VALUE"),
         (("send", "orders", "--file", "/nowhere/at/all"), "cannot be read: No such file"),
-        (("send", "orders", "x", "--url", "localhost:port"), "is no URL"),
+        (("send", "orders", "x", "--url", "localhost:port"), "is not a valid node URL"),
         (("receive", "orders", "--max", "0"), "--max"),
         (("queues", "delete", "orders"), "add --yes"),
         (("serve", "--node", "n4", "--peers", "n1=127.0.0.1:7800"), "--node n4 is not among --peers n1"),

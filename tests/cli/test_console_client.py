@@ -76,14 +76,14 @@ def test_when_no_node_can_each_is_told_of() -> None:
     with server(503, LOST) as (url, _), pytest.raises(Unavailable) as trouble:
         Client(f"{NOBODY},{url}").request("POST", "/v1/x", {})
     assert str(trouble.value).splitlines() == [
-        f"{NOBODY}: nothing listens there",
+        f"{NOBODY}: connection refused",
         f"{url}: The cluster did not answer: No majority (outcome: unknown)",
     ]
 
 
 def test_a_command_that_fails_says_nothing_else() -> None:
     done = subprocess.run([*python("trimaran.cli.main"), "queues", "--url", NOBODY], capture_output=True, text=True)
-    assert done.stderr == f"trimaran: {NOBODY}: nothing listens there\n"
+    assert done.stderr == f"trimaran: {NOBODY}: connection refused\n"
 
 
 def test_a_refusal_is_final() -> None:

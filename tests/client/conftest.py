@@ -16,6 +16,6 @@ async def node() -> AsyncIterator[Gateway]:
 
 @pytest.fixture
 async def client(node: Gateway) -> AsyncIterator[AsyncClient]:
-    """Of a node in this process, whose time the test moves."""
+    """A client of an in-process node whose clock the test controls."""
     async with AsyncClient(f"http://127.0.0.1:{node.port}", retry_timeout=5) as client:
         yield client

@@ -1,4 +1,4 @@
-"""Nobody who asks together with others hangs, or gets what is another's."""
+"""Automatic batching: no caller hangs, or gets another caller's result."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from trimaran.client.batcher import IN_FLIGHT_MAX, Batcher
 
 
 class Requests:
-    """Requests that are answered when the test says so."""
+    """A fake `send_batch` whose requests complete only when the test resolves them."""
 
     def __init__(self, answer: Callable[[Sequence[int]], Sequence[int]] = lambda items: items) -> None:
         self.items: list[list[int]] = []
@@ -26,7 +26,7 @@ class Requests:
         return self._answer(items)
 
 
-def gathered(requests: Callable[[Sequence[int]], object]) -> Batcher[int, int]:
+def batcher_for(requests: Callable[[Sequence[int]], object]) -> Batcher[int, int]:
     return Batcher(requests, lambda _: 1)  # type: ignore[arg-type]
 
 
@@ -35,18 +35,18 @@ async def idle() -> None:
         await asyncio.sleep(0)
 
 
-async def test_who_asks_when_all_requests_have_just_ended_is_answered() -> None:
+async def test_batcher_serves_an_item_submitted_just_as_all_requests_finish() -> None:
     requests = Requests()
-    gatherer = gathered(requests)
+    batcher = batcher_for(requests)
 
     async def ask_twice(first: int) -> int:
-        await gatherer.submit(first)
-        return await gatherer.submit(first + 10)
+        await batcher.submit(first)
+        return await batcher.submit(first + 10)
 
     asking = [asyncio.create_task(ask_twice(0))]
     await idle()
     for number in range(1, IN_FLIGHT_MAX):
-        asking.append(asyncio.create_task(gatherer.submit(number)))
+        asking.append(asyncio.create_task(batcher.submit(number)))
         await idle()
     for answer in requests.answers[:]:
         answer.set_result(None)
@@ -56,39 +56,39 @@ async def test_who_asks_when_all_requests_have_just_ended_is_answered() -> None:
     assert await asyncio.gather(*asking) == [10, *range(1, IN_FLIGHT_MAX)]
 
 
-async def test_what_nobody_waits_for_any_more_is_not_begun() -> None:
+async def test_batcher_skips_cancelled_items() -> None:
     requests = Requests()
-    gatherer = gathered(requests)
+    batcher = batcher_for(requests)
     asking = []
     for number in range(4):
-        asking.append(asyncio.create_task(gatherer.submit(number)))
+        asking.append(asyncio.create_task(batcher.submit(number)))
         await idle()
     asking[2].cancel()
     await idle()
-    for answer in requests.answers:  # there are more and more of them
+    for answer in requests.answers:  # The list grows during the loop.
         answer.set_result(None)
         await idle()
     assert [item for items in requests.items for item in items] == [0, 1, 3]
     assert await asyncio.gather(*asking[:2], asking[3]) == [0, 1, 3]
 
 
-async def test_an_answer_of_another_length_is_an_error_and_nobody_hangs() -> None:
+async def test_batcher_fails_every_caller_when_the_result_count_is_wrong() -> None:
     async def too_few(items: Sequence[int]) -> Sequence[int]:
         return items[1:]
 
-    gatherer = gathered(too_few)
+    batcher = batcher_for(too_few)
     async with asyncio.timeout(5):
-        told = await asyncio.gather(*map(gatherer.submit, range(3)), return_exceptions=True)
-    assert [type(each) for each in told] == [ValueError] * 3
+        results = await asyncio.gather(*map(batcher.submit, range(3)), return_exceptions=True)
+    assert [type(each) for each in results] == [ValueError] * 3
 
 
 @pytest.mark.parametrize(
-    "trouble", [Unavailable("nobody", "unknown"), NotFound(404, {"title": "There is no such queue"})]
+    "error", [Unavailable("nobody", "unknown"), NotFound(404, {"title": "There is no such queue"})]
 )
-async def test_each_is_told_by_an_exception_of_its_own(trouble: Exception) -> None:
+async def test_batcher_gives_each_caller_its_own_exception(error: Exception) -> None:
     async def fail(items: Sequence[int]) -> Sequence[int]:
-        raise trouble
+        raise error
 
-    told = await asyncio.gather(*map(gathered(fail).submit, range(3)), return_exceptions=True)
-    assert len({id(each) for each in told}) == 3
-    assert {(type(each), str(each)) for each in told} == {(type(trouble), str(trouble))}
+    results = await asyncio.gather(*map(batcher_for(fail).submit, range(3)), return_exceptions=True)
+    assert len({id(each) for each in results}) == 3
+    assert {(type(each), str(each)) for each in results} == {(type(error), str(error))}

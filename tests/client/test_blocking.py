@@ -1,4 +1,4 @@
-"""The same words without `await`: in threads, and in processes that were forked."""
+"""The blocking client: parity with the asyncio client, threads, forks and interpreter exit."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ from trimaran.client.aliases import ATTRIBUTES
 from trimaran.client.background import LOOP
 
 
-def test_both_clients_have_the_same_words() -> None:
+def test_blocking_and_async_classes_have_the_same_methods() -> None:
     inner = {"core", "reset_after_fork", "post", "flush", "run_cleanup", "mark_lost", "settle"}
     inner |= {alias for aliases in ATTRIBUTES.values() for alias in aliases}
     pairs = ((Client, AsyncClient), (Queue, AsyncQueue), (Topic, AsyncTopic), (Message, AsyncMessage))
@@ -57,7 +57,7 @@ def use(url: str) -> list[object]:
                 break
         with pytest.raises(NotFound):
             client.queue("nowhere").purge()
-        return sorted(told["state"] for told in orders.peek())
+        return sorted(item["state"] for item in orders.peek())
 
 
 async def test_threads_share_a_client(node: Gateway) -> None:
@@ -66,7 +66,7 @@ async def test_threads_share_a_client(node: Gateway) -> None:
 
 
 def send_from_a_child(url: str) -> int:
-    """As gunicorn and Celery do: the client is there, and used, before they fork."""
+    """Use the client before forking, as gunicorn and Celery do."""
     with Client(url) as client:
         queue = client.queue("q", str).create()
         queue.send("from the parent")
@@ -82,7 +82,7 @@ def send_from_a_child(url: str) -> int:
         return status
 
 
-async def test_a_client_outlives_a_fork(node: Gateway) -> None:
+async def test_fork_keeps_the_client_usable_in_both_processes(node: Gateway) -> None:
     assert await asyncio.to_thread(send_from_a_child, f"http://127.0.0.1:{node.port}") == 0
     async with AsyncClient(f"http://127.0.0.1:{node.port}") as client:
         assert len(await client.queue("q").peek()) == 3
@@ -92,7 +92,7 @@ async def collect() -> None:
     gc.collect()
 
 
-def leave_a_loop_half_way(url: str) -> None:
+def abandon_receive_loop(url: str) -> None:
     with Client(url) as client:
         queue = client.queue("q", int).create()
         queue.send_batch(range(3))
@@ -101,8 +101,8 @@ def leave_a_loop_half_way(url: str) -> None:
         circle: list[object] = [receiving]
         circle.append(circle)
         del receiving, circle
-        LOOP.run(collect())  # as it happens by chance: Python collects on whatever thread needs memory
-        with pytest.raises(RuntimeError, match="cannot be used here"):
+        LOOP.run(collect())  # Garbage collection can run on any thread.
+        with pytest.raises(RuntimeError, match="cannot be used .* on its own background thread"):
             LOOP.run(use_on_the_loop(queue))
 
 
@@ -110,14 +110,14 @@ async def use_on_the_loop(queue: Queue[int]) -> None:
     queue.send(1)
 
 
-async def test_a_loop_that_was_left_half_way_may_be_collected_on_any_thread(node: Gateway) -> None:
+async def test_receive_generator_can_be_garbage_collected_on_any_thread(node: Gateway) -> None:
     async with asyncio.timeout(20):
-        await asyncio.to_thread(leave_a_loop_half_way, f"http://127.0.0.1:{node.port}")
+        await asyncio.to_thread(abandon_receive_loop, f"http://127.0.0.1:{node.port}")
     async with AsyncClient(f"http://127.0.0.1:{node.port}") as client:
-        assert [told["state"] for told in await client.queue("q").peek()][1:] == ["ready", "ready"]
+        assert [item["state"] for item in await client.queue("q").peek()][1:] == ["ready", "ready"]
 
 
-ENDS = {
+EXITS = {
     "as if nothing were open": "",
     "with a loop left half-way": "receiving = queue.receive(ahead=2); message = next(receiving)",
     "by an exception": "for message in queue.receive(ahead=2): raise SystemExit",
@@ -139,8 +139,8 @@ asyncio.run(main())
 }
 
 
-@pytest.mark.parametrize("end", ENDS.values(), ids=ENDS.keys())
-async def test_a_program_that_ends_hands_back_what_it_held_without_a_word(node: Gateway, end: str) -> None:
+@pytest.mark.parametrize("end", EXITS.values(), ids=EXITS.keys())
+async def test_program_exit_silently_releases_messages(node: Gateway, end: str) -> None:
     program = f"import sys, trimaran\nqueue = trimaran.Client().queue('q', int).create()\nqueue.send_all([1, 2])\n{end}"
     done = await asyncio.to_thread(
         subprocess.run,
@@ -154,11 +154,11 @@ async def test_a_program_that_ends_hands_back_what_it_held_without_a_word(node: 
     assert done.returncode in (0, -2) or "KeyboardInterrupt" in done.stderr
     assert not done.stderr or done.stderr.rstrip().endswith("KeyboardInterrupt")
     async with AsyncClient(f"http://127.0.0.1:{node.port}") as client:
-        assert [told["state"] for told in await client.queue("q").peek()] == ["ready", "ready"]
+        assert [item["state"] for item in await client.queue("q").peek()] == ["ready", "ready"]
 
 
 def wait_while_a_child_lives(url: str) -> int:
-    """The child collects what it has from its parent, whose request is under way."""
+    """Run garbage collection in a forked child while the parent has a request in flight."""
     with Client(url) as client, ThreadPoolExecutor(1) as threads:
         queue = client.queue("q", str).create()
         waiting = threads.submit(queue.receive_batch)
@@ -184,5 +184,5 @@ def _is_waiting(client: Client) -> bool:
     return http is not None and http.connector is not None and bool(http.connector._acquired)  # type: ignore[attr-defined]
 
 
-async def test_a_child_does_not_cut_off_what_its_parent_waits_for(node: Gateway) -> None:
+async def test_fork_does_not_close_the_parents_pending_request(node: Gateway) -> None:
     assert await asyncio.to_thread(wait_while_a_child_lives, f"http://127.0.0.1:{node.port}") == 0

@@ -1,4 +1,4 @@
-"""Django's tasks on Trimaran: the page, in a process of its own, since Django is set up once."""
+"""The Django task backend and its documentation. Runs in a subprocess, because Django can be set up only once."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.client.pages import DOCS, NODES
+from tests.client.pages import NODES, read_page
 from trimaran.testing import InMemoryCluster, TestClient
 
-STORY = """
+SCENARIO = """
 import django
 django.setup()
 from importlib import import_module
@@ -36,8 +36,8 @@ def ended(result):
 
 exec(USE)
 assert str(result.status) == "READY" and later.enqueued_at, result
-(told,) = [told for told in client.queue("default").look() if told["state"] == "delayed"]
-assert told["priority"] == 7
+(info,) = [info for info in client.queue("default").peek() if info["state"] == "delayed"]
+assert info["priority"] == 7
 running = threading.Thread(target=lambda: asyncio.run(work()), daemon=True)
 
 
@@ -47,9 +47,9 @@ async def work():
     await worker.run()
 
 
-def request_and_let_it_end(*wish):
+def request_and_let_it_end(*args):
     del app.client.request
-    answer = app.client.request(*wish)
+    answer = app.client.request(*args)
     running.start()
     client.queue("default").wait_for(1, timeout=20)
     return answer
@@ -64,7 +64,7 @@ assert ended(tasks.count.enqueue(1, other=2)).return_value == [1, 3]
 failed = ended(tasks.fail.enqueue())
 assert str(failed.status) == "FAILED" and failed.errors[0].exception_class is ValueError
 assert "no wind" in failed.errors[0].traceback
-assert [told["state"] for told in client.queue("default").look()] == ["delayed", "dead"]
+assert [info["state"] for info in client.queue("default").peek()] == ["delayed", "dead"]
 odd = ended(tasks.odd.enqueue())
 assert str(odd.status) == "FAILED", odd
 for wrong in ("nonsense", "default:999", "default:0", "../cluster?:1"):
@@ -99,27 +99,31 @@ def odd():
 """
 
 
-def test_the_page_works_as_it_stands(tmp_path: Path) -> None:
+@pytest.mark.parametrize("option", ["QUEUE_SETTINGS", "SETTINGS"], ids=["current option", "legacy option"])
+def test_django_docs_samples_run(tmp_path: Path, option: str) -> None:
     with InMemoryCluster() as client:
-        client.advance_time(60)  # its clock is ahead of the worker's
-        tell(client, tmp_path)
+        client.advance_time(60)  # Put the cluster's clock ahead of the worker's.
+        run_scenario(client, tmp_path, option)
+        assert client.queue("default").info()["settings"]["history_ms"] == 600_000
 
 
-def tell(client: TestClient, place: Path) -> None:
-    page = (DOCS / "django.md").read_text()
+def run_scenario(client: TestClient, directory: Path, option: str) -> None:
+    page = read_page("django.md")
     settings, tasks, use = re.findall(r"```python\n(.*?)```", page.replace(NODES, client.url), re.DOTALL)
     version = subprocess.run([sys.executable, "-c", "import django.tasks"], capture_output=True, check=False)
     if version.returncode:  # before Django 6
         settings += 'INSTALLED_APPS = ["django_tasks"]\n'
         tasks = tasks.replace("from django.tasks", "from django_tasks")
-    (place / "settings.py").write_text(settings + "USE_TZ = True\n")
-    (place / "shop").mkdir()
-    (place / "shop/__init__.py").touch()
-    (place / "shop/tasks.py").write_text(tasks + MORE)
-    environment = {**os.environ, "DJANGO_SETTINGS_MODULE": "settings", "PYTHONPATH": str(place)}
-    story = STORY.replace("exec(USE)", use)
+    (directory / "settings.py").write_text(
+        settings + f"USE_TZ = True\nTASKS['default']['OPTIONS'][{option!r}] = {{'history': 600}}\n"
+    )
+    (directory / "shop").mkdir()
+    (directory / "shop/__init__.py").touch()
+    (directory / "shop/tasks.py").write_text(tasks + MORE)
+    environment = {**os.environ, "DJANGO_SETTINGS_MODULE": "settings", "PYTHONPATH": str(directory)}
+    scenario = SCENARIO.replace("exec(USE)", use)
     done = subprocess.run(
-        [sys.executable, "-c", story], env=environment, timeout=60, capture_output=True, text=True, check=False
+        [sys.executable, "-c", scenario], env=environment, timeout=60, capture_output=True, text=True, check=False
     )
     if done.returncode:
         pytest.fail(done.stderr)

@@ -1,4 +1,4 @@
-"""The programs of docs/python.md work as they stand, one after the other."""
+"""The samples of the Python client's page run in order."""
 
 from __future__ import annotations
 
@@ -8,17 +8,17 @@ from tests.client.pages import NODES, programs
 from trimaran.testing import InMemoryCluster
 
 
-def test_the_page_can_be_typed_from_top_to_bottom(
-    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_python_docs_samples_run(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
     with InMemoryCluster() as client:
         monkeypatch.setenv("TRIMARAN_URL", client.url)
         program = programs("python.md").replace(NODES, client.url)
-        program = program.replace("in orders.receive()", "in orders.take(2)")  # which ends
-        program += "\nprint(len([mail for mail in mails.look() if 'schedule' not in mail]))\nclient.close()"
+        program = program.replace(
+            "in orders.receive()", "in orders.receive_batch(2)"
+        )  # Unlike `receive`, this terminates.
+        program += "\nprint(len([mail for mail in mails.peek() if 'schedule' not in mail]))\nclient.close()"
         exec(compile(program, "python.md", "exec", dont_inherit=True), {"__name__": "page"})
-    said = capsys.readouterr().out.splitlines()
-    assert said[:2] == ["sloop at attempt 1", "raft at attempt 1"]
-    assert said[2] == "it floats"
-    assert "'code': 'delayed'" in said[3]
-    assert said[-1] == "1", "the transaction's mail"
+    output = capsys.readouterr().out.splitlines()
+    assert output[:2] == ["sloop at attempt 1", "raft at attempt 1"]
+    assert output[2] == "it floats"
+    assert "'code': 'delayed'" in output[3]
+    assert output[-1] == "1", "the transaction's mail"

@@ -1,4 +1,4 @@
-"""Exceptions as programs meet them."""
+"""The client's exception classes."""
 
 from __future__ import annotations
 
@@ -17,6 +17,6 @@ from trimaran import Full, LeaseLost, TrimaranError, Unavailable
         Full(507, {"type": "urn:trimaran:queue-full", "title": "The queue is full", "remedy": "Ack."}),
     ],
 )
-def test_an_exception_comes_back_from_another_process(error: TrimaranError) -> None:
+def test_exceptions_survive_pickling(error: TrimaranError) -> None:
     found = pickle.loads(pickle.dumps(error))
     assert (type(found), str(found), vars(found)) == (type(error), str(error), vars(error))

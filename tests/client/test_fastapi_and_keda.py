@@ -1,4 +1,4 @@
-"""Pages for what needs no adapter: their programs run, and what they name is there."""
+"""The documentation of FastAPI and KEDA, which need no adapter."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from urllib.parse import urlsplit
 import pytest
 import yaml
 
-from tests.client.pages import DOCS, open_shop
+from tests.client.pages import open_shop, read_page
 from trimaran.testing import InMemoryCluster
 
 
 async def ask(web: Any, method: str, path: str, content: Any = None) -> tuple[int, Any]:
-    """A request as a server hands it to an application, with the lifespan around it."""
+    """Make one ASGI request to an application, inside its lifespan."""
     answers = list[dict[str, Any]]()
 
     async def receive() -> dict[str, Any]:
@@ -37,13 +37,13 @@ async def ask(web: Any, method: str, path: str, content: Any = None) -> tuple[in
     return answers[0]["status"], json.loads(b"".join(answer.get("body", b"") for answer in answers))
 
 
-async def test_the_page_of_fastapi_works_as_it_stands(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_fastapi_docs_samples_run(monkeypatch: pytest.MonkeyPatch) -> None:
     async with InMemoryCluster() as client:
         shop, other = open_shop("fastapi.md", client.url, monkeypatch)
         async with InMemoryCluster(shop.tasks):
-            status, told = await ask(shop.web, "POST", "/videos/7")
+            status, result = await ask(shop.web, "POST", "/videos/7")
             assert status == 202
-            assert await ask(shop.web, "GET", f"/jobs/{told['job']}") == (200, {"file": "7.mp4"})
+            assert await ask(shop.web, "GET", f"/jobs/{result['job']}") == (200, {"file": "7.mp4"})
             assert (await ask(shop.web, "GET", "/jobs/999"))[0] == 404
         variables: dict[str, Any] = {}
         exec(other, variables)
@@ -51,8 +51,8 @@ async def test_the_page_of_fastapi_works_as_it_stands(monkeypatch: pytest.Monkey
         assert (await client.queue("orders").receive_batch())[0].body == {"item": "sloop"}
 
 
-def test_keda_finds_what_it_is_told_to_read() -> None:
-    (program,) = re.findall(r"```yaml\n(.*?)```", (DOCS / "keda.md").read_text(), re.DOTALL)
+def test_keda_docs_trigger_reads_the_backlog() -> None:
+    (program,) = re.findall(r"```yaml\n(.*?)```", read_page("keda.md"), re.DOTALL)
     scaled, _ = yaml.safe_load_all(program)
     (trigger,) = scaled["spec"]["triggers"]
     url = urlsplit(trigger["metadata"]["url"])

@@ -1,4 +1,4 @@
-"""kombu's transport: what its own tests do not ask (those run in tests/clients/test_kombu.py)."""
+"""The kombu transport: behaviour that kombu's own suite (tests/clients/test_kombu.py) does not cover."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ from trimaran import Client, NotFound
 from trimaran.client.names import sanitize_name
 from trimaran.node.certificates import CA_CERT
 
-PATIENCE_S = 10
+TIMEOUT_S = 10
 
 
-class Story:
-    """A connection, a client beside it, and what has come."""
+class Scenario:
+    """A kombu connection, a Trimaran client for inspecting queues, and the messages received so far."""
 
     def __init__(self, url: str, connection: Connection) -> None:
-        self.client, self.connection, self.came = Client(url), connection, list[Any]()
+        self.client, self.connection, self.received = Client(url), connection, list[Any]()
 
     def send(self, queue: str, *bodies: object, **options: Any) -> None:
         producer = Producer(self.connection.default_channel)
@@ -38,39 +38,42 @@ class Story:
     def consumer(self, *queues: Queue | str, prefetch: int = 0) -> Consumer:
         wanted = [queue if isinstance(queue, Queue) else Queue(queue) for queue in queues]
         return Consumer(
-            self.connection, wanted, callbacks=[lambda _, message: self.came.append(message)], prefetch_count=prefetch
+            self.connection,
+            wanted,
+            callbacks=[lambda _, message: self.received.append(message)],
+            prefetch_count=prefetch,
         )
 
     def next(self) -> Any:
-        """What comes next, alone."""
-        before = len(self.came)
-        self.connection.drain_events(timeout=PATIENCE_S)
-        (message,) = self.came[before:]
+        """Return the next message, checking that exactly one was delivered."""
+        before = len(self.received)
+        self.connection.drain_events(timeout=TIMEOUT_S)
+        (message,) = self.received[before:]
         return message
 
     def states(self, queue: str) -> list[str]:
-        return [told["state"] for told in self.client.queue(queue).peek()]
+        return [message_info["state"] for message_info in self.client.queue(queue).peek()]
 
 
 @pytest.fixture
-def run(node: Gateway) -> Callable[[Callable[[Story], None]], Any]:
-    """Runs a story beside the loop that serves it."""
+def run(node: Gateway) -> Callable[[Callable[[Scenario], None]], Any]:
+    """Run a blocking scenario in a thread, while the event loop serves the node."""
 
     @contextmanager
-    def story() -> Iterator[Story]:
+    def scenario() -> Iterator[Scenario]:
         with Connection(f"trimaran://127.0.0.1:{node.port}") as connection:
-            opened = Story(f"http://127.0.0.1:{node.port}", connection)
+            opened = Scenario(f"http://127.0.0.1:{node.port}", connection)
             with opened.client:
                 yield opened
 
-    def whole(tell: Callable[[Story], None]) -> None:
-        with story() as opened:
-            tell(opened)
+    def run_scenario(check: Callable[[Scenario], None]) -> None:
+        with scenario() as opened:
+            check(opened)
 
-    return lambda tell: asyncio.to_thread(whole, tell)
+    return lambda check: asyncio.to_thread(run_scenario, check)
 
 
-def test_names_stay_apart_and_as_they_are_if_they_can() -> None:
+def test_sanitize_name_keeps_valid_names_and_avoids_collisions() -> None:
     assert sanitize_name("celery") == "celery"
     assert sanitize_name("orders.fifo") == "orders.fifo"
     long = ["a" * 90 + end for end in ("b", "c")]
@@ -79,180 +82,181 @@ def test_names_stay_apart_and_as_they_are_if_they_can() -> None:
     assert all(len(name) <= 80 and sanitize_name(name) == name for name in changed)
 
 
-async def test_busy_queues_take_turns_and_nothing_is_hoarded(run: Any) -> None:
-    def tell(story: Story) -> None:
-        story.send("a", 1, 2)
-        story.send("b", 1, 2)
-        with story.consumer("a", "b", prefetch=1):
+async def test_prefetch_polls_busy_queues_round_robin_within_the_limit(run: Any) -> None:
+    def check(scenario: Scenario) -> None:
+        scenario.send("a", 1, 2)
+        scenario.send("b", 1, 2)
+        with scenario.consumer("a", "b", prefetch=1):
             for _ in range(4):
-                message = story.next()
-                until_s = time.monotonic() + PATIENCE_S
-                while (story.states("a") + story.states("b")).count("leased") > 1:  # the last ack is on its way
+                message = scenario.next()
+                until_s = time.monotonic() + TIMEOUT_S
+                # The previous ack is in flight.
+                while (scenario.states("a") + scenario.states("b")).count("leased") > 1:
                     assert time.monotonic() < until_s, "more than one is held"
                 message.ack()
-        queues = [message.delivery_info["routing_key"] for message in story.came]
+        queues = [message.delivery_info["routing_key"] for message in scenario.received]
         assert queues in (["a", "b", "a", "b"], ["b", "a", "b", "a"])
 
-    await run(tell)
+    await run(check)
 
 
-async def test_a_queue_that_is_added_has_the_next_turn(run: Any) -> None:
-    def tell(story: Story) -> None:
-        story.send("a", 1, 2)
-        story.send("b", 1)
-        with story.consumer("a", prefetch=1) as consumer:
-            first = story.next()
+async def test_added_queue_is_polled_next(run: Any) -> None:
+    def check(scenario: Scenario) -> None:
+        scenario.send("a", 1, 2)
+        scenario.send("b", 1)
+        with scenario.consumer("a", prefetch=1) as consumer:
+            first = scenario.next()
             consumer.add_queue(Queue("b"))
             consumer.consume()
             first.ack()
-            assert story.next().delivery_info["routing_key"] == "b"
+            assert scenario.next().delivery_info["routing_key"] == "b"
 
-    await run(tell)
+    await run(check)
 
 
-async def test_who_is_busy_leaves_what_comes_to_others(run: Any) -> None:
-    def tell(story: Story) -> None:
-        with story.consumer("a", "b", prefetch=1):
-            story.send("a", "long work")  # while both queues are waited at
-            story.next()
-            story.send("b", "for others")
-            found = story.client.queue("b").receive_batch(wait=PATIENCE_S)
+async def test_busy_consumer_leaves_new_messages_to_others(run: Any) -> None:
+    def check(scenario: Scenario) -> None:
+        with scenario.consumer("a", "b", prefetch=1):
+            scenario.send("a", "long work")  # Sent while both queues are being long-polled.
+            scenario.next()
+            scenario.send("b", "for others")
+            found = scenario.client.queue("b").receive_batch(wait=TIMEOUT_S)
             assert [message.attempt for message in found] == [1]
 
-    await run(tell)
+    await run(check)
 
 
-async def test_what_was_not_settled_is_handed_back_at_once(run: Any) -> None:
-    def tell(story: Story) -> None:
-        story.send("q", "first", "second")
-        with story.consumer("q", prefetch=1):
-            assert not story.next().delivery_info["redelivered"]
-        assert story.states("q") == ["leased", "ready"], "a cancelled consumer may go on with what it has"
-        story.connection.release()
-        assert story.states("q") == ["ready", "ready"]
+async def test_close_releases_unsettled_messages(run: Any) -> None:
+    def check(scenario: Scenario) -> None:
+        scenario.send("q", "first", "second")
+        with scenario.consumer("q", prefetch=1):
+            assert not scenario.next().delivery_info["redelivered"]
+        assert scenario.states("q") == ["leased", "ready"], "a cancelled consumer may go on with what it has"
+        scenario.connection.release()
+        assert scenario.states("q") == ["ready", "ready"]
 
-    await run(tell)
+    await run(check)
 
 
-async def test_what_was_acked_before_the_end_is_done(run: Any) -> None:
-    def tell(story: Story) -> None:
-        story.send("q", *range(50))
-        with story.consumer("q"):
-            while len(story.came) < 50:
-                story.connection.drain_events(timeout=PATIENCE_S)
-            for message in story.came:
+async def test_close_flushes_pending_acks(run: Any) -> None:
+    def check(scenario: Scenario) -> None:
+        scenario.send("q", *range(50))
+        with scenario.consumer("q"):
+            while len(scenario.received) < 50:
+                scenario.connection.drain_events(timeout=TIMEOUT_S)
+            for message in scenario.received:
                 message.ack()
-        story.connection.release()
-        assert story.states("q") == []
+        scenario.connection.release()
+        assert scenario.states("q") == []
 
-    await run(tell)
+    await run(check)
 
 
-async def test_what_is_rejected_comes_again_or_is_a_dead_letter(run: Any) -> None:
-    def tell(story: Story) -> None:
-        story.send("q", "x")
-        with story.consumer("q"):
-            story.next().requeue()
-            message = story.next()
+async def test_reject_requeues_or_dead_letters(run: Any) -> None:
+    def check(scenario: Scenario) -> None:
+        scenario.send("q", "x")
+        with scenario.consumer("q"):
+            scenario.next().requeue()
+            message = scenario.next()
             assert message.delivery_info["redelivered"]
             message.reject()
-        assert story.states("q") == ["dead"]
+        assert scenario.states("q") == ["dead"]
 
-    await run(tell)
+    await run(check)
 
 
-async def test_a_message_that_kombu_has_not_sent_stops_nobody(run: Any) -> None:
-    def tell(story: Story) -> None:
-        queue = story.client.queue("q").create()
+async def test_foreign_message_is_dead_lettered_without_stopping_the_consumer(run: Any) -> None:
+    def check(scenario: Scenario) -> None:
+        queue = scenario.client.queue("q").create()
         queue.send("{}")
-        story.send("q", "x")
-        with story.consumer("q"):
-            story.connection.drain_events(timeout=PATIENCE_S)
-        assert [message.payload for message in story.came] == ["x"]
-        assert queue.history(1)[-1]["reason"] == "kombu has not sent it"
+        scenario.send("q", "x")
+        with scenario.consumer("q"):
+            scenario.connection.drain_events(timeout=TIMEOUT_S)
+        assert [message.payload for message in scenario.received] == ["x"]
+        assert queue.history(1)[-1]["reason"] == "not a kombu message"
 
-    await run(tell)
+    await run(check)
 
 
-async def test_a_task_can_be_found_and_waits_in_the_cluster(run: Any) -> None:
-    def tell(story: Story) -> None:
+async def test_celery_task_has_its_id_as_key_and_waits_for_its_eta(run: Any) -> None:
+    def check(scenario: Scenario) -> None:
         eta = datetime.now(UTC) + timedelta(days=400)
-        story.send("q", [], headers={"task": "greet", "id": "7", "eta": eta.isoformat()}, priority=4)
-        (told,) = story.client.queue("q").find("7")
-        assert (told["state"], told["priority"]) == ("delayed", 4)
-        assert abs(datetime.fromisoformat(told["due"]) - eta) < timedelta(seconds=1)
+        scenario.send("q", [], headers={"task": "greet", "id": "7", "eta": eta.isoformat()}, priority=4)
+        (message_info,) = scenario.client.queue("q").find("7")
+        assert (message_info["state"], message_info["priority"]) == ("delayed", 4)
+        assert abs(datetime.fromisoformat(message_info["due"]) - eta) < timedelta(seconds=1)
 
-    await run(tell)
+    await run(check)
 
 
-async def test_the_queue_of_a_consumer_goes_with_it(run: Any) -> None:
-    def tell(story: Story) -> None:
+async def test_exclusive_queue_is_deleted_with_its_consumer(run: Any) -> None:
+    def check(scenario: Scenario) -> None:
         mailbox = Queue("mailbox", Exchange("news", type="fanout"), exclusive=True)
-        story.client.queue("mailbox", str).create().send("for one who died")
-        with story.consumer(mailbox):
-            Producer(story.connection).publish("x", exchange="news")
-            assert story.next().payload == "x"
+        scenario.client.queue("mailbox", str).create().send("for one who died")
+        with scenario.consumer(mailbox):
+            Producer(scenario.connection).publish("x", exchange="news")
+            assert scenario.next().payload == "x"
         with pytest.raises(NotFound):
-            story.client.queue("mailbox").info()
-        assert story.client.request("GET", "/v1/topics/news/subscriptions")["subscriptions"] == []
+            scenario.client.queue("mailbox").info()
+        assert scenario.client.request("GET", "/v1/topics/news/subscriptions")["subscriptions"] == []
 
-    await run(tell)
+    await run(check)
 
 
-async def test_a_message_without_a_queue_is_refused_unless_it_may_be_lost(run: Any) -> None:
-    def tell(story: Story) -> None:
-        producer = Producer(story.connection)
+async def test_publish_to_a_missing_queue_fails_unless_transient(run: Any) -> None:
+    def check(scenario: Scenario) -> None:
+        producer = Producer(scenario.connection)
         producer.publish("x", routing_key="nowhere", delivery_mode="transient")
         with pytest.raises(NotFound):
             producer.publish("x", routing_key="nowhere")
 
-    await run(tell)
+    await run(check)
 
 
-async def test_who_consumes_hears_that_the_queue_is_gone(run: Any) -> None:
-    def tell(story: Story) -> None:
-        story.send("q", "x")
-        with story.consumer("q"):
-            story.next().ack()
-            story.client.queue("q").delete()
-            story.send("other", "wakes whoever waits")
-            with pytest.raises(story.connection.channel_errors):
-                story.connection.drain_events(timeout=PATIENCE_S)
+async def test_consumer_gets_an_error_when_its_queue_is_deleted(run: Any) -> None:
+    def check(scenario: Scenario) -> None:
+        scenario.send("q", "x")
+        with scenario.consumer("q"):
+            scenario.next().ack()
+            scenario.client.queue("q").delete()
+            scenario.send("other", "wakes whoever waits")
+            with pytest.raises(scenario.connection.channel_errors):
+                scenario.connection.drain_events(timeout=TIMEOUT_S)
 
-    await run(tell)
+    await run(check)
 
 
-async def test_a_fork_that_closes_the_connection_leaves_it_to_its_parent(run: Any) -> None:
-    def tell(story: Story) -> None:
-        story.send("q", "x")
-        with story.consumer(Queue("q"), Queue("mailbox", exclusive=True)):
-            message = story.next()
+async def test_closing_in_a_forked_child_does_not_affect_the_parent(run: Any) -> None:
+    def check(scenario: Scenario) -> None:
+        scenario.send("q", "x")
+        with scenario.consumer(Queue("q"), Queue("mailbox", exclusive=True)):
+            message = scenario.next()
             if not (child := os.fork()):
                 try:
-                    story.connection.release()
+                    scenario.connection.release()
                     os._exit(0)
                 finally:
                     os._exit(1)
             assert os.waitpid(child, 0)[1] == 0
-            assert story.states("q") == ["leased"]
-            assert story.states("mailbox") == []
+            assert scenario.states("q") == ["leased"]
+            assert scenario.states("mailbox") == []
             message.ack()
 
-    await run(tell)
+    await run(check)
 
 
-async def test_it_speaks_https(tmp_path: Path) -> None:
+async def test_https_connection_trusts_the_given_ca(tmp_path: Path) -> None:
     place = Place(tmp_path / "ca")
 
-    def tell(port: int) -> None:
+    def check(port: int) -> None:
         trusted = {"ca_certs": str(place.directory / CA_CERT)}
         with Connection(f"trimaran://127.0.0.1:{port}", ssl=trusted) as connection:
             assert connection.connect()
 
     async with served(place) as port:
-        await asyncio.to_thread(tell, port)
+        await asyncio.to_thread(check, port)
 
 
-def test_every_address_is_whole() -> None:
-    with pytest.raises(ValueError, match="begins with trimaran://"):
+def test_broker_url_without_a_scheme_is_rejected() -> None:
+    with pytest.raises(ValueError, match="must start with trimaran://"):
         Connection("trimaran://a:7700;b:7700").connect()

@@ -1,4 +1,4 @@
-"""A received message is its consumer's until it is settled; then it is done, or somebody else's."""
+"""Settling received messages, and extending and losing their leases."""
 
 from __future__ import annotations
 
@@ -21,10 +21,10 @@ async def queue(client: AsyncClient) -> AsyncQueue[str]:
 
 
 async def state(queue: AsyncQueue[str]) -> list[tuple[str, str]]:
-    return [(told["body"], told["state"]) for told in await queue.peek()]
+    return [(item["body"], item["state"]) for item in await queue.peek()]
 
 
-async def test_a_block_that_ends_acks_and_one_that_raises_hands_back(
+async def test_message_block_acks_on_success_and_nacks_on_exception(
     queue: AsyncQueue[str], caplog: pytest.LogCaptureFixture
 ) -> None:
     await queue.send_batch(["good", "bad"])
@@ -40,10 +40,10 @@ async def test_a_block_that_ends_acks_and_one_that_raises_hands_back(
     assert await state(queue) == []
     (logged,) = [record for record in caplog.records if record.levelno == logging.ERROR]
     assert logged.exc_info is not None
-    assert "of q failed" in logged.getMessage()
+    assert "from q failed" in logged.getMessage()
 
 
-async def test_the_reason_of_a_failure_is_kept(queue: AsyncQueue[str]) -> None:
+async def test_nack_records_the_exception_as_its_reason(queue: AsyncQueue[str]) -> None:
     message_id = await queue.send("x")
     (message,) = await queue.receive_batch()
     async with message:
@@ -52,7 +52,7 @@ async def test_the_reason_of_a_failure_is_kept(queue: AsyncQueue[str]) -> None:
     assert nacked[0]["reason"] == "ValueError('what a mess')"
 
 
-async def test_not_yet_is_no_failure_and_never_needs_no_further_attempt(client: AsyncClient) -> None:
+async def test_retry_later_counts_no_attempt_and_dead_letter_skips_retries(client: AsyncClient) -> None:
     dead = await client.queue("dead", str).create()
     queue = await client.queue("q", str).create(attempts_max=2, dead_letter_queue="dead")
     await queue.send_batch(["not yet", "never"])
@@ -68,7 +68,7 @@ async def test_not_yet_is_no_failure_and_never_needs_no_further_attempt(client: 
     assert (await dead.peek())[0]["dead"]["reason"] == "no such customer"
 
 
-async def test_what_was_fetched_and_not_begun_is_handed_back(client: AsyncClient, queue: AsyncQueue[str]) -> None:
+async def test_close_releases_prefetched_messages(client: AsyncClient, queue: AsyncQueue[str]) -> None:
     await queue.send_batch(["a", "b", "c"])
     receiving = queue.receive(prefetch=3)
     async with await anext(receiving):
@@ -81,7 +81,7 @@ async def test_what_was_fetched_and_not_begun_is_handed_back(client: AsyncClient
     assert len(held) == 2
 
 
-async def test_short_work_does_not_wait_for_each_ack(queue: AsyncQueue[str], node: Gateway) -> None:
+async def test_prefetch_batches_acks(queue: AsyncQueue[str], node: Gateway) -> None:
     await queue.send_batch(["x"] * 200)
     before, done = len(node.client.asked), 0
     receiving = queue.receive(prefetch=100)
@@ -95,19 +95,19 @@ async def test_short_work_does_not_wait_for_each_ack(queue: AsyncQueue[str], nod
     assert len(node.client.asked) - before <= 2 + 2 * 4
 
 
-async def test_what_was_not_begun_has_lost_no_attempt(client: AsyncClient, queue: AsyncQueue[str]) -> None:
+async def test_release_counts_no_attempt(client: AsyncClient, queue: AsyncQueue[str]) -> None:
     await queue.create(attempts_max=2)
     await queue.send_batch(["a", "b"])
-    for _ in range(5):  # programs that are started again and again
+    for _ in range(5):  # Simulates a program that keeps restarting.
         receiving = queue.receive(prefetch=2)
         first = await anext(receiving)
         await receiving.aclose()
         await client.close()
         assert not first.is_lost
-    assert [(told["state"], told["attempts"]) for told in await queue.peek()] == [("ready", 0)] * 2
+    assert [(item["state"], item["attempts"]) for item in await queue.peek()] == [("ready", 0)] * 2
 
 
-async def test_a_long_reason_in_any_script_is_cut_and_harms_nobody(queue: AsyncQueue[str]) -> None:
+async def test_nack_truncates_a_long_unicode_reason(queue: AsyncQueue[str]) -> None:
     message_id = await queue.send("x")
     (message,) = await queue.receive_batch()
     async with message:
@@ -116,9 +116,7 @@ async def test_a_long_reason_in_any_script_is_cut_and_harms_nobody(queue: AsyncQ
     assert nacked[0]["reason"].startswith("ValueError('Не удалось: 😱😱")
 
 
-async def test_what_follows_is_sent_when_the_message_is_done_and_not_otherwise(
-    client: AsyncClient, queue: AsyncQueue[str]
-) -> None:
+async def test_transaction_sends_only_if_the_block_succeeds(client: AsyncClient, queue: AsyncQueue[str]) -> None:
     after = await client.queue("after", int).create()
     await queue.send("x")
     (message,) = await queue.receive_batch()
@@ -130,15 +128,15 @@ async def test_what_follows_is_sent_when_the_message_is_done_and_not_otherwise(
     async with message.transaction() as transaction:
         transaction.send(after, 1, delay=timedelta(minutes=5))
     assert await state(queue) == []
-    assert [told["state"] for told in await after.peek()] == ["delayed"]
+    assert [item["state"] for item in await after.peek()] == ["delayed"]
 
 
-async def test_a_lease_lasts_as_long_as_the_block(queue: AsyncQueue[str], node: Gateway) -> None:
+async def test_lease_is_extended_for_the_duration_of_the_block(queue: AsyncQueue[str], node: Gateway) -> None:
     await queue.send("long work")
     (message,) = await queue.receive_batch(lease=1)
     async with message:
         until_ms = node.client.now_ms + 1_500
-        while node.client.now_ms < until_ms:  # which is longer than the lease
+        while node.client.now_ms < until_ms:  # Longer than the lease.
             due = (await queue.peek())[0]["due"]
             node.client.pass_time(300)
             while (await queue.peek())[0]["due"] == due:  # noqa: ASYNC110 - the next extension is under way
@@ -146,10 +144,10 @@ async def test_a_lease_lasts_as_long_as_the_block(queue: AsyncQueue[str], node: 
     assert await state(queue) == []
 
 
-async def test_a_long_lease_does_not_hide_a_short_one(queue: AsyncQueue[str], node: Gateway) -> None:
+async def test_short_lease_is_extended_alongside_a_long_one(queue: AsyncQueue[str], node: Gateway) -> None:
     await queue.send_batch(["long", "short"])
     long = await queue.receive_batch(lease=3600)
-    await asyncio.sleep(0)  # those who extend leases have seen that there is time
+    await asyncio.sleep(0)  # Let the renewal task see only the long lease.
     (short,) = await queue.receive_batch(lease=1)
     due = (await queue.peek())[1]["due"]
     node.client.now_ms += 100
@@ -160,21 +158,21 @@ async def test_a_long_lease_does_not_hide_a_short_one(queue: AsyncQueue[str], no
     assert len(long) == 1
 
 
-async def test_a_lease_that_nobody_can_extend_stops_the_block_when_it_ends(
+async def test_lease_that_cannot_be_extended_cancels_the_block(
     queue: AsyncQueue[str], node: Gateway, caplog: pytest.LogCaptureFixture
 ) -> None:
     await queue.send("x")
     async with AsyncClient(
         f"http://127.0.0.1:{node.port}", retry_timeout=3600
-    ) as retrying:  # only the lease can end it
+    ) as retrying:  # Only lease expiry can end the block.
         (message,) = await retrying.queue(queue.name, str).receive_batch(lease=1)
         node.client.fails_with = unknown()
         async with asyncio.timeout(30), message:
             await asyncio.Event().wait()
-    assert "no node has extended its lease in time" in caplog.text
+    assert "the lease expired because no node was reachable" in caplog.text
 
 
-async def test_a_lease_that_ended_while_the_machine_slept_is_lost(
+async def test_lease_that_expires_during_suspend_is_lost(
     queue: AsyncQueue[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await queue.send("x")
@@ -187,7 +185,7 @@ async def test_a_lease_that_ended_while_the_machine_slept_is_lost(
     assert message.is_lost
 
 
-async def test_what_was_lost_before_it_was_begun_is_not_worked_on(queue: AsyncQueue[str]) -> None:
+async def test_lost_message_is_not_processed(queue: AsyncQueue[str]) -> None:
     await queue.send_batch(["a", "b", "c"])
     begun = list[str]()
     receiving = queue.receive(prefetch=3)
@@ -206,13 +204,13 @@ async def test_what_was_lost_before_it_was_begun_is_not_worked_on(queue: AsyncQu
         await asyncio.sleep(0)
         begun.append(late.body)
     async with late:
-        pass  # which ends before anybody can be stopped
+        pass  # The block exits before the cancellation is delivered.
     await asyncio.sleep(0)
     assert begun == ["a", "c"]
     assert asyncio.current_task().cancelling() == 0  # type: ignore[union-attr]
 
 
-async def test_what_follows_from_a_message_that_was_acked_by_hand_is_not_lost_without_a_word(
+async def test_transaction_after_a_manual_ack_logs_that_nothing_was_sent(
     queue: AsyncQueue[str], caplog: pytest.LogCaptureFixture
 ) -> None:
     await queue.send("x")
@@ -223,7 +221,7 @@ async def test_what_follows_from_a_message_that_was_acked_by_hand_is_not_lost_wi
     assert "nothing was sent" in caplog.text
 
 
-async def test_a_follow_up_that_is_refused_is_the_messages_failure(
+async def test_transaction_that_is_rejected_nacks_the_message(
     client: AsyncClient, queue: AsyncQueue[str], caplog: pytest.LogCaptureFixture
 ) -> None:
     full = await client.queue("full", int).create(messages_max=1)
@@ -237,17 +235,17 @@ async def test_a_follow_up_that_is_refused_is_the_messages_failure(
     assert "The queue is full" in str((await queue.history(message_id))[-1]["reason"])
 
 
-async def test_an_ack_whose_answer_was_lost_is_only_believed_if_the_message_is_gone(
+async def test_ack_with_a_lost_response_succeeds_only_if_the_message_is_gone(
     queue: AsyncQueue[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await queue.send_batch(["done", "taken over"])
     done, taken = await queue.receive_batch(2)
     ask = queue.client.nodes.request
 
-    async def ask_twice(method: str, path: str, *wishes: object, **more: object) -> object:
-        found = await ask(method, path, *wishes, **more)  # type: ignore[arg-type]
+    async def ask_twice(method: str, path: str, *args: object, **more: object) -> object:
+        found = await ask(method, path, *args, **more)  # type: ignore[arg-type]
         if path.endswith("/ack"):
-            found = (await ask(method, path, *wishes, **more))._replace(is_repeat=True)  # type: ignore[arg-type]
+            found = (await ask(method, path, *args, **more))._replace(is_repeat=True)  # type: ignore[arg-type]
         return found
 
     monkeypatch.setattr(queue.client.nodes, "request", ask_twice)
@@ -258,14 +256,14 @@ async def test_an_ack_whose_answer_was_lost_is_only_believed_if_the_message_is_g
         await taken.ack()
 
 
-async def test_an_outage_longer_than_any_patience_does_not_end_a_consumer(
+async def test_receive_survives_an_outage_longer_than_the_retry_timeout(
     client: AsyncClient, queue: AsyncQueue[str], node: Gateway, caplog: pytest.LogCaptureFixture
 ) -> None:
     client.nodes._retry_timeout_s = 0.01
     node.client.fails_with = unknown()
     consuming = asyncio.ensure_future(anext(queue.receive()))
     async with asyncio.timeout(20):
-        while "q goes on waiting for messages" not in caplog.text:  # noqa: ASYNC110
+        while "receiving from q failed, retrying" not in caplog.text:  # noqa: ASYNC110
             await asyncio.sleep(0)
         node.client.fails_with = None
         client.nodes._retry_timeout_s = 10
@@ -273,7 +271,7 @@ async def test_an_outage_longer_than_any_patience_does_not_end_a_consumer(
         assert (await consuming).body == "x"
 
 
-async def test_who_lost_the_lease_is_stopped(queue: AsyncQueue[str], caplog: pytest.LogCaptureFixture) -> None:
+async def test_cancelling_a_message_cancels_its_block(queue: AsyncQueue[str], caplog: pytest.LogCaptureFixture) -> None:
     message_id = await queue.send("x")
     (message,) = await queue.receive_batch(lease=1)
     async with message:
@@ -281,12 +279,12 @@ async def test_who_lost_the_lease_is_stopped(queue: AsyncQueue[str], caplog: pyt
         async with asyncio.timeout(30):
             await asyncio.Event().wait()
     assert message.is_lost
-    assert "was lost while it was worked on" in caplog.text
+    assert "lost the lease of <message 1, attempt 1> from q during processing" in caplog.text
     with pytest.raises(LeaseLost):
         await message.ack()
 
 
-async def test_a_consumer_that_is_stopped_hands_back_and_ends(queue: AsyncQueue[str]) -> None:
+async def test_cancelled_consumer_releases_its_message(queue: AsyncQueue[str]) -> None:
     await queue.send("x")
     begun = asyncio.Event()
 
@@ -304,7 +302,7 @@ async def test_a_consumer_that_is_stopped_hands_back_and_ends(queue: AsyncQueue[
     assert await state(queue) == [("x", "ready")]
 
 
-async def test_a_message_that_the_program_has_dropped_is_not_held_for_ever(
+async def test_lease_of_a_garbage_collected_message_is_not_extended(
     client: AsyncClient, queue: AsyncQueue[str]
 ) -> None:
     await queue.send("x")
@@ -316,7 +314,7 @@ async def test_a_message_that_the_program_has_dropped_is_not_held_for_ever(
     assert receipt not in client.leases._held
 
 
-async def test_many_acks_at_once_are_some_requests(queue: AsyncQueue[str], node: Gateway) -> None:
+async def test_concurrent_acks_are_batched(queue: AsyncQueue[str], node: Gateway) -> None:
     await queue.send_batch(["x"] * 500)
     messages = await queue.receive_batch(500)
     before = len(node.client.asked)
@@ -325,7 +323,7 @@ async def test_many_acks_at_once_are_some_requests(queue: AsyncQueue[str], node:
     assert await state(queue) == []
 
 
-async def test_who_waits_for_a_message_gets_what_its_consumer_has_left(queue: AsyncQueue[str]) -> None:
+async def test_wait_for_returns_the_consumers_note(queue: AsyncQueue[str]) -> None:
     first, second = await queue.send("x"), await queue.send("y", key="k", unique=True)
     assert await queue.send("y", key="k", unique=True) == second
     one, other = await queue.receive_batch(2)
@@ -341,7 +339,7 @@ async def test_who_waits_for_a_message_gets_what_its_consumer_has_left(queue: As
         await one.note("late")
 
 
-async def test_what_follows_is_sent_beside_the_result(client: AsyncClient, queue: AsyncQueue[str]) -> None:
+async def test_transaction_stores_the_result(client: AsyncClient, queue: AsyncQueue[str]) -> None:
     message_id = await queue.send("x")
     (message,) = await queue.receive_batch()
     async with message.transaction() as transaction:
@@ -350,7 +348,7 @@ async def test_what_follows_is_sent_beside_the_result(client: AsyncClient, queue
     assert (await queue.wait_for(message_id))["note"] == "done"
 
 
-async def test_what_a_cancelled_receive_was_about_to_bring_goes_back_as_if_nobody_had_had_it(
+async def test_cancelled_receive_releases_its_messages_without_counting_an_attempt(
     client: AsyncClient, queue: AsyncQueue[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await queue.send("x")
@@ -359,17 +357,17 @@ async def test_what_a_cancelled_receive_was_about_to_bring_goes_back_as_if_nobod
     async def interrupted(*asked: Any, **more: Any) -> Any:
         monkeypatch.setattr(client.nodes, "request", ask)
         await ask(*asked, **more)
-        raise asyncio.CancelledError  # in the last moment
+        raise asyncio.CancelledError  # Cancelled just after the node leased the message.
 
     monkeypatch.setattr(client.nodes, "request", interrupted)
     with pytest.raises(asyncio.CancelledError):
         await queue.receive_batch(wait=5)
-    await client.release([])  # waits for what is under way
-    (told,) = await queue.peek()
-    assert (told["state"], told["attempts"]) == ("ready", 0)
+    await client.release([])  # Waits for pending releases.
+    (item,) = await queue.peek()
+    assert (item["state"], item["attempts"]) == ("ready", 0)
 
 
-async def test_an_ack_that_is_refused_leaves_the_message_to_whoever_is_next(queue: AsyncQueue[str]) -> None:
+async def test_rejected_ack_nacks_the_message(queue: AsyncQueue[str]) -> None:
     message_id = await queue.send("x")
     (message,) = await queue.receive_batch()
     async with message:

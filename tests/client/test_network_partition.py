@@ -1,4 +1,4 @@
-"""The network to a node is cut: no error comes, only silence. The client's clock is stepped through its timeouts."""
+"""A partitioned node never responds. These tests step the client's clock through its timeouts."""
 
 from __future__ import annotations
 
@@ -16,7 +16,9 @@ Step = Callable[[float], None]
 
 
 class Link:
-    """A way to a node. Once it is cut, requests still arrive and answers do not: the worst case."""
+    """A TCP proxy to a node. Once it is cut, requests still arrive but responses are dropped, which is the worst
+    case.
+    """
 
     def __init__(self, port: int) -> None:
         self._port, self.is_cut, self.has_lost = port, False, asyncio.Event()
@@ -41,7 +43,7 @@ def link(node: Gateway) -> Link:
 
 @pytest.fixture
 async def client(node: Gateway, link: Link) -> AsyncIterator[AsyncClient]:
-    """A client that goes by the link first, and knows another way."""
+    """A client that tries the proxy first, and has the node's direct address as a fallback."""
     async with await asyncio.start_server(link.serve, "127.0.0.1", 0) as server:
         ports = (server.sockets[0].getsockname()[1], node.port)
         async with AsyncClient(",".join(f"http://127.0.0.1:{port}" for port in ports)) as client:
@@ -59,7 +61,9 @@ async def step(monkeypatch: pytest.MonkeyPatch) -> Step:
 
 
 @pytest.mark.parametrize("cut_before", ["send", "receive", "ack"])
-async def test_each_step_happens_once(client: AsyncClient, link: Link, step: Step, cut_before: str) -> None:
+async def test_partition_during_send_receive_or_ack_takes_effect_once(
+    client: AsyncClient, link: Link, step: Step, cut_before: str
+) -> None:
     queue = await client.queue("q", str).create()
 
     async def work() -> None:
@@ -78,7 +82,7 @@ async def test_each_step_happens_once(client: AsyncClient, link: Link, step: Ste
     assert (counts["sent"], counts["delivered"], counts["acked"]) == (1, 1, 1)
 
 
-async def test_a_lease_is_extended_at_another_node_before_it_ends(client: AsyncClient, link: Link, step: Step) -> None:
+async def test_lease_extension_fails_over_before_the_lease_expires(client: AsyncClient, link: Link, step: Step) -> None:
     queue = await client.queue("q", str).create()
     await queue.send("x")
     (message,) = await queue.receive_batch(lease=18)

@@ -1,4 +1,4 @@
-"""Requests end at some node: once, however many have to be asked."""
+"""The client's transport: failover, retries and connection errors."""
 
 from __future__ import annotations
 
@@ -22,29 +22,29 @@ from trimaran.cluster.client.errors import ClusterError
 
 
 @pytest.fixture
-def nobody() -> str:
-    """Where nobody listens."""
+def closed_url() -> str:
+    """The URL of a loopback port on which nothing listens."""
     with socket.socket() as free:
         free.bind(("127.0.0.1", 0))
         return f"http://127.0.0.1:{free.getsockname()[1]}"
 
 
 @asynccontextmanager
-async def somebody(handler: Callable[[web.BaseRequest], Awaitable[web.StreamResponse]]) -> AsyncIterator[str]:
-    """The URL of a server that is no node: a proxy, or something else altogether."""
+async def other_server(handler: Callable[[web.BaseRequest], Awaitable[web.StreamResponse]]) -> AsyncIterator[str]:
+    """Run a server that is not a node, such as a proxy, and yield its URL."""
     app = web.Application()
     app.router.add_route("*", "/{path:.*}", handler)
     async with TestServer(app) as server:
         yield str(server.make_url("/"))
 
 
-async def test_the_next_node_is_asked_when_one_is_dead(node: Gateway, nobody: str) -> None:
-    async with AsyncClient(f"{nobody},http://127.0.0.1:{node.port}") as client:
+async def test_failover_skips_a_dead_node(node: Gateway, closed_url: str) -> None:
+    async with AsyncClient(f"{closed_url},http://127.0.0.1:{node.port}") as client:
         queue = await client.queue("q", int).create()
         assert await queue.send(1) == 1
 
 
-async def test_what_may_have_happened_is_repeated_and_happens_once(client: AsyncClient, node: Gateway) -> None:
+async def test_retry_reuses_the_idempotency_key(client: AsyncClient, node: Gateway) -> None:
     queue = await client.queue("q", int).create()
     node.client.fails_with = unknown()
     sending = asyncio.create_task(queue.send(1))
@@ -59,34 +59,34 @@ async def test_what_may_have_happened_is_repeated_and_happens_once(client: Async
 
 
 @pytest.mark.parametrize(
-    ("trouble", "outcome"),
+    ("error", "outcome"),
     [(ClusterError("not_done", "no leader is known"), "not_done"), (unknown(), "unknown")],
 )
-async def test_patience_ends_and_says_whether_it_may_have_happened(
-    node: Gateway, trouble: ClusterError, outcome: str
-) -> None:
-    node.client.fails_with = trouble
+async def test_retry_timeout_reports_the_outcome(node: Gateway, error: ClusterError, outcome: str) -> None:
+    node.client.fails_with = error
     async with AsyncClient(f"http://127.0.0.1:{node.port}", retry_timeout=0.05) as client:
-        with pytest.raises(Unavailable, match=trouble.detail) as raised:
+        with pytest.raises(Unavailable, match=error.detail) as raised:
             await client.queue("q", int).send(1)
     assert raised.value.outcome == outcome
 
 
-async def test_nobody_there_is_told_in_a_sentence(nobody: str) -> None:
-    async with AsyncClient(nobody, retry_timeout=0.05) as client:
-        with pytest.raises(Unavailable, match="no node has done it within 0.05 s.*nothing listens there") as raised:
+async def test_unavailable_names_the_connection_error(closed_url: str) -> None:
+    async with AsyncClient(closed_url, retry_timeout=0.05) as client:
+        with pytest.raises(
+            Unavailable, match="no node completed the request within 0.05 s.*connection refused"
+        ) as raised:
             await client.queue("q").info()
     assert raised.value.outcome == "not_done"
 
 
 @pytest.mark.parametrize("urls", ["", "localhost:port", ","])
-def test_what_is_no_url_is_refused_at_once(urls: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_invalid_url_is_rejected_immediately(urls: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("TRIMARAN_URL", urls or "nowhere")
-    with pytest.raises(ValueError, match="names no nodes"):
+    with pytest.raises(ValueError, match="is not a valid node URL"):
         AsyncClient(urls)
 
 
-async def test_the_environment_says_where_and_who(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_environment_provides_url_and_access_key(monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(ValueError, match="ID:SECRET"):
         AsyncClient(key="secret")
     sealing.make(SEAL)
@@ -102,40 +102,40 @@ async def test_the_environment_says_where_and_who(monkeypatch: pytest.MonkeyPatc
 
 
 @pytest.mark.parametrize("status", [502, 504])
-async def test_a_proxy_that_has_lost_its_node_is_no_refusal(node: Gateway, status: int) -> None:
+async def test_proxy_error_is_retried_with_an_unknown_outcome(node: Gateway, status: int) -> None:
     async def proxy(request: web.BaseRequest) -> web.Response:
         return web.Response(status=status, text="<html>Bad Gateway</html>", content_type="text/html")
 
-    async with somebody(proxy) as url, AsyncClient(f"{url},http://127.0.0.1:{node.port}") as client:
+    async with other_server(proxy) as url, AsyncClient(f"{url},http://127.0.0.1:{node.port}") as client:
         queue = await client.queue("q", int).create()
         assert await queue.send(1) == 1
-    async with somebody(proxy) as url, AsyncClient(url, retry_timeout=0.05) as client:
+    async with other_server(proxy) as url, AsyncClient(url, retry_timeout=0.05) as client:
         with pytest.raises(Unavailable, match="Bad Gateway") as raised:
             await client.queue("q", int).send(1)
     assert raised.value.outcome == "unknown", "the proxy may have lost the answer"
 
 
-async def test_a_redirect_says_which_url_to_give() -> None:
+async def test_redirect_error_names_the_new_url() -> None:
     async def redirect(request: web.BaseRequest) -> web.Response:
         return web.Response(status=301, headers={"Location": "https://queue.example.org/"})
 
-    async with somebody(redirect) as url, AsyncClient(url) as client:
+    async with other_server(redirect) as url, AsyncClient(url) as client:
         with pytest.raises(APIError, match=r"redirects to https://queue.example.org/\. Give the client that URL"):
             await client.queue("q").send("x")
 
 
 @pytest.mark.parametrize("answer", ["<html>Welcome!</html>", "[]"])
-async def test_a_server_that_is_no_node_is_told_from_one(answer: str) -> None:
+async def test_response_from_another_kind_of_server_is_an_error(answer: str) -> None:
     async def website(request: web.BaseRequest) -> web.Response:
         return web.Response(text=answer, content_type="text/html")
 
-    async with somebody(website) as url, AsyncClient(url) as client:
-        with pytest.raises(APIError, match="is no node of Trimaran"):
+    async with other_server(website) as url, AsyncClient(url) as client:
+        with pytest.raises(APIError, match="is not a Trimaran node"):
             await client.queue("q").send("x")
 
 
 @pytest.mark.parametrize("after", ["0", "a while", "Thu, 17 Dec 2026 12:00:00 GMT"])
-async def test_one_who_asks_too_often_waits_as_long_as_the_answer_says(after: str) -> None:
+async def test_rate_limited_request_is_retried_after_retry_after(after: str) -> None:
     asked = list[str]()
 
     async def busy(request: web.BaseRequest) -> web.Response:
@@ -144,33 +144,33 @@ async def test_one_who_asks_too_often_waits_as_long_as_the_answer_says(after: st
             return web.Response(status=429, headers={"Retry-After": after})
         return web.json_response({"messages": [{"message_id": 1}]})
 
-    async with somebody(busy) as url, AsyncClient(url) as client:
+    async with other_server(busy) as url, AsyncClient(url) as client:
         assert await client.queue("q").send("x") == 1
     assert len(set(asked)) == 1
 
 
-async def test_a_quota_that_outlasts_all_patience_is_named() -> None:
+async def test_retry_after_beyond_the_retry_timeout_raises_too_many_requests() -> None:
     async def busy(request: web.BaseRequest) -> web.Response:
         return web.json_response({"title": "The quota is used up"}, status=429, headers={"Retry-After": "600"})
 
-    async with somebody(busy) as url, AsyncClient(url) as client:
+    async with other_server(busy) as url, AsyncClient(url) as client:
         with pytest.raises(TooManyRequests, match="The quota is used up"):
             await client.queue("q").send("x")
 
 
-async def test_who_waits_for_nodes_is_told_so(
-    nobody: str, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+async def test_outage_is_logged_once(
+    closed_url: str, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("trimaran.client.nodes.LOG_OUTAGE_AFTER_S", 0.0)
-    async with AsyncClient(nobody, retry_timeout=0.2) as client:
-        told = await asyncio.gather(*(client.queue("q").info() for _ in range(5)), return_exceptions=True)
-    assert all(isinstance(each, Unavailable) and "Look whether the nodes run" in str(each) for each in told)
+    async with AsyncClient(closed_url, retry_timeout=0.2) as client:
+        results = await asyncio.gather(*(client.queue("q").info() for _ in range(5)), return_exceptions=True)
+    assert all(isinstance(each, Unavailable) and "Check that the nodes are running" in str(each) for each in results)
     (logged,) = [record for record in caplog.records if record.levelno == logging.WARNING]
-    assert "trying on for 0.2 s" in logged.getMessage()
+    assert "retrying for up to 0.2 s" in logged.getMessage()
 
 
-def test_a_client_goes_on_in_the_next_event_loop(nobody: str) -> None:
-    """As with `asyncio.run` twice, and with pytest, which has a loop for each test."""
+def test_client_can_be_reused_in_a_later_event_loop(closed_url: str) -> None:
+    """This happens with two `asyncio.run` calls, and with pytest, which has a loop for each test."""
 
     async def website(request: web.BaseRequest) -> web.Response:
         return web.json_response({"ready": 1})
@@ -178,7 +178,7 @@ def test_a_client_goes_on_in_the_next_event_loop(nobody: str) -> None:
     client = AsyncClient("http://127.0.0.1:1")
 
     async def use() -> None:
-        async with somebody(website) as url:
+        async with other_server(website) as url:
             client.nodes.urls = [url.rstrip("/")]
             assert await client.queue("q").info() == {"ready": 1}
 
@@ -187,18 +187,18 @@ def test_a_client_goes_on_in_the_next_event_loop(nobody: str) -> None:
     asyncio.run(client.close())
 
 
-async def test_a_client_of_another_running_loop_says_what_to_do(client: AsyncClient) -> None:
+async def test_client_of_another_running_loop_raises(client: AsyncClient) -> None:
     await client.queue("q").create()
-    with pytest.raises(RuntimeError, match="belongs to one event loop"):
+    with pytest.raises(RuntimeError, match="in use by another event loop"):
         await asyncio.to_thread(lambda: asyncio.run(client.queue("q").info()))
 
 
-def test_a_certificate_that_is_not_there_is_named() -> None:
-    with pytest.raises(ValueError, match="there is no file /nowhere/ca.pem"):
+def test_missing_ca_file_is_rejected() -> None:
+    with pytest.raises(ValueError, match="CA file /nowhere/ca.pem not found"):
         AsyncClient("https://a:7700", ca="/nowhere/ca.pem")
 
 
-async def test_a_client_that_is_dropped_closes_its_connections(node: Gateway) -> None:
+async def test_garbage_collected_client_closes_its_connections(node: Gateway) -> None:
     client = AsyncClient(f"http://127.0.0.1:{node.port}")
     await client.queue("q").create()
     http = client.nodes._http

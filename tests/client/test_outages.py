@@ -1,4 +1,4 @@
-"""A program goes on while real nodes are killed: it sees delays, and nothing else."""
+"""Killing real nodes causes only delays for a client."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ TOGETHER, CONSUMERS = 200, 4
 
 
 @pytest.mark.processes
-async def test_nothing_is_lost_doubled_or_done_again_though_the_leader_and_then_all_nodes_are_killed(
+async def test_failover_loses_and_duplicates_nothing_when_the_leader_and_then_all_nodes_are_killed(
     tmp_path: Path,
 ) -> None:
     async with (
@@ -31,7 +31,7 @@ async def test_nothing_is_lost_doubled_or_done_again_though_the_leader_and_then_
                 try:
                     await message.ack()
                 except LeaseLost:
-                    continue  # it comes again
+                    continue  # The message is redelivered.
                 acked.add(message.body)
 
         async def all_done() -> bool:
@@ -42,7 +42,7 @@ async def test_nothing_is_lost_doubled_or_done_again_though_the_leader_and_then_
             for nodes in ([], [await cluster.leader()], list(cluster.nodes)):
                 sending = [group.create_task(jobs.send(len(sent) + number)) for number in range(TOGETHER)]
                 for _ in range(10):
-                    await asyncio.sleep(0)  # they are on their way
+                    await asyncio.sleep(0)  # Let the sends start.
                 for name in nodes:
                     cluster.nodes[name].kill()
                 for name in nodes:
@@ -53,5 +53,5 @@ async def test_nothing_is_lost_doubled_or_done_again_though_the_leader_and_then_
                 consumer.cancel()
         assert again == []
         assert len(set(sent)) == len(sent) == 3 * TOGETHER
-        told = await jobs.info()
-        assert (told["counts"]["sent"], told["ready"], told["leased"]) == (len(sent), 0, 0)
+        result = await jobs.info()
+        assert (result["counts"]["sent"], result["ready"], result["leased"]) == (len(sent), 0, 0)

@@ -1,4 +1,4 @@
-"""Queues as Python sees them: typed bodies, options, and what happens together travels together."""
+"""Queues and topics in the Python client: typed bodies, options and automatic batching."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ LETTER = Letter(sentBy="Ada", at=datetime(2030, 1, 1, tzinfo=UTC))
         (None, 7),
     ],
 )
-async def test_what_is_received_is_what_was_sent(client: AsyncClient, kind: Any, body: object) -> None:
+async def test_body_round_trips(client: AsyncClient, kind: Any, body: object) -> None:
     queue = await client.queue("q", kind).create()
     await queue.send(body)
     (message,) = await queue.receive_batch()
@@ -62,22 +62,22 @@ async def test_what_is_received_is_what_was_sent(client: AsyncClient, kind: Any,
     assert type(message.body) is type(body)
 
 
-async def test_a_body_that_json_does_not_know_is_refused_before_it_is_sent(client: AsyncClient) -> None:
+async def test_unserializable_body_is_rejected_before_sending(client: AsyncClient) -> None:
     queue = await client.queue("q").create()
-    with pytest.raises(TypeError, match="object has no form in JSON"):
+    with pytest.raises(TypeError, match="object is not JSON serializable"):
         await queue.send(object())
     assert await queue.peek() == []
 
 
-async def test_a_body_of_another_type_is_refused_before_it_is_sent(client: AsyncClient) -> None:
+async def test_body_of_the_wrong_type_is_rejected_before_sending(client: AsyncClient) -> None:
     queue = await client.queue("q", Order).create()
-    with pytest.raises(TypeError, match="messages of this queue are Order, not int: 7"):
+    with pytest.raises(TypeError, match="this queue's body type is Order, not int: 7"):
         await queue.send(7)  # type: ignore[arg-type]
     await client.queue("q", float).send(7)
     await client.queue("q", list[int]).send([7])
 
 
-async def test_a_queue_that_is_there_keeps_what_is_not_said(client: AsyncClient) -> None:
+async def test_create_keeps_settings_that_are_not_given(client: AsyncClient) -> None:
     await client.queue("q").create(attempts_max=5, lease=60)
     await client.queue("q").create()
     await client.queue("q").create(lease=90)
@@ -85,20 +85,20 @@ async def test_a_queue_that_is_there_keeps_what_is_not_said(client: AsyncClient)
     assert (settings["attempts_max"], settings["lease_ms"]) == (5, 90_000)
 
 
-async def test_a_body_of_another_kind_is_shown(client: AsyncClient) -> None:
+async def test_decode_error_shows_the_body(client: AsyncClient) -> None:
     await client.queue("q", str).create()
     await client.queue("q", str).send("one sloop")
     (message,) = await client.queue("q", Order).receive_batch()
-    with pytest.raises(ValueError, match="somebody has sent what is no Order, 'one sloop': JSON is malformed"):
+    with pytest.raises(ValueError, match="cannot decode the body 'one sloop' as Order: JSON is malformed"):
         str(message.body)
 
 
-def test_every_setting_of_a_queue_can_be_given() -> None:
+def test_settings_cover_every_queue_setting() -> None:
     ours = {f"{name}_ms" if name in DURATIONS else name for name in Settings.__annotations__}
     assert ours == {field.name for field in msgspec.structs.fields(QueueSettings)} - {"sqs"}
 
 
-async def test_options_are_in_python_s_words(client: AsyncClient, node: Gateway) -> None:
+async def test_options_accept_python_durations_and_times(client: AsyncClient, node: Gateway) -> None:
     queue = await client.queue("q", str).create(lease=timedelta(minutes=2), attempts_max=3, retention=86_400)
     settings = (await queue.info())["settings"]
     assert (settings["lease_ms"], settings["attempts_max"], settings["retention_ms"]) == (120_000, 3, 86_400_000)
@@ -111,34 +111,34 @@ async def test_options_are_in_python_s_words(client: AsyncClient, node: Gateway)
     node.client.pass_time(3_600_000)
     (message,) = await queue.receive_batch(wait=0)
     assert (message.key, message.priority, message.attributes, message.attempt) == ("k", 9, {"size": 7}, 1)
-    assert [told["message_id"] for told in await queue.find("k")] == [message.id]
+    assert [result["message_id"] for result in await queue.find("k")] == [message.id]
 
 
-async def test_a_thousand_sends_at_once_are_some_requests(client: AsyncClient, node: Gateway) -> None:
+async def test_concurrent_sends_are_batched(client: AsyncClient, node: Gateway) -> None:
     queue = await client.queue("q", int).create()
     ids = await asyncio.gather(*(queue.send(number) for number in range(1000)))
     assert len(set(ids)) == 1000
     assert sum(isinstance(getattr(each, "operation", each), Send) for each in node.client.asked) <= 6
-    assert [told["body"] for told in await queue.peek(max_messages=1000)] == [str(number) for number in range(1000)]
+    assert [result["body"] for result in await queue.peek(max_messages=1000)] == [str(number) for number in range(1000)]
 
 
-async def test_one_who_is_at_fault_is_told_alone(client: AsyncClient) -> None:
+async def test_batched_send_fails_only_the_invalid_message(client: AsyncClient) -> None:
     queue = await client.queue("q", str).create(body_bytes_max=10)
     bodies = ["good", "far too long", "good", "far too long", "good"]
-    told = await asyncio.gather(*(queue.send(body) for body in bodies), return_exceptions=True)
-    assert [isinstance(each, APIError) and each.error_type == "body-too-large" for each in told] == [
+    result = await asyncio.gather(*(queue.send(body) for body in bodies), return_exceptions=True)
+    assert [isinstance(each, APIError) and each.error_type == "body-too-large" for each in result] == [
         body != "good" for body in bodies
     ]
     assert len(await queue.peek()) == 3
 
 
-async def test_as_many_get_in_as_there_is_room_for(client: AsyncClient) -> None:
+async def test_batched_sends_fill_the_queue_to_its_limit(client: AsyncClient) -> None:
     queue = await client.queue("q", int).create(messages_max=3)
-    told = await asyncio.gather(*(queue.send(number) for number in range(6)), return_exceptions=True)
-    assert [isinstance(each, Full) for each in told] == [False] * 3 + [True] * 3
+    result = await asyncio.gather(*(queue.send(number) for number in range(6)), return_exceptions=True)
+    assert [isinstance(each, Full) for each in result] == [False] * 3 + [True] * 3
 
 
-async def test_all_or_none_and_once(client: AsyncClient) -> None:
+async def test_send_batch_is_atomic_and_idempotent(client: AsyncClient) -> None:
     queue = await client.queue("q", int).create(messages_max=3)
     with pytest.raises(Full, match=r"The queue is full: its messages_max is 3\. Receive and ack messages"):
         await queue.send_batch(range(4))
@@ -150,14 +150,14 @@ async def test_all_or_none_and_once(client: AsyncClient) -> None:
     assert await queue.purge() == 3
 
 
-async def test_what_is_not_there_says_so(client: AsyncClient) -> None:
+async def test_missing_queue_raises_not_found(client: AsyncClient) -> None:
     with pytest.raises(NotFound, match="There is no such queue") as refused:
         await client.queue("nowhere").send("x")
     assert refused.value.error_type == "queue-not-found"
     assert "Create it" in refused.value.remedy
 
 
-async def test_a_message_tells_why_it_waits_and_what_became_of_it(client: AsyncClient) -> None:
+async def test_why_and_history_describe_a_message(client: AsyncClient) -> None:
     queue = await client.queue("q", str).create()
     message_id = await queue.send("x", delay=60)
     assert [reason["code"] for reason in await queue.why(message_id)] == ["delayed"]
@@ -168,7 +168,7 @@ async def test_a_message_tells_why_it_waits_and_what_became_of_it(client: AsyncC
         await queue.info()
 
 
-async def test_what_is_published_goes_to_those_who_want_it(client: AsyncClient) -> None:
+async def test_publish_reaches_matching_subscriptions(client: AsyncClient) -> None:
     large, all_of_them = await client.queue("large", Order).create(), await client.queue("all", Order).create()
     orders = await client.topic("orders", Order).create()
     await orders.subscribe(large, where_body={"oars": [{"numeric": [">", 2]}]})
@@ -178,15 +178,15 @@ async def test_what_is_published_goes_to_those_who_want_it(client: AsyncClient) 
     assert [message.body.item for message in await all_of_them.receive_batch(5)] == ["galley", "sloop"]
 
 
-async def test_what_cannot_travel_does_not_fail_those_sent_beside_it(client: AsyncClient) -> None:
+async def test_unencodable_message_does_not_fail_its_batch(client: AsyncClient) -> None:
     queue = await client.queue("q", str).create()
     sends = [queue.send("a"), queue.send("\ud800"), queue.send("b", attributes={"n": 2**70}), queue.send("c")]
-    told = await asyncio.gather(*sends, return_exceptions=True)
-    assert [isinstance(each, TypeError) for each in told] == [False, True, True, False]
+    result = await asyncio.gather(*sends, return_exceptions=True)
+    assert [isinstance(each, TypeError) for each in result] == [False, True, True, False]
     assert [message["body"] for message in await queue.peek()] == ["a", "c"]
 
 
-async def test_first_mistakes_are_explained_in_pythons_words(client: AsyncClient) -> None:
+async def test_common_mistakes_get_python_specific_advice(client: AsyncClient) -> None:
     with pytest.raises(NotFound, match=r"client.queue\('orders'\).create\(\)"):
         await client.queue("orders").send("x")
     with pytest.raises(TypeError, match="seconds or a timedelta, not '5m'"):

@@ -1,4 +1,4 @@
-"""Schedules, rescheduling and redrive, in Python's words."""
+"""Schedules, rescheduling and redrive in the Python client."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def client() -> Iterator[TestClient]:
 
 @pytest.fixture
 def dead(client: TestClient) -> Queue[dict[str, int]]:
-    """The dead letters of `jobs`."""
+    """The dead-letter queue of `jobs`, with four messages."""
     dead = client.queue("dead", dict[str, int]).create()
     jobs = client.queue("jobs").create(dead_letter_queue="dead")
     for number, reason in enumerate(["no wind", "timeout", "timeout", "timeout again"]):
@@ -30,7 +30,7 @@ def dead(client: TestClient) -> Queue[dict[str, int]]:
     return dead
 
 
-def test_a_schedule_sends_typed_messages_unless_it_is_paused(client: TestClient) -> None:
+def test_schedule_sends_typed_messages_unless_paused(client: TestClient) -> None:
     queue = client.queue("q", list[int]).create()
     yearly = client.schedule("yearly").create(queue, [7], every=YEAR, priority=9)
     yearly.pause()
@@ -43,7 +43,7 @@ def test_a_schedule_sends_typed_messages_unless_it_is_paused(client: TestClient)
         yearly.info()
 
 
-def test_a_schedule_publishes_to_whoever_is_subscribed(client: TestClient) -> None:
+def test_schedule_publishes_to_a_topic(client: TestClient) -> None:
     queue, topic = client.queue("q", str).create(), client.topic("t", str).create()
     topic.subscribe(queue, pattern="news")
     client.schedule("s").create(topic, "tick", cron="@daily", routing_key="news")
@@ -53,7 +53,7 @@ def test_a_schedule_publishes_to_whoever_is_subscribed(client: TestClient) -> No
     assert topic.publish("tock", routing_key="news") == []
 
 
-def test_a_message_is_rescheduled_unless_somebody_holds_it(client: TestClient) -> None:
+def test_reschedule_works_unless_the_message_is_leased(client: TestClient) -> None:
     queue = client.queue("q", str).create()
     queue.reschedule(queue.send("x", delay=YEAR), delay=0, priority=3)
     (message,) = queue.receive_batch()
@@ -62,7 +62,7 @@ def test_a_message_is_rescheduled_unless_somebody_holds_it(client: TestClient) -
         queue.reschedule(message.id, delay=YEAR)
 
 
-def test_dead_letters_are_counted_and_the_chosen_ones_go_back(client: TestClient, dead: Queue[dict[str, int]]) -> None:
+def test_redrive_moves_only_matching_dead_letters(client: TestClient, dead: Queue[dict[str, int]]) -> None:
     assert next(iter(dead.dead_letter_counts().items())) == ("timeout", 2)
     assert dead.redrive(reason="timeout", where={"odd": [0]}) == 1
     assert dead.redrive(where_body={"number": [3]}) == 1
@@ -70,6 +70,6 @@ def test_dead_letters_are_counted_and_the_chosen_ones_go_back(client: TestClient
     assert dead.dead_letter_counts() == {"no wind": 1, "timeout": 1}
 
 
-def test_a_redrive_that_stops_early_says_why(client: TestClient, dead: Queue[dict[str, int]]) -> None:
+def test_redrive_that_stops_early_raises_conflict(client: TestClient, dead: Queue[dict[str, int]]) -> None:
     with pytest.raises(Conflict, match="redrive 1 of dead was stopped"):
         dead.redrive(to=client.queue("small").create(messages_max=1))

@@ -1,4 +1,4 @@
-"""taskiq's workers on Trimaran: its page, and what is not settled when they stop."""
+"""The taskiq broker and result backend, and their documentation."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ async def worker(broker: Any) -> AsyncIterator[None]:
         await broker.shutdown()
 
 
-async def test_the_page_works_as_it_stands(client: AsyncTestClient, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_taskiq_docs_samples_run(client: AsyncTestClient, monkeypatch: pytest.MonkeyPatch) -> None:
     shop, others = open_shop("taskiq.md", client.url, monkeypatch)
     variables: dict[str, Any] = {}
     exec(others.replace("await broker.shutdown()", ""), variables)

@@ -1,4 +1,4 @@
-"""The cluster for tests has the server's own rules, and a clock that tests move."""
+"""`trimaran.testing`: the in-memory cluster and its adjustable clock."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from trimaran import NotFound
 from trimaran.testing import InMemoryCluster
 
 
-async def test_a_day_passes_at_once() -> None:
+async def test_advance_time_ends_a_delay() -> None:
     async with InMemoryCluster() as client:
         reminders = await client.queue("reminders", str).create()
         await reminders.send("water the plants", delay=timedelta(days=1))
@@ -22,7 +22,7 @@ async def test_a_day_passes_at_once() -> None:
         assert (await reminders.receive_batch())[0].body == "water the plants"
 
 
-async def test_who_waits_is_woken_and_schedules_send() -> None:
+async def test_long_poll_and_schedules_work_in_memory() -> None:
     async with InMemoryCluster() as client:
         queue = await client.queue("q", str).create()
         waiting = asyncio.create_task(queue.receive_batch())
@@ -38,7 +38,7 @@ async def test_who_waits_is_woken_and_schedules_send() -> None:
         assert (await client.request("GET", "/v1/cluster"))["shards"][0]["leader"] == "test"
 
 
-async def test_each_begins_empty() -> None:
+async def test_each_cluster_starts_empty() -> None:
     for _ in range(2):
         async with InMemoryCluster() as client:
             with pytest.raises(NotFound):
@@ -46,7 +46,7 @@ async def test_each_begins_empty() -> None:
             await client.queue("q").create()
 
 
-def test_it_works_without_asyncio() -> None:
+def test_blocking_client_can_advance_time() -> None:
     with InMemoryCluster() as client:
         queue = client.queue("q", int).create(attempts_max=1, lease=10)
         queue.send(1)

@@ -1,5 +1,6 @@
-"""Calls as mypy --strict sees them. Those it must refuse end with the kind of its error: a comment that it would report
-if there were none."""
+"""Calls for mypy --strict to check.
+
+Each invalid call has an ignore comment with the expected error code. mypy fails if the error does not occur."""
 
 from __future__ import annotations
 
@@ -48,7 +49,7 @@ def blocking(client: Client) -> None:
 
 
 async def with_asyncio(client: AsyncClient) -> None:
-    """The same words."""
+    """With asyncio."""
     orders = await client.queue("orders", Order).create()
     await orders.send(Order("sloop"))
     await orders.send(7)  # type: ignore[arg-type]
@@ -77,7 +78,7 @@ def add(one: int, other: int) -> int:
 
 
 async def tasks() -> None:
-    """Called here, or there."""
+    """Tasks that are called directly, and enqueued."""
     assert_type(add(1, 2), int)
     assert_type(await render(7), str)
     assert_type(render.enqueue(7, width=720), Job[str])

@@ -1,4 +1,4 @@
-"""The examples, as separate programs against three real nodes, while nodes and programs are killed."""
+"""The examples run as separate programs against three real nodes, while nodes and programs are killed."""
 
 import asyncio
 import contextlib
@@ -25,7 +25,7 @@ ROOT = Path(__file__).parents[2]
 
 @pytest.fixture
 async def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Cluster]:
-    """Three nodes, and an environment that says where they are."""
+    """Start three nodes, and point TRIMARAN_URL at them."""
     async with Cluster(tmp_path) as cluster:
         monkeypatch.setenv("TRIMARAN_URL", ",".join(node.url for node in cluster.nodes.values()))
         yield cluster
@@ -36,7 +36,7 @@ Start = Callable[..., "subprocess.Popen[bytes]"]
 
 @pytest.fixture
 def start(tmp_path: Path) -> Iterator[Start]:
-    """Start a program of the examples; all of them are ended afterwards."""
+    """Return a function that starts an example program. All programs are killed after the test."""
     with contextlib.ExitStack() as stack:
 
         def run(program: str, *arguments: object) -> subprocess.Popen[bytes]:
@@ -50,9 +50,7 @@ def start(tmp_path: Path) -> Iterator[Start]:
         yield run
 
 
-async def test_the_readmes_program_works_as_it_stands(
-    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_readme_sample_runs(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
     (program,) = re.findall(r"```python\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)
     async with gateway() as node:
         monkeypatch.setenv("TRIMARAN_URL", f"http://127.0.0.1:{node.port}")
@@ -61,7 +59,7 @@ async def test_the_readmes_program_works_as_it_stands(
 
 
 @pytest.mark.processes
-async def test_every_notification_is_sent_once_though_the_leader_and_the_worker_are_killed(
+async def test_notifications_are_sent_once_when_the_leader_and_the_worker_are_killed(
     cluster: Cluster, start: Start, tmp_path: Path
 ) -> None:
     (port,), path = free_ports(1), tmp_path / "outbox.sqlite"
@@ -87,7 +85,7 @@ async def test_every_notification_is_sent_once_though_the_leader_and_the_worker_
 
 
 @pytest.mark.processes
-async def test_every_order_is_paid_once_though_the_leader_and_payments_are_killed(
+async def test_orders_are_paid_once_when_the_leader_and_payments_are_killed(
     cluster: Cluster, start: Start, tmp_path: Path
 ) -> None:
     (port,), orders = free_ports(1), 60
@@ -131,7 +129,7 @@ async def test_every_order_is_paid_once_though_the_leader_and_payments_are_kille
 
 
 @pytest.mark.processes
-async def test_a_saga_ends_well_and_tenants_are_served_fairly_though_the_leader_is_killed(cluster: Cluster) -> None:
+async def test_saga_and_fair_tenants_complete_when_the_leader_is_killed(cluster: Cluster) -> None:
     saga = asyncio.create_task(order_saga.run(40))
 
     async def some_have_ended() -> bool:
@@ -143,16 +141,16 @@ async def test_a_saga_ends_well_and_tenants_are_served_fairly_though_the_leader_
     shop, seen = await saga
     paid_for = {number for number in range(1, 41) if 250 * number < order_saga.DECLINED_FROM_CENTS}
     assert shop.shipped == shop.paid == shop.reserved == paid_for
-    assert seen == {"given up": len(paid_for), "ended": 40}
+    assert seen == {"dead-lettered": len(paid_for), "ended": 40}
 
     served = await fair_tenants.run(300)
     assert len(served) == 305
     others = len(set(served)) - 1
     for tenant in set(served) - {"noisy"}:
-        assert served.index(tenant) <= 8 * others + 2 * fair_tenants.AT_A_TIME  # and what was in flight already
+        assert served.index(tenant) <= 8 * others + 2 * fair_tenants.BATCH_SIZE  # Plus the messages already in flight.
 
 
-def test_the_corpus_is_large_varied_and_the_same_again() -> None:
+def test_corpus_is_large_varied_and_deterministic() -> None:
     made = list(notifications(2000))
     assert made == list(notifications(2000))
     assert made != list(notifications(2000, seed=2))
@@ -170,7 +168,7 @@ def test_the_corpus_is_large_varied_and_the_same_again() -> None:
         (lambda sent: [*sent, {**sent[0], "id": "n-9"}], 1),
     ],
 )
-def test_the_feeders_check_finds_what_is_missing_changed_or_too_many(
+def test_feeder_detects_missing_changed_and_extra_notifications(
     tmp_path: Path, change: Callable[[list[Any]], list[Any]], count: int
 ) -> None:
     outbox = Outbox(tmp_path / "outbox.sqlite")
@@ -179,7 +177,7 @@ def test_the_feeders_check_finds_what_is_missing_changed_or_too_many(
     outbox.close()
 
 
-def test_the_outbox_takes_a_notification_once(tmp_path: Path) -> None:
+def test_outbox_deduplicates_notifications(tmp_path: Path) -> None:
     outbox = Outbox(tmp_path / "outbox.sqlite")
     assert outbox.add(notifications(5)) == 5
     assert outbox.add(notifications(7)) == 2

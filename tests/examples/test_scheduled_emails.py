@@ -1,4 +1,4 @@
-"""The example of scheduled e-mails against a gateway in the same process, whose time is stepped."""
+"""The scheduled emails example, against an in-process gateway with a stepped clock."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def outbox(path: Path) -> list[tuple[str, str, str]]:
         return outbox.sent()
 
 
-async def test_digests_come_by_their_readers_clocks_and_a_reminder_on_its_day(
+async def test_digests_follow_each_time_zone_and_the_reminder_is_sent_on_its_day(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with gateway() as node:
@@ -56,7 +56,7 @@ async def test_digests_come_by_their_readers_clocks_and_a_reminder_on_its_day(
     ]
 
 
-async def test_a_refusal_says_what_to_do(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_cron_expression_that_never_fires_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     async with gateway() as node:
         monkeypatch.setenv("TRIMARAN_URL", f"http://127.0.0.1:{node.port}")
         with pytest.raises(APIError, match="this never fires"):

@@ -1,4 +1,4 @@
-"""An application whose tasks write down when they begin and end."""
+"""An application whose tasks record their start and end in a file."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ async def quick(number: int) -> int:
 
 @app.task
 def wait(name: str) -> str:
-    """Until somebody says so."""
+    """Block until the test creates the file that `name` stands for."""
     write("begin")
     while not unblock(name):
         threading.Event().wait(0.02)

@@ -1,4 +1,4 @@
-"""Workers fetch short tasks ahead, and do not keep them from others."""
+"""Workers prefetch short tasks, but do not withhold them from other workers."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from trimaran.tasks import App, worker
 from trimaran.testing import InMemoryCluster
 
 
-async def test_what_waits_behind_long_tasks_goes_back(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(worker, "PREFETCH_WINDOW_S", 3600)  # however slow the machine, short tasks count as short
+async def test_prefetched_tasks_behind_long_ones_are_released(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(worker, "PREFETCH_WINDOW_S", 3600)  # Short tasks count as short even on a slow machine.
     monkeypatch.setattr(worker, "RELEASE_INTERVAL_S", 0.01)
     app = App()
 

@@ -1,4 +1,4 @@
-"""Tasks run on a worker as if they had been called there, once, and whoever has enqueued them hears of it."""
+"""Tasks on an in-memory cluster: arguments, results, retries, cancellation, schedules, middleware and tracing."""
 
 from __future__ import annotations
 
@@ -37,12 +37,12 @@ class Mail(pydantic.BaseModel):
     to: str
 
 
-def once_more() -> App:
-    """An application whose failed tasks wait for no time."""
+def app_with_one_retry() -> App:
+    """Return an application that retries a failed task once, without backoff."""
     return App(queues={"tasks": {"attempts_max": 2, "backoff": None}})
 
 
-async def test_a_call_comes_with_its_types_and_its_result_goes_back() -> None:
+async def test_arguments_and_result_keep_their_types() -> None:
     app = App()
 
     @app.task
@@ -63,11 +63,11 @@ async def test_a_call_comes_with_its_types_and_its_result_goes_back() -> None:
         assert await add.ajob(job.id + 1).result(timeout=10) == 5
         with pytest.raises(TypeError):
             await add.aenqueue(1, 2, 3)  # type: ignore[call-arg]
-        with pytest.raises(TypeError, match="has no form in JSON"):
+        with pytest.raises(TypeError, match="is not JSON serializable"):
             await add.aenqueue(object())  # type: ignore[arg-type]
 
 
-def test_the_same_words_without_asyncio() -> None:
+def test_blocking_enqueue_and_result() -> None:
     app = App()
 
     @app.task(queue="reminders")
@@ -83,8 +83,8 @@ def test_the_same_words_without_asyncio() -> None:
         assert job.result(timeout=10) == "Ann was reminded"
 
 
-async def test_a_failure_is_tried_again_and_then_told() -> None:
-    app, tries = once_more(), list[int]()
+async def test_failed_task_is_retried_and_then_raises_task_failed() -> None:
+    app, tries = app_with_one_retry(), list[int]()
 
     @app.task
     async def fail(times: int) -> str:
@@ -100,8 +100,8 @@ async def test_a_failure_is_tried_again_and_then_told() -> None:
     assert tries == [1, 2, 1, 2]
 
 
-async def test_never_needs_no_second_try_and_not_yet_is_no_failure() -> None:
-    app, attempts = once_more(), list[int]()
+async def test_dead_letter_skips_retries_and_retry_later_counts_no_attempt() -> None:
+    app, attempts = app_with_one_retry(), list[int]()
 
     @app.task
     async def wait(times: int) -> None:
@@ -128,17 +128,17 @@ async def test_never_needs_no_second_try_and_not_yet_is_no_failure() -> None:
 @pytest.mark.parametrize(
     ("do", "reason"),
     [
-        (lambda: object(), "it is done, but what it returned cannot be kept: .*no form in JSON"),
-        (lambda: "x" * 70_000, "it is done, but what it returned cannot be kept: .*65536"),
+        (lambda: object(), "its result cannot be stored: .*not JSON serializable"),
+        (lambda: "x" * 70_000, "its result cannot be stored: .*65536"),
         (lambda: next(iter(())), "StopIteration"),
         (lambda: sys.exit(3), r"sys.exit\(3\)"),
         (lambda: int("\udce9"), "invalid literal"),
     ],
 )
-async def test_whatever_a_task_does_its_worker_goes_on_and_nobody_waits_for_ever(
+async def test_misbehaving_task_fails_without_stopping_the_worker(
     do: Callable[[], Any], reason: str, is_async: bool
 ) -> None:
-    app, runs = once_more(), list[str]()
+    app, runs = app_with_one_retry(), list[str]()
 
     async def coroutine() -> Any:
         runs.append("")
@@ -158,11 +158,11 @@ async def test_whatever_a_task_does_its_worker_goes_on_and_nobody_waits_for_ever
         with pytest.raises(TaskFailed, match=reason):
             await (await bad.aenqueue()).result(timeout=10)
         assert await (await good.aenqueue()).result(timeout=10) == "fine"
-    assert len(runs) == (1 if "it is done" in reason else 2), "what is done is not done again"
+    assert len(runs) == (1 if "cannot be stored" in reason else 2), "what is done is not done again"
 
 
-async def test_what_is_no_call_is_a_dead_letter_and_stops_nobody() -> None:
-    app = once_more()
+async def test_invalid_call_is_dead_lettered_without_stopping_the_worker() -> None:
+    app = app_with_one_retry()
 
     @app.task
     async def good(number: int) -> int:
@@ -170,20 +170,20 @@ async def test_what_is_no_call_is_a_dead_letter_and_stops_nobody() -> None:
 
     async with InMemoryCluster(app) as client:
         queue = client.queue("tasks")
-        await until_there(client)
+        await until_queue_exists(client)
         for body, reason in (
             ("nonsense", "JSON is malformed"),
-            ('{"task": "other"}', "this worker has no task other"),
-            ('{"task": "good", "arguments": {"number": "x"}}', "number of task good"),
-            ('{"task": "good", "arguments": {"more": 1}}', "it takes no such argument"),
+            ('{"task": "other"}', "task other is not registered on this worker"),
+            ('{"task": "good", "arguments": {"number": "x"}}', "invalid argument number for task good"),
+            ('{"task": "good", "arguments": {"more": 1}}', "the function has no such parameter"),
             ('{"task": "good"}', "missing"),
         ):
             assert reason in (await queue.wait_for(await queue.send(body), timeout=10))["reason"]
         assert await (await good.aenqueue(7)).result(timeout=10) == 7
 
 
-async def test_who_is_cancelled_stops_and_who_blocks_can_see_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(leases, "RENEWAL_DIVISOR", 300)  # leases are extended at once
+async def test_cancel_stops_a_coroutine_and_is_visible_to_a_function(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(leases, "RENEWAL_DIVISOR", 300)  # Extend leases on every tick.
     app, begun, ends = App(), asyncio.Event(), list[str]()
     seen, release = threading.Event(), threading.Event()
 
@@ -208,7 +208,7 @@ async def test_who_is_cancelled_stops_and_who_blocks_can_see_it(monkeypatch: pyt
         await asyncio.to_thread(seen.wait)
         for job in jobs:
             await job.cancel()
-            with pytest.raises(TaskFailed, match="it was cancelled"):
+            with pytest.raises(TaskFailed, match="the job was cancelled"):
                 await job.result(timeout=10)
         await until(lambda: ends == ["cancelled"])
         release.set()
@@ -216,7 +216,7 @@ async def test_who_is_cancelled_stops_and_who_blocks_can_see_it(monkeypatch: pyt
     assert ends[1] == "is cancelled: True"
 
 
-async def test_progress_is_seen_while_it_runs() -> None:
+async def test_progress_is_visible_while_the_task_runs() -> None:
     app, call_next = App(), asyncio.Event()
 
     @app.task
@@ -240,7 +240,7 @@ async def test_progress_is_seen_while_it_runs() -> None:
         current_task()
 
 
-async def test_unique_until_done() -> None:
+async def test_unique_and_idempotency_key_prevent_duplicate_jobs() -> None:
     app, call_next, runs = App(), asyncio.Event(), list[int]()
 
     @app.task
@@ -260,7 +260,7 @@ async def test_unique_until_done() -> None:
     assert runs == [0, 3, 4]
 
 
-async def test_a_task_runs_at_its_times_though_many_workers_say_so() -> None:
+async def test_periodic_task_runs_once_per_occurrence() -> None:
     app, runs = App(), list[datetime]()
 
     @app.task(cron="0 3 * * *", time_zone="Europe/Berlin")
@@ -268,7 +268,7 @@ async def test_a_task_runs_at_its_times_though_many_workers_say_so() -> None:
         runs.append(datetime.now())
 
     async with InMemoryCluster(app) as client:
-        await until_there(client)
+        await until_queue_exists(client)
 
         async def is_planned() -> bool:
             return bool((await client.request("GET", "/v1/schedules"))["schedules"])
@@ -287,13 +287,13 @@ async def test_a_task_runs_at_its_times_though_many_workers_say_so() -> None:
         async def needs(argument: int) -> None: ...
 
 
-async def test_middleware_goes_around_sending_and_running() -> None:
-    said = list[str]()
+async def test_middleware_wraps_enqueuing_and_execution() -> None:
+    events = list[str]()
 
     async def tenant(call: Call, call_next: Callable[[], Awaitable[Any]]) -> Any:
         if call.message is None:
             call.attributes["tenant"] = "a"
-        said.append(f"{call.task.name} {'sent' if call.message is None else 'run'} for {call.attributes['tenant']}")
+        events.append(f"{call.task.name} {'sent' if call.message is None else 'run'} for {call.attributes['tenant']}")
         return await call_next()
 
     async def twice(call: Call, call_next: Callable[[], Awaitable[Any]]) -> Any:
@@ -307,31 +307,31 @@ async def test_middleware_goes_around_sending_and_running() -> None:
 
     async with InMemoryCluster(app):
         assert await (await seven.aenqueue()).result(timeout=10) == 14
-    assert said == ["seven sent for a", "seven run for a"]
+    assert events == ["seven sent for a", "seven run for a"]
 
 
-async def until(is_so: Callable[[], bool], patience_s: float = 10) -> None:
-    async def peek() -> bool:
-        return is_so()
+async def until(condition: Callable[[], bool], patience_s: float = 10) -> None:
+    async def check() -> bool:
+        return condition()
 
-    await eventually(peek, "it happens", patience_s)
+    await eventually(check, "it happens", patience_s)
 
 
 async def until_delayed(client: AsyncTestClient) -> None:
-    async def peek() -> bool:
+    async def check() -> bool:
         return bool((await client.queue("tasks").info())["delayed"])
 
-    await eventually(peek, "it was handed back")
+    await eventually(check, "it was handed back")
 
 
-async def until_there(client: AsyncTestClient) -> None:
-    async def peek() -> bool:
+async def until_queue_exists(client: AsyncTestClient) -> None:
+    async def check() -> bool:
         return bool((await client.request("GET", "/v1/queues"))["queues"])
 
-    await eventually(peek, "the worker has begun")
+    await eventually(check, "the worker has begun")
 
 
-async def test_a_task_that_outlives_its_lease_runs_again_and_the_last_run_counts() -> None:
+async def test_lease_expiry_reruns_the_task_and_keeps_the_last_result() -> None:
     app, call_next, attempts = App(), asyncio.Event(), list[int]()
 
     @app.task
@@ -344,14 +344,14 @@ async def test_a_task_that_outlives_its_lease_runs_again_and_the_last_run_counts
     async with InMemoryCluster(app) as client:
         job = await sleep.aenqueue()
         await until(lambda: len(attempts) == 1)
-        await client.advance_time(31)  # as if nobody had been able to extend it
+        await client.advance_time(31)  # As if the worker had failed to extend the lease.
         assert await job.result(timeout=10) == 2
         call_next.set()
         assert await job.result(timeout=10) == 2
     assert attempts == [1, 2]
 
 
-async def test_a_full_queue_says_so_and_takes_more_when_there_is_room() -> None:
+async def test_enqueue_raises_full_until_the_queue_has_capacity() -> None:
     app, call_next = App(queues={"tasks": {"messages_max": 1}}), asyncio.Event()
 
     @app.task
@@ -368,7 +368,7 @@ async def test_a_full_queue_says_so_and_takes_more_when_there_is_room() -> None:
         assert await (await wait.aenqueue()).result(timeout=10) == 1
 
 
-async def test_a_queue_that_is_deleted_is_there_again() -> None:
+async def test_deleted_queue_is_recreated() -> None:
     app = App()
 
     @app.task
@@ -381,20 +381,21 @@ async def test_a_queue_that_is_deleted_is_there_again() -> None:
         assert await (await seven.aenqueue()).result(timeout=10) == 7
 
 
-async def test_a_send_that_is_repeated_in_another_trace_is_the_same() -> None:
+async def test_idempotent_send_ignores_a_changed_trace_context() -> None:
     parents = [f"00-{digit * 32}-{digit * 16}-01" for digit in "12"]
     async with InMemoryCluster() as client:
         queue = await client.queue("q").create()
         for parent in parents:
             await queue.send("x", idempotency_key="import", attributes={"traceparent": parent, "shop": 7})
-        assert [told["attributes"] for told in await queue.peek()] == [{"traceparent": parents[0], "shop": 7}]
+        assert [item["attributes"] for item in await queue.peek()] == [{"traceparent": parents[0], "shop": 7}]
 
 
-async def test_traces_go_on_from_who_enqueues_to_who_runs(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_trace_continues_from_enqueue_to_execution(monkeypatch: pytest.MonkeyPatch) -> None:
     spans = InMemorySpanExporter()
     provider = TracerProvider()
     provider.add_span_processor(SimpleSpanProcessor(spans))
-    monkeypatch.setattr(trace, "get_tracer_provider", lambda: provider)  # one that is set would stay for all tests
+    # A global provider would leak into other tests.
+    monkeypatch.setattr(trace, "get_tracer_provider", lambda: provider)
     app = App()
 
     @app.task
@@ -417,7 +418,7 @@ async def test_traces_go_on_from_who_enqueues_to_who_runs(monkeypatch: pytest.Mo
     assert not run.status.is_ok
 
 
-async def test_a_worker_waits_for_its_cluster_and_ends_when_it_is_not_let_in(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_worker_waits_for_the_cluster_and_exits_if_access_is_denied(monkeypatch: pytest.MonkeyPatch) -> None:
     (port,) = free_ports(1)
     app = App(f"http://127.0.0.1:{port}")
     worker = Worker(app)
@@ -431,7 +432,7 @@ async def test_a_worker_waits_for_its_cluster_and_ends_when_it_is_not_let_in(mon
 
 
 @pytest.mark.skipif(sys.version_info < (3, 14), reason="annotations are lazy from 3.14 on")
-def test_a_task_may_name_a_type_that_is_defined_further_down() -> None:
+def test_type_hint_may_be_a_forward_reference() -> None:
     source, names = "@app.task(name='ship')\ndef ship(box: Box): return 7\nclass Box: pass", {"app": App()}
     exec(compile(source, "shop.py", "exec", dont_inherit=True), names)
     assert names["ship"](names["Box"]()) == 7

@@ -1,4 +1,4 @@
-"""Workers, nodes and whole clusters die: every job comes to its end, and what has a result never runs again."""
+"""Killing workers, nodes and whole clusters: every job finishes, and a job with a stored result never runs again."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.tasks import shop
 from trimaran.cluster.runtime.process import python
 
 pytestmark = [pytest.mark.processes, pytest.mark.asyncio(loop_scope="module")]
-PATIENCE_S = 60
+TIMEOUT_S = 60
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
@@ -30,7 +30,7 @@ async def cluster(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Clu
 
 
 class Ledger:
-    """What tasks have written down."""
+    """The file in which tasks record their start and end."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -46,7 +46,7 @@ class Ledger:
         async def is_there() -> bool:
             return len([line for line in self.lines() if line[0] == what]) >= many
 
-        await eventually(is_there, f"{many} tasks {what}", PATIENCE_S)
+        await eventually(is_there, f"{many} tasks {what}", TIMEOUT_S)
 
 
 @pytest.fixture
@@ -56,7 +56,7 @@ def ledger(tmp_path: Path) -> Ledger:
 
 @contextmanager
 def worker(ledger: Ledger, *options: str, lease: str = "30s") -> Iterator[subprocess.Popen[bytes]]:
-    """`trimaran work`, as a process."""
+    """Run `trimaran work` in a subprocess."""
     environment = {**os.environ, "LEDGER": str(ledger.path), "TRIMARAN_URL": str(shop.app.urls)}
     argv = [*python("trimaran.cli.main"), "work", "tests.tasks.shop:app", "--lease", lease, *options]
     process = subprocess.Popen(argv, env=environment, cwd=Path(__file__).parents[2])
@@ -68,27 +68,25 @@ def worker(ledger: Ledger, *options: str, lease: str = "30s") -> Iterator[subpro
 
 
 async def ended(process: subprocess.Popen[bytes]) -> int:
-    return await asyncio.to_thread(process.wait, PATIENCE_S)
+    return await asyncio.to_thread(process.wait, TIMEOUT_S)
 
 
-async def test_a_worker_that_is_killed_leaves_its_tasks_to_the_next(cluster: Cluster, ledger: Ledger) -> None:
+async def test_killed_worker_leaves_its_tasks_to_another(cluster: Cluster, ledger: Ledger) -> None:
     with worker(ledger, lease="3s") as first:
         done = [await shop.quick.aenqueue(number) for number in range(5)]
-        assert [await job.result(PATIENCE_S) for job in done] == list(range(5))
+        assert [await job.result(TIMEOUT_S) for job in done] == list(range(5))
         left = await shop.wait.aenqueue("end")
         await ledger.has("begin", 6)
         first.kill()
         await ended(first)
     ledger.unblock("end")
     with worker(ledger):
-        assert await left.result(PATIENCE_S) == "end"
+        assert await left.result(TIMEOUT_S) == "end"
     runs = [(job, attempt) for what, job, attempt in ledger.lines() if what == "begin"]
     assert sorted(runs) == [*((job.id, 1) for job in done), (left.id, 1), (left.id, 2)]
 
 
-async def test_a_worker_that_is_to_stop_ends_what_it_runs_and_hands_back_the_rest(
-    cluster: Cluster, ledger: Ledger
-) -> None:
+async def test_graceful_shutdown_finishes_running_tasks_and_releases_the_rest(cluster: Cluster, ledger: Ledger) -> None:
     with worker(ledger, "--concurrency", "2") as first:
         running = [await shop.wait.aenqueue("end") for _ in range(2)]
         await ledger.has("begin", 2)
@@ -96,15 +94,13 @@ async def test_a_worker_that_is_to_stop_ends_what_it_runs_and_hands_back_the_res
         first.terminate()
         ledger.unblock("end")
         assert await ended(first) == 0
-        assert [await job.result(PATIENCE_S) for job in running] == ["end"] * 2
+        assert [await job.result(TIMEOUT_S) for job in running] == ["end"] * 2
     with worker(ledger, "--concurrency", "2"):
-        assert [await job.result(PATIENCE_S) for job in waiting] == list(range(20))
+        assert [await job.result(TIMEOUT_S) for job in waiting] == list(range(20))
     assert {attempt for _, _, attempt in ledger.lines()} == {1}, "what was handed back has lost no attempt"
 
 
-async def test_what_does_not_end_in_time_is_broken_off_and_runs_elsewhere_at_once(
-    cluster: Cluster, ledger: Ledger
-) -> None:
+async def test_grace_timeout_interrupts_tasks_and_releases_them(cluster: Cluster, ledger: Ledger) -> None:
     with worker(ledger, "--grace", "0s", "--processes", "2", lease="10m") as first:
         jobs = [await shop.wait.aenqueue("end") for _ in range(2)]
         await ledger.has("begin", 2)
@@ -112,20 +108,18 @@ async def test_what_does_not_end_in_time_is_broken_off_and_runs_elsewhere_at_onc
         assert await ended(first) == 1
     ledger.unblock("end")
     with worker(ledger):
-        assert [await job.result(PATIENCE_S) for job in jobs] == ["end"] * 2
+        assert [await job.result(TIMEOUT_S) for job in jobs] == ["end"] * 2
     assert {attempt for _, _, attempt in ledger.lines()} == {1}
 
 
-async def test_a_process_that_is_killed_is_replaced_and_none_outlives_its_parent(
-    cluster: Cluster, ledger: Ledger
-) -> None:
+async def test_supervisor_replaces_killed_workers_and_none_outlives_it(cluster: Cluster, ledger: Ledger) -> None:
     with worker(ledger, "--processes", "1", "--concurrency", "1"), worker(ledger, "--processes", "2") as parent:
         job = await shop.quick.aenqueue(1)
-        assert await job.result(PATIENCE_S) == 1
+        assert await job.result(TIMEOUT_S) == 1
 
         def children() -> list[int]:
-            told = Path(f"/proc/{parent.pid}/task/{parent.pid}/children").read_text().split()
-            return [pid for pid in map(int, told) if b"spawn_main" in Path(f"/proc/{pid}/cmdline").read_bytes()]
+            item = Path(f"/proc/{parent.pid}/task/{parent.pid}/children").read_text().split()
+            return [pid for pid in map(int, item) if b"spawn_main" in Path(f"/proc/{pid}/cmdline").read_bytes()]
 
         async def two(but: tuple[int, ...] = ()) -> list[int]:
             found = children()
@@ -134,18 +128,16 @@ async def test_a_process_that_is_killed_is_replaced_and_none_outlives_its_parent
         first = await eventually(two, "both processes are there")
         for pid in first:
             os.kill(pid, signal.SIGKILL)
-        others = await eventually(lambda: two(tuple(first)), "others are in their place", PATIENCE_S)
+        others = await eventually(lambda: two(tuple(first)), "others are in their place", TIMEOUT_S)
         parent.kill()
 
         async def are_gone() -> bool:
             return not any(Path(f"/proc/{pid}").exists() for pid in others)
 
-        await eventually(are_gone, "they end with their parent", PATIENCE_S)
+        await eventually(are_gone, "they end with their parent", TIMEOUT_S)
 
 
-async def test_jobs_are_enqueued_and_done_once_though_the_leader_and_then_all_nodes_are_killed(
-    cluster: Cluster, ledger: Ledger
-) -> None:
+async def test_jobs_run_once_when_the_leader_and_then_all_nodes_are_killed(cluster: Cluster, ledger: Ledger) -> None:
     with worker(ledger), worker(ledger):
         jobs = []
         for nodes in ([await cluster.leader()], list(cluster.nodes)):
@@ -156,24 +148,24 @@ async def test_jobs_are_enqueued_and_done_once_though_the_leader_and_then_all_no
             for name in nodes:
                 cluster.nodes[name].start()
             jobs += await asyncio.gather(*enqueuing)
-        results = await asyncio.gather(*(job.result(PATIENCE_S) for job in jobs))
+        results = await asyncio.gather(*(job.result(TIMEOUT_S) for job in jobs))
     assert results == [*range(100)] * 2
     runs = [job for what, job, _ in ledger.lines() if what == "begin"]
     assert sorted(runs) == sorted(job.id for job in jobs), "each has run once"
 
 
-async def test_a_process_may_fork_after_it_has_enqueued(cluster: Cluster, ledger: Ledger) -> None:
-    """As gunicorn does with an application that is loaded before."""
+async def test_fork_after_enqueue_works_in_both_processes(cluster: Cluster, ledger: Ledger) -> None:
+    """gunicorn does this when it preloads an application."""
 
     def fork() -> int:
         before = shop.quick.enqueue(1)
         if not (child := os.fork()):
             try:
                 after = shop.quick.enqueue(2)
-                os._exit(0 if (before.result(PATIENCE_S), after.result(PATIENCE_S)) == (1, 2) else 1)
+                os._exit(0 if (before.result(TIMEOUT_S), after.result(TIMEOUT_S)) == (1, 2) else 1)
             finally:
                 os._exit(2)
-        assert before.result(PATIENCE_S) == 1
+        assert before.result(TIMEOUT_S) == 1
         return os.waitpid(child, 0)[1]
 
     with worker(ledger):

@@ -1,4 +1,4 @@
-"""The command that runs the tasks of an application."""
+"""The `work` command, which runs task workers."""
 
 from __future__ import annotations
 
@@ -20,31 +20,31 @@ GRACE_MS, LEASE_MS = round(1000 * GRACE_S), round(1000 * LEASE_S)
 
 
 def work(
-    target: Annotated[str, Parameter(help="Where the application is: MODULE:NAME.")],
+    target: Annotated[str, Parameter(help="The application to load, as MODULE:NAME.")],
     /,
     *,
     concurrency: Annotated[
-        int, Parameter(validator=AT_LEAST_ONE, help="Tasks that each process runs at a time.")
+        int, Parameter(validator=AT_LEAST_ONE, help="Maximum number of concurrent tasks per process.")
     ] = CONCURRENCY,
     processes: Annotated[
-        int, Parameter(validator=AT_LEAST_ONE, help="Processes: for tasks that compute, one a core.")
+        int, Parameter(validator=AT_LEAST_ONE, help="Number of worker processes. Use one per core for CPU-bound tasks.")
     ] = 1,
-    queue: Annotated[tuple[str, ...], Parameter(help="Only tasks of this queue; may be repeated.")] = (),
-    grace: Annotated[Duration, Parameter(help="How long tasks that run may take when it is to stop.")] = GRACE_MS,
-    lease: Annotated[Duration, Parameter(help="How soon others get its tasks if it dies.")] = LEASE_MS,
+    queue: Annotated[tuple[str, ...], Parameter(help="Consume only this queue; may be repeated.")] = (),
+    grace: Annotated[Duration, Parameter(help="How long running tasks may take to finish at shutdown.")] = GRACE_MS,
+    lease: Annotated[Duration, Parameter(help="How soon a dead worker's tasks are redelivered.")] = LEASE_MS,
 ) -> int:
-    """Run the tasks of an application: see docs/tasks.md.
+    """Run a worker for an application's tasks.
 
     ```
     trimaran work shop.tasks:app
-    trimaran work shop.tasks:app --concurrency 50 --processes 4 --queue mails
+    trimaran work shop.tasks:app --concurrency 50 --processes 4 --queue emails
     ```
 
-    TRIMARAN_URL, TRIMARAN_KEY and TRIMARAN_CA say where the nodes are, unless the application does. SIGTERM and Ctrl-C
-    stop it: tasks that run may end, for as long as --grace says, and all others are for other workers at once. After
-    that, or another Ctrl-C, they are broken off, and run again elsewhere; the exit code is then 1.
+    The worker uses TRIMARAN_URL, TRIMARAN_KEY and TRIMARAN_CA, unless the application sets its own connection options.
+    On SIGTERM or Ctrl-C it releases prefetched tasks to other workers, and gives running tasks --grace to finish. After
+    that time, or on a second Ctrl-C, it interrupts them so that they run again elsewhere, and exits with code 1.
     """
-    if key := own_key():  # what was saved for commands holds for the application's clients, too
+    if key := own_key():  # The application's clients use the CLI's saved key too.
         os.environ[VARIABLE] = key
     if authority := authorities():
         os.environ[CA_VARIABLE] = str(authority)

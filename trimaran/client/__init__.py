@@ -1,1 +1,1 @@
-"""The client: queues and topics of a cluster as Python objects, with and without asyncio."""
+"""The Python client: a cluster's queues, topics and schedules, with blocking and asyncio interfaces."""

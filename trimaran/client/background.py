@@ -1,6 +1,6 @@
-"""The asyncio loop on a thread of its own that works for blocking clients, and extends their leases meanwhile.
+"""The background event loop that runs the requests of blocking clients and extends their leases.
 
-It begins with the first request, and anew in a process that was forked.
+Its thread starts with the first request, and again in each forked process.
 """
 
 from __future__ import annotations
@@ -22,14 +22,14 @@ T = TypeVar("T")
 
 
 class _ManagedClient(Protocol):
-    """A client, as far as the loop sees to it at a fork and at the end."""
+    """The client methods that the loop calls after a fork and at interpreter exit."""
 
     def reset_after_fork(self) -> object: ...
     def close(self) -> None: ...
 
 
 class _Loop:
-    """An asyncio loop on a thread. One serves all clients of a process."""
+    """An event loop in a daemon thread, shared by all blocking clients of the process."""
 
     def __init__(self) -> None:
         self._start_lock = threading.Lock()
@@ -39,7 +39,7 @@ class _Loop:
         self.is_shut_down = False
 
     def start(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
-        """Have it done there."""
+        """Schedule a coroutine on the loop, starting the thread if necessary."""
         with self._start_lock:
             if self._loop is None:
                 self._loop = asyncio.new_event_loop()
@@ -48,10 +48,10 @@ class _Loop:
         return asyncio.run_coroutine_threadsafe(coroutine, self._loop)
 
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
-        """Do it there, and wait for it. An interrupted wait cancels it."""
+        """Run a coroutine on the loop and return its result. Interrupting the wait cancels the coroutine."""
         if not self.can_block:
             coroutine.close()
-            raise RuntimeError("a Client cannot be used here: Python ends, or this is the thread that does its work")
+            raise RuntimeError("a Client cannot be used during interpreter shutdown or on its own background thread")
         future = self.start(coroutine)
         try:
             return future.result()
@@ -61,11 +61,11 @@ class _Loop:
 
     @property
     def can_block(self) -> bool:
-        """Whether what is waited for could ever come: not on the loop's own thread, and not when that has ended."""
+        """Whether the caller can wait for the loop. That would hang on the loop's own thread, and after shutdown."""
         return not self.is_shut_down and threading.current_thread() is not self._thread
 
     def shutdown(self) -> None:
-        """Python ends: hand back what is held, while threads still run."""
+        """Close all clients and release their messages. Called at exit, while daemon threads are still running."""
         if self._loop is not None:
             for client in list(CLIENTS):
                 client.close()
@@ -75,8 +75,11 @@ class _Loop:
         self.is_shut_down = True
 
     def reset_after_fork(self) -> None:
-        """This process was forked, and the thread is its parent's. So are the connections: they are kept for ever, as
-        the parent would not hear of its answers any more if they were closed here."""
+        """Discard the parent's thread and connections in a forked process.
+
+        The inherited objects stay referenced forever. If the child closed their connections, the parent would stop
+        receiving responses on them.
+        """
         inherited = [*self._inherited, self._loop, *(client.reset_after_fork() for client in list(CLIENTS))]
         self.__init__()  # type: ignore[misc]
         self._inherited = inherited
@@ -85,12 +88,12 @@ class _Loop:
 LOOP = _Loop()
 CLIENTS: WeakSet[_ManagedClient] = WeakSet()
 SESSIONS: WeakKeyDictionary[ClientSession, asyncio.AbstractEventLoop] = WeakKeyDictionary()
-"""All connections, also of clients that nobody has closed: aiohttp would complain of them when Python ends."""
+"""All HTTP sessions, including those of unclosed clients, which aiohttp would otherwise warn about at exit."""
 atexit.register(LOOP.shutdown)
 if sys.platform != "win32":
     os.register_at_fork(after_in_child=LOOP.reset_after_fork)
 
 
 def in_background(coroutine: Coroutine[Any, Any, T]) -> T:
-    """Do it on the loop that serves all clients, and wait for it."""
+    """Run a coroutine on the shared background loop and return its result."""
     return LOOP.run(coroutine)

@@ -1,4 +1,4 @@
-"""What is asked for at the same time travels together: a thousand concurrent sends are some requests."""
+"""Automatic batching: concurrent sends or acks are combined, so a thousand of them need only a few requests."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from typing import Generic, TypeVar
 from trimaran.client.errors import APIError, TrimaranError, Unencodable
 
 IN_FLIGHT_MAX = 2
-"""Requests of one kind to one queue at a time: one is answered while the next is on its way."""
+"""Requests in flight per batcher. With two, the next request can be sent while the previous one awaits its response."""
 BATCH_ITEMS_MAX = 256
 BATCH_BYTES_MAX = 1024 * 1024
 
@@ -22,7 +22,7 @@ _INVALID_INDEX = re.compile(r"^\$\.messages\[(\d+)\]")
 
 
 class Batcher(Generic[A, B]):
-    """Does `send_batch` what was asked for one by one. Who asks alone does not wait for others."""
+    """Combines individually submitted items into calls of `send_batch`. It never waits for a batch to fill."""
 
     def __init__(
         self,
@@ -35,11 +35,11 @@ class Batcher(Generic[A, B]):
         self._in_flight: set[asyncio.Task[None]] = set()
 
     async def submit(self, item: A) -> B:
-        """What comes of it. Raises what it would raise alone."""
+        """Submit an item and return its result. Raises the error that the item would have caused on its own."""
         return await self.submit_nowait(item)
 
     def submit_nowait(self, item: A) -> asyncio.Future[B]:
-        """As `submit`, for who goes on meanwhile. `flush` waits for it."""
+        """Submit an item and return a future for its result. `flush` waits for it."""
         future: asyncio.Future[B] = asyncio.get_running_loop().create_future()
         self._waiting.append((item, future))
         if len(self._in_flight) < IN_FLIGHT_MAX:
@@ -49,7 +49,7 @@ class Batcher(Generic[A, B]):
         return future
 
     async def flush(self) -> None:
-        """Wait until everything is answered."""
+        """Wait until every submitted item has a result."""
         while self._in_flight:
             await asyncio.wait(self._in_flight)
 
@@ -57,11 +57,11 @@ class Batcher(Generic[A, B]):
         try:
             while self._waiting:
                 await self._send(self._next_batch())
-        finally:  # at once: who asks in this very moment must not count on a task that has ended
+        finally:  # Do not wait for the done callback: a submit before it runs would rely on this finished task.
             self._in_flight.discard(asyncio.current_task())
 
     def _next_batch(self) -> list[tuple[A, asyncio.Future[B]]]:
-        """What is asked for in the next request. Who has gone meanwhile wants nothing done."""
+        """Take the next batch from the waiting items, skipping those whose callers were cancelled."""
         batch: list[tuple[A, asyncio.Future[B]]] = []
         size = 0
         while self._waiting and len(batch) < BATCH_ITEMS_MAX:
@@ -75,13 +75,17 @@ class Batcher(Generic[A, B]):
         return batch
 
     async def _send(self, batch: list[tuple[A, asyncio.Future[B]]]) -> None:
-        """Whoever is at fault is told alone. Where nobody is, the first is asked for alone, and may speak for all."""
+        """Send a batch, and report each error only to the caller whose item caused it.
+
+        If a rejection names no item, the first item is retried alone. If that fails too, the error applies to the whole
+        batch.
+        """
         while batch:
             try:
                 results = await self._send_batch([item for item, _ in batch])
                 for (_, future), result in list(
                     zip(batch, results, strict=True)
-                ):  # none is told before the lengths agree
+                ):  # `list` makes `zip` check the lengths before any result is set.
                     if not future.done():
                         future.set_result(result)
                 return
@@ -112,7 +116,7 @@ class Batcher(Generic[A, B]):
 
 
 def _fail(batch: Iterable[tuple[A, asyncio.Future[B]]], error: BaseException) -> None:
-    """Raise it for all of them: for each an exception of its own, which gets a traceback of its own."""
+    """Fail every future in the batch. Each gets its own copy of a client error, so that tracebacks stay separate."""
     for _, future in batch:
         if future.done():
             continue

@@ -1,4 +1,4 @@
-"""`Client`: the same words without `await`, for scripts, Django and Flask, and for threads."""
+"""The blocking interface: wrappers that run the asyncio classes on a background thread."""
 
 from __future__ import annotations
 
@@ -13,18 +13,32 @@ from trimaran.client.background import CLIENTS, LOOP
 from trimaran.client.client import RETRY_TIMEOUT_S, AsyncClient
 from trimaran.client.messages import AsyncMessage, AsyncTransaction, BaseMessage
 from trimaran.client.options import Changes, Duration, Options, Settings
-from trimaran.client.queues import LEASE_S, WAIT_S, AsyncQueue, AsyncTopic
+from trimaran.client.queues import LEASE_S, WAIT_S, AsyncQueue
 from trimaran.client.receiver import Receiver
 from trimaran.client.schedules import AsyncSchedule, ScheduleOptions
+from trimaran.client.topics import AsyncTopic
 
 T = TypeVar("T")
 S = TypeVar("S")
 
 
 class Client(Aliased):
-    """A client of a cluster: `with Client("http://a:7700,http://b:7700") as client:`. See `AsyncClient`.
+    """A blocking client for a Trimaran cluster, for scripts, threads, Django and Flask.
 
-    It may be used by several threads, and by processes forked after it was made.
+        with Client("http://a:7700,http://b:7700") as client:
+            client.queue("orders").create().send("sloop")
+
+    It has the same methods and the same failover as `AsyncClient`. It is thread-safe, and remains usable in forked
+    processes.
+
+    Args:
+        urls: Comma-separated node URLs. Defaults to `TRIMARAN_URL`, then to the nodes of `trimaran local`.
+        key: An access key, as `ID:SECRET`. Defaults to `TRIMARAN_KEY`.
+        ca: The path of the CA certificate to trust for HTTPS. Defaults to `TRIMARAN_CA`.
+        retry_timeout: How long to retry a failing request before raising `Unavailable`.
+
+    Raises:
+        ValueError: A URL or the key is malformed, or the CA file does not exist.
     """
 
     def __init__(
@@ -35,15 +49,17 @@ class Client(Aliased):
         ca: str | None = None,
         retry_timeout: Duration = RETRY_TIMEOUT_S,
     ) -> None:
-        """See `AsyncClient`."""
-        self._make = partial(AsyncClient, urls, key=key, ca=ca, retry_timeout=retry_timeout)
-        self.core = self._make()
-        """What does the work."""
+        self._create_core = partial(AsyncClient, urls, key=key, ca=ca, retry_timeout=retry_timeout)
+        self.core = self._create_core()
+        """The underlying `AsyncClient`, which runs on the background loop."""
         CLIENTS.add(self)
 
     def reset_after_fork(self) -> AsyncClient:
-        """Leave connections and leases to the process that this one was forked from; returns what has them."""
-        inherited, self.core = self.core, self._make()
+        """Internal: replace the client inherited from the parent process, and return the inherited one.
+
+        The parent keeps its connections and leases.
+        """
+        inherited, self.core = self.core, self._create_core()
         return inherited
 
     @overload
@@ -51,7 +67,7 @@ class Client(Aliased):
     @overload
     def queue(self, name: str, body_type: type[T]) -> Queue[T]: ...
     def queue(self, name: str, body_type: type[Any] | None = None) -> Queue[Any]:
-        """A queue whose bodies are of this kind."""
+        """Return a handle for a queue, without making a request. See `AsyncClient.queue` for `body_type`."""
         return Queue(self, name, body_type)
 
     @overload
@@ -59,19 +75,19 @@ class Client(Aliased):
     @overload
     def topic(self, name: str, body_type: type[T]) -> Topic[T]: ...
     def topic(self, name: str, body_type: type[Any] | None = None) -> Topic[Any]:
-        """A topic whose bodies are of this kind."""
+        """Return a handle for a topic, without making a request. See `AsyncClient.queue` for `body_type`."""
         return Topic(self, name, body_type)
 
     def schedule(self, name: str) -> Schedule:
-        """A schedule, which sends a message at set times."""
+        """Return a handle for a schedule, without making a request."""
         return Schedule(self, name)
 
     def request(self, method: str, path: str, body: Any = None, *, idempotency_key: str | None = None) -> Any:
-        """Whatever else the API has."""
+        """Call any route of the HTTP API and return the decoded response. See `AsyncClient.request`."""
         return LOOP.run(self.core.request(method, path, body, idempotency_key=idempotency_key))
 
     def close(self) -> None:
-        """Hand back what was received and not settled, and close the connections."""
+        """Release all unsettled messages and close the connections."""
         LOOP.run(self.core.close())
 
     def __enter__(self) -> Self:
@@ -84,30 +100,30 @@ class Client(Aliased):
 
 
 class Queue(Aliased, Generic[T]):
-    """A queue. See `AsyncQueue` for what each method does."""
+    """A handle for a queue, returned by `Client.queue`. `AsyncQueue` documents each method's arguments and errors."""
 
     def __init__(self, client: Client, name: str, body_type: type[T] | None) -> None:
         self._client, self.name, self._body_type = client, name, body_type
 
     @property
     def core(self) -> AsyncQueue[T]:
-        """What does the work."""
+        """The underlying `AsyncQueue`."""
         found: AsyncQueue[T] = self._client.core.queue(self.name, self._body_type)  # type: ignore[arg-type]
         return found
 
     def create(self, **settings: Unpack[Settings]) -> Self:
-        """Create the queue, or give it these settings: `lease=60, attempts_max=5`."""
+        """Create the queue, or update the given settings if it exists: `create(lease=60, attempts_max=5)`."""
         LOOP.run(self.core.create(**settings))
         return self
 
     def send(self, body: T, *, idempotency_key: str | None = None, **options: Unpack[Options]) -> int:
-        """Send a message; returns its id once it is on the disks of a majority."""
+        """Send a message, and return its id once a majority of the nodes has it on disk."""
         return LOOP.run(self.core.send(body, idempotency_key=idempotency_key, **options))
 
     def send_batch(
         self, bodies: Iterable[T], *, idempotency_key: str | None = None, **options: Unpack[Options]
     ) -> list[int]:
-        """Send up to 1,000 messages, all or none; returns their ids."""
+        """Send up to 1,000 messages atomically, and return their ids."""
         return LOOP.run(self.core.send_batch(bodies, idempotency_key=idempotency_key, **options))
 
     def receive_batch(
@@ -119,7 +135,7 @@ class Queue(Aliased, Generic[T]):
         consumer: str = "",
         where: Mapping[str, Any] | None = None,
     ) -> list[Message[T]]:
-        """Receive up to `max_messages` messages, waiting for the first; perhaps none."""
+        """Receive up to `max_messages` messages. Returns an empty list if none arrives within `wait`."""
         found = LOOP.run(self.core.receive_batch(max_messages, wait=wait, lease=lease, consumer=consumer, where=where))
         return [Message(message) for message in found]
 
@@ -131,39 +147,40 @@ class Queue(Aliased, Generic[T]):
         consumer: str = "",
         where: Mapping[str, Any] | None = None,
     ) -> Generator[Message[T], None, None]:
-        """Receive messages for ever: `for message in queue.receive():`, then `with message:`."""
-        receiver = Receiver(self.core, prefetch, lease, consumer, where)
+        """Iterate over messages as they arrive, indefinitely. Process each one in a `with message:` block."""
+        core = self.core
+        receiver = Receiver(core, partial(core.receive_batch, prefetch, lease=lease, consumer=consumer, where=where))
         try:
             while True:
                 yield Message(LOOP.run(receiver.next()))
         finally:
             if not LOOP.is_shut_down:
                 closing = LOOP.start(receiver.close())
-                if LOOP.can_block:  # else Python collects, on the loop's thread, what was left half-way
+                if LOOP.can_block:  # False when the garbage collector closes this generator on the loop's thread.
                     closing.result()
 
     def peek(self, *, after: int = 0, max_messages: int = 100) -> list[dict[str, Any]]:
-        """Messages in any state, without touching them."""
+        """List messages in any state, ordered by id, without receiving them."""
         return LOOP.run(self.core.peek(after=after, max_messages=max_messages))
 
     def find(self, key: str) -> list[dict[str, Any]]:
-        """Messages that were sent with this key, without touching them."""
+        """List the messages that were sent with `key`, without receiving them."""
         return LOOP.run(self.core.find(key))
 
     def info(self) -> dict[str, Any]:
-        """Settings and counts."""
+        """Return the queue's settings and message counts."""
         return LOOP.run(self.core.info())
 
     def cancel(self, message_id: int) -> None:
-        """Forget a message, whatever its state."""
+        """Delete a message in any state."""
         LOOP.run(self.core.cancel(message_id))
 
     def reschedule(self, message_id: int, **changes: Unpack[Changes]) -> None:
-        """Give a message that nobody holds another time or priority."""
+        """Change the delivery time, TTL, priority or attributes of a message that is not leased."""
         LOOP.run(self.core.reschedule(message_id, **changes))
 
     def dead_letter_counts(self) -> dict[str, int]:
-        """Count the dead letters by reason, the most frequent first."""
+        """Return the number of dead letters for each reason, most frequent first."""
         return LOOP.run(self.core.dead_letter_counts())
 
     def redrive(
@@ -175,49 +192,49 @@ class Queue(Aliased, Generic[T]):
         where_body: Mapping[str, Any] | None = None,
         per_second: int | None = None,
     ) -> int:
-        """Give dead letters another chance; returns how many, once all are moved."""
+        """Move dead letters back for redelivery. Waits for completion, and returns the number moved."""
         core = None if to is None else to.core
         return LOOP.run(
             self.core.redrive(to=core, reason=reason, where=where, where_body=where_body, per_second=per_second)
         )
 
     def why(self, message_id: int) -> list[dict[str, Any]]:
-        """All that keeps a message from being delivered now."""
+        """Return the reasons why a message cannot be delivered now."""
         return LOOP.run(self.core.why(message_id))
 
     def history(self, message_id: int) -> list[dict[str, Any]]:
-        """What has happened to a message, oldest first."""
+        """Return a message's events, oldest first."""
         return LOOP.run(self.core.history(message_id))
 
     def wait_for(
         self, message_id: int | None = None, *, key: str | None = None, timeout: Duration | None = None
     ) -> dict[str, Any]:
-        """Wait until a message, or the last one with a key, is done, gone or given up; returns what came of it."""
+        """Wait until a message is acked, removed or dead-lettered, and return its final state."""
         return LOOP.run(self.core.wait_for(message_id, key=key, timeout=timeout))
 
     def purge(self) -> int:
-        """Forget all messages; returns how many there were."""
+        """Delete all messages, and return how many there were."""
         return LOOP.run(self.core.purge())
 
     def delete(self) -> None:
-        """Forget the queue and all its messages."""
+        """Delete the queue and all its messages."""
         LOOP.run(self.core.delete())
 
 
 class Topic(Aliased, Generic[T]):
-    """A topic. See `AsyncTopic` for what each method does."""
+    """A handle for a topic, returned by `Client.topic`. `AsyncTopic` documents each method's arguments and errors."""
 
     def __init__(self, client: Client, name: str, body_type: type[T] | None) -> None:
         self._client, self.name, self._body_type = client, name, body_type
 
     @property
     def core(self) -> AsyncTopic[T]:
-        """What does the work."""
+        """The underlying `AsyncTopic`."""
         found: AsyncTopic[T] = self._client.core.topic(self.name, self._body_type)  # type: ignore[arg-type]
         return found
 
     def create(self, *, fifo: bool = False) -> Self:
-        """Create the topic if it is not there."""
+        """Create the topic if it does not exist."""
         LOOP.run(self.core.create(fifo=fifo))
         return self
 
@@ -230,61 +247,62 @@ class Topic(Aliased, Generic[T]):
         where: Mapping[str, Any] | None = None,
         where_body: Mapping[str, Any] | None = None,
     ) -> None:
-        """Have a queue get what is published and fits."""
+        """Subscribe a queue to the messages that match a routing-key pattern and a filter."""
         LOOP.run(self.core.subscribe(queue.core, name=name, pattern=pattern, where=where, where_body=where_body))
 
     def unsubscribe(self, name: str) -> None:
-        """End the subscription of this name."""
+        """Delete a subscription. Its name defaults to the name of its queue."""
         LOOP.run(self.core.unsubscribe(name))
 
     def publish(
         self, body: T, *, routing_key: str = "", idempotency_key: str | None = None, **options: Unpack[Options]
     ) -> list[str]:
-        """Publish a message; returns the queues that have got it."""
+        """Publish a message, and return the names of the queues that received it."""
         return LOOP.run(self.core.publish(body, routing_key=routing_key, idempotency_key=idempotency_key, **options))
 
     def delete(self) -> None:
-        """Forget the topic and its subscriptions."""
+        """Delete the topic and its subscriptions. Messages that are already in queues remain."""
         LOOP.run(self.core.delete())
 
 
 class Schedule:
-    """A schedule. See `AsyncSchedule` for what each method does."""
+    """A handle for a schedule, returned by `Client.schedule`. See `AsyncSchedule` for arguments and errors."""
 
     def __init__(self, client: Client, name: str) -> None:
         self._client, self.name = client, name
 
     @property
     def core(self) -> AsyncSchedule:
-        """What does the work."""
+        """The underlying `AsyncSchedule`."""
         return self._client.core.schedule(self.name)
 
     def create(self, to: Queue[T] | Topic[T], body: T, **options: Unpack[ScheduleOptions]) -> Self:
-        """Create or replace the schedule: `create(mails, "what is new", cron="0 9 * * *")`."""
+        """Create or replace the schedule: `create(emails, "daily digest", cron="0 9 * * *")`."""
         LOOP.run(self.core.create(to.core, body, **options))
         return self
 
     def info(self) -> dict[str, Any]:
-        """Return its settings, its `next` times, and what it has sent."""
+        """Return the schedule's settings, its upcoming times (`next`), and a record of past sends."""
         return LOOP.run(self.core.info())
 
     def pause(self) -> None:
-        """Send nothing until `resume`."""
+        """Stop sending until `resume` is called."""
         LOOP.run(self.core.pause())
 
     def resume(self) -> None:
-        """Go on sending."""
+        """Resume a paused schedule."""
         LOOP.run(self.core.resume())
 
     def delete(self) -> None:
-        """Forget the schedule; what it has sent stays."""
+        """Delete the schedule. Messages that it has already sent remain."""
         LOOP.run(self.core.delete())
 
 
 class Message(BaseMessage[T]):
-    """`with message:` acks it when the block ends, and hands it back with the reason when the block raises.
+    """A received message. `with message:` acks it if the block succeeds, and nacks it if the block raises.
 
-    See `AsyncMessage`. Python cannot stop a thread: look at `is_lost` in long work.
+    It behaves like `AsyncMessage`, except that losing the lease cannot interrupt the block, because Python cannot
+    cancel a thread. Long-running code should check `is_lost`.
     """
 
     def __init__(self, core: AsyncMessage[T]) -> None:
@@ -293,12 +311,12 @@ class Message(BaseMessage[T]):
 
     @property
     def is_lost(self) -> bool:
-        """Whether the message is not yours any more, so that going on is for nothing."""
+        """Whether the lease was lost, because it expired or the message was cancelled. If so, stop processing."""
         return self.core.is_lost
 
     @property
     def result(self) -> str | None:
-        """The note that is left with the message when its block ends."""
+        """The note to store with the ack when the `with` block succeeds."""
         return self.core.result
 
     @result.setter
@@ -306,28 +324,28 @@ class Message(BaseMessage[T]):
         self.core.result = note
 
     def ack(self, note: str | None = None) -> None:
-        """It is done, and never comes again. Raises `LeaseLost`."""
+        """Acknowledge the message, which removes it from the queue. Raises `LeaseLost`."""
         LOOP.run(self.core.ack(note))
 
     def note(self, note: str) -> None:
-        """Tell how far it is. Raises `LeaseLost`."""
+        """Store a progress note with the message, replacing the previous one. Raises `LeaseLost`."""
         LOOP.run(self.core.note(note))
 
     def nack(self, reason: str = "", *, delay: Duration | None = None) -> None:
-        """Have it delivered again. Raises `LeaseLost`."""
+        """Record a failed attempt, and return the message for redelivery. Raises `LeaseLost`."""
         LOOP.run(self.core.nack(reason, delay=delay))
 
     def release(self, reason: str = "", *, delay: Duration = 0) -> None:
-        """Hand it back as if it had not been received. Raises `LeaseLost`."""
+        """Return the message for redelivery without counting an attempt. Raises `LeaseLost`."""
         LOOP.run(self.core.release(reason, delay=delay))
 
     def dead_letter(self, reason: str = "") -> None:
-        """Make it a dead letter, whatever attempts are left. Raises `LeaseLost`."""
+        """Dead-letter the message now, even if it has attempts left. Raises `LeaseLost`."""
         LOOP.run(self.core.dead_letter(reason))
 
     @contextmanager
     def transaction(self) -> Iterator[Transaction]:
-        """As `with message:`; what `tx.send` was given is sent when the message is done, and not otherwise."""
+        """Like `with message:`, but commit the ack and the transaction's sends atomically."""
         transaction = Transaction()
         try:
             yield transaction
@@ -347,11 +365,11 @@ class Message(BaseMessage[T]):
 
 
 class Transaction:
-    """What is to be sent when a message is done."""
+    """Messages to send atomically with an ack. See `Message.transaction`."""
 
     def __init__(self) -> None:
         self.core = AsyncTransaction()
 
     def send(self, queue: Queue[S], body: S, **options: Unpack[Options]) -> None:
-        """Send it then."""
+        """Add a message, which is sent only if the transaction commits."""
         self.core.send(queue.core, body, **options)

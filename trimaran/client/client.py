@@ -1,34 +1,44 @@
-"""`AsyncClient`: the door to a cluster for programs that use asyncio."""
+"""`AsyncClient`, the entry point for asyncio programs."""
 
 from __future__ import annotations
 
-import asyncio
-from collections import defaultdict
-from collections.abc import Coroutine, Iterable
 from types import TracebackType
 from typing import Any, Self, TypeVar, overload
 from weakref import WeakValueDictionary
 
 from trimaran.client.aliases import Aliased
-from trimaran.client.leases import Leases
-from trimaran.client.messages import AsyncMessage
+from trimaran.client.base_client import BaseClient
 from trimaran.client.nodes import Nodes
 from trimaran.client.options import Duration, milliseconds
-from trimaran.client.queues import AsyncQueue, AsyncTopic
+from trimaran.client.queues import AsyncQueue
 from trimaran.client.schedules import AsyncSchedule
+from trimaran.client.topics import AsyncTopic
 
 T = TypeVar("T")
 RETRY_TIMEOUT_S = 60.0
-RELEASE_TIMEOUT_S = 5.0
-"""How long a program that ends may be kept by what it hands back: if no node is there, the leases end by themselves."""
 
 
-class AsyncClient(Aliased):
-    """A client of a cluster: `async with AsyncClient("http://a:7700,http://b:7700") as client:`.
+class AsyncClient(BaseClient, Aliased):
+    """An asyncio client for a Trimaran cluster.
 
-    Any node will do, and the next one takes over when it dies. Without arguments the environment says where the nodes
-    are, who you are, and whom to trust: TRIMARAN_URL, TRIMARAN_KEY (ID:SECRET), TRIMARAN_CA (a file); without these it
-    is the cluster of `trimaran local`.
+        async with AsyncClient("http://a:7700,http://b:7700") as client:
+            orders = await client.queue("orders").create()
+            await orders.send("sloop")
+
+    Any node can serve any request. If a node fails, the client retries on the next one with the same idempotency key,
+    so the request takes effect once. Every method that makes a request can raise `APIError` if the cluster rejects it,
+    and `Unavailable` if the retries time out.
+
+    A client can be used by only one running event loop at a time.
+
+    Args:
+        urls: Comma-separated node URLs. Defaults to `TRIMARAN_URL`, then to the nodes of `trimaran local`.
+        key: An access key, as `ID:SECRET`. Defaults to `TRIMARAN_KEY`.
+        ca: The path of the CA certificate to trust for HTTPS. Defaults to `TRIMARAN_CA`.
+        retry_timeout: How long to retry a failing request before raising `Unavailable`.
+
+    Raises:
+        ValueError: A URL or the key is malformed, or the CA file does not exist.
     """
 
     def __init__(
@@ -39,10 +49,7 @@ class AsyncClient(Aliased):
         ca: str | None = None,
         retry_timeout: Duration = RETRY_TIMEOUT_S,
     ) -> None:
-        """patience: how long a request is repeated until `Unavailable` is raised."""
-        self.nodes = Nodes(urls, key, ca, milliseconds(retry_timeout) / 1000)
-        self.leases = Leases()
-        self._cleanups: set[asyncio.Task[None]] = set()
+        super().__init__(Nodes(urls, key, ca, milliseconds(retry_timeout) / 1000))
         self._queues: WeakValueDictionary[tuple[str, Any], AsyncQueue[Any]] = WeakValueDictionary()
 
     @overload
@@ -50,7 +57,14 @@ class AsyncClient(Aliased):
     @overload
     def queue(self, name: str, body_type: type[T]) -> AsyncQueue[T]: ...
     def queue(self, name: str, body_type: type[Any] | None = None) -> AsyncQueue[Any]:
-        """A queue whose bodies are of this kind: `client.queue("orders", Order)`. See `BodyCodec` for kinds."""
+        """Return a handle for a queue, without making a request: `client.queue("orders", Order)`.
+
+        Args:
+            name: The name of the queue.
+            body_type: The type of message bodies. `str` and `bytes` are sent unchanged. Dataclasses, msgspec
+                structs, pydantic models and JSON types are sent as JSON. By default, any text, bytes or JSON value
+                is accepted.
+        """
         found = self._queues.get((name, body_type))
         if found is None:
             found = self._queues[name, body_type] = AsyncQueue(self, name, body_type)
@@ -61,37 +75,29 @@ class AsyncClient(Aliased):
     @overload
     def topic(self, name: str, body_type: type[T]) -> AsyncTopic[T]: ...
     def topic(self, name: str, body_type: type[Any] | None = None) -> AsyncTopic[Any]:
-        """A topic whose bodies are of this kind."""
+        """Return a handle for a topic, without making a request. See `queue` for `body_type`."""
         return AsyncTopic(self, name, body_type)
 
     def schedule(self, name: str) -> AsyncSchedule:
-        """A schedule, which sends a message at set times."""
+        """Return a handle for a schedule, without making a request."""
         return AsyncSchedule(self.nodes, name)
 
     async def request(self, method: str, path: str, body: Any = None, *, idempotency_key: str | None = None) -> Any:
-        """Whatever else the API has (docs/use/queues.md), with the same failover: `request("GET", "/v1/cluster")`."""
+        """Call any route of the HTTP API, with failover: `request("GET", "/v1/cluster")`.
+
+        Args:
+            method: The HTTP method.
+            path: The path, including any query string.
+            body: The request body, as a JSON value.
+            idempotency_key: Identifies the request across your own retries. Defaults to a random key.
+
+        Returns:
+            The decoded response body, or None if it is empty.
+        """
         return (await self.nodes.request(method, path, body, idempotency_key=idempotency_key)).document
 
-    async def release(self, messages: Iterable[AsyncMessage[Any]]) -> None:
-        """Give back what was fetched and not begun, so that others need not wait for the leases to end."""
-        held: dict[AsyncQueue[Any], list[str]] = defaultdict(list)
-        for message in messages:
-            if message.is_held:
-                self.leases.untrack(message)
-                held[message.queue].append(message.receipt)
-        for queue, receipts in held.items():
-            self.run_cleanup(queue.release(receipts))
-        if self._cleanups:
-            await asyncio.wait(self._cleanups, timeout=RELEASE_TIMEOUT_S)
-
-    def run_cleanup(self, work: Coroutine[Any, Any, None]) -> None:
-        """Have something handed back. `close` waits for it."""
-        task = asyncio.create_task(work)
-        self._cleanups.add(task)
-        task.add_done_callback(self._cleanups.discard)
-
     async def close(self) -> None:
-        """End what is under way, hand back what was received and not settled, and close the connections."""
+        """Finish pending sends and acks, release all unsettled messages, and close the connections."""
         for queue in list(self._queues.values()):
             await queue.flush()
         await self.release(self.leases.stop())

@@ -1,4 +1,4 @@
-"""Bodies of messages: Python objects here, text or bytes in the queue."""
+"""Conversion between Python objects and message bodies, which are text or bytes."""
 
 from __future__ import annotations
 
@@ -11,28 +11,28 @@ from trimaran.client.options import Options, encode_options
 
 T = TypeVar("T")
 CONTENT_TYPE, JSON = "content-type", "application/json"
-"""The attribute that says what a body of a queue without a type is."""
+"""The message attribute and value that mark a body as JSON when the queue handle has no body type."""
 
 
 class BodyCodec(Generic[T]):
-    """Encodes and decodes the bodies of one type: `str` and `bytes` as they are, all others as JSON.
+    """Encodes and decodes bodies of one type. `str` and `bytes` are sent unchanged, and all other types as JSON.
 
-    Dataclasses, msgspec's structs, pydantic's models, lists, numbers and so on are types. Without one, a body is what
-    was sent, as far as JSON can tell: text and bytes as they are, anything else marked as JSON.
+    Supported types include dataclasses, msgspec structs, pydantic models, lists and numbers. Without a body type, other
+    values than text and bytes are marked as JSON, so that the receiver decodes them to plain JSON values.
     """
 
     def __init__(self, body_type: type[T] | None) -> None:
         self._body_type = body_type
         self._classes: tuple[type[Any], ...] = (object,)
-        """What a body is an instance of, where Python can tell."""
+        """The classes that a body must be an instance of; `object` if the body type cannot be checked at runtime."""
         if isinstance(body_type, type) and not is_typeddict(body_type):
             self._classes = (body_type, int) if body_type is float else (body_type,)
 
     def message(self, body: T, options: Options) -> dict[str, Any]:
-        """A message to send, as the API has it. Raises `TypeError` for a body that has no form in JSON."""
+        """Return a message in the format of the HTTP API. Raises `TypeError` if the body cannot be encoded."""
         if not isinstance(body, self._classes):
             raise TypeError(
-                f"messages of this queue are {self._classes[0].__name__}, not {type(body).__name__}: {body!r:.100}"
+                f"this queue's body type is {self._classes[0].__name__}, not {type(body).__name__}: {body!r:.100}"
             )
         message = encode_options(options)
         if isinstance(body, str | bytes) and self._body_type in (str, bytes, None):
@@ -42,12 +42,12 @@ class BodyCodec(Generic[T]):
         return message | {"body": to_json(body)}
 
     def decode(self, body: str | bytes, attributes: Mapping[str, Any]) -> T:
-        """The body again. Raises `ValueError` for what is no such type."""
+        """Decode a received body. Raises `ValueError` if it does not match the body type."""
         try:
             decoded: Any = self._decode(body, attributes)
         except ValueError as error:
             body_type = getattr(self._body_type, "__name__", self._body_type or "JSON")
-            raise ValueError(f"somebody has sent what is no {body_type}, {body!r:.80}: {error}") from error
+            raise ValueError(f"cannot decode the body {body!r:.80} as {body_type}: {error}") from error
         found: T = decoded
         return found
 
@@ -63,26 +63,26 @@ class BodyCodec(Generic[T]):
 
 
 def to_json(value: Any) -> str:
-    """Anything that has a form in JSON. Raises `TypeError` for what has none."""
+    """Encode a value as JSON. Raises `TypeError` if it is not serializable."""
     return msgspec.json.encode(value, enc_hook=_encode_model).decode()
 
 
 def from_json(text: str | bytes | msgspec.Raw, body_type: Any) -> Any:
-    """What `to_json` was given, as this type. Raises `ValueError` for what is no such type."""
+    """Decode JSON as the given type. Raises `ValueError` if it does not match the type."""
     if hasattr(body_type, "model_validate_json"):
         return body_type.model_validate_json(bytes(text) if isinstance(text, msgspec.Raw) else text)
     return msgspec.json.decode(text, type=body_type, dec_hook=_decode_model)
 
 
 def _encode_model(body: Any) -> Any:
-    """Pydantic's models say themselves what they are in JSON."""
+    """Encode pydantic models, which msgspec does not support."""
     if hasattr(body, "model_dump"):
         return body.model_dump(mode="json", by_alias=True)
-    raise TypeError(f"a {type(body).__name__} has no form in JSON: send a dataclass, a struct, or what JSON knows")
+    raise TypeError(f"{type(body).__name__} is not JSON serializable: use a dataclass, a struct or a JSON value")
 
 
 def _decode_model(body_type: Any, value: Any) -> Any:
-    """Models of pydantic within other types read themselves, too."""
+    """Decode pydantic models that are nested in other types."""
     if hasattr(body_type, "model_validate_json"):
         return body_type.model_validate_json(msgspec.json.encode(value))
-    raise TypeError(f"nothing in JSON becomes a {body_type.__name__}: use a dataclass, a struct, or what JSON knows")
+    raise TypeError(f"cannot decode JSON as {body_type.__name__}: use a dataclass, a struct or a JSON type")

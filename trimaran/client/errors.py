@@ -1,4 +1,15 @@
-"""What can go wrong, as exceptions that say what to do about it."""
+"""The exceptions of the client.
+
+    TrimaranError
+        APIError
+            AccessDenied, Conflict, Full, NotFound, TooLarge, TooManyRequests
+        LeaseLost
+        TaskFailed
+        Unavailable
+        Unencodable
+
+`RetryLater` and `DeadLetter` are not errors of the client: applications raise them to choose how a message is settled.
+"""
 
 from __future__ import annotations
 
@@ -9,11 +20,16 @@ from trimaran.client.options import Duration
 
 
 class TrimaranError(Exception):
-    """Every exception of this package. Each can be copied and pickled, so it also comes back from other processes."""
+    """Base class of the client's errors. All of them can be copied and pickled, for example by a process pool."""
 
 
 class Unavailable(TrimaranError):
-    """No node has answered in time. `outcome`: whether the request may have taken effect all the same."""
+    """No node completed the request within the client's `retry_timeout`.
+
+    Attributes:
+        detail: A description of the failure.
+        outcome: `"not_done"` if the request had no effect, or `"unknown"` if it may have taken effect.
+    """
 
     def __init__(
         self, detail: str, outcome: Literal["not_done", "unknown"], failures: dict[str, str] | None = None
@@ -21,22 +37,27 @@ class Unavailable(TrimaranError):
         super().__init__(detail, outcome)
         self.detail, self.outcome = detail, outcome
         self.failures = failures or {}
-        """What went wrong last at each node, by URL."""
+        """The last error from each node, by URL."""
 
     def __str__(self) -> str:
         return self.detail
 
 
 class Unencodable(TrimaranError, TypeError):
-    """A request holds what cannot travel, such as an object as an attribute. Nothing was sent."""
+    """The request contains a value that cannot be encoded, such as an object as an attribute. Nothing was sent."""
 
 
 class LeaseLost(TrimaranError):
-    """The message is not yours any more: it was cancelled, or its lease has ended and somebody else may have it."""
+    """The message's lease has expired, or the message was cancelled. Another consumer may have received it."""
 
 
 class TaskFailed(TrimaranError):
-    """A task came to nothing. `reason`: its last exception, or what became of it instead."""
+    """A task ended without a result.
+
+    Attributes:
+        task: The name of the task.
+        reason: The task's last exception, or another cause such as cancellation or expiry.
+    """
 
     def __init__(self, task: str, reason: str) -> None:
         super().__init__(task, reason)
@@ -47,19 +68,36 @@ class TaskFailed(TrimaranError):
 
 
 class RetryLater(Exception):
-    """Raise it in a message's block for "not yet": the message comes again after `delay`, and has not failed."""
+    """Raise this in a task or a `with message:` block to postpone the message without counting a failed attempt.
+
+    Args:
+        delay: How long to wait before the message is delivered again.
+        reason: Text for the message's history.
+    """
 
     def __init__(self, delay: Duration = 0, reason: str = "") -> None:
-        super().__init__(reason or "it is to be handled later")
+        super().__init__(reason or "postponed by the consumer")
         self.delay = delay
 
 
 class DeadLetter(Exception):
-    """Raise it in a message's block for "never": the message is a dead letter at once, under this reason."""
+    """Raise this in a task or a `with message:` block to dead-letter the message without further attempts.
+
+    The exception's text becomes the dead letter's reason: `raise DeadLetter("no such customer")`.
+    """
 
 
 class APIError(TrimaranError, Aliased):
-    """The answer is no. `error_type` is a word for the reason (docs/use/queues.md), `problem` all that was said."""
+    """The cluster rejected the request.
+
+    Attributes:
+        status: The HTTP status code.
+        error_type: A stable identifier of the error, such as `"queue-not-found"`.
+        title: A summary of the error type.
+        detail: Details of this occurrence.
+        remedy: Advice on how to fix it.
+        problem: The complete error response (RFC 9457).
+    """
 
     def __init__(self, status: int, problem: dict[str, Any]) -> None:
         super().__init__(status, problem)
@@ -75,27 +113,27 @@ class APIError(TrimaranError, Aliased):
 
 
 class NotFound(APIError):
-    """There is no such queue, message, topic or schedule."""
+    """The queue, message, topic or schedule does not exist (HTTP 404)."""
 
 
 class AccessDenied(APIError):
-    """The access key is missing, or does not allow this."""
+    """The access key is missing or invalid (HTTP 401), or lacks permission (HTTP 403)."""
 
 
 class Conflict(APIError):
-    """It does not go with how things are."""
+    """The request conflicts with the current state, such as rescheduling a leased message (HTTP 409)."""
 
 
 class Full(APIError):
-    """There is no room: in the queue, on the nodes' disks, or within a quota."""
+    """The queue is full, the nodes are out of disk space, or a storage quota is used up (HTTP 507)."""
 
 
 class TooLarge(APIError):
-    """A body or a request is larger than it may be."""
+    """The message body or the request exceeds a size limit (HTTP 413)."""
 
 
 class TooManyRequests(APIError):
-    """There are more requests, or more different ones, than are allowed."""
+    """A rate limit was exceeded, or a limit on concurrent requests or distinct filters (HTTP 429)."""
 
 
 _BY_STATUS: dict[int, type[APIError]] = {
@@ -110,7 +148,7 @@ _BY_STATUS: dict[int, type[APIError]] = {
 
 
 def api_error(status: int, problem: dict[str, Any]) -> APIError:
-    """The exception for an answer of this status."""
+    """Return the exception for an error response."""
     return _BY_STATUS.get(status, APIError)(status, problem)
 
 

@@ -1,4 +1,4 @@
-"""Extends the leases of everything that this client holds, for as long as somebody holds it here."""
+"""Automatic lease extension for the messages that a client has received and not yet settled."""
 
 from __future__ import annotations
 
@@ -6,63 +6,87 @@ import asyncio
 import sys
 import time
 from collections import defaultdict
-from typing import TYPE_CHECKING, Any
+from collections.abc import Sequence
+from typing import Protocol
 from weakref import WeakValueDictionary
 
 from trimaran.client.errors import APIError, NotFound, Unavailable
-from trimaran.client.nodes import RESPONSE_TIMEOUT_S
-
-if TYPE_CHECKING:
-    from trimaran.client.messages import AsyncMessage
+from trimaran.client.nodes import RESPONSE_TIMEOUT_S, Nodes
 
 RENEWAL_DIVISOR = 3
-"""A lease is extended when a third of it is over, so that there is time for several tries."""
+"""A lease is extended after a third of its duration, which leaves time for several attempts."""
 TICK_S = 0.25
-"""How often is looked for what is due, as long as anything is held: leases have a second at least."""
+"""Interval between checks for leases that are due for extension. The shortest lease is one second."""
 
 RECEIPTS_MAX = 1000
-"""So many fit into a request."""
+"""Maximum number of receipts in one request."""
 
 
 def now_s() -> float:
-    """Time on a clock that goes on while the machine sleeps, as leases do."""
+    """Return a monotonic time that, where the platform allows, includes system suspend, as lease expiry does."""
     if sys.platform == "win32":
         return time.monotonic()
     return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
 
 
-class Leases:
-    """Messages that were received and not settled.
+class SourceQueue(Protocol):
+    """The queue that a leased message came from."""
 
-    One that the program has dropped is forgotten here too: its lease ends by itself, and somebody else gets it.
+    path: str
+
+    async def release(self, receipts: Sequence[str]) -> None:
+        """Return messages to the queue without counting an attempt."""
+
+
+class LeasedMessage(Protocol):
+    """The part of `AsyncMessage` that is needed to extend and release its lease."""
+
+    receipt: str
+    lease_ms: int
+    lease_deadline_s: float
+    is_held: bool
+
+    @property
+    def queue(self) -> SourceQueue:
+        """The queue that the message came from."""
+
+    def mark_lost(self, reason: str) -> None:
+        """Record that the lease was lost."""
+
+
+class Leases:
+    """Tracks unsettled messages and extends their leases.
+
+    References are weak. If the application drops a message, its lease expires and another consumer receives it.
     """
 
-    def __init__(self) -> None:
-        self._held: WeakValueDictionary[str, AsyncMessage[Any]] = WeakValueDictionary()
+    def __init__(self, nodes: Nodes) -> None:
+        self._nodes = nodes
+        self._held: WeakValueDictionary[str, LeasedMessage] = WeakValueDictionary()
         self._renewer: asyncio.Task[None] | None = None
         self._extensions: dict[asyncio.Task[None], list[str]] = {}
-        """Those under way, with their receipts."""
+        """Extension requests in flight, with their receipts."""
 
-    def track(self, message: AsyncMessage[Any]) -> None:
-        """Extend this one's lease from now on."""
+    def track(self, message: LeasedMessage) -> None:
+        """Start extending a message's lease."""
         self._held[message.receipt], message.is_held = message, True
         if self._renewer is None or self._renewer.done():
             self._renewer = asyncio.create_task(self._renew())
 
-    def untrack(self, message: AsyncMessage[Any]) -> None:
-        """This one is settled."""
+    def untrack(self, message: LeasedMessage) -> None:
+        """Stop extending a message's lease."""
         self._held.pop(message.receipt, None)
         message.is_held = False
 
-    def stop(self) -> list[AsyncMessage[Any]]:
-        """Stop, and return what is still held."""
+    def stop(self) -> list[LeasedMessage]:
+        """Stop extending all leases, and return the messages that are still unsettled."""
         for task in (self._renewer, *self._extensions):
             if task is not None:
                 task.cancel()
         return list(self._held.values())
 
     async def _renew(self) -> None:
-        """Extend what is due, and give up what could not be extended in time; end when nothing is held."""
+        """Extend leases as they become due, until no messages are left."""
         while self._held:
             for messages in self._due():
                 task = asyncio.create_task(self._extend(messages))
@@ -70,41 +94,42 @@ class Leases:
                 task.add_done_callback(self._extensions.pop)
             await asyncio.sleep(TICK_S)
 
-    def _due(self) -> list[list[AsyncMessage[Any]]]:
-        """What is to be extended now, by what can be extended in one request."""
-        groups: dict[tuple[str, int], list[AsyncMessage[Any]]] = defaultdict(list)
+    def _due(self) -> list[list[LeasedMessage]]:
+        """Return the messages that are due for extension, grouped by request. Marks expired leases as lost."""
+        groups: dict[tuple[str, int], list[LeasedMessage]] = defaultdict(list)
         in_flight = {receipt for receipts in self._extensions.values() for receipt in receipts}
         for message in list(self._held.values()):
             left_s = message.lease_deadline_s - now_s()
             if left_s <= 0:
-                message.mark_lost("no node has extended its lease in time, or the event loop was blocked for so long")
+                message.mark_lost("the lease expired because no node was reachable or the event loop was blocked")
             elif left_s <= message.lease_ms / 1000 * (1 - 1 / RENEWAL_DIVISOR) and message.receipt not in in_flight:
-                groups[message.queue.name, message.lease_ms].append(message)
+                groups[message.queue.path, message.lease_ms].append(message)
         return [
             group[start : start + RECEIPTS_MAX]
             for group in groups.values()
             for start in range(0, len(group), RECEIPTS_MAX)
         ]
 
-    async def _extend(self, messages: list[AsyncMessage[Any]]) -> None:
+    async def _extend(self, messages: list[LeasedMessage]) -> None:
         sent_s, lease_ms = now_s(), messages[0].lease_ms
         params = {"receipts": [message.receipt for message in messages], "lease_ms": lease_ms}
-        nodes, path = messages[0].queue.client.nodes, f"{messages[0].queue.path}/extend"
-        # A node that is cut off says nothing: leave it while the lease has time left for another one.
+        nodes, path = self._nodes, f"{messages[0].queue.path}/extend"
+        # A partitioned node never responds, so time out early enough to try another node before the lease expires.
         response_timeout_s = (
             min(RESPONSE_TIMEOUT_S, lease_ms / 1000 / RENEWAL_DIVISOR) if len(nodes.urls) > 1 else RESPONSE_TIMEOUT_S
         )
         try:
             async with asyncio.timeout(min(message.lease_deadline_s for message in messages) - sent_s):
-                results = (
-                    await nodes.request("POST", path, params, deduplicate=False, response_timeout_s=response_timeout_s)
-                ).document["results"]
+                response = await nodes.request(
+                    "POST", path, params, deduplicate=False, response_timeout_s=response_timeout_s
+                )
+            results = response.document["results"]
         except NotFound:
             results = [{"status": "stale"}] * len(messages)
-        except (APIError, Unavailable, TimeoutError):  # it is tried again until the leases end
+        except (APIError, Unavailable, TimeoutError):  # Retried on later ticks, until the leases expire.
             return
         for message, result in zip(messages, results, strict=True):
             if result["status"] == "extended":
                 message.lease_deadline_s = sent_s + lease_ms / 1000
-            elif message.is_held:  # else it was settled meanwhile
-                message.mark_lost("it was cancelled, or its lease has ended")
+            elif message.is_held:  # Otherwise it was settled in the meantime.
+                message.mark_lost("the message was cancelled or its lease expired")

@@ -1,4 +1,4 @@
-"""A message that was received: yours until it is settled, for its lease is extended meanwhile."""
+"""Received messages, and the ways to settle them: ack, nack, release, dead-letter and transactions."""
 
 from __future__ import annotations
 
@@ -8,37 +8,44 @@ from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
 from datetime import datetime
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Self, TypeVar, Unpack
+from typing import Any, Generic, Self, TypeVar, Unpack
 
 from trimaran.client.aliases import Aliased
+from trimaran.client.base_queue import Ack, BaseQueue
 from trimaran.client.errors import APIError, Conflict, DeadLetter, LeaseLost, NotFound, RetryLater, Unavailable
 from trimaran.client.leases import RENEWAL_DIVISOR, now_s
 from trimaran.client.options import Duration, Options, milliseconds
 
-if TYPE_CHECKING:
-    from trimaran.client.queues import AsyncQueue
-
 T = TypeVar("T")
 S = TypeVar("S")
 REASON_BYTES_MAX = 1000
-"""So much of an exception is kept as the reason of a failed delivery."""
+"""Longer failure reasons are truncated to this size."""
 NOTE_BYTES_MAX = 64 * 1024
-"""So much may be left with a message."""
+"""Maximum size of a note."""
 log = logging.getLogger("trimaran")
 
 
 class BaseMessage(Aliased, Generic[T]):
-    """What a message says of itself, with and without asyncio."""
+    """The fields of a received message, shared by the blocking and asyncio classes.
+
+    Attributes:
+        id: The message's id within its queue.
+        receipt: The token that identifies this delivery and its lease.
+        attributes: The attributes that the message was sent with.
+        key: The message's lookup key; empty if it has none.
+        group: The message's group; empty if it has none.
+        priority: The message's priority, from 0 to 9.
+    """
 
     def __init__(self, raw: dict[str, Any], decode: Callable[[str | bytes, Mapping[str, Any]], T]) -> None:
         self.raw = raw
-        """The message as the API has it."""
+        """The message as the HTTP API returned it."""
         self._decode = decode
         self._decoded: T | None = None
         self.id: int = raw["message_id"]
         self.receipt: str = raw["receipt"]
         self.attempt: int = raw["attempt"]
-        """1 for the first delivery."""
+        """The number of this delivery attempt, starting at 1."""
         self.attributes: Mapping[str, str | int | float | bool | bytes] = raw["attributes"]
         self.key: str = raw.get("key", "")
         self.group: str = raw.get("group", "")
@@ -46,85 +53,116 @@ class BaseMessage(Aliased, Generic[T]):
 
     @property
     def body(self) -> T:
-        """The body, as the queue's type. Raises `ValueError` if it is none."""
+        """The body, decoded as the queue's body type. Raises `ValueError` if it does not match that type."""
         if self._decoded is None:
             self._decoded = self._decode(self.raw["body"], self.attributes)
         return self._decoded
 
     @property
     def sent_at(self) -> datetime:
-        """When it was sent."""
+        """The time at which the message was sent."""
         return datetime.fromisoformat(self.raw["timestamp"])
 
     def __repr__(self) -> str:
         return f"<message {self.id}, attempt {self.attempt}>"
 
 
-class Ack(NamedTuple):
-    """What is acked, and what is left with it."""
-
-    receipt: str
-    note: str | None
-
-
 class AsyncMessage(BaseMessage[T]):
-    """`async with message:` acks it when the block ends, and hands it back with the reason when the block raises.
+    """A received message. The client extends its lease until it is settled.
 
-    What was raised is logged, and goes no further: the next message is not to suffer. When the lease is lost, because
-    the message was cancelled or no node could be reached for too long, the block is cancelled.
+    `async with message:` acks the message if the block succeeds. If the block raises an exception, the message is
+    nacked, and the exception is logged and suppressed so that the consumer continues with the next message. Raise
+    `RetryLater` or `DeadLetter` to postpone or dead-letter the message instead.
+
+    If the lease is lost, because the message was cancelled or no node was reachable in time, `is_lost` becomes true and
+    the block is cancelled.
     """
 
     result: str | None = None
-    """The note that is left with the message when its block ends."""
+    """The note to store with the ack when the `async with` block succeeds."""
 
-    def __init__(self, queue: AsyncQueue[T], raw: dict[str, Any], lease_ms: int, *, is_repeat: bool = False) -> None:
-        """is_repeat: the answer is that of an earlier request, so nobody here knows when the lease began."""
+    def __init__(self, queue: BaseQueue[T], raw: dict[str, Any], lease_ms: int, *, is_repeat: bool = False) -> None:
+        """Wrap a message from a receive response, and start extending its lease.
+
+        If `is_repeat` is true, the response may be the stored result of an earlier attempt. The start of the lease is
+        then unknown, so it is extended immediately.
+        """
         super().__init__(raw, queue.codec.decode)
         self.queue, self.lease_ms = queue, lease_ms
         self.lease_deadline_s = now_s() + lease_ms / 1000 * (1 - 1 / RENEWAL_DIVISOR if is_repeat else 1)
         self.is_held, self.is_lost = False, False
         self._lost_reason = ""
         self.pending_acks: set[asyncio.Future[bool | None]] | None = None
-        """Acks under way, if the next message is begun before this one's ack is answered."""
+        """Internal: if set, the block's ack is sent in the background, and its future is added to this set."""
         self._worker: asyncio.Task[Any] | None = None
         queue.client.leases.track(self)
 
     async def ack(self, note: str | None = None) -> None:
-        """It is done, and never comes again. Raises `LeaseLost`.
+        """Acknowledge the message, which removes it from the queue.
 
-        note: what came of it, up to `NOTE_BYTES_MAX`. Whoever waits for the message gets it.
+        Args:
+            note: A result of up to 64 KiB, which `wait_for` returns.
+
+        Raises:
+            LeaseLost: The lease expired, or the message was cancelled.
         """
         self._untrack()
         try:
             is_acked = await self.queue.acks.submit(Ack(self.receipt, note))
-        except APIError:  # it is still to be settled
+        except APIError:  # The message is still unsettled.
             self.queue.client.leases.track(self)
             raise
-        if is_acked is None:  # an earlier request may have done it, whose answer has not come
+        if is_acked is None:  # An earlier attempt, whose response was lost, may have acked it.
             is_acked = await self._is_gone()
         if not is_acked:
-            raise LeaseLost(f"{self!r} was not yours any more when it was acked")
+            raise LeaseLost(f"cannot ack {self!r}: its lease was lost")
 
     async def nack(self, reason: str = "", *, delay: Duration | None = None) -> None:
-        """Have it delivered again: after `delay`, else as the queue's backoff says. Its attempt has failed.
+        """Record a failed attempt, and return the message for redelivery.
 
-        Raises `LeaseLost`.
+        The message is dead-lettered if it has reached the queue's `attempts_max`.
+
+        Args:
+            reason: Text for the message's history, truncated to 1,000 bytes.
+            delay: How long to wait before redelivery. Defaults to the queue's backoff.
+
+        Raises:
+            LeaseLost: The lease expired, or the message was cancelled.
         """
         await self._nack(reason, {} if delay is None else {"delay_ms": milliseconds(delay)})
 
     async def note(self, note: str) -> None:
-        """Tell how far it is. Whoever looks after the message sees the last note. Raises `LeaseLost`."""
+        """Store a progress note of up to 64 KiB with the message, replacing the previous one.
+
+        Raises:
+            LeaseLost: The lease expired, or the message was cancelled.
+        """
         params = {"receipts": [self.receipt], "lease_ms": self.lease_ms, "notes": {self.receipt: note}}
         response = await self.queue.post("extend", params, deduplicate=False)
         if response.document["results"][0]["status"] != "extended":
-            raise LeaseLost(f"{self!r} was not yours any more when you left a note")
+            raise LeaseLost(f"cannot store a note for {self!r}: its lease was lost")
 
     async def release(self, reason: str = "", *, delay: Duration = 0) -> None:
-        """Hand it back as if it had not been received: this was no attempt. Raises `LeaseLost`."""
+        """Return the message for redelivery without counting an attempt.
+
+        Args:
+            reason: Text for the message's history.
+            delay: How long to wait before redelivery.
+
+        Raises:
+            LeaseLost: The lease expired, or the message was cancelled.
+        """
         await self._nack(reason, {"delay_ms": milliseconds(delay), "failed": False})
 
     async def dead_letter(self, reason: str = "") -> None:
-        """Make it a dead letter, whatever attempts are left. Raises `LeaseLost`."""
+        """Dead-letter the message now, even if it has attempts left.
+
+        Args:
+            reason: The reason to record with the dead letter.
+
+        Raises:
+            LeaseLost: The lease expired, or the message was cancelled.
+        """
         await self._nack(reason, {"give_up": True})
 
     async def _nack(self, reason: str, fields: dict[str, Any]) -> None:
@@ -134,12 +172,17 @@ class AsyncMessage(BaseMessage[T]):
             "nack", {"receipts": [self.receipt], "reason": reason, **fields}, deduplicate=False
         )
         if response.document["results"][0]["status"] != "nacked" and not response.is_repeat:
-            raise LeaseLost(f"{self!r} was not yours any more when it was handed back")
+            raise LeaseLost(f"cannot nack {self!r}: its lease was lost")
 
     @asynccontextmanager
     async def transaction(self) -> AsyncIterator[AsyncTransaction]:
-        """`async with message.transaction() as tx:` does as `async with message:`, and sends what `tx.send` was given
-        when the message is done, and not otherwise: all in one step."""
+        """Like `async with message:`, but commit the ack and the transaction's sends atomically.
+
+            async with message.transaction() as transaction:
+                transaction.send(emails, "order paid")
+
+        Nothing is sent if the block raises an exception or the lease is lost.
+        """
         transaction = AsyncTransaction()
         self._enter()
         try:
@@ -160,20 +203,20 @@ class AsyncMessage(BaseMessage[T]):
         return await self.settle(error)
 
     def mark_lost(self, reason: str) -> None:
-        """The lease is gone: stop whoever works for it."""
+        """Internal: record that the lease was lost, and cancel the task that is processing the message."""
         self.is_lost, self._lost_reason = True, reason
         self._untrack()
         if self._worker is not None:
             self._worker.cancel()
 
     async def settle(self, error: BaseException | None, sends: list[dict[str, Any]] | None = None) -> bool:
-        """Settle as the block has ended. Returns whether its exception goes no further.
+        """Internal: settle the message when its block exits, and return whether to suppress the block's exception.
 
-        Whatever keeps the message from being settled is logged: it comes again, and the next one is not to suffer.
+        A failure to settle is only logged: the message will be redelivered, and the consumer should continue.
         """
         worker, self._worker = self._worker, None
         if self.is_lost:
-            log.warning("%r of %s was lost while it was worked on: %s", self, self.queue.name, self._lost_reason)
+            log.warning("lost the lease of %r from %s during processing: %s", self, self.queue.name, self._lost_reason)
             return await _uncancel(worker, error)
         try:
             if error is None and (self.is_held or sends):
@@ -184,17 +227,17 @@ class AsyncMessage(BaseMessage[T]):
             if error is not None:
                 await self._settle_failure(error)
         except (LeaseLost, Unavailable, APIError) as failure:
-            log.warning("%r of %s may be delivered once more: %s", self, self.queue.name, failure)
+            log.warning("could not settle %r from %s; it may be redelivered: %s", self, self.queue.name, failure)
         finally:
             self._untrack()
         return error is None or isinstance(error, Exception)
 
     async def _settle_failure(self, error: BaseException) -> None:
-        """Hand it back as the exception says, unless it was settled in the block."""
+        """Log the block's exception, and settle the message accordingly unless the block already did."""
         if isinstance(error, DeadLetter):
-            log.warning("%r of %s is given up: %s", self, self.queue.name, error)
+            log.warning("dead-lettering %r from %s: %s", self, self.queue.name, error)
         elif isinstance(error, Exception) and not isinstance(error, RetryLater):
-            log.error("%r of %s failed", self, self.queue.name, exc_info=error)
+            log.error("processing %r from %s failed", self, self.queue.name, exc_info=error)
         if not self.is_held:
             return
         match error:
@@ -205,7 +248,7 @@ class AsyncMessage(BaseMessage[T]):
             case Exception():
                 await self.nack(repr(error))
             case _:
-                await self.release("its consumer was stopped")
+                await self.release("the consumer was stopped")
 
     def _enter(self) -> None:
         self._worker = asyncio.current_task()
@@ -226,14 +269,16 @@ class AsyncMessage(BaseMessage[T]):
         except Conflict as rejection:
             if rejection.error_type != "stale-receipt":
                 raise
-            raise LeaseLost(f"{self!r} was not yours any more: nothing was sent") from rejection
+            raise LeaseLost(
+                f"cannot commit the transaction of {self!r}: its lease was lost, so nothing was sent"
+            ) from rejection
 
     def _ack_in_background(self, acks: set[asyncio.Future[bool | None]]) -> None:
         def on_done(ack: asyncio.Future[bool | None]) -> None:
             acks.discard(ack)
             if not ack.cancelled() and (ack.exception() is not None or ack.result() is False):
-                reason = ack.exception() or "it was not yours any more when it was acked"
-                log.warning("%r of %s may be delivered once more: %s", self, self.queue.name, reason)
+                reason = ack.exception() or "its lease was lost before the ack"
+                log.warning("could not settle %r from %s; it may be redelivered: %s", self, self.queue.name, reason)
 
         self._untrack()
         ack = self.queue.acks.submit_nowait(Ack(self.receipt, self.result))
@@ -252,16 +297,18 @@ class AsyncMessage(BaseMessage[T]):
 
 
 async def _uncancel(worker: asyncio.Task[Any] | None, error: BaseException | None) -> bool:
-    """The worker was cancelled for its message's sake, and has left the block: it shall go on with the next. Returns
-    whether the block's exception goes no further."""
+    """Undo the cancellation by `mark_lost`, so that the task continues with its next message.
+
+    Returns whether to suppress the block's exception.
+    """
     raised = error
     if worker is not None:
-        if not isinstance(error, asyncio.CancelledError):  # the block has ended before it came to that
+        if not isinstance(error, asyncio.CancelledError):  # The block exited before the cancellation was delivered.
             try:
                 await asyncio.sleep(0)
             except asyncio.CancelledError as cancelled:
                 raised = cancelled
-        if worker.uncancel() and isinstance(raised, asyncio.CancelledError):  # somebody else wants it to end, too
+        if worker.uncancel() and isinstance(raised, asyncio.CancelledError):  # Other code cancelled the task too.
             if raised is error:
                 return False
             raise raised
@@ -269,11 +316,11 @@ async def _uncancel(worker: asyncio.Task[Any] | None, error: BaseException | Non
 
 
 class AsyncTransaction:
-    """What is to be sent when a message is done."""
+    """Messages to send atomically with an ack. See `AsyncMessage.transaction`."""
 
     def __init__(self) -> None:
         self.sends: list[dict[str, Any]] = []
 
-    def send(self, queue: AsyncQueue[S], body: S, **options: Unpack[Options]) -> None:
-        """Send it then."""
+    def send(self, queue: BaseQueue[S], body: S, **options: Unpack[Options]) -> None:
+        """Add a message, which is sent only if the transaction commits. Takes the options of `AsyncQueue.send`."""
         self.sends.append({"queue": queue.name, "messages": [queue.codec.message(body, options)]})

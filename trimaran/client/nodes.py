@@ -1,4 +1,4 @@
-"""Requests to whichever node answers: repeated under one key until one does, so that each takes effect once."""
+"""The HTTP transport. It retries each request across the nodes with one idempotency key, so it takes effect once."""
 
 from __future__ import annotations
 
@@ -28,30 +28,30 @@ from trimaran.client.background import SESSIONS
 from trimaran.client.errors import APIError, Unavailable, Unencodable, api_error
 
 DEFAULT_URL = "http://127.0.0.1:7700,http://127.0.0.1:7701,http://127.0.0.1:7702"
-"""Where `trimaran local` serves."""
+"""The addresses of `trimaran local`."""
 CONNECT_TIMEOUT_S = 2.0
-"""A node that does not accept for so long is as good as down."""
+"""A node that does not accept a connection within this time is treated as down."""
 RESPONSE_TIMEOUT_S = 15.0
-"""How long a node may take to answer, beside what the request itself waits: longer than it holds any request."""
+"""Response timeout, in addition to any long-poll time. It exceeds the time for which a node holds a request."""
 BACKOFF_S = 0.05
-"""How long to wait after all nodes were asked in vain."""
+"""Backoff after every node has failed, multiplied by the number of attempts so far and capped at one second."""
 LOG_OUTAGE_AFTER_S = 1.0
-"""An outage that lasts longer is logged: without a word a program that waits looks like one that hangs."""
+"""Longer outages are logged, so that a program that is retrying does not appear to hang."""
 JSON, MSGPACK = "application/json", "application/msgpack"
 _HOSTNAME_MISMATCH = (62, 64)
-"""OpenSSL's codes for a certificate of another host, or of another address."""
+"""OpenSSL's verification codes for a host name mismatch and an IP address mismatch."""
 log = logging.getLogger("trimaran")
 
 
 class Response(NamedTuple):
-    """What a node said. `is_repeat`: an earlier request may have taken effect already, without an answer."""
+    """A decoded response. `is_repeat` is true if an earlier attempt, whose response was lost, may have taken effect."""
 
     document: Any
     is_repeat: bool
 
 
 class _RetryableError(Exception):
-    """A request that is worth another try."""
+    """An attempt failed, and the request should be retried."""
 
     def __init__(
         self,
@@ -62,26 +62,35 @@ class _RetryableError(Exception):
         pause_s: float = 0.0,
         rejection: APIError | None = None,
     ) -> None:
-        """is_unknown: it may have taken effect. is_stranger: the node's certificate is not trusted. pause_s: how long
-        to wait for the same node."""
+        """Describe a failed attempt.
+
+        Args:
+            detail: The cause of the failure.
+            is_unknown: Whether the attempt may have taken effect.
+            is_untrusted: Whether the node's certificate failed verification.
+            pause_s: If not zero, wait this long and retry the same node.
+            rejection: The error to raise if this was the last attempt.
+        """
         super().__init__(detail.rstrip("."))
         self.is_unknown, self.is_untrusted, self.pause_s, self._rejection = is_unknown, is_untrusted, pause_s, rejection
 
     def final_error(
         self, failures: dict[str, str], retry_timeout_s: float, outcome: Literal["not_done", "unknown"]
     ) -> Exception:
-        """What it comes to when there are no more tries."""
+        """Return the exception to raise when no attempts are left."""
         if self._rejection is not None:
             return self._rejection
         details = "; ".join(f"{url}: {reason}" for url, reason in failures.items())
         if self.is_untrusted:
             return Unavailable(f"{details}.", outcome, failures)
-        remedy = "Look whether the nodes run, and whether the client was given their URLs, or TRIMARAN_URL has them"
-        return Unavailable(f"no node has done it within {retry_timeout_s:g} s. {details}. {remedy}.", outcome, failures)
+        remedy = "Check that the nodes are running, and that the client's URLs or TRIMARAN_URL point to them"
+        return Unavailable(
+            f"no node completed the request within {retry_timeout_s:g} s. {details}. {remedy}.", outcome, failures
+        )
 
 
 class Nodes:
-    """The nodes of a cluster. The one that answered last is asked first."""
+    """The connections to a cluster's nodes. Each request goes first to the node that responded last."""
 
     def __init__(
         self,
@@ -91,9 +100,10 @@ class Nodes:
         retry_timeout_s: float,
         media_type: str = MSGPACK,
     ) -> None:
-        """Where nothing is given, the environment says: TRIMARAN_URL, TRIMARAN_KEY, TRIMARAN_CA.
+        """Validate the settings. Missing ones are read from TRIMARAN_URL, TRIMARAN_KEY and TRIMARAN_CA.
 
-        patience_s: how long a request is repeated; every node is asked once in any case. form: of requests and answers.
+        Every node is tried at least once, even if `retry_timeout_s` is 0. `media_type` is the encoding of both requests
+        and responses.
         """
         given = urls or os.environ.get("TRIMARAN_URL") or DEFAULT_URL
         access_key = (access_key or os.environ.get("TRIMARAN_KEY", "")).strip()
@@ -101,9 +111,7 @@ class Nodes:
         self.urls = [_with_scheme(url, has_key=bool(access_key)) for url in named]
         for url in self.urls or [given]:
             if not _is_url(url):
-                raise ValueError(
-                    f"{url!r} is no URL, and names no nodes: give one or several like http://127.0.0.1:7700"
-                )
+                raise ValueError(f"{url!r} is not a valid node URL: give one or more, such as http://127.0.0.1:7700")
         self._headers = {
             "Content-Type": media_type,
             "Accept": media_type,
@@ -112,18 +120,18 @@ class Nodes:
         self._encode = msgspec.msgpack.encode if media_type == MSGPACK else msgspec.json.encode
         if access_key:
             if ":" not in access_key:
-                raise ValueError("an access key is given as ID:SECRET")
+                raise ValueError("the access key must have the form ID:SECRET")
             self._headers["Authorization"] = "Basic " + base64.b64encode(access_key.encode()).decode()
         self._ca_file = os.path.expanduser(ca_file or os.environ.get("TRIMARAN_CA", "").strip()) or None
         if self._ca_file and not Path(self._ca_file).is_file():
-            raise ValueError(f"there is no file {self._ca_file}: ca, or TRIMARAN_CA, names the cluster's ca.pem")
+            raise ValueError(f"CA file {self._ca_file} not found: set ca or TRIMARAN_CA to the cluster's ca.pem")
         self._retry_timeout_s = retry_timeout_s
         self._http: aiohttp.ClientSession | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
         self._has_logged_outage = False
 
     async def close(self) -> None:
-        """Let go of the connections."""
+        """Close the connections."""
         http, self._http = self._http, None
         if http is not None:
             self._finalizer.detach()
@@ -141,11 +149,22 @@ class Nodes:
         trace: dict[str, str] | None = None,
         response_timeout_s: float = RESPONSE_TIMEOUT_S,
     ) -> Response:
-        """Have it done. Raises `APIError` and `Unavailable`.
+        """Send a request, and retry on other nodes until it succeeds or the retry timeout passes.
 
-        once: names the request, whoever repeats it. keyed: it must not take effect twice; what settles leases cannot.
-        only_new: refuse it if there is one already. answer_s: how long a silent node is waited for.
-        trace: headers of W3C's trace context.
+        Args:
+            method: The HTTP method.
+            path: The path, including any query string.
+            document: The request body.
+            idempotency_key: Identifies the request across the caller's own retries. Defaults to a random key.
+            deduplicate: Whether to send an idempotency key. Requests on receipts are safe to repeat without one.
+            only_new: Whether to fail if the resource already exists.
+            trace: W3C Trace Context headers.
+            response_timeout_s: How long to wait for each node's response.
+
+        Raises:
+            APIError: The cluster rejected the request.
+            Unavailable: No node completed the request in time.
+            Unencodable: `document` cannot be encoded.
         """
         headers = ({"If-None-Match": "*"} if only_new else {}) | (trace or {})
         if deduplicate and method != "GET":
@@ -153,7 +172,7 @@ class Nodes:
         try:
             data = None if document is None else self._encode(document)
         except (TypeError, UnicodeEncodeError, OverflowError, RecursionError) as error:
-            raise Unencodable(f"nothing was sent: {error}") from error
+            raise Unencodable(f"cannot encode the request, so nothing was sent: {error}") from error
         wait_s = _wait_s(path, document)
         attempts, untrusted, is_repeat, first_failure_s = 0, 0, False, 0.0
         failures: dict[str, str] = {}
@@ -171,11 +190,11 @@ class Nodes:
             untrusted += failure.is_untrusted
             pause_s = failure.pause_s
             if not pause_s:
-                self.urls.sort(key=url.__eq__)  # to the end
+                self.urls.sort(key=url.__eq__)  # Move the failed node to the end.
                 pause_s = 0.0 if attempts % len(self.urls) else min(BACKOFF_S * attempts, 1.0)
             first_failure_s = (
                 first_failure_s or time.monotonic()
-            )  # since when: what the request itself waited does not count
+            )  # The retry timeout starts at the first failure, so it excludes long-poll time.
             elapsed_s = time.monotonic() - first_failure_s
             has_tried_all = attempts >= len(self.urls) or failure.pause_s
             if (has_tried_all and elapsed_s + pause_s > self._retry_timeout_s) or untrusted >= len(self.urls):
@@ -183,14 +202,14 @@ class Nodes:
             if LOG_OUTAGE_AFTER_S < elapsed_s < self._retry_timeout_s and not self._has_logged_outage:
                 self._has_logged_outage = True
                 log.warning(
-                    "no node has an answer yet; trying on for %g s. %s: %s", self._retry_timeout_s, url, failure
+                    "the cluster is unavailable; retrying for up to %g s. %s: %s", self._retry_timeout_s, url, failure
                 )
             await asyncio.sleep(pause_s)
 
     async def _attempt(
         self, method: str, url: str, path: str, data: bytes | None, headers: dict[str, str], response_timeout_s: float
     ) -> Any:
-        """Ask one node. Raises `APIError`, and `_RetryableError` where it, or another one, is worth another try."""
+        """Send the request to one node. Raises `_RetryableError` if a retry may succeed, and `APIError` otherwise."""
         http = await self._session()
         timeout = aiohttp.ClientTimeout(total=response_timeout_s, connect=CONNECT_TIMEOUT_S)
         try:
@@ -209,17 +228,19 @@ class Nodes:
             raise _RetryableError(
                 str(rejection), pause_s=_retry_after_s(response.headers["Retry-After"]), rejection=rejection
             )
-        if response.status in (502, 503, 504):  # the first and the last are a proxy's, which does not know
+        if response.status in (502, 503, 504):  # 502 and 504 come from a proxy, which cannot know the outcome.
             outcome = f" (outcome: {decoded['outcome']})" if "outcome" in decoded else ""
             raise _RetryableError(str(rejection).rstrip(".") + outcome, is_unknown=decoded.get("outcome") != "not_done")
         raise rejection
 
     async def _session(self) -> aiohttp.ClientSession:
-        """The connections, which belong to a loop: another `asyncio.run` needs others."""
+        """Return the HTTP session. A session is bound to its event loop, so each `asyncio.run` gets a new one."""
         loop = asyncio.get_running_loop()
         if self._loop is not loop:
             if self._loop is not None and self._loop.is_running():
-                raise RuntimeError("an AsyncClient belongs to one event loop: make another one here, or use Client")
+                raise RuntimeError(
+                    "this AsyncClient is in use by another event loop: create one per loop, or use Client"
+                )
             await self.close()
             self._loop = loop
         if self._http is None:
@@ -233,32 +254,32 @@ class Nodes:
 
 
 def _close_soon(loop: asyncio.AbstractEventLoop, http: aiohttp.ClientSession) -> None:
-    """Close the connections of a client that was dropped, from whichever thread collects it."""
-    with suppress(RuntimeError):  # the loop has ended
+    """Close the session of a garbage-collected client. Safe to call from any thread."""
+    with suppress(RuntimeError):  # The loop is closed.
         loop.call_soon_threadsafe(lambda: loop.create_task(http.close()))
 
 
 def _describe(error: Exception) -> str:
-    """Say in plain words why a node gave no answer."""
+    """Describe a connection error for the user, with a remedy where possible."""
     match error:
         case aiohttp.ClientConnectorCertificateError(certificate_error=ssl.SSLCertVerificationError() as cause):
-            remedy = "name the file of its authority with --ca, or TRIMARAN_CA (in Python: ca=)"
+            remedy = "pass the CA certificate with --ca or TRIMARAN_CA (in Python: ca=)"
             if cause.verify_code in _HOSTNAME_MISMATCH:
-                remedy = "call the node by a name or address that is in it"
-            return f"its certificate is not accepted: {cause.verify_message.rstrip('.')}: {remedy}"
+                remedy = "use a host name or address that the certificate lists"
+            return f"certificate verification failed: {cause.verify_message.rstrip('.')}: {remedy}"
         case aiohttp.ClientSSLError():
-            return "it does not speak HTTPS: is it http://?"
+            return "TLS handshake failed: if the node serves plain HTTP, use http://"
         case aiohttp.ClientConnectorError(errno=errno.ECONNREFUSED):
-            return "nothing listens there"
+            return "connection refused"
         case aiohttp.ServerDisconnectedError():
-            return "it closed the connection without an answer: if it speaks HTTPS, say https://"
+            return "connection closed without a response: if the node serves HTTPS, use https://"
         case TimeoutError():
-            return "no answer in time"
+            return "timed out"
     return str(error) or type(error).__name__
 
 
 def _wait_s(path: str, document: Any) -> float:
-    """How long a request lets the node wait before it answers."""
+    """Return the long-poll time of a request, from `wait_ms` in its body or query string."""
     if isinstance(document, dict):
         wait_ms = document.get("wait_ms")
         return max(0, wait_ms) / 1000 if isinstance(wait_ms, int) else 0.0
@@ -285,13 +306,13 @@ def _is_url(url: str) -> bool:
 
 
 def _header_value(idempotency_key: str) -> str:
-    """A name of the user's in the characters that a header may have."""
+    """Encode an idempotency key as a valid header value. Empty and overlong keys are hashed."""
     name = quote(idempotency_key, safe="!*'();:@&=+$,/?#[]")
     return name if 0 < len(name) <= 255 else sha256(idempotency_key.encode()).hexdigest()
 
 
 def _retry_after_s(retry_after: str) -> float:
-    """What Retry-After says, as a number or as a date; a second if it cannot be read."""
+    """Parse a Retry-After header, which holds seconds or a date. Returns one second if it is invalid."""
     try:
         if retry_after.isdecimal():
             return float(retry_after)
@@ -301,7 +322,7 @@ def _retry_after_s(retry_after: str) -> float:
 
 
 def _decode(response: aiohttp.ClientResponse, data: bytes) -> Any:
-    """What a node said. What somebody else said, a proxy or another server, becomes a problem like a node's."""
+    """Decode a response body. Responses from proxies and other servers are converted to the API's error format."""
     if 300 <= response.status < 400:
         to = response.headers.get("Location", "elsewhere")
         return {"title": f"{response.url} redirects to {to}", "remedy": "Give the client that URL"}
@@ -314,7 +335,7 @@ def _decode(response: aiohttp.ClientResponse, data: bytes) -> Any:
     if isinstance(decoded, dict):
         return decoded
     if response.status < 300:
-        title = f"{response.url.origin()} is no node of Trimaran"
+        title = f"{response.url.origin()} is not a Trimaran node"
         raise api_error(
             response.status, {"title": title, "detail": str(decoded), "remedy": "Give the client a node's URL"}
         )

@@ -1,4 +1,4 @@
-"""Options of messages and settings of queues, in Python's words: seconds or `timedelta`, and `datetime`."""
+"""Message options and queue settings in Python types, and their conversion to the format of the HTTP API."""
 
 from __future__ import annotations
 
@@ -7,40 +7,43 @@ from datetime import datetime, timedelta
 from typing import Any, Literal, TypedDict
 
 Duration = float | timedelta
-"""Seconds, or a `timedelta`."""
+"""A number of seconds, or a `timedelta`."""
 Attributes = Mapping[str, str | int | float | bool | bytes]
 
 
 class Changes(TypedDict, total=False):
-    """Options of a message that can still be changed after it was sent."""
+    """Message options that `reschedule` can change after the message was sent."""
 
     delay: Duration
-    """Deliver it so much later."""
+    """How long to wait before the message can be delivered."""
     at: datetime
-    """Deliver it then."""
+    """The earliest delivery time. A naive `datetime` is taken as local time."""
     ttl: Duration
-    """Forget it if nobody has had it for so long."""
+    """Time to live: the message expires if it has not been processed within this time."""
     priority: int
-    """0 to 9, higher first."""
+    """From 0 to 9. Higher priorities are delivered first."""
     attributes: Attributes
-    """Labels, which filters can look at."""
+    """Metadata that is delivered with the message, and that filters can match."""
 
 
 class Options(Changes, total=False):
-    """What a message may have beside its body."""
+    """Options for sending a message."""
 
     group: str
-    """Order in fifo queues, turns in fair ones, limits by group."""
+    """The message group: the unit of ordering in FIFO queues, of fairness in fair queues, and of per-group limits."""
     key: str
-    """Yours, to find it by: `queue.find(key)`."""
+    """An application-defined lookup key, for `queue.find(key)` and `queue.wait_for(key=key)`."""
     unique: bool
-    """Not while a message with the same key waits or is worked on: the answer is that one's id."""
+    """If a message with the same `key` is waiting or leased, return its id instead of sending another."""
     dedup_id: str
-    """Sent again within the queue's window, it is the same message."""
+    """A deduplication id. Sending it again within the queue's `dedup_window` creates no new message."""
 
 
 class Settings(TypedDict, total=False):
-    """What a queue can be told. docs/protocol.md says what each does; `backoff` and the rates are written as there."""
+    """Queue settings, as in the HTTP API but with durations as seconds or `timedelta` and without the `_ms` suffix.
+
+    `backoff`, `rate` and `group_rate` are passed to the HTTP API unchanged.
+    """
 
     fifo: bool
     lease: Duration
@@ -75,18 +78,18 @@ class Settings(TypedDict, total=False):
 DURATIONS = frozenset(
     {"lease", "retention", "delay", "dedup_window", "ageing", "history", "wait", "delete_unused_after"}
 )
-"""Settings that are durations; the API has them in milliseconds, with `_ms` behind their names."""
+"""The settings that are durations. The HTTP API takes them in milliseconds, with the suffix `_ms`."""
 
 
 def milliseconds(duration: Duration) -> int:
-    """A duration as the API has it."""
+    """Convert a duration to whole milliseconds."""
     if not isinstance(duration, timedelta) and not hasattr(duration, "__round__"):
         raise TypeError(f"a duration is a number of seconds or a timedelta, not {duration!r}")
     return round(1000 * (duration.total_seconds() if isinstance(duration, timedelta) else duration))
 
 
 def encode_options(options: Changes) -> dict[str, Any]:
-    """Options as the API has them."""
+    """Convert message options to the format of the HTTP API."""
     found: dict[str, Any] = {}
     for name, value in options.items():
         if name in ("delay", "ttl"):
@@ -99,7 +102,7 @@ def encode_options(options: Changes) -> dict[str, Any]:
 
 
 def encode_settings(settings: Mapping[str, Any]) -> dict[str, Any]:
-    """Settings of a queue as the API has them."""
+    """Convert queue settings to the format of the HTTP API."""
     return {
         f"{name}_ms" if name in DURATIONS else name: milliseconds(value) if name in DURATIONS else value
         for name, value in settings.items()

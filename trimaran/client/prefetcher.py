@@ -1,4 +1,4 @@
-"""Fetches messages of several queues for one consumer, which takes them at its own pace: what adapters are made of."""
+"""Prefetching from several queues for one consumer. The task worker and the kombu and dramatiq adapters use it."""
 
 from __future__ import annotations
 
@@ -6,32 +6,37 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable
 
+from trimaran.client.base_queue import BaseQueue
 from trimaran.client.errors import LeaseLost, TrimaranError
 from trimaran.client.messages import AsyncMessage
 from trimaran.client.options import Duration
 from trimaran.client.queues import LEASE_S, WAIT_S, AsyncQueue
 
 DEFAULT_BUFFER_SIZE = 100
-"""So many messages are fetched at once, and wait here, for a consumer without a limit of its own."""
+"""Maximum number of buffered messages for a consumer without a prefetch limit."""
 BUFFER_SIZE_MAX = 500
-"""The same for a consumer whose own limit is higher."""
+"""Maximum number of buffered messages, however high the consumer's prefetch limit is."""
 log = logging.getLogger("trimaran")
 
 
 class Prefetcher:
-    """Fetches messages as long as there is room for more. It lives on the client's loop.
+    """Keeps a buffer of received messages filled, up to the prefetch limit. It runs on the client's event loop.
 
-    Queues that have messages are asked in turns, for as many as there is room for. Those that have none are waited at,
-    all at once.
+    Queues with messages are polled round-robin, each for as many messages as fit. Empty queues are long-polled
+    concurrently.
     """
 
     def __init__(self, notify: Callable[[Exception | None], None], lease: Duration = LEASE_S) -> None:
-        """tell: is called when there are messages, or when there never will be. lease: how soon others get them if this
-        process dies."""
+        """Create a prefetcher without queues.
+
+        Args:
+            notify: Called with None when messages arrive, or with the error that interrupted fetching.
+            lease: The lease duration, which is how soon other consumers get the messages if this process dies.
+        """
         self.prefetch = 0
-        """How many may be here without being settled; 0: any number."""
+        """Maximum number of messages that are buffered or unsettled; 0 means unlimited."""
         self.fetched: dict[str, AsyncMessage[str]] = {}
-        """Messages that no consumer has seen yet, by receipt."""
+        """Buffered messages that the consumer has not taken yet, by receipt."""
         self.unsettled: dict[str, AsyncMessage[str]] = {}
         self._notify, self._lease = notify, lease
         self._queues: list[AsyncQueue[str]] = []
@@ -41,38 +46,38 @@ class Prefetcher:
 
     @property
     def capacity(self) -> int:
-        """How many messages may be fetched now."""
+        """The number of messages that may be fetched now. Negative if the buffer exceeds the limit."""
         free = self.prefetch - len(self.unsettled) if self.prefetch else DEFAULT_BUFFER_SIZE
         return min(free, BUFFER_SIZE_MAX) - len(self.fetched)
 
     @property
     def _wants_more(self) -> bool:
-        """Whether to fetch now. A request costs as much as many messages, so half of the stock is used up first."""
+        """Whether to fetch now. A request costs as much as many messages, so wait until the buffer is half empty."""
         return self.capacity > len(self.fetched)
 
     @property
     def queues(self) -> list[AsyncQueue[str]]:
-        """Those that messages are fetched from."""
+        """The queues that messages are fetched from."""
         return list(self._queues)
 
     async def add_queue(self, queue: AsyncQueue[str]) -> None:
-        """Fetch from this queue, too. It comes first, for the others may have had their turn."""
+        """Start fetching from a queue. It is polled first, because the others may already have had a turn."""
         self._queues.insert(0, queue)
         self._changed.set()
         if self._task is None:
             self._task = asyncio.create_task(self._run())
 
     async def remove_queue(self, queue: AsyncQueue[str]) -> None:
-        """Fetch no more from it, and hand back what nobody has seen."""
+        """Stop fetching from a queue, and release its buffered messages."""
         async with self._polling:
             self._queues.remove(queue)
             if wait := self._long_polls.pop(queue, None):
-                await _cancel(wait)  # what it was about to bring is handed back
+                await _cancel(wait)  # Cancelling a receive releases any messages that it leased.
             unseen = [message for message in list(self.fetched.values()) if message.queue is queue]
             await self._release(queue, unseen)
 
     async def close(self) -> None:
-        """Hand back all that is not settled."""
+        """Stop fetching, and release all buffered and unsettled messages."""
         for task in (self._task, *self._long_polls.values()):
             if task is not None:
                 await _cancel(task)
@@ -80,26 +85,26 @@ class Prefetcher:
             await self._release(queue, [*self.fetched.values(), *self.unsettled.values()])
 
     async def resume(self, prefetch: int | None = None) -> None:
-        """There may be room now. After an error it begins anew."""
+        """Recheck the capacity, optionally with a new prefetch limit. Restarts fetching after an error."""
         self.prefetch = self.prefetch if prefetch is None else prefetch
         if self._task is not None and self._task.done() and not self._task.cancelled():
             self._task = asyncio.create_task(self._run())
         self._changed.set()
 
     async def release_surplus(self) -> None:
-        """Hand back the newest of the fetched messages for which there is no room any more."""
+        """Release the newest buffered messages that exceed the prefetch limit."""
         if self.capacity < 0 and (surplus := list(self.fetched.values())[self.capacity :]):
             await self._release(surplus[0].queue, surplus)
 
     async def get(self, queue: AsyncQueue[str]) -> AsyncMessage[str] | None:
-        """Fetch a message for somebody who does not wait."""
+        """Receive one message without waiting, or return None if the queue is empty."""
         for message in await queue.receive_batch(wait=0, lease=self._lease):
             self.unsettled[message.receipt] = message
             return message
         return None
 
     async def settle(self, receipt: str, action: Callable[[AsyncMessage[str]], Awaitable[None]]) -> None:
-        """Be done with a message."""
+        """Settle a message by calling `action` on it. Client errors are logged, because the message is redelivered."""
         message = self.unsettled.pop(receipt, None)
         self._changed.set()
         if message is None:
@@ -107,9 +112,9 @@ class Prefetcher:
         try:
             await action(message)
         except LeaseLost as lost:
-            log.warning("%s: it may be delivered once more", lost)
+            log.warning("%s; the message may be redelivered", lost)
         except TrimaranError as error:
-            log.error("%r of %s will be delivered once more: %s", message, message.queue.name, error)
+            log.error("could not settle %r from %s; it will be redelivered: %s", message, message.queue.name, error)
 
     async def _run(self) -> None:
         try:
@@ -124,7 +129,7 @@ class Prefetcher:
             self._notify(error)
 
     async def _poll(self) -> bool:
-        """Fetch from the first queue that has something. It goes to the end of the line."""
+        """Fetch from the first queue that has messages, and move that queue to the end of the rotation."""
         async with self._polling:
             for queue in list(self._queues):
                 if not self._wants_more:
@@ -142,7 +147,7 @@ class Prefetcher:
             messages = await queue.receive_batch(wait=WAIT_S, lease=self._lease)
             if self.capacity > 0:
                 self._add_fetched(messages)
-            else:  # other queues were faster
+            else:  # Other queues filled the buffer in the meantime.
                 await self._release(queue, messages)
         except Exception as error:
             self._notify(error)
@@ -155,8 +160,8 @@ class Prefetcher:
         self.fetched |= {message.receipt: message for message in messages}
         self._notify(None)
 
-    async def _release(self, queue: AsyncQueue[str], messages: list[AsyncMessage[str]]) -> None:
-        """Hand back these, and what cancelled receives were about to bring."""
+    async def _release(self, queue: BaseQueue[str], messages: list[AsyncMessage[str]]) -> None:
+        """Release these messages, and wait until those of cancelled receives are released too."""
         for message in messages:
             self.fetched.pop(message.receipt, None)
             self.unsettled.pop(message.receipt, None)

@@ -1,4 +1,4 @@
-"""Queues and topics, whose messages have bodies of one type."""
+"""`AsyncQueue`: sending, receiving, inspecting and redriving messages."""
 
 from __future__ import annotations
 
@@ -7,17 +7,18 @@ import math
 from collections import Counter
 from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, Unpack
+from functools import partial
+from typing import Any, Self, TypeVar, Unpack
 from urllib.parse import quote, urlencode
 from uuid import uuid4
 
 from trimaran.client.aliases import Aliased
+from trimaran.client.base_client import BaseClient
+from trimaran.client.base_queue import BaseQueue
 from trimaran.client.batcher import Batcher
-from trimaran.client.codec import BodyCodec
-from trimaran.client.errors import Conflict, NotFound, TrimaranError
-from trimaran.client.leases import RECEIPTS_MAX, now_s
-from trimaran.client.messages import Ack, AsyncMessage
-from trimaran.client.nodes import Response
+from trimaran.client.errors import Conflict, TrimaranError
+from trimaran.client.leases import now_s
+from trimaran.client.messages import AsyncMessage
 from trimaran.client.options import (
     Changes,
     Duration,
@@ -29,44 +30,38 @@ from trimaran.client.options import (
 )
 from trimaran.client.receiver import Receiver
 
-if TYPE_CHECKING:
-    from trimaran.client.client import AsyncClient
-
 T = TypeVar("T")
 LEASE_S = 30.0
-"""How long a message is held when this client dies; while it lives, leases are extended."""
+"""Default lease. The client keeps extending it, so it only determines how soon a dead consumer's messages are
+redelivered.
+"""
 WAIT_S = 20.0
 REDRIVE_POLL_S = 0.1
-RECEIPT_BYTES = 40
-ACKS_BYTES_MAX = 100_000
-"""Nodes read some more of a request without messages."""
-
-
-def ack_bytes(ack: Ack) -> int:
-    """About how large an ack is."""
-    return RECEIPT_BYTES if ack.note is None else 2 * RECEIPT_BYTES + 3 * len(ack.note)
 
 
 def message_bytes(message: dict[str, Any]) -> int:
-    """About how large a message to send is."""
+    """Estimate the encoded size of a message."""
     return 100 + len(message["body"])
 
 
-class AsyncQueue(Aliased, Generic[T]):
-    """A queue. Nothing is asked of the cluster until a method is called."""
+class AsyncQueue(BaseQueue[T], Aliased):
+    """A handle for a queue, returned by `AsyncClient.queue`.
 
-    def __init__(self, client: AsyncClient, name: str, body_type: type[T] | None) -> None:
-        self.client, self.name, self.codec = client, name, BodyCodec(body_type)
-        self.path = f"/v1/queues/{quote(name, safe='')}"
-        self._sends: Batcher[dict[str, Any], int] = Batcher(self._send_gathered, message_bytes)
-        self.acks: Batcher[Ack, bool | None] = Batcher(self._post_acks, ack_bytes, ACKS_BYTES_MAX)
-        """Each answer says whether the message was still held. None: an earlier request, whose answer has not come, may
-        have acked it."""
+    All methods except `create` raise `NotFound` if the queue does not exist. Durations are seconds or `timedelta`.
+    """
+
+    def __init__(self, client: BaseClient, name: str, body_type: type[T] | None) -> None:
+        super().__init__(client, name, body_type)
+        self._sends: Batcher[dict[str, Any], int] = Batcher(self._send_batched, message_bytes)
 
     async def create(self, **settings: Unpack[Settings]) -> Self:
-        """Create the queue, or give one that is there these settings: `lease=60, attempts_max=5`. It keeps the others.
+        """Create the queue, or update the given settings if it exists: `create(lease=60, attempts_max=5)`.
 
-        See docs/use/queues.md for all; durations are in seconds, or `timedelta`.
+        Args:
+            **settings: Queue settings. An existing queue keeps the settings that are not given.
+
+        Returns:
+            This queue handle.
         """
         params = encode_settings(settings)
         try:
@@ -79,10 +74,20 @@ class AsyncQueue(Aliased, Generic[T]):
         return self
 
     async def send(self, body: T, *, idempotency_key: str | None = None, **options: Unpack[Options]) -> int:
-        """Send a message; returns its id once it is on the disks of a majority.
+        """Send a message, and return its id once a majority of the nodes has it on disk.
 
-        once: a name of yours for this send. However often it is repeated within ten minutes, and by whomever, there is
-        one message.
+        Concurrent sends without an `idempotency_key` are batched into shared requests.
+
+        Args:
+            body: The body, of the queue's body type.
+            idempotency_key: Identifies this send across your own retries. Repeating it with the same access key
+                within ten minutes returns the same id and creates no new message.
+            **options: `delay`, `at`, `ttl`, `priority`, `attributes`, `group`, `key`, `unique` and `dedup_id`.
+
+        Raises:
+            TypeError: The body has the wrong type, or the message cannot be encoded.
+            TooLarge: The body exceeds the queue's `body_bytes_max`.
+            Full: The queue or a quota is at its limit, or the nodes are out of disk space.
         """
         message = self.codec.message(body, options)
         if idempotency_key is not None:
@@ -92,7 +97,10 @@ class AsyncQueue(Aliased, Generic[T]):
     async def send_batch(
         self, bodies: Iterable[T], *, idempotency_key: str | None = None, **options: Unpack[Options]
     ) -> list[int]:
-        """Send up to 1,000 messages, all or none; returns their ids."""
+        """Send up to 1,000 messages atomically, and return their ids in order.
+
+        The options apply to every message. Arguments and errors are otherwise those of `send`.
+        """
         messages = [self.codec.message(body, options) for body in bodies]
         return await self._post_messages(messages, idempotency_key) if messages else []
 
@@ -105,9 +113,17 @@ class AsyncQueue(Aliased, Generic[T]):
         consumer: str = "",
         where: Mapping[str, Any] | None = None,
     ) -> list[AsyncMessage[T]]:
-        """Receive up to `max_messages` messages, waiting for the first; perhaps none.
+        """Receive one batch of messages. The client extends their leases until they are settled.
 
-        where: a filter by attributes (docs/filters.md).
+        Args:
+            max_messages: The maximum number of messages to return.
+            wait: How long to wait for the first message.
+            lease: How soon the messages are redelivered if this process dies.
+            consumer: A name that identifies this consumer to the cluster.
+            where: A filter on message attributes. Only matching messages are received.
+
+        Returns:
+            The messages, or an empty list if none arrived within `wait`.
         """
         params: dict[str, Any] = {"max": max_messages, "wait_ms": milliseconds(wait), "lease_ms": milliseconds(lease)}
         params |= ({"consumer": consumer} if consumer else {}) | ({"filter": where} if where is not None else {})
@@ -127,12 +143,21 @@ class AsyncQueue(Aliased, Generic[T]):
         consumer: str = "",
         where: Mapping[str, Any] | None = None,
     ) -> AsyncGenerator[AsyncMessage[T], None]:
-        """Receive messages for ever: `async for message in queue.receive():`, then `async with message:`.
+        """Iterate over messages as they arrive, indefinitely. Outages are logged and retried.
 
-        ahead: so many are fetched at once, and the next one is begun while the last one's ack is under way, which is
-        much faster for short work. Those that were not begun when the loop ends are handed back.
+            async for message in queue.receive():
+                async with message:
+                    print(message.body)
+
+        Args:
+            prefetch: How many messages to fetch per request. Above 1, the next message is also processed while the
+                previous ack is in flight, which is much faster for short work. Unprocessed messages are released
+                when the iterator is closed.
+            lease: How soon the messages are redelivered if this process dies.
+            consumer: A name that identifies this consumer to the cluster.
+            where: A filter on message attributes. Only matching messages are received.
         """
-        receiver = Receiver(self, prefetch, lease, consumer, where)
+        receiver = Receiver(self, partial(self.receive_batch, prefetch, lease=lease, consumer=consumer, where=where))
         try:
             while True:
                 yield await receiver.next()
@@ -140,24 +165,41 @@ class AsyncQueue(Aliased, Generic[T]):
             await receiver.close()
 
     async def peek(self, *, after: int = 0, max_messages: int = 100) -> list[dict[str, Any]]:
-        """Messages in any state, in order of their ids, without touching them."""
+        """List messages in any state, ordered by id, without receiving them.
+
+        Args:
+            after: List only messages with a higher id. Use it for paging.
+            max_messages: The maximum number of messages to return.
+
+        Returns:
+            The messages as the HTTP API returns them, with their bodies undecoded.
+        """
         return await self._list_messages(f"after={after}&limit={max_messages}")
 
     async def find(self, key: str) -> list[dict[str, Any]]:
-        """Messages that were sent with this key, without touching them."""
+        """List the messages that were sent with `key`, without receiving them. The format is that of `peek`."""
         return await self._list_messages(f"key={quote(key, safe='')}")
 
     async def info(self) -> dict[str, Any]:
-        """Settings and counts."""
+        """Return the queue's `settings`, and message counts such as `ready`, `leased` and `delayed`."""
         found: dict[str, Any] = (await self.client.nodes.request("GET", self.path)).document
         return found
 
     async def cancel(self, message_id: int) -> None:
-        """Forget a message, whatever its state; who works on it finds its lease lost."""
+        """Delete a message in any state. A consumer that is processing it loses its lease."""
         await self.client.nodes.request("DELETE", f"{self.path}/messages/{message_id}")
 
     async def reschedule(self, message_id: int, **changes: Unpack[Changes]) -> None:
-        """Give a message that nobody holds another time or priority. `delay=0` is now, also for a dead letter."""
+        """Change the delivery time, TTL, priority or attributes of a message.
+
+        Args:
+            message_id: The id of the message.
+            **changes: `delay`, `at`, `ttl`, `priority` and `attributes`. `delay=0` makes the message ready now,
+                even if it is a dead letter.
+
+        Raises:
+            Conflict: The message is leased.
+        """
         await self.client.nodes.request("PATCH", f"{self.path}/messages/{message_id}", encode_options(changes))
 
     async def redrive(
@@ -169,10 +211,19 @@ class AsyncQueue(Aliased, Generic[T]):
         where_body: Mapping[str, Any] | None = None,
         per_second: int | None = None,
     ) -> int:
-        """Give dead letters another chance; returns how many, once all are moved (docs/redrive.md).
+        """Move dead letters back for redelivery. Waits for completion, and returns the number moved.
 
-        to: where they go; by default each to the queue that gave it up. reason: only those whose reason begins so.
-        Raises `Conflict` if it stops early, as when a destination is full. The cluster goes on if this program ends.
+        The redrive runs in the cluster, and continues if this program exits.
+
+        Args:
+            to: The destination. By default, each message returns to the queue that dead-lettered it.
+            reason: Move only dead letters whose reason starts with this prefix.
+            where: Move only messages whose attributes match this filter.
+            where_body: Move only messages whose JSON body matches this filter.
+            per_second: The maximum number of messages to move per second.
+
+        Raises:
+            Conflict: The redrive stopped early, for example because a destination is full.
         """
         filters = {"dead": reason and {"reason": [{"prefix": reason}]}, "attributes": where, "body": where_body}
         params = {
@@ -183,17 +234,17 @@ class AsyncQueue(Aliased, Generic[T]):
         task = (await self.post("redrive", params)).document
         while task["state"] == "running":
             await asyncio.sleep(REDRIVE_POLL_S)
-            task = await self.client.request("GET", f"{self.path}/redrive/{task['task']}")
+            task = (await self.client.nodes.request("GET", f"{self.path}/redrive/{task['task']}")).document
         if task["state"] != "done":
             detail = f"redrive {task['task']} of {self.name} was {task['state']} after {task['moved']} messages"
             raise Conflict(409, {"type": f"redrive-{task['state']}", "detail": detail, **task.get("cause", {})})
         return int(task["moved"])
 
     async def dead_letter_counts(self) -> dict[str, int]:
-        """Count the dead letters by reason, the most frequent first."""
+        """Return the number of dead letters for each reason, most frequent first."""
         counts, after = Counter[str](), 0
         while True:
-            page = await self.client.request("GET", f"{self.path}/dead-letters?after={after}")
+            page = (await self.client.nodes.request("GET", f"{self.path}/dead-letters?after={after}")).document
             for group in page["groups"]:
                 counts[group["reason"]] += group["count"]
             if page["complete"]:
@@ -201,22 +252,32 @@ class AsyncQueue(Aliased, Generic[T]):
             after = page["after"]
 
     async def why(self, message_id: int) -> list[dict[str, Any]]:
-        """All that keeps a message from being delivered now, each with its `code`; nothing, and it is next."""
+        """Return the reasons why a message cannot be delivered now, each with a `code`; empty if it is next."""
         found: list[dict[str, Any]] = await self._get_message_field(message_id, "why", "reasons")
         return found
 
     async def history(self, message_id: int) -> list[dict[str, Any]]:
-        """What has happened to a message, oldest first."""
+        """Return a message's events, oldest first."""
         found: list[dict[str, Any]] = await self._get_message_field(message_id, "history", "events")
         return found
 
     async def wait_for(
         self, message_id: int | None = None, *, key: str | None = None, timeout: Duration | None = None
     ) -> dict[str, Any]:
-        """Wait until a message, or the last one with a key, is done, gone or given up; returns what came of it.
+        """Wait until a message is acked, removed or dead-lettered, and return its final state.
 
-        That is its `state`, `gone` or `dead`, the `note` that its consumer has left, and its `fate` if it has gone.
-        Raises `TimeoutError`.
+        Args:
+            message_id: The id of the message.
+            key: Wait for the latest message with this key instead.
+            timeout: The longest time to wait. By default there is no limit.
+
+        Returns:
+            A dictionary with the `state` (`"gone"` or `"dead"`) and the consumer's `note`, if any. If the state is
+            `"gone"`, `fate` holds the event that removed the message.
+
+        Raises:
+            TimeoutError: The message is still in the queue after `timeout`.
+            NotFound: The message does not exist, or its final state is no longer stored.
         """
         until_s = math.inf if timeout is None else now_s() + milliseconds(timeout) / 1000
         while True:
@@ -231,54 +292,20 @@ class AsyncQueue(Aliased, Generic[T]):
             message_id, key = found["message_id"], None
 
     async def purge(self) -> int:
-        """Forget all messages; returns how many there were."""
+        """Delete all messages, and return how many there were."""
         return int((await self.post("purge")).document["purged"])
 
     async def delete(self) -> None:
-        """Forget the queue and all its messages."""
+        """Delete the queue and all its messages."""
         await self.client.nodes.request("DELETE", self.path)
 
     async def flush(self) -> None:
-        """Wait until all that was asked for is answered."""
+        """Wait until all pending sends and acks have completed."""
         await self._sends.flush()
         await self.acks.flush()
 
-    async def release(self, receipts: Sequence[str]) -> None:
-        """Give back what nobody has begun: it is delivered again at once, as if it had never been."""
-        params = {"reason": "it was fetched, and not begun", "delay_ms": 0, "failed": False}
-        with suppress(TrimaranError):
-            for start in range(0, len(receipts), RECEIPTS_MAX):
-                await self.post(
-                    "nack", params | {"receipts": receipts[start : start + RECEIPTS_MAX]}, deduplicate=False
-                )
-
-    async def post(
-        self,
-        action: str,
-        params: Any = None,
-        *,
-        idempotency_key: str | None = None,
-        deduplicate: bool = True,
-        trace: dict[str, str] | None = None,
-    ) -> Response:
-        """Ask for one of the things that can be done with a queue."""
-        try:
-            return await self.client.nodes.request(
-                "POST",
-                f"{self.path}/{action}",
-                params,
-                idempotency_key=idempotency_key,
-                deduplicate=deduplicate,
-                trace=trace,
-            )
-        except NotFound as rejection:
-            if rejection.error_type != "queue-not-found":
-                raise
-            in_python = {"detail": self.name, "remedy": f"Create it: client.queue({self.name!r}).create()"}
-            raise NotFound(rejection.status, rejection.problem | in_python) from None
-
     async def _release_cancelled_receive(self, params: dict[str, Any], idempotency_key: str) -> None:
-        """Ask once more for what a receive may have had when it was cancelled, and hand it back."""
+        """Release the messages that a cancelled receive may have leased, by repeating it to obtain their receipts."""
         with suppress(TrimaranError):
             document, _ = await self.post("receive", params | {"wait_ms": 0}, idempotency_key=idempotency_key)
             await self.release([item["receipt"] for item in document["messages"]])
@@ -291,75 +318,16 @@ class AsyncQueue(Aliased, Generic[T]):
         found: list[dict[str, Any]] = response.document["messages"]
         return found
 
-    async def _send_gathered(self, messages: Sequence[dict[str, Any]]) -> list[int]:
+    async def _send_batched(self, messages: Sequence[dict[str, Any]]) -> list[int]:
         return await self._post_messages(messages, None)
 
     async def _post_messages(self, messages: Sequence[dict[str, Any]], idempotency_key: str | None) -> list[int]:
         trace: dict[str, str] = {}
         if idempotency_key is not None and "traceparent" in messages[0].get("attributes", ()):
-            # Each repetition is another span. As headers the trace reaches the messages, and the body stays the same.
+            # A retry has a different span, but must have an identical body. So send the trace context as headers, which
+            # the node copies to the messages.
             attributes = dict(messages[0]["attributes"])
             trace = {name: str(attributes.pop(name)) for name in ("traceparent", "tracestate") if name in attributes}
             messages = [message | {"attributes": attributes} for message in messages]
         response = await self.post("messages", {"messages": messages}, idempotency_key=idempotency_key, trace=trace)
         return [item["message_id"] for item in response.document["messages"]]
-
-    async def _post_acks(self, acks: Sequence[Ack]) -> list[bool | None]:
-        notes = {ack.receipt: ack.note for ack in acks if ack.note is not None}
-        params = {"receipts": [ack.receipt for ack in acks]} | ({"notes": notes} if notes else {})
-        document, is_repeat = await self.post("ack", params, deduplicate=False)
-        return [item["status"] == "acked" or (None if is_repeat else False) for item in document["results"]]
-
-
-class AsyncTopic(Aliased, Generic[T]):
-    """A topic: what is published on it goes to the queues of all subscriptions that want it."""
-
-    def __init__(self, client: AsyncClient, name: str, body_type: type[T] | None) -> None:
-        self.client, self.name, self.codec = client, name, BodyCodec(body_type)
-        self.path = f"/v1/topics/{quote(name, safe='')}"
-
-    async def create(self, *, fifo: bool = False) -> Self:
-        """Create the topic if it is not there."""
-        await self.client.nodes.request("PUT", self.path, {"fifo": True} if fifo else {})
-        return self
-
-    async def subscribe(
-        self,
-        queue: AsyncQueue[Any],
-        *,
-        name: str = "",
-        pattern: str = "",
-        where: Mapping[str, Any] | None = None,
-        where_body: Mapping[str, Any] | None = None,
-    ) -> None:
-        """Have a queue get what is published with a routing key like `pattern`, and fits a filter (docs/filters.md).
-
-        The filter looks at the attributes, or at the body. A subscription of the same name, which is the queue's if you
-        give none, is replaced.
-        """
-        params: dict[str, Any] = {"queue": queue.name} | ({"pattern": pattern} if pattern else {})
-        if where is not None:
-            params["filter"] = where
-        elif where_body is not None:
-            params |= {"filter": where_body, "filter_on": "body"}
-        await self.client.nodes.request(
-            "PUT", f"{self.path}/subscriptions/{quote(name or queue.name, safe='')}", params
-        )
-
-    async def unsubscribe(self, name: str) -> None:
-        """End the subscription of this name, which is its queue's unless it was given another."""
-        await self.client.nodes.request("DELETE", f"{self.path}/subscriptions/{quote(name, safe='')}")
-
-    async def publish(
-        self, body: T, *, routing_key: str = "", idempotency_key: str | None = None, **options: Unpack[Options]
-    ) -> list[str]:
-        """Publish a message, and return the names of the queues that received it."""
-        message = self.codec.message(body, options) | ({"routing_key": routing_key} if routing_key else {})
-        response = await self.client.nodes.request(
-            "POST", f"{self.path}/messages", message, idempotency_key=idempotency_key
-        )
-        return [item["queue"] for item in response.document["messages"][0]["queues"]]
-
-    async def delete(self) -> None:
-        """Forget the topic and its subscriptions; what is in queues stays there."""
-        await self.client.nodes.request("DELETE", self.path)

@@ -1,4 +1,4 @@
-"""Schedules: the cluster sends a message at set times, once for each, whether or not any program runs."""
+"""Schedules, which make the cluster send a message once per occurrence, even when no client is running."""
 
 from __future__ import annotations
 
@@ -7,34 +7,48 @@ from urllib.parse import quote
 
 from trimaran.client.nodes import Nodes
 from trimaran.client.options import Duration, Options, milliseconds
-from trimaran.client.queues import AsyncQueue, AsyncTopic
+from trimaran.client.queues import AsyncQueue
+from trimaran.client.topics import AsyncTopic
 
 T = TypeVar("T")
 
 
 class ScheduleOptions(Options, total=False):
-    """When a schedule sends, and the options of its message (docs/use/schedules.md). Give `cron` or `every`."""
+    """The timing of a schedule, and the options of its message. Give either `cron` or `every`."""
 
     cron: str
     time_zone: str
     every: Duration
     overlap: Literal["allow", "skip"]
-    """skip: send nothing while the previous message is still in the queue."""
+    """With `"skip"`, an occurrence is skipped while the previous message is still in the queue."""
     catch_up: Literal["none", "one", "all"]
-    """How many missed times are made up for."""
+    """How many missed occurrences are sent late."""
     routing_key: str
-    """For a topic."""
+    """The routing key, if the destination is a topic."""
 
 
 class AsyncSchedule:
-    """A schedule. Nothing is asked of the cluster until a method is called."""
+    """A handle for a schedule, returned by `AsyncClient.schedule`.
+
+    All methods except `create` raise `NotFound` if the schedule does not exist.
+    """
 
     def __init__(self, nodes: Nodes, name: str) -> None:
         self._nodes, self.name = nodes, name
         self._path = f"/v1/schedules/{quote(name, safe='')}"
 
     async def create(self, to: AsyncQueue[T] | AsyncTopic[T], body: T, **options: Unpack[ScheduleOptions]) -> Self:
-        """Create or replace the schedule: `create(mails, "what is new", cron="0 9 * * *")`."""
+        """Create or replace the schedule: `create(emails, "daily digest", cron="0 9 * * *")`.
+
+        Args:
+            to: The queue or topic to send to.
+            body: The body of each message.
+            **options: Either `cron`, with an optional `time_zone`, or the interval `every`. Also `overlap`,
+                `catch_up`, `routing_key`, and the message options of `AsyncQueue.send`.
+
+        Returns:
+            This schedule handle.
+        """
         message_options: Any = {name: value for name, value in options.items() if name in Options.__annotations__}
         params: dict[str, Any] = {name: value for name, value in options.items() if name not in message_options}
         if "every" in params:
@@ -44,18 +58,18 @@ class AsyncSchedule:
         return self
 
     async def info(self) -> dict[str, Any]:
-        """Return its settings, its `next` times, and what it has sent."""
+        """Return the schedule's settings, its upcoming times (`next`), and a record of past sends."""
         found: dict[str, Any] = (await self._nodes.request("GET", self._path)).document
         return found
 
     async def pause(self) -> None:
-        """Send nothing until `resume`."""
+        """Stop sending until `resume` is called."""
         await self._nodes.request("PATCH", self._path, {"paused": True})
 
     async def resume(self) -> None:
-        """Go on sending."""
+        """Resume a paused schedule."""
         await self._nodes.request("PATCH", self._path, {"paused": False})
 
     async def delete(self) -> None:
-        """Forget the schedule; what it has sent stays."""
+        """Delete the schedule. Messages that it has already sent remain."""
         await self._nodes.request("DELETE", self._path)

@@ -1,4 +1,4 @@
-"""Functions that run on workers, now or later.
+"""Background tasks: functions that run on workers, immediately, after a delay or on a schedule.
 
     from trimaran.tasks import App
 
@@ -10,13 +10,14 @@
     job = render.using(delay=60).enqueue(7, width=720)
     job.result()
 
-`trimaran work MODULE:app` runs them.
+Start a worker with `trimaran work MODULE:app`. Tasks run at least once.
 """
 
 from trimaran.client.aliases import add_legacy_names
 from trimaran.client.errors import DeadLetter, RetryLater, TaskFailed
-from trimaran.tasks.app import App, Call, Middleware
+from trimaran.tasks.app import App
 from trimaran.tasks.jobs import AsyncJob, Job
+from trimaran.tasks.middleware import Call, Middleware
 from trimaran.tasks.task import Task
 from trimaran.tasks.worker import RunningTask, Worker, current_task
 

@@ -1,10 +1,10 @@
-"""`App`: the tasks of an application, their queues, and the way there."""
+"""`App`: an application's task registry, queue settings and cluster connections."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import partial
 from typing import Any, ParamSpec, Protocol, TypeVar, cast, overload
 from weakref import WeakKeyDictionary
@@ -13,48 +13,41 @@ from trimaran.client.aliases import TASK_OPTIONS, Aliased, translate
 from trimaran.client.blocking import Client
 from trimaran.client.client import AsyncClient
 from trimaran.client.errors import AccessDenied, Conflict, NotFound
-from trimaran.client.messages import AsyncMessage
 from trimaran.client.options import Duration, Options, Settings, encode_settings, milliseconds
 from trimaran.client.queues import AsyncQueue
 from trimaran.tasks import tracing
+from trimaran.tasks.middleware import Call, Middleware
 from trimaran.tasks.task import Task, TaskOptions
 
 P = ParamSpec("P")
 R = TypeVar("R")
 T = TypeVar("T")
-SETTINGS: Settings = {
+DEFAULT_QUEUE_SETTINGS: Settings = {
     "attempts_max": 5,
     "backoff": {"kind": "exponential", "base_ms": 1000, "max_ms": 600_000, "jitter_percent": 20},
 }
-"""Of queues that are not there yet: a task that always fails is not tried for ever."""
-
-
-@dataclass
-class Call:
-    """A call of a task, on its way into the queue or on a worker."""
-
-    task: Task[Any, Any, Any]
-    arguments: dict[str, Any]
-    attributes: dict[str, Any] = field(default_factory=dict)
-    """Labels that go along with it."""
-    message: AsyncMessage[str] | None = None
-    """The message that it came in; None: it is being sent."""
-
-
-Middleware = Callable[[Call, Callable[[], Awaitable[Any]]], Awaitable[Any]]
-"""A function `async def middleware(call, call_next)` that wraps `await call_next()` and returns its result."""
+"""Default settings for new task queues. They stop a task that always fails from being retried forever."""
 
 
 @dataclass
 class TaskSchedule:
-    """When a task is enqueued by itself."""
+    """A periodic task, with its timing in the format of the HTTP API."""
 
     task: Task[Any, Any, Any]
     times: dict[str, Any]
 
 
 class App(Aliased):
-    """The tasks of an application: `app = App()`, then `@app.task`. `trimaran work MODULE:app` runs them."""
+    """A registry of tasks. Define tasks with `@app.task`, and run them with `trimaran work MODULE:app`.
+
+    Args:
+        urls: Comma-separated node URLs. Defaults to `TRIMARAN_URL`, then to the nodes of `trimaran local`.
+        key: An access key, as `ID:SECRET`. Defaults to `TRIMARAN_KEY`.
+        ca: The path of the CA certificate to trust for HTTPS. Defaults to `TRIMARAN_CA`.
+        queue: The queue for tasks that do not name one.
+        queues: Queue settings by queue name, such as `{"payments": {"attempts_max": 10}}`.
+        middleware: Functions that wrap both the enqueuing and the execution of every task, outermost first.
+    """
 
     def __init__(
         self,
@@ -66,8 +59,6 @@ class App(Aliased):
         queues: Mapping[str, Settings] | None = None,
         middleware: Sequence[Middleware] = (),
     ) -> None:
-        """urls, key, ca: see `AsyncClient`. queue: for tasks that name none. queues: settings of queues, by name.
-        middleware: goes around every call, the first outermost, where it is sent and where it runs."""
         self.queue, self.queues = queue, dict(queues or {})
         self.middleware = [*tracing.middleware(), *middleware]
         self.tasks: dict[str, Task[Any, Any, Any]] = {}
@@ -76,15 +67,15 @@ class App(Aliased):
         self.connect(urls)
 
     def connect(self, urls: str | None) -> None:
-        """Use this cluster from now on."""
+        """Point the application at another cluster. Existing jobs use that cluster too."""
         self.urls = urls
         self.client = Client(urls, key=self._key, ca=self._ca)
         self._clients: WeakKeyDictionary[asyncio.AbstractEventLoop, tuple[AsyncClient, AsyncGenerator[None, None]]]
         self._clients = WeakKeyDictionary()
-        """For each loop a client that is closed with it."""
+        """The client of each event loop, with the generator that closes it when the loop shuts down."""
 
     async def async_client(self) -> AsyncClient:
-        """The client of the loop that runs. It is closed when the loop ends, or by `close`."""
+        """Return the client of the running event loop. It is closed when the loop shuts down, or by `close`."""
         loop = asyncio.get_running_loop()
         found = self._clients.get(loop)
         if found is None:
@@ -94,13 +85,13 @@ class App(Aliased):
         return found[0]
 
     async def close(self) -> None:
-        """Close the connections of this loop, and those of `enqueue`."""
+        """Close the running event loop's client, and the blocking client that `enqueue` uses."""
         if found := self._clients.pop(asyncio.get_running_loop(), None):
             await found[1].aclose()
         await asyncio.to_thread(self.client.close)
 
     def create_client(self) -> AsyncClient:
-        """Another client of the same cluster, for a loop of its own."""
+        """Return a new client for the application's cluster. The caller must close it."""
         return AsyncClient(self.urls, key=self._key, ca=self._ca)
 
     @overload
@@ -130,27 +121,37 @@ class App(Aliased):
         time_zone: str = "UTC",
         every: Duration | None = None,
     ) -> Any:
-        """Make a function a task: `@app.task`, or `@app.task(queue="videos")`.
+        """Register a function as a task: `@app.task`, or `@app.task(queue="videos")`.
 
-        name: by which workers know it, that of the function if you give none. cron, every: have it enqueued at these
-        times, once for each, unless it still runs from the last time.
+        Args:
+            function: A regular or `async` function. Its arguments and result must be JSON serializable.
+            name: The name by which workers look up the task. Defaults to the function's name.
+            queue: The task's queue. Defaults to the application's.
+            cron: A cron expression that makes the task periodic. An occurrence is skipped while the previous one
+                is still waiting or running.
+            time_zone: The time zone of `cron`.
+            every: An interval, as an alternative to `cron`.
+
+        Raises:
+            ValueError: A task with this name is already registered.
+            TypeError: A periodic task has required arguments.
         """
 
         def decorate(function: Callable[..., Any]) -> Task[Any, Any, Any]:
             task: Task[Any, Any, Any] = Task(self, function, name or function.__name__, queue or self.queue)
             if task.name in self.tasks:
-                raise ValueError(f"there is a task {task.name} already: give one of them a name")
+                raise ValueError(f"a task named {task.name} is already registered: pass name= to one of them")
             self.tasks[task.name] = task
             if cron or every is not None:
                 times = {"cron": cron, "time_zone": time_zone} if cron else {"every_ms": milliseconds(every or 0)}
-                task.signature.bind((), {})  # nobody gives it arguments
+                task.signature.bind((), {})  # Periodic tasks are called without arguments.
                 self.schedules.append(TaskSchedule(task, times))
             return task
 
         return decorate if function is None else decorate(function)
 
     def apply_middleware(self, call: Call, handler: Callable[[], Awaitable[Any]]) -> Awaitable[Any]:
-        """Do something with the middleware around it."""
+        """Internal: call `handler` through the middleware chain."""
         for each in reversed(self.middleware):
             handler = partial(each, call, handler)
         return handler()
@@ -158,7 +159,7 @@ class App(Aliased):
     async def send(
         self, client: AsyncClient, task: Task[Any, Any, Any], arguments: dict[str, Any], options: TaskOptions
     ) -> tuple[str, int]:
-        """Enqueue a call; returns the queue, and the id there."""
+        """Internal: enqueue a call, creating the queue if necessary. Returns the queue name and the message id."""
         options = cast(TaskOptions, translate(options, TASK_OPTIONS, "App.send()"))
         call = Call(task, arguments, dict(options.get("attributes", {})))
         queue = client.queue(options.get("queue", task.queue), str)
@@ -176,12 +177,12 @@ class App(Aliased):
         return queue.name, await self.apply_middleware(call, send)
 
     async def create_queue(self, queue: AsyncQueue[Any]) -> None:
-        """Create a queue for tasks. One that is there gets the settings that are given for it, and keeps the others."""
+        """Create a task queue. If it exists, apply only the settings given for it in `queues`."""
         given = self.queues.get(queue.name, {})
-        params = encode_settings({**SETTINGS, **given})
+        params = encode_settings({**DEFAULT_QUEUE_SETTINGS, **given})
         try:
             await queue.client.nodes.request("PUT", queue.path, params, only_new=True)
-        except AccessDenied:  # the key is for queues that others have created
+        except AccessDenied:  # This access key cannot create queues, so check that the queue exists.
             await queue.info()
         except Conflict as rejection:
             if rejection.error_type != "queue-exists":
@@ -191,17 +192,17 @@ class App(Aliased):
 
 
 async def _close_with_loop(client: AsyncClient) -> AsyncGenerator[None, None]:
-    """A loop that ends closes the generators that were begun on it, and so this client."""
+    """Keep `client` open until the event loop shuts down, which closes all its asynchronous generators."""
     async with client:
         yield
 
 
 class _Decorator(Protocol):
-    """What `@app.task(…)` returns."""
+    """The decorator that `@app.task(...)` returns."""
 
     @overload
     def __call__(self, function: Callable[P, Coroutine[Any, Any, T]], /) -> Task[P, Coroutine[Any, Any, T], T]: ...
     @overload
     def __call__(self, function: Callable[P, T], /) -> Task[P, T, T]: ...
     def __call__(self, function: Any, /) -> Any:
-        """Make the function a task."""
+        """Register the function as a task."""

@@ -1,4 +1,4 @@
-"""`trimaran options`: a worker as a process, or as several that a parent keeps going."""
+"""`trimaran work`: runs a worker in this process, or supervises several worker processes."""
 
 from __future__ import annotations
 
@@ -23,13 +23,13 @@ from trimaran.tasks.worker import Worker
 
 DEFAULT_NAME = "app"
 RESTART_DELAY_S = 1.0
-"""How long to wait before a process that has died is started again."""
+"""Delay before a worker process that has exited is replaced."""
 SIGNALS = (signal.SIGTERM, signal.SIGINT)
 log = logging.getLogger("trimaran")
 
 
 class WorkerOptions(NamedTuple):
-    """What a worker is to do. `target`: where the application is, `MODULE:NAME`."""
+    """The options of a worker process. `target` locates the application, as `MODULE:NAME`."""
 
     target: str
     concurrency: int
@@ -39,7 +39,7 @@ class WorkerOptions(NamedTuple):
 
 
 def find_app(target: str) -> App:
-    """Import an application. Raises `ValueError` if there is none."""
+    """Import the application that `target` names. Raises `ValueError` if it is not found."""
     module_name, _, name = target.partition(":")
     if os.getcwd() not in sys.path:
         sys.path.insert(0, os.getcwd())
@@ -48,20 +48,22 @@ def find_app(target: str) -> App:
     except (ModuleNotFoundError, ValueError):
         exists = False
     if not exists:
-        raise ValueError(f"there is no module {module_name} here: say MODULE:APP, as in shop.tasks:app")
+        raise ValueError(f"module {module_name} not found: give MODULE:APP, such as shop.tasks:app")
     app = getattr(import_module(module_name), name or DEFAULT_NAME, None)
     if not isinstance(app, App):
-        raise ValueError(f"{name or DEFAULT_NAME} in {module_name} is no App: say MODULE:APP, as in shop.tasks:app")
+        raise ValueError(
+            f"{name or DEFAULT_NAME} in {module_name} is not an App: give MODULE:APP, such as shop.tasks:app"
+        )
     return app
 
 
 def run(options: WorkerOptions, processes: int) -> int:
-    """Work until SIGTERM or SIGINT. Returns the exit code: 1 if tasks were broken off."""
+    """Run workers until SIGTERM or SIGINT. Returns the exit code, which is 1 if running tasks were interrupted."""
     return _run_in_process(options) if processes == 1 else _Supervisor(options, processes).run()
 
 
 def _run_in_process(options: WorkerOptions) -> int:
-    """Work in this process."""
+    """Run one worker in this process, and return its exit code."""
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
     app = find_app(options.target)
     factory: Any = import_module("uvloop").new_event_loop if find_spec("uvloop") else None
@@ -81,17 +83,17 @@ async def _run_worker(app: App, options: WorkerOptions) -> Worker:
 
     def stop_after(process: BaseProcess) -> None:
         process.join()
-        with suppress(RuntimeError):  # the loop is closed: the worker has already stopped
+        with suppress(RuntimeError):  # The loop is closed: the worker has already stopped.
             loop.call_soon_threadsafe(worker.stop)
 
     _on_signal(loop, signal.SIGTERM, worker.stop)
     _on_signal(loop, signal.SIGINT, interrupt)
-    if parent is not None:  # a thread, because the event loop of Windows cannot watch a process
+    if parent is not None:  # Watch the parent from a thread, because the Windows event loop cannot watch a process.
         Thread(target=stop_after, args=(parent,), daemon=True).start()
     await worker.run()
-    if worker.has_running_tasks:  # Python would wait for it
+    if worker.has_running_tasks:  # A normal exit would wait for those tasks.
         await app.close()
-        log.warning("some tasks are broken off: they did not end in time")
+        log.warning("exiting with tasks still running: they did not finish within the grace period")
         logging.shutdown()
         os._exit(1)
     return worker
@@ -105,7 +107,7 @@ def _on_signal(loop: asyncio.AbstractEventLoop, number: int, handle: Callable[[]
 
 
 class _Supervisor:
-    """Starts processes that work, and starts another one for each that dies."""
+    """Starts worker processes, and replaces any that exits."""
 
     def __init__(self, options: WorkerOptions, processes: int) -> None:
         self._run_worker, self._count, self._is_stopping = options, processes, False
@@ -113,7 +115,7 @@ class _Supervisor:
 
     def run(self) -> int:
         logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
-        find_app(self._run_worker.target)  # what is wrong with it is said once
+        find_app(self._run_worker.target)  # Report import errors once, instead of in every worker.
         for each in SIGNALS:
             signal.signal(each, self._stop)
         self._processes = [self._start() for _ in range(self._count)]
@@ -126,7 +128,7 @@ class _Supervisor:
                 stopped_during_startup = self._is_stopping and process.exitcode == -signal.SIGTERM
                 codes.append(0 if stopped_during_startup else process.exitcode or 0)
                 if not self._is_stopping:
-                    log.error("worker %d has ended with code %s: another one begins", process.pid, process.exitcode)
+                    log.error("worker %d exited with code %s; starting a replacement", process.pid, process.exitcode)
                     time.sleep(RESTART_DELAY_S)
                     self._processes.append(self._start())
         return max(map(abs, codes))

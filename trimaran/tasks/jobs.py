@@ -1,114 +1,141 @@
-"""Jobs: tasks that were enqueued, for whoever wants to know what comes of them."""
+"""Jobs: handles for enqueued tasks, which give access to their results and progress."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import Any, Generic, Protocol, TypeVar
 
 from trimaran.client.aliases import Aliased
 from trimaran.client.background import in_background
+from trimaran.client.blocking import Client
 from trimaran.client.client import AsyncClient
 from trimaran.client.codec import from_json
 from trimaran.client.errors import TaskFailed
 from trimaran.client.options import Duration
 from trimaran.client.queues import AsyncQueue
-
-if TYPE_CHECKING:
-    from trimaran.tasks.task import Task
+from trimaran.tasks.signature import Signature
 
 T = TypeVar("T")
-NO_RESULT = "it is done, but its result is not kept any more: see the queue's history"
+NO_RESULT = "the task finished, but its result is no longer stored: increase the queue's history setting"
+
+
+class Clients(Protocol):
+    """The part of `App` that provides cluster connections."""
+
+    client: Client
+
+    async def async_client(self) -> AsyncClient:
+        """Return the client of the running event loop."""
 
 
 class JobRef(Generic[T]):
-    """Where a job is. Both kinds of jobs ask by it, each with its own client."""
+    """Identifies a job, and makes the requests for both `Job` and `AsyncJob`."""
 
-    def __init__(self, task: Task[Any, Any, T], queue: str, message_id: int) -> None:
-        self.task, self.queue, self.id = task, queue, message_id
+    def __init__(self, app: Clients, signature: Signature, queue: str, message_id: int) -> None:
+        self.app, self.signature, self.queue, self.id = app, signature, queue, message_id
 
     def queue_for(self, client: AsyncClient) -> AsyncQueue[Any]:
-        """The queue by this client."""
+        """Return the job's queue on the given client."""
         return client.queue(self.queue, str)
 
     async def result(self, client: AsyncClient, timeout: Duration | None) -> T:
-        """See `Job`."""
+        """See `Job.result`."""
         status = await self.queue_for(client).wait_for(self.id, timeout=timeout)
         fate = status.get("fate", {})
         if status["state"] == "dead" or fate["event"] not in ("acked", "forgotten"):
-            raise TaskFailed(self.task.name, status.get("reason") or fate.get("reason") or f"it was {fate['event']}")
+            raise TaskFailed(
+                self.signature.name, status.get("reason") or fate.get("reason") or f"the job was {fate['event']}"
+            )
         if "note" not in status:
-            raise TaskFailed(self.task.name, NO_RESULT)
-        result: T = self.task.signature.read_result(status["note"])
+            raise TaskFailed(self.signature.name, NO_RESULT)
+        result: T = self.signature.read_result(status["note"])
         return result
 
     async def progress(self, client: AsyncClient) -> Any:
-        """See `Job`."""
+        """See `Job.progress`."""
         status = await client.request("GET", f"{self.queue_for(client).path}/await?message_id={self.id}")
         return from_json(status["note"], Any) if status["state"] != "gone" and "note" in status else None
 
 
 class Job(Aliased, Generic[T]):
-    """A task that was enqueued. `id` is that of its message: `task.job(id)` is the same job, anywhere."""
+    """A handle for an enqueued task, returned by `Task.enqueue`.
+
+    Attributes:
+        id: The id of the task's message. Pass it to `Task.job` to get a handle in another process.
+        queue: The name of the job's queue.
+    """
 
     def __init__(self, ref: JobRef[T]) -> None:
         self._ref, self.id, self.queue = ref, ref.id, ref.queue
 
     @property
     def _client(self) -> AsyncClient:
-        """That of this very process: it may have been forked since."""
-        return self._ref.task.app.client.core
+        """The application's current client. It is not cached, because a fork replaces it."""
+        return self._ref.app.client.core
 
     def result(self, timeout: Duration | None = None) -> T:
-        """Wait until it is done; returns what the task returned. Raises `TaskFailed` and `TimeoutError`."""
+        """Wait for the task to finish, and return its result.
+
+        Args:
+            timeout: The longest time to wait. By default there is no limit.
+
+        Raises:
+            TaskFailed: The task was dead-lettered, was cancelled or expired, or its result is no longer stored.
+            TimeoutError: The task did not finish within `timeout`.
+            NotFound: The cluster has no record of the job.
+        """
         return in_background(self._ref.result(self._client, timeout))
 
     def progress(self) -> Any:
-        """What the task has said last of how far it is; None: nothing yet, or it is done."""
+        """Return the task's latest progress report, or None if it has not reported any or has completed."""
         return in_background(self._ref.progress(self._client))
 
     def cancel(self) -> None:
-        """Forget it. If it runs, it is stopped: a blocking function sees that in `current_task().is_cancelled`."""
+        """Cancel the job.
+
+        A running `async` task is cancelled. A regular function must check `current_task().is_cancelled`.
+        """
         in_background(self._ref.queue_for(self._client).cancel(self.id))
 
     def why(self) -> list[dict[str, Any]]:
-        """All that keeps it from being run now."""
+        """Return the reasons why the job cannot run now, as `Queue.why` does."""
         return in_background(self._ref.queue_for(self._client).why(self.id))
 
     def history(self) -> list[dict[str, Any]]:
-        """What has happened to it."""
+        """Return the job's events, oldest first."""
         return in_background(self._ref.queue_for(self._client).history(self.id))
 
     def __repr__(self) -> str:
-        return f"<job {self.id} of {self.queue}: {self._ref.task.name}>"
+        return f"<job {self.id} of {self.queue}: {self._ref.signature.name}>"
 
 
 class AsyncJob(Aliased, Generic[T]):
-    """The same words for asyncio."""
+    """The asyncio version of `Job`, returned by `Task.aenqueue`."""
 
     def __init__(self, ref: JobRef[T]) -> None:
         self._ref, self.id, self.queue = ref, ref.id, ref.queue
 
     async def _client(self) -> AsyncClient:
-        return await self._ref.task.app.async_client()
+        return await self._ref.app.async_client()
 
     async def result(self, timeout: Duration | None = None) -> T:
-        """Wait until it is done; returns what the task returned. Raises `TaskFailed` and `TimeoutError`."""
+        """Wait for the task to finish, and return its result. See `Job.result` for the errors."""
         return await self._ref.result(await self._client(), timeout)
 
     async def progress(self) -> Any:
-        """What the task has said last of how far it is; None: nothing yet, or it is done."""
+        """Return the task's latest progress report, or None if it has not reported any or has completed."""
         return await self._ref.progress(await self._client())
 
     async def cancel(self) -> None:
-        """Forget it. If it runs, it is stopped."""
+        """Cancel the job. See `Job.cancel`."""
         await self._ref.queue_for(await self._client()).cancel(self.id)
 
     async def why(self) -> list[dict[str, Any]]:
-        """All that keeps it from being run now."""
+        """Return the reasons why the job cannot run now, as `Queue.why` does."""
         return await self._ref.queue_for(await self._client()).why(self.id)
 
     async def history(self) -> list[dict[str, Any]]:
-        """What has happened to it."""
+        """Return the job's events, oldest first."""
         return await self._ref.queue_for(await self._client()).history(self.id)
 
     def __repr__(self) -> str:
-        return f"<job {self.id} of {self.queue}: {self._ref.task.name}>"
+        return f"<job {self.id} of {self.queue}: {self._ref.signature.name}>"

@@ -1,19 +1,17 @@
-"""Tasks: functions that run here when they are called, and on a worker when they are enqueued."""
+"""`Task`: a function that runs locally when it is called, and on a worker when it is enqueued."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from functools import update_wrapper
-from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar, Unpack
+from typing import Any, Generic, ParamSpec, Protocol, TypeVar, Unpack
 
 from trimaran.client.aliases import Aliased
 from trimaran.client.background import in_background
+from trimaran.client.client import AsyncClient
 from trimaran.client.options import Options
-from trimaran.tasks.jobs import AsyncJob, Job, JobRef
+from trimaran.tasks.jobs import AsyncJob, Clients, Job, JobRef
 from trimaran.tasks.signature import Signature
-
-if TYPE_CHECKING:
-    from trimaran.tasks.app import App
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -21,65 +19,101 @@ T = TypeVar("T")
 
 
 class TaskOptions(Options, total=False):
-    """Options of a call: those of a message, and these."""
+    """Options for enqueuing a task: all message options, and the following."""
 
     queue: str
-    """Another queue than the task's own."""
+    """The queue to use instead of the task's own."""
     idempotency_key: str
-    """A name for this call: however often it is enqueued under it within ten minutes, it runs once."""
+    """Identifies this call across your own retries. Enqueuing it again within ten minutes returns the same job."""
+
+
+class TaskSender(Clients, Protocol):
+    """The part of `App` that enqueues tasks."""
+
+    async def send(
+        self, client: AsyncClient, task: Task[Any, Any, Any], arguments: dict[str, Any], options: TaskOptions
+    ) -> tuple[str, int]:
+        """Enqueue a call, and return the queue name and the message id."""
 
 
 class Task(Aliased, Generic[P, R, T]):
-    """A function of an application. `R` is what a call returns, `T` what comes of it: of a coroutine, its result."""
+    """A function registered with `@app.task`.
 
-    def __init__(self, app: App, function: Callable[P, R], name: str, queue: str) -> None:
+    `P` is the function's parameters and `R` its return type. `T` is the type of a job's result, which for an `async`
+    function is the awaited value.
+
+    Attributes:
+        app: The application that the task belongs to.
+        function: The undecorated function.
+        name: The name by which workers look up the task.
+        queue: The name of the task's default queue.
+    """
+
+    def __init__(self, app: TaskSender, function: Callable[P, R], name: str, queue: str) -> None:
         self.app, self.function, self.name, self.queue = app, function, name, queue
         self.signature = Signature(function, name)
         update_wrapper(self, function)
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
-        """Run it here and now."""
+        """Call the function directly, without a worker."""
         return self.function(*args, **kwargs)
 
     def using(self, **options: Unpack[TaskOptions]) -> TaskWithOptions[P, T]:
-        """Enqueue it with options: `render.using(delay=60, priority=9).enqueue(7)`."""
+        """Set options for enqueuing: `render.using(delay=60, priority=9).enqueue(7)`.
+
+        Args:
+            **options: `queue`, `idempotency_key`, and the message options of `Queue.send`.
+        """
         return TaskWithOptions(self, options)
 
     def enqueue(self, *args: P.args, **kwargs: P.kwargs) -> Job[T]:
-        """Have a worker run it. It is on the disks of a majority when this returns."""
+        """Enqueue a call, and return its job once a majority of the nodes has it on disk.
+
+        The queue is created if it does not exist.
+
+        Raises:
+            TypeError: The arguments do not match the function's signature, or are not JSON serializable.
+            APIError: The cluster rejected the message, for example because the queue is full.
+            Unavailable: No node completed the request in time.
+        """
         return self.using().enqueue(*args, **kwargs)
 
     async def aenqueue(self, *args: P.args, **kwargs: P.kwargs) -> AsyncJob[T]:
-        """The same for asyncio."""
+        """The asyncio version of `enqueue`."""
         return await self.using().aenqueue(*args, **kwargs)
 
     def job(self, job_id: int, *, queue: str | None = None) -> Job[T]:
-        """The job that has this id, whoever has enqueued it."""
-        return Job(JobRef(self, queue or self.queue, job_id))
+        """Return a handle for an existing job, which any process may have enqueued.
+
+        Args:
+            job_id: The job's `id`.
+            queue: The job's queue, if it is not the task's default queue.
+        """
+        return Job(JobRef(self.app, self.signature, queue or self.queue, job_id))
 
     def ajob(self, job_id: int, *, queue: str | None = None) -> AsyncJob[T]:
-        """The same for asyncio."""
-        return AsyncJob(JobRef(self, queue or self.queue, job_id))
+        """Like `job`, but return an `AsyncJob`."""
+        return AsyncJob(JobRef(self.app, self.signature, queue or self.queue, job_id))
 
     def __repr__(self) -> str:
         return f"<task {self.name}>"
 
 
 class TaskWithOptions(Generic[P, T]):
-    """A task with options for its next call."""
+    """A task with options for enqueuing, returned by `Task.using`."""
 
     def __init__(self, task: Task[P, Any, T], options: TaskOptions) -> None:
         self._task, self._options = task, options
 
     def enqueue(self, *args: P.args, **kwargs: P.kwargs) -> Job[T]:
-        """Have a worker run it."""
+        """Enqueue a call with these options. See `Task.enqueue`."""
         arguments = self._task.signature.bind(args, kwargs)
         app = self._task.app
-        return Job(JobRef(self._task, *in_background(app.send(app.client.core, self._task, arguments, self._options))))
+        queue, job_id = in_background(app.send(app.client.core, self._task, arguments, self._options))
+        return self._task.job(job_id, queue=queue)
 
     async def aenqueue(self, *args: P.args, **kwargs: P.kwargs) -> AsyncJob[T]:
-        """The same for asyncio."""
+        """The asyncio version of `enqueue`."""
         arguments, app = self._task.signature.bind(args, kwargs), self._task.app
-        return AsyncJob(
-            JobRef(self._task, *await app.send(await app.async_client(), self._task, arguments, self._options))
-        )
+        queue, job_id = await app.send(await app.async_client(), self._task, arguments, self._options)
+        return self._task.ajob(job_id, queue=queue)

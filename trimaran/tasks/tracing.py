@@ -1,24 +1,23 @@
-"""Traces of OpenTelemetry, where it is installed: a task goes on with the trace of whoever has enqueued it."""
+"""OpenTelemetry tracing, if it is installed: a task continues the trace of the code that enqueued it."""
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from importlib.util import find_spec
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-if TYPE_CHECKING:
-    from trimaran.tasks.app import Call, Middleware
+from trimaran.tasks.middleware import Call, Middleware
 
 
 def middleware() -> list[Middleware]:
-    """What goes around every call, if there is anybody to hear of it."""
+    """Return the tracing middleware, or an empty list if OpenTelemetry is not installed."""
     if find_spec("opentelemetry") is None:
         return []
     from opentelemetry import propagate, trace
 
     async def span(call: Call, call_next: Callable[[], Awaitable[Any]]) -> Any:
-        """After OpenTelemetry's conventions for messaging: the producer's span is the parent of the consumer's."""
-        if isinstance(trace.get_tracer_provider(), trace.ProxyTracerProvider):  # nobody has set it up
+        """Record a span by OpenTelemetry's messaging conventions. The producer's span is the consumer's parent."""
+        if isinstance(trace.get_tracer_provider(), trace.ProxyTracerProvider):  # Tracing is not configured.
             return await call_next()
         tracer, name = trace.get_tracer("trimaran"), call.task.queue
         attributes: dict[str, str] = {"messaging.system": "trimaran", "messaging.destination.name": call.task.queue}

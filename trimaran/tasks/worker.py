@@ -1,4 +1,4 @@
-"""Workers: they run the tasks of an application, so many at a time, until they are told to stop."""
+"""The worker, which runs an application's tasks concurrently until it is stopped."""
 
 from __future__ import annotations
 
@@ -24,29 +24,41 @@ from trimaran.client.messages import AsyncMessage
 from trimaran.client.options import Duration, milliseconds
 from trimaran.client.prefetcher import Prefetcher
 from trimaran.client.queues import LEASE_S
-from trimaran.tasks.app import App, Call
+from trimaran.tasks.app import App
+from trimaran.tasks.middleware import Call
 from trimaran.tasks.signature import CallBody
 
 CONCURRENCY = 10
 GRACE_S = 25.0
-"""How long tasks that run may take when the worker is to stop: Kubernetes waits for 30 s."""
+"""Default time for running tasks to finish at shutdown. Kubernetes kills a pod after 30 seconds."""
 CANCEL_TIMEOUT_S = 5.0
-"""How long tasks have to clean up when they are broken off."""
+"""Time for tasks to clean up after they are cancelled at shutdown."""
 PREFETCH_WINDOW_S = 0.1
-"""As many tasks are fetched ahead as have ended in this time: none that take long, so that nothing waits here for what
-another worker could do; and of short ones enough to be busy until the next come."""
+"""The worker prefetches about as many tasks as it finished within this window.
+
+Long tasks are therefore not prefetched, and stay available to other workers. Short tasks are prefetched enough to keep
+the worker busy until the next fetch returns.
+"""
 RELEASE_INTERVAL_S = 1.0
-"""How often tasks are handed back that were fetched while work was short, and now wait behind long ones."""
+"""Interval for releasing prefetched tasks that are now waiting behind long-running ones."""
 PROGRESS_INTERVAL_S = 0.2
-"""Progress is told no more often: every replica writes it down."""
+"""Minimum interval between a task's progress reports, because every replica writes each one to disk."""
 ERROR_BACKOFF_S = 1.0
-"""How long to wait after an error before messages are fetched again."""
+"""Delay before fetching again after an error."""
 log = logging.getLogger("trimaran")
 _read_body = msgspec.json.Decoder(CallBody).decode
 
 
 class RunningTask(Aliased):
-    """The run of a task that is under way. `current_task()` has it."""
+    """The current execution of a task, returned by `current_task()`.
+
+    Attributes:
+        id: The job's id.
+        attempt: The number of this attempt, starting at 1.
+        key: The job's lookup key; empty if it has none.
+        queue: The name of the job's queue.
+        sent_at: The time at which the job was enqueued.
+    """
 
     def __init__(self, message: AsyncMessage[str]) -> None:
         self._message, self._loop = message, asyncio.get_running_loop()
@@ -57,16 +69,22 @@ class RunningTask(Aliased):
 
     @property
     def is_cancelled(self) -> bool:
-        """Whether going on is for nothing: somebody has cancelled it, or its lease was lost."""
+        """Whether the job was cancelled or its lease was lost. If so, the task should stop."""
         return self._message.is_lost
 
     def progress(self, value: Any) -> None:
-        """Tell how far it is, in whatever words. This takes no time: of what is said quickly, the last is sent."""
+        """Report progress, for `Job.progress` to return.
+
+        This does not block. If reports come in quick succession, only the latest is sent.
+
+        Args:
+            value: Any JSON-serializable value.
+        """
         self._note = to_json(value)
         self._loop.call_soon_threadsafe(self._start_reporter)
 
     async def flush(self) -> None:
-        """Wait until what was told last is known."""
+        """Wait until the latest progress report has been sent."""
         while self._reporter is not None and not self._reporter.done():
             await asyncio.wait({self._reporter})
 
@@ -77,7 +95,7 @@ class RunningTask(Aliased):
     async def _report(self) -> None:
         while self._note is not None and self._message.is_held:
             note, self._note = self._note, None
-            with suppress(TrimaranError):  # the next extension says what is wrong with the lease
+            with suppress(TrimaranError):  # The next lease extension detects a lost lease.
                 await self._message.note(note)
             await asyncio.sleep(PROGRESS_INTERVAL_S)
 
@@ -86,12 +104,22 @@ _CURRENT: ContextVar[RunningTask] = ContextVar("trimaran_run")
 
 
 def current_task() -> RunningTask:
-    """The run of the task that calls this. Raises `LookupError` where none runs."""
+    """Return the task execution that the calling code belongs to. Raises `LookupError` outside a task."""
     return _CURRENT.get()
 
 
 class Worker(Aliased):
-    """Runs the tasks of an application. Functions that block have a thread each."""
+    """Runs an application's tasks: `async` functions on the event loop, and regular functions in a thread pool.
+
+    `trimaran work` creates one worker per process. Use this class to embed a worker in your own program.
+
+    Args:
+        app: The application whose tasks to run.
+        concurrency: The maximum number of tasks that run at the same time.
+        queues: The queues to consume. Defaults to all queues of the application and its tasks.
+        grace: How long running tasks may take to finish after `stop`.
+        lease: How soon other workers get this worker's tasks if it dies.
+    """
 
     def __init__(
         self,
@@ -102,43 +130,47 @@ class Worker(Aliased):
         grace: Duration = GRACE_S,
         lease: Duration = LEASE_S,
     ) -> None:
-        """queues: only these; all that the tasks name if you give none. grace: see `GRACE_S`. lease: how soon others
-        get what this worker runs, if it dies."""
         self.app, self.concurrency, self._grace_s = app, concurrency, milliseconds(grace) / 1000
         self._lease = lease
         self._busy = 0
         self._finished_s: deque[float] = deque()
-        """When tasks have ended lately."""
+        """The completion times of recently finished tasks."""
         self._acks: set[asyncio.Future[bool | None]] = set()
         self._queues = queues or sorted({app.queue, *app.queues, *(task.queue for task in app.tasks.values())})
         self._threads = ThreadPoolExecutor(concurrency, thread_name_prefix="task")
         self._running: set[asyncio.Task[None]] = set()
         self._stop, self._force_stop = asyncio.Event(), asyncio.Event()
         self.was_interrupted = False
-        """Whether tasks were not at their end when it stopped."""
+        """Whether shutdown cancelled tasks that were still running."""
         self._error: Exception | None = None
         self._blocking: set[Future[Any]] = set()
 
     @property
     def has_running_tasks(self) -> bool:
-        """Whether something runs that cannot be stopped: functions in threads, and what does not hear of its end."""
+        """Whether any task is still running. After shutdown, these are threads and tasks that ignore cancellation."""
         return bool(self._blocking or self._running)
 
     @property
     def is_stopping(self) -> bool:
-        """Whether it was told to stop."""
+        """Whether shutdown has started."""
         return self._stop.is_set()
 
     def stop(self) -> None:
-        """Begin nothing new; `run` ends when all that runs has ended, or its time is over."""
+        """Start a graceful shutdown. `run` returns when the running tasks finish or the grace period ends."""
         self._stop.set()
 
     def force_stop(self) -> None:
-        """Break off what still runs: other workers get it."""
+        """End the grace period that `stop` started. Running tasks are cancelled and released to other workers."""
         self._force_stop.set()
 
     async def run(self) -> None:
-        """Work until `stop`. Raises `APIError` if the cluster does not let it work."""
+        """Create the application's queues and schedules, and run tasks until `stop` is called.
+
+        Outages of the cluster are logged and retried.
+
+        Raises:
+            APIError: The cluster rejected the worker, for example because its access key lacks permission.
+        """
         async with self.app.create_client() as client:
             self._prefetcher = Prefetcher(self._dispatch, self._lease)
             startup, stop = asyncio.create_task(self._start(client)), asyncio.create_task(self._stop.wait())
@@ -159,7 +191,7 @@ class Worker(Aliased):
             raise self._error
 
     async def _start(self, client: AsyncClient) -> None:
-        """Create what is missing, as soon as a node answers, and fetch messages from then on."""
+        """Create the queues and schedules, retrying until the cluster is available, and then start fetching."""
         while True:
             try:
                 for name in self._queues:
@@ -167,18 +199,23 @@ class Worker(Aliased):
                 await self._schedule(client)
                 break
             except Unavailable as error:
-                log.warning("the worker waits for the cluster: %s", error)
+                log.warning("waiting for the cluster: %s", error)
         await self._prefetcher.resume(self.concurrency)
         for name in self._queues:
             await self._prefetcher.add_queue(client.queue(name, str))
-        log.info("%d tasks of %s, %d at a time", len(self.app.tasks), ", ".join(self._queues), self.concurrency)
+        log.info(
+            "worker started: %d tasks registered, queues %s, concurrency %d",
+            len(self.app.tasks),
+            ", ".join(self._queues),
+            self.concurrency,
+        )
 
     async def _shut_down(self) -> None:
-        """Hand back what was not begun, and let the others end."""
+        """Release prefetched tasks, wait for the running ones, and cancel those that exceed the grace period."""
         for queue in self._prefetcher.queues:
             await self._prefetcher.remove_queue(queue)
         if self._running:
-            log.info("stopping: %d tasks have %g s to end", len(self._running), self._grace_s)
+            log.info("stopping: %d running tasks have %g s to finish", len(self._running), self._grace_s)
             await self._wait_for_running()
         if self._running:
             self.was_interrupted = True
@@ -189,7 +226,7 @@ class Worker(Aliased):
         self._threads.shutdown(wait=False, cancel_futures=True)
 
     async def _wait_for_running(self) -> None:
-        """Wait for what runs, as long as it may take."""
+        """Wait until the running tasks finish, the grace period ends, or `force_stop` is called."""
         force_stop = asyncio.create_task(self._force_stop.wait())
         with suppress(TimeoutError):
             async with asyncio.timeout(self._grace_s):
@@ -198,7 +235,7 @@ class Worker(Aliased):
         force_stop.cancel()
 
     async def _schedule(self, client: AsyncClient) -> None:
-        """Have the cluster enqueue what is to run at set times. A plan that is there goes on as it was."""
+        """Create the schedules of periodic tasks. An unchanged schedule keeps its state."""
         for schedule in self.app.schedules:
             task = schedule.task
             params = {
@@ -211,11 +248,11 @@ class Worker(Aliased):
             await client.request("PUT", f"/v1/schedules/{name}", params)
 
     def _dispatch(self, error: Exception | None) -> None:
-        """Begin what has come; or see to it that more comes."""
+        """Start prefetched tasks in the free slots, or schedule recovery from a fetch error."""
         if self._stop.is_set():
             return
         if error is not None:
-            log.warning("no messages for %g s: %s", ERROR_BACKOFF_S, error)
+            log.warning("fetching tasks failed; retrying in %g s: %s", ERROR_BACKOFF_S, error)
             asyncio.get_running_loop().call_later(ERROR_BACKOFF_S, lambda: self._spawn(self._recover(error)))
             return
         while self._prefetcher.fetched and self._busy < self.concurrency:
@@ -233,7 +270,7 @@ class Worker(Aliased):
         task.add_done_callback(self._running.discard)
 
     async def _recover(self, error: Exception) -> None:
-        """Go on after an error, unless that would come to the same."""
+        """Resume fetching after an error, recreating deleted queues. Stops the worker if the error is permanent."""
         if self._stop.is_set():
             return
         if isinstance(error, TrimaranError) and not isinstance(error, Unavailable | NotFound):
@@ -254,7 +291,7 @@ class Worker(Aliased):
                 body = _read_body(message.body)
                 task = self.app.tasks.get(body.task)
                 if task is None:
-                    raise LookupError(f"this worker has no task {body.task}")
+                    raise LookupError(f"task {body.task} is not registered on this worker")
                 call = Call(task, task.signature.read(body.arguments), dict(message.attributes), message)
                 _CURRENT.set(run := RunningTask(message))
                 try:
@@ -272,7 +309,7 @@ class Worker(Aliased):
             await self._adjust_prefetch()
 
     async def _adjust_prefetch(self) -> None:
-        """Fetch as far ahead as tasks have ended lately: see `PREFETCH_WINDOW_S`."""
+        """Set the prefetch limit from the recent completion rate: see `PREFETCH_WINDOW_S`."""
         since_s = time.monotonic() - PREFETCH_WINDOW_S
         while self._finished_s and self._finished_s[0] < since_s:
             self._finished_s.popleft()
@@ -286,12 +323,12 @@ class Worker(Aliased):
             self._blocking.add(work)
             work.add_done_callback(self._blocking.discard)
             return await asyncio.wrap_future(work)
-        except SystemExit as error:  # that is the task's end, and not the worker's
-            raise RuntimeError(f"it has called sys.exit({error.code!r})") from error
+        except SystemExit as error:  # Fail the task instead of exiting the worker.
+            raise RuntimeError(f"the task called sys.exit({error.code!r})") from error
 
 
 def _call_blocking(call: Call) -> Any:
     try:
         return call.task.signature.call(call.arguments)
-    except StopIteration as error:  # which would never come out of a future
-        raise RuntimeError("it has raised StopIteration") from error
+    except StopIteration as error:  # An asyncio future cannot carry this exception.
+        raise RuntimeError("the task raised StopIteration") from error

@@ -1,15 +1,15 @@
-"""A cluster for tests, in this process: the server's own rules over a store in memory, and a clock that tests move.
+"""An in-process cluster for tests. It runs the real server code on an in-memory store, with an adjustable clock.
 
     from trimaran.testing import InMemoryCluster
 
-    async def test_a_reminder_comes_after_a_day() -> None:
+    async def test_reminder_is_delivered_after_a_day() -> None:
         async with InMemoryCluster() as client:
             reminders = await client.queue("reminders", str).create()
             await reminders.send("water the plants", delay=timedelta(days=1))
             await client.advance_time(timedelta(days=1))
-            assert (await reminders.take())[0].body == "water the plants"
+            assert (await reminders.receive_batch())[0].body == "water the plants"
 
-`with InMemoryCluster() as client:` does the same without asyncio. It needs the extra `server`, and Linux or macOS.
+`with InMemoryCluster() as client:` provides a blocking client. This module needs the `server` extra and Linux or macOS.
 """
 
 import sys

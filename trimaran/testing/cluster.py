@@ -1,4 +1,4 @@
-"""The cluster for tests: one replica that leads, over a store in memory, and a gateway in front of it."""
+"""The test cluster: a single replica on an in-memory store, behind an HTTP gateway."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ NAME = "test"
 
 
 class _Shard(Gateway):
-    """A gateway's client with its shard inside: one replica, which leads, and ticks whenever something is due."""
+    """A gateway's cluster client with an embedded single-replica shard, which is ticked whenever a timer is due."""
 
     def __init__(self) -> None:
         super().__init__(NAME, "")
@@ -67,7 +67,7 @@ class _Shard(Gateway):
         self._timer: asyncio.TimerHandle | None = None
 
     async def start(self) -> None:
-        """Have it lead."""
+        """Advance the clock until the replica has become the leader."""
         while not self._replica.report().serving:
             self._clock_offset_s += 0.01
             self._tick()
@@ -77,20 +77,20 @@ class _Shard(Gateway):
         self._links.note_quorum(has_quorum=True)
 
     async def close(self) -> None:
-        """End it, and forget everything."""
+        """Stop the shard, discarding its data."""
         if self._timer is not None:
             self._timer.cancel()
         await super().close()
 
     def advance_time(self, duration_s: float) -> None:
-        """Let so much time pass at once, and do all that is due by then."""
+        """Advance the clock, and run everything that becomes due."""
         self._clock_offset_s += duration_s
         self._tick()
         while self._replica.next_wakeup() <= self._now_s():
             self._tick()
 
     def send(self, kind: int, *parts: bytes) -> None:
-        """Take a frame as the shard's process does."""
+        """Handle a frame from the gateway, as the shard process would."""
         payload = memoryview(b"".join(parts))
         if kind == OPERATIONS:
             self._replica.request(self, payload)
@@ -111,7 +111,7 @@ class _Shard(Gateway):
                 self._audit.append(msgspec.structs.replace(record, node=NAME) for record in question.records)
                 return AuditResponse(question.number, self._audit.latest(question.limit))
             case _:
-                return DigestResponse(question.number, 0, b"", 0, "a cluster for tests has none")
+                return DigestResponse(question.number, 0, b"", 0, "the in-memory cluster has no digests")
 
     def _now_s(self) -> float:
         return time.monotonic() + self._clock_offset_s
@@ -130,56 +130,59 @@ class _Shard(Gateway):
 
 
 class _Node:
-    """The cluster, and a gateway that serves it on a free port of this machine."""
+    """The shard, and an HTTP server for it on a free loopback port."""
 
     def __init__(self) -> None:
         self._shard = _Shard()
         self._server = HttpServer(self._shard, HttpSettings())
 
     async def start(self) -> str:
-        """Serve. Returns the URL."""
+        """Start serving, and return the URL."""
         await self._shard.start()
         return f"http://127.0.0.1:{await self._server.start('127.0.0.1', 0)}"
 
     async def advance_time(self, duration: Duration) -> None:
-        """See `_Shard`."""
+        """See `_Shard.advance_time`."""
         self._shard.advance_time(milliseconds(duration) / 1000)
 
     async def stop(self) -> None:
-        """Stop, without waiting for anybody."""
+        """Stop without waiting for open requests."""
         await self._server.close()
         await self._shard.close()
 
 
 class AsyncTestClient(AsyncClient):
-    """An `AsyncClient` of a cluster whose time can pass at once."""
+    """An `AsyncClient` for an `InMemoryCluster`, which can also advance the cluster's clock."""
 
     node: _Node
     url: str
-    """Where other clients, and other libraries, find the cluster."""
+    """The cluster's URL, for other clients and libraries."""
 
     async def advance_time(self, duration: Duration) -> None:
-        """Let so much time pass: delays end, leases that nobody extends too, schedules send what is due."""
+        """Advance the cluster's clock. Delays elapse, leases expire, and schedules send the messages that are due."""
         await self.node.advance_time(duration)
 
 
 class TestClient(BlockingClient):
-    """A `Client` of a cluster whose time can pass at once."""
+    """A `Client` for an `InMemoryCluster`, which can also advance the cluster's clock."""
 
-    __test__ = False  # pytest takes what is called so for tests
+    __test__ = False  # Stop pytest from collecting this class as a test.
     node: _Node
     url: str
-    """Where other clients, and other libraries, find the cluster."""
+    """The cluster's URL, for other clients and libraries."""
 
     def advance_time(self, duration: Duration) -> None:
-        """Let so much time pass: delays end, leases that nobody extends too, schedules send what is due."""
+        """Advance the cluster's clock. Delays elapse, leases expire, and schedules send the messages that are due."""
         in_background(self.node.advance_time(duration))
 
 
 class InMemoryCluster:
-    """`async with InMemoryCluster() as client:`, or without `async`: an empty cluster, and a client of it.
+    """A context manager that runs an empty cluster in this process, and returns a client for it.
 
-    `InMemoryCluster(app)` also runs the tasks of an application.
+    `with` returns a `TestClient`, and `async with` an `AsyncTestClient`.
+
+    Args:
+        app: An application to connect to the cluster for the duration of the block. A worker runs its tasks.
     """
 
     def __init__(self, app: App | None = None) -> None:
@@ -241,7 +244,7 @@ class InMemoryCluster:
         app.connect(self._previous_urls)
 
     def _run_worker(self, app: App, url: str) -> None:
-        """Run the tasks on a loop of their own, as a worker does."""
+        """Run the worker on its own event loop, as a worker process would."""
 
         async def work() -> None:
             self._loop, self._worker = asyncio.get_running_loop(), self._create_worker(app, url)

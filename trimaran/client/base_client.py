@@ -1,0 +1,41 @@
+"""The part of `AsyncClient` that queues, topics and messages depend on: connections and leases."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Coroutine, Iterable
+from typing import Any
+
+from trimaran.client.leases import LeasedMessage, Leases, SourceQueue
+from trimaran.client.nodes import Nodes
+
+RELEASE_TIMEOUT_S = 5.0
+"""Longest wait for messages to be released at shutdown. If no node responds, their leases expire anyway."""
+
+
+class BaseClient:
+    """Owns the connections to a cluster, and the leases of the messages received through them."""
+
+    def __init__(self, nodes: Nodes) -> None:
+        self.nodes = nodes
+        self.leases = Leases(nodes)
+        self._cleanups: set[asyncio.Task[None]] = set()
+
+    async def release(self, messages: Iterable[LeasedMessage]) -> None:
+        """Internal: release unprocessed messages, so that other consumers need not wait for the leases to expire."""
+        held: dict[SourceQueue, list[str]] = defaultdict(list)
+        for message in messages:
+            if message.is_held:
+                self.leases.untrack(message)
+                held[message.queue].append(message.receipt)
+        for queue, receipts in held.items():
+            self.run_cleanup(queue.release(receipts))
+        if self._cleanups:
+            await asyncio.wait(self._cleanups, timeout=RELEASE_TIMEOUT_S)
+
+    def run_cleanup(self, work: Coroutine[Any, Any, None]) -> None:
+        """Internal: run a coroutine that releases messages in the background. `release` waits for it."""
+        task = asyncio.create_task(work)
+        self._cleanups.add(task)
+        task.add_done_callback(self._cleanups.discard)

@@ -1,0 +1,84 @@
+"""The part of `AsyncQueue` that received messages depend on: the requests that settle them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Any, Generic, NamedTuple, TypeVar
+from urllib.parse import quote
+
+from trimaran.client.base_client import BaseClient
+from trimaran.client.batcher import Batcher
+from trimaran.client.codec import BodyCodec
+from trimaran.client.errors import NotFound, TrimaranError
+from trimaran.client.leases import RECEIPTS_MAX
+from trimaran.client.nodes import Response
+
+T = TypeVar("T")
+RECEIPT_BYTES = 40
+ACKS_BYTES_MAX = 100_000
+"""Size limit for a batch of acks, slightly below the nodes' limit for requests that carry no messages."""
+
+
+class Ack(NamedTuple):
+    """A receipt to ack, with the note to store."""
+
+    receipt: str
+    note: str | None
+
+
+def ack_bytes(ack: Ack) -> int:
+    """Estimate the encoded size of an ack."""
+    return RECEIPT_BYTES if ack.note is None else 2 * RECEIPT_BYTES + 3 * len(ack.note)
+
+
+class BaseQueue(Generic[T]):
+    """A queue's name and body codec, and the requests that settle its messages."""
+
+    def __init__(self, client: BaseClient, name: str, body_type: type[T] | None) -> None:
+        self.client, self.name, self.codec = client, name, BodyCodec(body_type)
+        self.path = f"/v1/queues/{quote(name, safe='')}"
+        self.acks: Batcher[Ack, bool | None] = Batcher(self._post_acks, ack_bytes, ACKS_BYTES_MAX)
+        """Batches acks. A result is True if the ack succeeded, False if the lease was lost, and None if an earlier
+        attempt, whose response was lost, may have acked the message.
+        """
+
+    async def release(self, receipts: Sequence[str]) -> None:
+        """Internal: return unprocessed messages for immediate redelivery, without counting an attempt."""
+        params = {"reason": "prefetched but not processed", "delay_ms": 0, "failed": False}
+        with suppress(TrimaranError):
+            for start in range(0, len(receipts), RECEIPTS_MAX):
+                await self.post(
+                    "nack", params | {"receipts": receipts[start : start + RECEIPTS_MAX]}, deduplicate=False
+                )
+
+    async def post(
+        self,
+        action: str,
+        params: Any = None,
+        *,
+        idempotency_key: str | None = None,
+        deduplicate: bool = True,
+        trace: dict[str, str] | None = None,
+    ) -> Response:
+        """Internal: send a POST request to one of the queue's routes, such as `ack` or `purge`."""
+        try:
+            return await self.client.nodes.request(
+                "POST",
+                f"{self.path}/{action}",
+                params,
+                idempotency_key=idempotency_key,
+                deduplicate=deduplicate,
+                trace=trace,
+            )
+        except NotFound as rejection:
+            if rejection.error_type != "queue-not-found":
+                raise
+            overrides = {"detail": self.name, "remedy": f"Create it: client.queue({self.name!r}).create()"}
+            raise NotFound(rejection.status, rejection.problem | overrides) from None
+
+    async def _post_acks(self, acks: Sequence[Ack]) -> list[bool | None]:
+        notes = {ack.receipt: ack.note for ack in acks if ack.note is not None}
+        params = {"receipts": [ack.receipt for ack in acks]} | ({"notes": notes} if notes else {})
+        document, is_repeat = await self.post("ack", params, deduplicate=False)
+        return [item["status"] == "acked" or (None if is_repeat else False) for item in document["results"]]

@@ -1,0 +1,88 @@
+"""`AsyncTopic`: publishing, and managing subscriptions."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Generic, Self, TypeVar, Unpack
+from urllib.parse import quote
+
+from trimaran.client.aliases import Aliased
+from trimaran.client.base_client import BaseClient
+from trimaran.client.codec import BodyCodec
+from trimaran.client.options import (
+    Options,
+)
+from trimaran.client.queues import AsyncQueue
+
+T = TypeVar("T")
+
+
+class AsyncTopic(Aliased, Generic[T]):
+    """A handle for a topic, returned by `AsyncClient.topic`.
+
+    Each published message is copied to the queue of every matching subscription.
+    """
+
+    def __init__(self, client: BaseClient, name: str, body_type: type[T] | None) -> None:
+        self.client, self.name, self.codec = client, name, BodyCodec(body_type)
+        self.path = f"/v1/topics/{quote(name, safe='')}"
+
+    async def create(self, *, fifo: bool = False) -> Self:
+        """Create the topic if it does not exist, and return this handle. `fifo` selects a FIFO topic."""
+        await self.client.nodes.request("PUT", self.path, {"fifo": True} if fifo else {})
+        return self
+
+    async def subscribe(
+        self,
+        queue: AsyncQueue[Any],
+        *,
+        name: str = "",
+        pattern: str = "",
+        where: Mapping[str, Any] | None = None,
+        where_body: Mapping[str, Any] | None = None,
+    ) -> None:
+        """Subscribe a queue to the messages that match a routing-key pattern and a filter.
+
+        Args:
+            queue: The queue that receives the messages.
+            name: The subscription's name, by default the queue's. A subscription with the same name is replaced.
+            pattern: A routing-key pattern, such as `orders.*`. By default, every routing key matches.
+            where: A filter on message attributes.
+            where_body: A filter on the JSON body. It is ignored if `where` is given.
+        """
+        params: dict[str, Any] = {"queue": queue.name} | ({"pattern": pattern} if pattern else {})
+        if where is not None:
+            params["filter"] = where
+        elif where_body is not None:
+            params |= {"filter": where_body, "filter_on": "body"}
+        await self.client.nodes.request(
+            "PUT", f"{self.path}/subscriptions/{quote(name or queue.name, safe='')}", params
+        )
+
+    async def unsubscribe(self, name: str) -> None:
+        """Delete a subscription. Its name defaults to the name of its queue."""
+        await self.client.nodes.request("DELETE", f"{self.path}/subscriptions/{quote(name, safe='')}")
+
+    async def publish(
+        self, body: T, *, routing_key: str = "", idempotency_key: str | None = None, **options: Unpack[Options]
+    ) -> list[str]:
+        """Publish a message atomically: either every matching queue receives it, or none does.
+
+        Args:
+            body: The body, of the topic's body type.
+            routing_key: The key that subscriptions' patterns are matched against.
+            idempotency_key: Identifies this request across your own retries, as in `AsyncQueue.send`.
+            **options: Message options, as in `AsyncQueue.send`.
+
+        Returns:
+            The names of the queues that received the message.
+        """
+        message = self.codec.message(body, options) | ({"routing_key": routing_key} if routing_key else {})
+        response = await self.client.nodes.request(
+            "POST", f"{self.path}/messages", message, idempotency_key=idempotency_key
+        )
+        return [item["queue"] for item in response.document["messages"][0]["queues"]]
+
+    async def delete(self) -> None:
+        """Delete the topic and its subscriptions. Messages that are already in queues remain."""
+        await self.client.nodes.request("DELETE", self.path)

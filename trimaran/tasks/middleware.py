@@ -1,0 +1,31 @@
+"""The interface of task middleware."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
+from typing import Any
+
+from trimaran.client.messages import AsyncMessage
+from trimaran.tasks.task import Task
+
+
+@dataclass
+class Call:
+    """One invocation of a task, as middleware sees it when it is enqueued and when it runs.
+
+    Attributes:
+        task: The task that is invoked.
+        arguments: The arguments, by parameter name.
+    """
+
+    task: Task[Any, Any, Any]
+    arguments: dict[str, Any]
+    attributes: dict[str, Any] = field(default_factory=dict)
+    """The message attributes. Middleware can add to them before the call is enqueued."""
+    message: AsyncMessage[str] | None = None
+    """The received message on a worker, or None while the call is being enqueued."""
+
+
+Middleware = Callable[[Call, Callable[[], Awaitable[Any]]], Awaitable[Any]]
+"""A function `async def middleware(call, call_next)` that wraps `await call_next()` and returns its result."""
