@@ -1,4 +1,4 @@
-"""docs/celery.md, as it stands: its application, run by a Celery worker on our own transport, while a node dies."""
+"""The samples of the Celery page, run by a Celery worker on the native transport while a node is killed."""
 
 from __future__ import annotations
 
@@ -14,12 +14,13 @@ from urllib.parse import urlsplit
 
 import pytest
 
+from tests.client.pages import read_page
 from tests.clients.conftest import Key
 from tests.clients.test_celery import worker
 from tests.processes.nodes import Cluster, eventually
 
 pytestmark = [pytest.mark.processes, pytest.mark.asyncio(loop_scope="package")]
-PAGE = Path(__file__).parents[2] / "docs/celery.md"
+
 PATIENCE_S = 20
 COUNTDOWN_S = 1.0
 MORE = """
@@ -41,7 +42,7 @@ def stumble(self):
 
 def samples(cluster: Cluster, key: Key, nodes: list[str]) -> list[str]:
     """The page's programs, with the addresses and the key of this cluster."""
-    found = re.findall(r"```python\n(.*?)```", PAGE.read_text(), re.DOTALL)
+    found = re.findall(r"```python\n(.*?)```", read_page("celery.md"), re.DOTALL)
     for number, node in enumerate(nodes, 1):
         place = urlsplit(cluster.nodes[node].url).netloc
         found = [

@@ -74,6 +74,6 @@ async def test_a_node_starts_in_a_folder_with_modules_of_the_same_names(server: 
 def test_pytest_finds_the_fixtures_and_passes_their_page(server: Path, tmp_path: Path) -> None:
     for library in (distribution("pytest"), *needed(distribution("pytest"))):
         link(library, server)
-    (tmp_path / "test_page.py").write_text(programs("python-tests.md"))
+    (tmp_path / "test_page.py").write_text(programs("use/testing.md"))
     argv = [server / "bin/python", "-m", "pytest"]
     assert " 3 passed" in subprocess.run(argv, cwd=tmp_path, stdout=subprocess.PIPE, text=True, timeout=120).stdout
