@@ -87,6 +87,12 @@ def test_imports_run_in_no_circle_among_files_or_among_the_folders_of_a_floor() 
         TopologicalSorter(graph).prepare()  # raises `CycleError`, which names the circle
 
 
+def test_storage_work_has_no_import_cycle_even_for_types() -> None:
+    graph = {f"trimaran.storage.work.{path.stem}": imports(path) for path in (ROOT / "storage/work").glob("*.py")}
+    assert "trimaran.storage.work.chunks" in graph["trimaran.storage.work.unit_of_work"]
+    TopologicalSorter(graph).prepare()  # raises `CycleError`, which names the cycle
+
+
 def test_the_unit_of_work_knows_no_rules() -> None:
     shared = [path for path in SOURCES if path.parent == ROOT / "storage" / "work"]
     assert shared

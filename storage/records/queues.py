@@ -144,6 +144,20 @@ class Queue(msgspec.Struct, array_like=True):
             return False
         return not (settings.bytes_max and self.bytes + size > settings.bytes_max)
 
+    def without_messages(self, number: int) -> Queue:
+        """Return a copy under a new number, with the fields in `RESET_BY_PURGE` at their defaults."""
+        empty = Queue(self.name, number, self.settings, self.created_ms)
+        return msgspec.structs.replace(self, number=number, **{name: getattr(empty, name) for name in RESET_BY_PURGE})
+
+
+RESET_BY_PURGE = (
+    *("ready", "leased", "delayed", "dead", "bytes", "notes_bytes", "retention_due_ms", "swept_id"),
+    *("grouped_ready", "marks", "round", "ungrouped_round", "old_ranks_id"),
+    *("served_us", "active", "active_until_ms", "dedups", "dedup_due_ms"),
+    *("filter_indexes", "indexing_step", "unindexed", "partly_indexed", "histories", "history_due_ms"),
+)
+"""The fields of `Queue` that describe its messages and their delivery. Every other field survives a purge."""
+
 
 class Activity(msgspec.Struct, array_like=True):
     """The use of a queue that has `delete_unused_after_ms`. See `storage.work.activity`."""

@@ -11,9 +11,9 @@ from trimaran.storage.records import DEAD, NO_EXTRAS, Chunk, DeadLetterInfo, Ext
 from trimaran.storage.settings import QueueSettings
 from trimaran.storage.work import activity, forwards, history, lifetimes
 from trimaran.storage.work.chunks import OpenChunk
+from trimaran.storage.work.interfaces import Work
 from trimaran.storage.work.ranks import rank_of
 from trimaran.storage.work.segments import message_sizes, slice_blocks
-from trimaran.storage.work.unit_of_work import UnitOfWork
 
 LEASE_ENDED = "the lease ended"
 EXPIRED = "the time to live was over"
@@ -111,7 +111,7 @@ def _count(chunk: OpenChunk, segment: Segment) -> None:
     chunk.work.shard.given_up += segment.count
 
 
-def available_dead_letter_queue(work: UnitOfWork, queue: Queue, count: int, size: int) -> Queue | None:
+def available_dead_letter_queue(work: Work, queue: Queue, count: int, size: int) -> Queue | None:
     """The queue's dead-letter queue, if there is one that can take so many messages and bytes."""
     name = queue.settings.dead_letter_queue
     target = None if name is None else work.queue(name)

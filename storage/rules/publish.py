@@ -27,7 +27,6 @@ from trimaran.storage.limits import (
     ROUTES_MS,
     TOPIC_DEDUP_MS,
 )
-from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.publish import Publish, Published, PublishedWithRepeats, Target
 from trimaran.storage.operations.refusals import (
     COPIES_LIMIT,
@@ -57,7 +56,7 @@ class _Delivery:
     fallback: str = ""
 
 
-def publish(work: UnitOfWork, operation: Publish, bodies: EntryBlock) -> Outcome:
+def publish(work: UnitOfWork, operation: Publish, bodies: EntryBlock) -> Published | Refused:
     """Send messages to every queue that is to have them."""
     topic, count = work.topic(operation.topic), operation.count
     if topic is None:

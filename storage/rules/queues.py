@@ -159,11 +159,10 @@ def purge_queue(work: UnitOfWork, operation: PurgeQueue) -> Outcome:
     activity.touch(work, queue)
     work.cancel_retention(queue)
     work.remove_queue(queue)
-    emptied = Queue(name, queue_number(work), queue.settings, queue.created_ms, queue.next_id)
-    emptied.changed_ms, emptied.counts = queue.changed_ms, queue.counts
+    emptied = queue.without_messages(queue_number(work))
     emptied.counts.purged += count
     emptied.history_from_id = emptied.purged_id = queue.next_id
-    emptied.purged_ms, emptied.owner = work.now_ms, queue.owner
+    emptied.purged_ms = work.now_ms
     work.add_queue(emptied)
     queue_emptied(work, queue.number, emptied.number)
     return Purged(count)

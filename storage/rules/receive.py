@@ -77,11 +77,11 @@ def _lease(work: UnitOfWork, queue: Queue, operation: Receive) -> Received | Ref
             break
         chunk = work.chunk(queue, chunk_id)
         if filter_index is None and chunk.is_grouped:
-            _take_group(chunk, progress)
+            _take_group(work, chunk, progress)
         elif settings.fair and queue.marks:
-            _take_ungrouped(chunk, progress)
+            _take_ungrouped(work, chunk, progress)
         else:
-            _take(chunk, progress, progress.messages_left)
+            _take(work, chunk, progress, progress.messages_left)
     taken = wanted - progress.messages_left
     if operation.consumer and taken:
         record_seen(work, "consumer", operation.consumer)
@@ -117,12 +117,12 @@ def _next_fair_mark(work: UnitOfWork, queue: Queue, first: tuple[bytes, bytes], 
     return first if other is None or queue.ungrouped_round <= keys.read_ready(other[0])[0] else other
 
 
-def _take_ungrouped(chunk: OpenChunk, progress: _Progress) -> None:
+def _take_ungrouped(work: UnitOfWork, chunk: OpenChunk, progress: _Progress) -> None:
     """Serve messages without a group their turn among the groups of a fair queue, chunk after chunk."""
-    work, queue = chunk.work, chunk.queue
+    queue = chunk.queue
     share = min(progress.messages_left, groups.FAIR_QUANTUM)
     while share > 0 and progress.bytes_left > 0:
-        share -= _take(chunk, progress, share)
+        share -= _take(work, chunk, progress, share)
         found = work.state.first(keys.ready_prefix(queue.number))
         assert found is not None, "groups are marked"
         chunk = work.chunk(queue, keys.read_ready(found[0])[1])
@@ -132,17 +132,17 @@ def _take_ungrouped(chunk: OpenChunk, progress: _Progress) -> None:
     queue.ungrouped_round = next_round(queue)
 
 
-def _take_group(chunk: OpenChunk, progress: _Progress) -> None:
+def _take_group(work: UnitOfWork, chunk: OpenChunk, progress: _Progress) -> None:
     """Serve a group its turn, chunk after chunk; of a fifo queue only while they are in order."""
     assert chunk.record.extras is not None
-    work, queue, settings = chunk.work, chunk.queue, chunk.queue.settings
+    queue, settings = chunk.queue, chunk.queue.settings
     group = work.group(queue, chunk.record.extras.group)
     share = min(progress.messages_left, group.allowance)
     if settings.fair:
         share = min(share, groups.FAIR_QUANTUM)
     work.serving, left = group, share
     while share > 0 and progress.bytes_left > 0 and work.takes_left > 0:
-        taken = _take(chunk, progress, share)
+        taken = _take(work, chunk, progress, share)
         group.record.served_us = rates.served(settings.group_rate, group.record.served_us, work.now_ms, taken)
         share -= taken
         if settings.fifo and chunk.tally.live > taken:
@@ -156,9 +156,9 @@ def _take_group(chunk: OpenChunk, progress: _Progress) -> None:
     group.served(left - share)
 
 
-def _take(chunk: OpenChunk, progress: _Progress, count_max: int) -> int:
+def _take(work: UnitOfWork, chunk: OpenChunk, progress: _Progress, count_max: int) -> int:
     """Lease messages of one chunk, from its first ready one on. Returns how many."""
-    work, record, operation, left = chunk.work, chunk.record, progress.operation, count_max
+    record, operation, left = chunk.record, progress.operation, count_max
     others = operation.others
     cut = isolate_each if others else isolate
     with chunk:

@@ -16,7 +16,7 @@ from trimaran.storage.keys import PRESENT
 from trimaran.storage.limits import SCHEDULES_MAX
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import Outcome
-from trimaran.storage.operations.publish import Publish, Published, originals_of
+from trimaran.storage.operations.publish import Publish, originals_of
 from trimaran.storage.operations.refusals import SCHEDULE_LIMIT, SCHEDULE_NOT_FOUND, Refused
 from trimaran.storage.operations.schedules import (
     DeleteSchedule,
@@ -27,7 +27,7 @@ from trimaran.storage.operations.schedules import (
     ScheduleOperation,
     SchedulePut,
 )
-from trimaran.storage.operations.send import Send, Sent
+from trimaran.storage.operations.send import Send
 from trimaran.storage.options import Options, Plan, Run
 from trimaran.storage.records import DEAD, NEVER, Schedule
 from trimaran.storage.rules.batches import EntryBlock
@@ -155,14 +155,12 @@ def _sent(
         published = publish(work, _published(schedule, operation), bodies)
         if isinstance(published, Refused):
             return published
-        assert isinstance(published, Published)
         original = originals_of(published).get(0)
         return published.message_id if original is None else original.message_id, 0
     sent = send(work, Send(plan.queue, 1, [Run(1, options_at(schedule, operation.occurrence_ms))]), bodies)
     if isinstance(sent, Refused):
         return sent
     queue = work.queue(plan.queue)
-    assert isinstance(sent, Sent)
     assert queue is not None, "a message was sent to it"
     return sent.runs[0].message_id if sent.runs else sent.message_id, queue.number
 

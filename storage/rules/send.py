@@ -7,7 +7,6 @@ import struct
 import msgspec
 
 from trimaran.storage.limits import CHUNK_MESSAGES_MAX
-from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.refusals import (
     BODY_TOO_LARGE,
     DEDUP_ID_REQUIRED,
@@ -56,7 +55,7 @@ class Placement(msgspec.Struct, frozen=True):
     runs: list[PlacedRun]
 
 
-def send(work: UnitOfWork, operation: Send, bodies: EntryBlock) -> Outcome:
+def send(work: UnitOfWork, operation: Send, bodies: EntryBlock) -> Sent | Refused:
     """Add messages."""
     queue, count = work.queue(operation.queue), operation.count
     if queue is None:

@@ -15,11 +15,11 @@ from trimaran.storage.rules.filter_indexes import filter_index_due
 from trimaran.storage.rules.idempotency import keys_due
 from trimaran.storage.rules.publish import routes_due
 from trimaran.storage.rules.queues import delete_if_unused, free_name
+from trimaran.storage.rules.reordering import mark_all, ranks_due, rate_due
+from trimaran.storage.rules.sessions import outcomes_due, session_due
 from trimaran.storage.rules.topic_dedup import topic_dedups_due
-from trimaran.storage.work import activity, groups, history, lanes, lifetimes
+from trimaran.storage.work import activity, history, lanes, lifetimes
 from trimaran.storage.work.chunks import OpenChunk
-from trimaran.storage.work.ranks import ranks_due
-from trimaran.storage.work.sessions import outcomes_due, session_due
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
 
@@ -89,9 +89,9 @@ def _step(work: UnitOfWork, timer: bytes, due_ms: int, kind: bytes, subject: byt
         case keys.TIMER_ROUTES:
             return routes_due(work, subject.decode(), steps_max)
         case keys.TIMER_RATE:
-            groups.rate_due(work, *keys.read_group_subject(subject))
+            rate_due(work, *keys.read_group_subject(subject))
         case keys.TIMER_GROUPS:
-            return groups.mark_all(work, *keys.read_group_subject(subject), steps_max)
+            return mark_all(work, *keys.read_group_subject(subject), steps_max)
         case keys.TIMER_HISTORIES:
             return history.due(work, keys.read_u32(subject), steps_max)
         case keys.TIMER_RANKS:

@@ -10,15 +10,11 @@ queue, the timer is late and the grace time is longer, so that clients can recon
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import State
 from trimaran.storage.limits import UNUSED_GRACE_MS_MAX, UNUSED_GRACE_MS_MIN, WAIT_MS_MAX
 from trimaran.storage.records import Activity, Queue
-
-if TYPE_CHECKING:
-    from trimaran.storage.work.unit_of_work import UnitOfWork
+from trimaran.storage.work.interfaces import Work
 
 
 def read(state: State, name: str) -> Activity:
@@ -28,7 +24,7 @@ def read(state: State, name: str) -> Activity:
     return records.decode_activity(found)
 
 
-def touch(work: UnitOfWork, queue: Queue, for_ms: int = 0) -> None:
+def touch(work: Work, queue: Queue, for_ms: int = 0) -> None:
     """Note that a queue is in use now, and for `for_ms` more."""
     if queue.settings.delete_unused_after_ms:
         activity = read(work.state, queue.name)
@@ -36,27 +32,27 @@ def touch(work: UnitOfWork, queue: Queue, for_ms: int = 0) -> None:
         work.state.put(keys.activity_key(queue.name), records.encode(activity))
 
 
-def touch_by_poll(work: UnitOfWork, queue: Queue, wait_ms: int) -> None:
+def touch_by_poll(work: Work, queue: Queue, wait_ms: int) -> None:
     """Note a receive that found nothing and waits for `wait_ms`; -1: as long as the queue says."""
     wait_ms = queue.settings.wait_ms if wait_ms < 0 else min(wait_ms, WAIT_MS_MAX)
     touch(work, queue, wait_ms + queue.settings.delete_unused_after_ms // 10)
 
 
-def start(work: UnitOfWork, queue: Queue, *, is_new: bool) -> None:
+def start(work: Work, queue: Queue, *, is_new: bool) -> None:
     """Begin the period of a queue that was created or changed. An existing one may have receives that wait unlogged."""
     if queue.settings.delete_unused_after_ms:
         used_ms = work.now_ms + (0 if is_new else WAIT_MS_MAX)
         _check_at(work, queue, Activity(used_ms, used_ms + queue.settings.delete_unused_after_ms))
 
 
-def stop(work: UnitOfWork, queue: Queue) -> None:
+def stop(work: Work, queue: Queue) -> None:
     """Forget the activity of a queue that is about to be changed or deleted."""
     if queue.settings.delete_unused_after_ms:
         work.cancel_timer(read(work.state, queue.name).check_ms, keys.TIMER_UNUSED, queue.name.encode())
         work.state.delete(keys.activity_key(queue.name))
 
 
-def check(work: UnitOfWork, queue: Queue) -> bool:
+def check(work: Work, queue: Queue) -> bool:
     """Run a queue's timer. Returns whether the queue is to be deleted; otherwise the timer is set again."""
     if queue.leased or queue.delayed:
         touch(work, queue)
@@ -72,6 +68,6 @@ def check(work: UnitOfWork, queue: Queue) -> bool:
     return False
 
 
-def _check_at(work: UnitOfWork, queue: Queue, activity: Activity) -> None:
+def _check_at(work: Work, queue: Queue, activity: Activity) -> None:
     work.state.put(keys.activity_key(queue.name), records.encode(activity))
     work.set_timer(activity.check_ms, keys.TIMER_UNUSED, queue.name.encode())

@@ -9,16 +9,12 @@ came back again get a chunk of their own (`storage.work.splits`), and a chunk wi
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from trimaran.storage import keys
 from trimaran.storage.keys import PRESENT
 from trimaran.storage.records import Chunk, Queue, Segment
 from trimaran.storage.work import bitmaps, history, lifetimes, splits
+from trimaran.storage.work.interfaces import Work
 from trimaran.storage.work.segments import Tally, message_sizes, tally
-
-if TYPE_CHECKING:
-    from trimaran.storage.work.unit_of_work import UnitOfWork
 
 _NO_MARKS: frozenset[int] = frozenset()
 
@@ -28,7 +24,7 @@ class OpenChunk:
 
     __slots__ = ("_marked", "id", "is_changed", "queue", "record", "returned", "segments", "tally", "work")
 
-    def __init__(self, work: UnitOfWork, queue: Queue, chunk_id: int, record: Chunk, counted: Tally) -> None:
+    def __init__(self, work: Work, queue: Queue, chunk_id: int, record: Chunk, counted: Tally) -> None:
         self.work, self.queue, self.id, self.record = work, queue, chunk_id, record
         self.segments = record.segments
         self.tally = counted

@@ -6,18 +6,14 @@ queue meanwhile, a forward under the receipt's token says where it went, for `LA
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from trimaran.storage import keys, records
 from trimaran.storage.limits import LATE_ACK_MS
+from trimaran.storage.operations.settle import Claim
 from trimaran.storage.records import Forward, Queue, Segment
 from trimaran.storage.work import history
+from trimaran.storage.work.chunks import OpenChunk
 from trimaran.storage.work.segments import isolate
-
-if TYPE_CHECKING:
-    from trimaran.storage.operations.settle import Claim
-    from trimaran.storage.work.chunks import OpenChunk
-    from trimaran.storage.work.unit_of_work import UnitOfWork
+from trimaran.storage.work.unit_of_work import UnitOfWork
 
 
 def remember(chunk: OpenChunk, segment: Segment, target: Queue, message_id: int) -> None:

@@ -16,18 +16,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING
 
 from trimaran.storage import keys, records
 from trimaran.storage.keys import PRESENT
 from trimaran.storage.records import Group, Queue
 from trimaran.storage.work import rates
+from trimaran.storage.work.interfaces import ChunkHandle, Work
 from trimaran.storage.work.ranks import next_round
 from trimaran.storage.work.segments import Tally
-
-if TYPE_CHECKING:
-    from trimaran.storage.work.chunks import OpenChunk
-    from trimaran.storage.work.unit_of_work import UnitOfWork
 
 FAIR_QUANTUM = 8
 """Messages a group of a fair queue is served in one turn: more would cost less and keep the others waiting longer."""
@@ -38,7 +34,7 @@ class OpenGroup:
 
     __slots__ = ("name", "queue", "record", "work")
 
-    def __init__(self, work: UnitOfWork, queue: Queue, name: str, record: Group) -> None:
+    def __init__(self, work: Work, queue: Queue, name: str, record: Group) -> None:
         self.work, self.queue, self.name, self.record = work, queue, name, record
 
     def count(self, chunk_id: int, before: Tally, after: Tally) -> None:
@@ -143,7 +139,7 @@ class OpenGroup:
 
 
 @contextmanager
-def keeping_place(chunk: OpenChunk) -> Iterator[None]:
+def keeping_place(chunk: ChunkHandle) -> Iterator[None]:
     """While a chunk is taken out and comes back in others, its group keeps its place among the groups."""
     work, extras = chunk.work, chunk.record.extras
     if extras is None or not extras.grouped:
@@ -155,36 +151,9 @@ def keeping_place(chunk: OpenChunk) -> Iterator[None]:
     group.mark()
 
 
-def is_next_ready(chunk: OpenChunk) -> bool:
+def is_next_ready(chunk: ChunkHandle) -> bool:
     """Whether the first message of a chunk that is not dead is ready."""
     for segment in chunk.segments:
         if segment.due_ms != records.DEAD:
             return not segment.due_ms
     return False
-
-
-def rate_due(work: UnitOfWork, number: int, name: str) -> None:
-    """Mark a group again whose rate may let more through."""
-    queue = work.queue_by_number(number)
-    if queue is not None:
-        group = work.group(queue, name)
-        group.record.rate_due_ms = 0
-        group.mark()
-
-
-def mark_all(work: UnitOfWork, number: int, start: str, steps_max: int) -> int:
-    """Mark every group from `start` on anew, so many at a time: the queue's settings have changed. Returns the steps
-    done."""
-    queue = work.queue_by_number(number)
-    if queue is None:
-        return 0
-    prefix = b"h" + keys.u32(number)
-    names: list[str] = []
-    for key, _ in work.state.scan(prefix, keys.group_key(number, start)[len(prefix) :] if start else b""):
-        if len(names) == steps_max:
-            work.set_timer(work.now_ms, keys.TIMER_GROUPS, key[1:])
-            break
-        names.append(keys.read_group_subject(key[1:])[1])
-    for name in names:
-        work.group(queue, name).mark()
-    return len(names)

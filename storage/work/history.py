@@ -13,17 +13,12 @@ gone, the oldest are forgotten; which is remembered, so that nothing is said tha
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from trimaran.storage import keys, records
 from trimaran.storage.keys import PRESENT
 from trimaran.storage.limits import EVENTS_MAX, HISTORIES_MAX, HISTORY_MS, NOTES_BYTES_MAX
 from trimaran.storage.records import Event, History, Note, Queue, Segment
 from trimaran.storage.work import notes
-
-if TYPE_CHECKING:
-    from trimaran.storage.work.chunks import OpenChunk
-    from trimaran.storage.work.unit_of_work import UnitOfWork
+from trimaran.storage.work.interfaces import ChunkHandle, Work
 
 LEASED = "leased"
 ACKED = "acked"
@@ -67,7 +62,7 @@ _ROUTINE_EVENTS = frozenset({LEASED, ACKED})
 
 
 def note(
-    chunk: OpenChunk, first: int, count: int, what: str, who: str = "", why: str = "", message_id: int = 0
+    chunk: ChunkHandle, first: int, count: int, what: str, who: str = "", why: str = "", message_id: int = 0
 ) -> None:
     """Remember that something happened to messages of a chunk, if it is to be remembered."""
     work, queue = chunk.work, chunk.queue
@@ -81,7 +76,7 @@ def note(
         history.forgotten += 1
 
 
-def store_notes(chunk: OpenChunk, segment: Segment, texts: dict[int, str], *, is_acked: bool) -> None:
+def store_notes(chunk: ChunkHandle, segment: Segment, texts: dict[int, str], *, is_acked: bool) -> None:
     """Keep what a consumer leaves with messages of a segment, by their ids, if there is room for it."""
     work, queue = chunk.work, chunk.queue
     start = chunk.id + segment.first
@@ -99,7 +94,7 @@ def store_notes(chunk: OpenChunk, segment: Segment, texts: dict[int, str], *, is
             notes.put(work, queue, message_id, Note(texts[message_id], work.now_ms if is_acked else 0))
 
 
-def _open(chunk: OpenChunk) -> History:
+def _open(chunk: ChunkHandle) -> History:
     """Open the history of a chunk that is there, or begin one. The unit of work writes it."""
     work, record, key = chunk.work, chunk.record, keys.history_key(chunk.queue.number, chunk.id)
     history = _read(work, key)
@@ -110,20 +105,20 @@ def _open(chunk: OpenChunk) -> History:
     return history
 
 
-def _read(work: UnitOfWork, key: bytes) -> History | None:
+def _read(work: Work, key: bytes) -> History | None:
     if key in work.histories:
         return work.histories[key]
     found = work.state.get(key)
     return None if found is None else records.decode_history(found)
 
 
-def delete(work: UnitOfWork, key: bytes) -> None:
+def delete(work: Work, key: bytes) -> None:
     """Delete a history, whether it was written or not."""
     work.histories.pop(key, None)
     work.state.delete(key)
 
 
-def cut(work: UnitOfWork, queue: Queue, chunk_id: int, pieces: list[tuple[int, int]], live: set[int]) -> None:
+def cut(work: Work, queue: Queue, chunk_id: int, pieces: list[tuple[int, int]], live: set[int]) -> None:
     """Cut the history of a chunk that was cut into `pieces`: where they began, and how many messages they had. `live`
     are those that still have messages."""
     key = keys.history_key(queue.number, chunk_id)
@@ -143,7 +138,7 @@ def cut(work: UnitOfWork, queue: Queue, chunk_id: int, pieces: list[tuple[int, i
             chunk_gone(work, queue, chunk_id + first)
 
 
-def chunk_gone(work: UnitOfWork, queue: Queue, chunk_id: int) -> None:
+def chunk_gone(work: Work, queue: Queue, chunk_id: int) -> None:
     """Keep the history of a chunk whose last message has gone, if it is worth it."""
     key = keys.history_key(queue.number, chunk_id)
     history = _read(work, key)
@@ -166,7 +161,7 @@ def chunk_gone(work: UnitOfWork, queue: Queue, chunk_id: int) -> None:
         _forget(work, queue, oldest[0])
 
 
-def due(work: UnitOfWork, number: int, steps_max: int) -> int:
+def due(work: Work, number: int, steps_max: int) -> int:
     """Forget histories of messages that went long ago. Returns the steps done."""
     queue = work.queue_by_number(number)
     if queue is None:
@@ -186,12 +181,12 @@ def kept_ms(queue: Queue) -> int:
     return queue.settings.history_ms or HISTORY_MS
 
 
-def _set_timer(work: UnitOfWork, queue: Queue, gone_ms: int) -> None:
+def _set_timer(work: Work, queue: Queue, gone_ms: int) -> None:
     queue.history_due_ms = gone_ms + kept_ms(queue)
     work.set_timer(queue.history_due_ms, keys.TIMER_HISTORIES, keys.u32(queue.number))
 
 
-def _forget(work: UnitOfWork, queue: Queue, gone_key: bytes) -> int:
+def _forget(work: Work, queue: Queue, gone_key: bytes) -> int:
     """Forget a history with its notes. Returns how many steps that was."""
     _, chunk_id = keys.read_gone(gone_key)
     key = keys.history_key(queue.number, chunk_id)

@@ -14,14 +14,10 @@ seconds, so that the idle turns of thousands of queues share one log entry per s
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from trimaran.storage import keys
 from trimaran.storage.base.protocols import State
 from trimaran.storage.limits import TIMER_TURN_ROUNDING_MS
-
-if TYPE_CHECKING:
-    from trimaran.storage.work.unit_of_work import UnitOfWork
+from trimaran.storage.work.interfaces import Work
 
 
 def first_timer(state: State, lane: bytes) -> bytes | None:
@@ -30,7 +26,7 @@ def first_timer(state: State, lane: bytes) -> bytes | None:
     return None if found is None else found[0]
 
 
-def ensure_turn(work: UnitOfWork, lane: bytes, due_ms: int) -> None:
+def ensure_turn(work: Work, lane: bytes, due_ms: int) -> None:
     """Make sure that the lane has a turn by `due_ms`. A turn that is due already keeps its place."""
     turn = work.turns.get(lane) or work.state.get(keys.lane_key(lane))
     if turn is not None:
@@ -41,7 +37,7 @@ def ensure_turn(work: UnitOfWork, lane: bytes, due_ms: int) -> None:
     _put_turn(work, lane, _turn_ms(work, due_ms), 0)
 
 
-def renew_turn(work: UnitOfWork, lane: bytes, steps: int) -> None:
+def renew_turn(work: Work, lane: bytes, steps: int) -> None:
     """Replace the lane's turn by one for its first timer, or remove it if the lane is empty.
 
     `steps` is the number of timer steps that this entry has done: it orders the lanes that still have timers due.
@@ -60,12 +56,12 @@ def renew_turn(work: UnitOfWork, lane: bytes, steps: int) -> None:
         _put_turn(work, lane, work.now_ms, work.index, steps)
 
 
-def _turn_ms(work: UnitOfWork, due_ms: int) -> int:
+def _turn_ms(work: Work, due_ms: int) -> int:
     rounded_ms = due_ms - due_ms % TIMER_TURN_ROUNDING_MS
     return rounded_ms if rounded_ms > work.now_ms else due_ms
 
 
-def _put_turn(work: UnitOfWork, lane: bytes, turn_ms: int, index: int, steps: int = 0) -> None:
+def _put_turn(work: Work, lane: bytes, turn_ms: int, index: int, steps: int = 0) -> None:
     turn = work.turns[lane] = keys.turn_key(turn_ms, index, steps, lane)
     work.state.put(turn, keys.PRESENT)
     work.state.put(keys.lane_key(lane), turn)

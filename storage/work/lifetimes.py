@@ -18,16 +18,12 @@ looks like a time to live. See `own_ttl_ms` for how level 8 tells the two apart.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import TYPE_CHECKING
 
 from trimaran.storage import keys, records
 from trimaran.storage.records import DEAD, NO_EXTRAS, Lifetime, RetentionStart, Segment
 from trimaran.storage.settings import LIMITS
+from trimaran.storage.work.interfaces import ChunkHandle, Work
 from trimaran.storage.work.segments import isolate
-
-if TYPE_CHECKING:
-    from trimaran.storage.work.chunks import OpenChunk
-    from trimaran.storage.work.unit_of_work import UnitOfWork
 
 _RETENTION_MS_MIN, _ = LIMITS["retention_ms"]
 
@@ -35,13 +31,13 @@ _RETENTION_MS_MIN, _ = LIMITS["retention_ms"]
 # --- the record -------------------------------------------------------------------------------------------------------
 
 
-def read(work: UnitOfWork, number: int, chunk_id: int) -> Lifetime:
+def read(work: Work, number: int, chunk_id: int) -> Lifetime:
     """Read the lifetime record of a chunk; an empty one if it has none."""
     found = work.state.get(keys.lifetime_key(number, chunk_id))
     return Lifetime() if found is None else records.decode_lifetime(found)
 
 
-def write(work: UnitOfWork, number: int, chunk_id: int, lifetime: Lifetime) -> None:
+def write(work: Work, number: int, chunk_id: int, lifetime: Lifetime) -> None:
     """Write the lifetime record of a chunk. An empty one is not stored."""
     if lifetime.ttl_ms or lifetime.starts or lifetime.check_ms:
         work.state.put(keys.lifetime_key(number, chunk_id), records.encode(lifetime))
@@ -49,7 +45,7 @@ def write(work: UnitOfWork, number: int, chunk_id: int, lifetime: Lifetime) -> N
         work.state.delete(keys.lifetime_key(number, chunk_id))
 
 
-def forget(work: UnitOfWork, number: int, chunk_id: int) -> None:
+def forget(work: Work, number: int, chunk_id: int) -> None:
     """Delete the lifetime record of a chunk that is removed, with its timer."""
     key = keys.lifetime_key(number, chunk_id)
     found = work.state.get(key)
@@ -75,7 +71,7 @@ def _clipped(starts: Iterable[RetentionStart], first: int, end: int) -> list[Ret
     ]
 
 
-def restart(chunk: OpenChunk, segments: list[Segment], at_ms: int) -> None:
+def restart(chunk: ChunkHandle, segments: list[Segment], at_ms: int) -> None:
     """Let the retention of these messages count from `at_ms`. Does nothing at level 7."""
     work, number = chunk.work, chunk.queue.number
     if work.level < 8 or not segments:
@@ -94,12 +90,12 @@ def restart(chunk: OpenChunk, segments: list[Segment], at_ms: int) -> None:
 # --- when messages expire ---------------------------------------------------------------------------------------------
 
 
-def own_ttl_ms(chunk: OpenChunk, segment: Segment) -> int:
+def own_ttl_ms(chunk: ChunkHandle, segment: Segment) -> int:
     """The length of the messages' own time to live, whether it runs or is suspended; 0: they have none."""
     return _own_ttl_ms(chunk, segment, read(chunk.work, chunk.queue.number, chunk.id))
 
 
-def _own_ttl_ms(chunk: OpenChunk, segment: Segment, lifetime: Lifetime) -> int:
+def _own_ttl_ms(chunk: ChunkHandle, segment: Segment, lifetime: Lifetime) -> int:
     """An expiry from level 7 is a time to live only if it cannot be a retention: the message was never delayed, or the
     time is shorter than any retention that the queue may have had."""
     record, queue = chunk.record, chunk.queue
@@ -113,7 +109,7 @@ def _own_ttl_ms(chunk: OpenChunk, segment: Segment, lifetime: Lifetime) -> int:
     return length_ms if was_never_delayed or length_ms < shortest_ms else 0
 
 
-def may_be_over(chunk: OpenChunk) -> bool:
+def may_be_over(chunk: ChunkHandle) -> bool:
     """Whether a message of the chunk may have reached the end of its lifetime. At level 7 then all of them have."""
     record, work = chunk.record, chunk.work
     if record.extras is not None and record.extras.expires_ms:
@@ -124,7 +120,7 @@ def may_be_over(chunk: OpenChunk) -> bool:
     return record.sent_ms + chunk.queue.settings.retention_ms <= work.now_ms
 
 
-def split_by_expiry(chunk: OpenChunk, segments: list[Segment]) -> tuple[list[Segment], list[Segment]]:
+def split_by_expiry(chunk: ChunkHandle, segments: list[Segment]) -> tuple[list[Segment], list[Segment]]:
     """Sort ready or dead messages into (those whose lifetime is over, the others), splitting segments as needed."""
     if not may_be_over(chunk):
         return [], segments
@@ -139,7 +135,7 @@ def split_by_expiry(chunk: OpenChunk, segments: list[Segment]) -> tuple[list[Seg
     return over, others
 
 
-def _expiries(chunk: OpenChunk, segment: Segment, lifetime: Lifetime) -> Iterator[tuple[int, int, int]]:
+def _expiries(chunk: ChunkHandle, segment: Segment, lifetime: Lifetime) -> Iterator[tuple[int, int, int]]:
     """Cover a ready or dead segment by (first position, end, when these messages expire)."""
     position, end = segment.first, segment.first + segment.count
     expires_ms, started_ms = (chunk.record.extras or NO_EXTRAS).expires_ms, chunk.record.sent_ms
@@ -159,7 +155,7 @@ def _expiries(chunk: OpenChunk, segment: Segment, lifetime: Lifetime) -> Iterato
         yield position, end, earliest_ms
 
 
-def schedule_check(chunk: OpenChunk) -> None:
+def schedule_check(chunk: ChunkHandle) -> None:
     """Set the chunk's timer for the next expiry of a ready or dead message, unless another timer comes first."""
     work, number = chunk.work, chunk.queue.number
     lifetime = read(work, number, chunk.id)

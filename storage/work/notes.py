@@ -5,29 +5,25 @@ Each is a record of its own, so that one costs what it is long. The history of t
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import State
 from trimaran.storage.records import Note, Queue
-
-if TYPE_CHECKING:
-    from trimaran.storage.work.unit_of_work import UnitOfWork
+from trimaran.storage.work.interfaces import Work
 
 
-def put(work: UnitOfWork, queue: Queue, message_id: int, note: Note) -> None:
+def put(work: Work, queue: Queue, message_id: int, note: Note) -> None:
     """Keep a note, in the place of the message's last one."""
     key, encoded = keys.note_key(queue.number, message_id), records.encode(note)
     queue.notes_bytes += len(encoded) - len(work.state.get(key) or b"")
     work.state.put(key, encoded)
 
 
-def exist(work: UnitOfWork, queue: Queue, first_id: int, count: int) -> bool:
+def exist(work: Work, queue: Queue, first_id: int, count: int) -> bool:
     """Whether any of these messages has a note."""
     return queue.notes_bytes > 0 and _first(work.state, queue, first_id, count) is not None
 
 
-def forget(work: UnitOfWork, queue: Queue, first_id: int, count: int) -> int:
+def forget(work: Work, queue: Queue, first_id: int, count: int) -> int:
     """Forget the notes of these messages. Returns how many there were."""
     forgotten = 0
     while queue.notes_bytes and (found := _first(work.state, queue, first_id, count)) is not None:

@@ -7,16 +7,11 @@ under the `seq` of the first. What is remembered under Idempotency-Keys is in `s
 from __future__ import annotations
 
 from itertools import islice
-from math import inf
-from typing import TYPE_CHECKING
 
 from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import State
-from trimaran.storage.limits import FORGET_RUNS_MAX, SESSION_WINDOW_MS
+from trimaran.storage.limits import FORGET_RUNS_MAX
 from trimaran.storage.records import Session
-
-if TYPE_CHECKING:
-    from trimaran.storage.work.unit_of_work import UnitOfWork
 
 
 class OpenSession:
@@ -57,7 +52,7 @@ class OpenSession:
         if below <= self.record.below:
             return False
         self.record.below = below
-        return _drop_runs(self._state, self._prefix, below, FORGET_RUNS_MAX) == FORGET_RUNS_MAX
+        return drop_runs(self._state, self._prefix, below, FORGET_RUNS_MAX) == FORGET_RUNS_MAX
 
     def _write_run(self) -> None:
         if self._run:
@@ -79,39 +74,7 @@ class OpenIdempotencyKeys:
         """Keys that the entry has used, with the bytes remembered for each."""
 
 
-def outcomes_due(work: UnitOfWork, session: int, steps_max: int) -> int:
-    """Go on dropping outcomes that their gateway has received. Returns the steps done."""
-    record = _find(work, session)
-    dropped = 0 if record is None else _drop_runs(work.state, keys.outcomes_prefix(session), record.below, steps_max)
-    if dropped == steps_max:
-        work.set_timer(work.now_ms, keys.TIMER_OUTCOMES, keys.u64(session))
-    return dropped
-
-
-def session_due(work: UnitOfWork, timer: bytes, session: int) -> int:
-    """Forget a session that was silent for its window; look again later at one that was not. Returns the steps done."""
-    record = _find(work, session)
-    assert record is not None, "a session's timer belongs to a session"
-    if record.last_seen_ms + SESSION_WINDOW_MS > work.now_ms:
-        work.state.delete(timer)
-        work.set_timer(record.last_seen_ms + SESSION_WINDOW_MS, keys.TIMER_SESSION, keys.u64(session))
-        return 0
-    if _drop_runs(work.state, keys.outcomes_prefix(session), inf, FORGET_RUNS_MAX) == FORGET_RUNS_MAX:
-        return FORGET_RUNS_MAX  # the timer stays for the others
-    work.state.delete(timer)
-    work.state.delete(keys.session_key(session))
-    return 0
-
-
-def _find(work: UnitOfWork, session: int) -> Session | None:
-    """The record of a session. Unlike `UnitOfWork.session`, this does not count as hearing of it."""
-    if session in work.sessions:
-        return work.sessions[session].record
-    found = work.state.get(keys.session_key(session))
-    return None if found is None else records.decode_session(found)
-
-
-def _drop_runs(state: State, prefix: bytes, below: float, runs_max: int) -> int:
+def drop_runs(state: State, prefix: bytes, below: float, runs_max: int) -> int:
     """Delete runs of outcomes that lie wholly below a `seq`, so many at most. Returns how many."""
     obsolete = []
     for key, value in islice(state.scan(prefix), runs_max):

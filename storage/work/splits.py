@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from itertools import pairwise
-from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -17,16 +16,14 @@ from trimaran.storage.limits import REQUEUE_DOUBLINGS_MAX
 from trimaran.storage.records import DEAD, Chunk, Segment
 from trimaran.storage.settings import SECOND_MS
 from trimaran.storage.work import bitmaps, groups, history, lifetimes
+from trimaran.storage.work.interfaces import ChunkHandle
 from trimaran.storage.work.segments import isolate, slice_blocks
-
-if TYPE_CHECKING:
-    from trimaran.storage.work.chunks import OpenChunk
 
 Run = tuple[int, int]
 """Messages of a chunk: the position of the first, and how many."""
 
 
-def split_out(chunk: OpenChunk, runs: list[Run], change: Callable[[int, Chunk], bool]) -> None:
+def split_out(chunk: ChunkHandle, runs: list[Run], change: Callable[[int, Chunk], bool]) -> None:
     """Cut a chunk so that each of `runs` is a chunk of its own.
 
     `change` is given each of these, with its id, before it is in the queue again. It returns whether the messages
@@ -82,7 +79,7 @@ def _piece(record: Chunk, first: int, count: int) -> Chunk:
 # --- what comes back --------------------------------------------------------------------------------------------------
 
 
-def requeue_returned(chunk: OpenChunk) -> None:
+def requeue_returned(chunk: ChunkHandle) -> None:
     """Update a chunk after some of its messages, `returned`, came back from a lease."""
     work, record, segments = chunk.work, chunk.record, chunk.segments
     returned, chunk.returned = chunk.returned, []
@@ -126,7 +123,7 @@ def _end(segment: Segment) -> int:
     return segment.first + segment.count
 
 
-def _requeue(chunk: OpenChunk, chunk_id: int, record: Chunk) -> None:
+def _requeue(chunk: ChunkHandle, chunk_id: int, record: Chunk) -> None:
     """Messages that came back again let the first that waits go first, and more of them each time: about 2, 4, 8, …
 
     None of those that are sent later, unless only such ones wait that came back as well. Where priorities age, the

@@ -30,6 +30,7 @@ from trimaran.storage.records import Chunk, Group, History, Queue, Session, Shar
 from trimaran.storage.work import lanes, lifetimes, usage
 from trimaran.storage.work.chunks import OpenChunk
 from trimaran.storage.work.groups import OpenGroup
+from trimaran.storage.work.interfaces import GroupHandle
 from trimaran.storage.work.segments import NO_MESSAGES, tally
 from trimaran.storage.work.sessions import OpenIdempotencyKeys, OpenSession
 
@@ -64,7 +65,7 @@ class UnitOfWork:
         """Steps that the entry's further sends may take to make room in full queues."""
         self.forgets_left = NOTES_FORGET_MAX
         """Histories that may go for the entry's further notes."""
-        self.serving: OpenGroup | None = None
+        self.serving: GroupHandle | None = None
         """The group that is being served, or one of whose chunks is replaced: its mark waits until that is done."""
         self.more_ready: set[str] = set()
         """Queues in which messages became ready, or a place for them among the leased ones."""

@@ -10,16 +10,14 @@ registered producers and consumers. An admin's may.
 from __future__ import annotations
 
 from functools import lru_cache
-from typing import TYPE_CHECKING, Literal
+from typing import Literal
 
 from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import State
 from trimaran.storage.operations.refusals import QUOTA_EXCEEDED, SHARE_EXCEEDED, Refused
 from trimaran.storage.records import Quota, Usage
 from trimaran.storage.roles import KEY_ID, matches
-
-if TYPE_CHECKING:
-    from trimaran.storage.work.unit_of_work import UnitOfWork
+from trimaran.storage.work.interfaces import Work
 
 Kind = Literal["queues", "topics", "schedules", "parties"]
 
@@ -40,7 +38,7 @@ def is_for_key(pattern: str) -> bool:
     return KEY_ID.fullmatch(pattern) is not None
 
 
-def _holders(work: UnitOfWork, name: str, owner: str) -> list[str]:
+def _holders(work: Work, name: str, owner: str) -> list[str]:
     """List for whom something counts: the access key that made it, and the quotas whose patterns fit its name."""
     holders = [owner] if owner else []
     if work.shard.quotas:
@@ -54,7 +52,7 @@ def used_by(state: State, holder: str) -> Usage:
     return Usage() if found is None else records.decode_usage(found)
 
 
-def put_usage(work: UnitOfWork, holder: str, usage: Usage) -> None:
+def put_usage(work: Work, holder: str, usage: Usage) -> None:
     """Write what counts for an access key or a pattern."""
     if usage == Usage():
         work.state.delete(keys.usage_key(holder))
@@ -65,7 +63,7 @@ def put_usage(work: UnitOfWork, holder: str, usage: Usage) -> None:
 # --- what there is ----------------------------------------------------------------------------------------------------
 
 
-def take(work: UnitOfWork, kind: Kind, name: str, owner: str, left: int) -> Refused | None:
+def take(work: Work, kind: Kind, name: str, owner: str, left: int) -> Refused | None:
     """Count something that comes, or refuse it. There may be `left` more of its kind in all."""
     holders = _holders(work, name, owner)
     if not holders:
@@ -83,7 +81,7 @@ def take(work: UnitOfWork, kind: Kind, name: str, owner: str, left: int) -> Refu
     return None
 
 
-def give_back(work: UnitOfWork, kind: Kind, name: str, owner: str) -> None:
+def give_back(work: Work, kind: Kind, name: str, owner: str) -> None:
     """Count something that has gone."""
     for holder in _holders(work, name, owner):
         usage = used_by(work.state, holder)
@@ -104,7 +102,7 @@ def message_overhead(state: State, holder: str) -> int:
     return 0 if found is None else keys.read_u32(found)
 
 
-def refuse_bytes(work: UnitOfWork, name: str, owner: str, size: int, messages: int) -> Refused | None:
+def refuse_bytes(work: Work, name: str, owner: str, size: int, messages: int) -> Refused | None:
     """Return a refusal if a queue's growth by `size` bytes and `messages` messages would exceed a quota.
 
     Messages that the same entry adds to other queues are not counted yet.
@@ -118,7 +116,7 @@ def refuse_bytes(work: UnitOfWork, name: str, owner: str, size: int, messages: i
     return None
 
 
-def count_bytes(work: UnitOfWork, name: str, owner: str, size: int, messages: int) -> None:
+def count_bytes(work: Work, name: str, owner: str, size: int, messages: int) -> None:
     """Add a queue's growth by `size` bytes and `messages` messages to the usage of its quotas."""
     quotas = table(work.state)
     for holder in _holders(work, name, owner):

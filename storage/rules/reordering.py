@@ -1,0 +1,57 @@
+"""Timers that change the delivery order of a queue: after a change of its settings, or when a rate limit permits."""
+
+from __future__ import annotations
+
+from trimaran.storage import keys
+from trimaran.storage.work.ranks import rank_of
+from trimaran.storage.work.unit_of_work import UnitOfWork
+
+
+def ranks_due(work: UnitOfWork, number: int, steps_max: int) -> int:
+    """Move chunks to their new ranks, the youngest first: none that comes meanwhile is touched. Returns the steps
+    done."""
+    queue = work.queue_by_number(number)
+    if queue is None:
+        return 0
+    prefix = keys.chunk_prefix(number)
+    for step in range(steps_max):
+        found = work.state.floor(prefix, keys.u64(queue.old_ranks_id - 1))
+        if found is None:
+            queue.old_ranks_id = 0
+            return step
+        queue.old_ranks_id = keys.read_u64(found[0][5:])
+        chunk = work.chunk(queue, queue.old_ranks_id)
+        priority = 0 if chunk.record.extras is None else chunk.record.extras.priority
+        rank = rank_of(queue.settings, priority, chunk.record.sent_ms)
+        if rank != chunk.record.rank:
+            with chunk:
+                chunk.set_rank(rank)
+    work.set_timer(work.now_ms, keys.TIMER_RANKS, keys.u32(number))
+    return steps_max
+
+
+def rate_due(work: UnitOfWork, number: int, name: str) -> None:
+    """Mark a group again whose rate may let more through."""
+    queue = work.queue_by_number(number)
+    if queue is not None:
+        group = work.group(queue, name)
+        group.record.rate_due_ms = 0
+        group.mark()
+
+
+def mark_all(work: UnitOfWork, number: int, start: str, steps_max: int) -> int:
+    """Mark every group from `start` on anew, so many at a time: the queue's settings have changed. Returns the steps
+    done."""
+    queue = work.queue_by_number(number)
+    if queue is None:
+        return 0
+    prefix = b"h" + keys.u32(number)
+    names: list[str] = []
+    for key, _ in work.state.scan(prefix, keys.group_key(number, start)[len(prefix) :] if start else b""):
+        if len(names) == steps_max:
+            work.set_timer(work.now_ms, keys.TIMER_GROUPS, key[1:])
+            break
+        names.append(keys.read_group_subject(key[1:])[1])
+    for name in names:
+        work.group(queue, name).mark()
+    return len(names)

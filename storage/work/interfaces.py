@@ -1,0 +1,98 @@
+"""The parts of `UnitOfWork`, `OpenChunk` and `OpenGroup` that the other modules of this package use.
+
+The three classes refer to each other at run time, and each calls helper modules that need it in turn. Those modules
+depend on these protocols instead of on the classes, so imports form no cycle. The classes document each member.
+"""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+from trimaran.storage.base.protocols import State
+from trimaran.storage.records import Chunk, History, Queue, Segment, Shard
+from trimaran.storage.work.segments import Tally
+
+
+class Work(Protocol):
+    """See `storage.work.unit_of_work.UnitOfWork`."""
+
+    state: State
+    index: int
+    shard: Shard
+    now_ms: int
+    tails: dict[int, int]
+    pieces_left: int
+    forgets_left: int
+    serving: GroupHandle | None
+    more_ready: set[str]
+    timer_ms: float
+    turns: dict[bytes, bytes]
+    histories: dict[bytes, History]
+
+    @property
+    def level(self) -> int:
+        """The level whose rules apply to the entry."""
+
+    def set_timer(self, due_ms: int, kind: bytes, subject: bytes) -> None:
+        """Set a timer."""
+
+    def cancel_timer(self, due_ms: int, kind: bytes, subject: bytes) -> None:
+        """Cancel a timer."""
+
+    def record_ended(self, queue: Queue, first_id: int, count: int) -> None:
+        """Record that messages have reached a final state."""
+
+    def queue(self, name: str) -> Queue | None:
+        """Return the queue with this name."""
+
+    def queue_by_number(self, number: int) -> Queue | None:
+        """Return the queue with this number."""
+
+    def schedule_retention(self, queue: Queue, earliest_ms: int = 0) -> None:
+        """Set a queue's retention timer."""
+
+    def group(self, queue: Queue, name: str) -> GroupHandle:
+        """Open a group."""
+
+    def forget_group(self, number: int, name: str) -> None:
+        """Delete an empty group."""
+
+    def chunk(self, queue: Queue, chunk_id: int) -> ChunkHandle:
+        """Open an existing chunk."""
+
+    def add_chunk(self, queue: Queue, chunk_id: int, record: Chunk, unindexed: int | None = None) -> ChunkHandle:
+        """Add a chunk to a queue."""
+
+    def forget_chunk(self, number: int, chunk_id: int, record: Chunk) -> None:
+        """Delete an empty chunk."""
+
+
+class ChunkHandle(Protocol):
+    """See `storage.work.chunks.OpenChunk`."""
+
+    work: Work
+    queue: Queue
+    id: int
+    record: Chunk
+    segments: list[Segment]
+    returned: list[Segment]
+
+    @property
+    def unindexed_since(self) -> int:
+        """The log index since which the chunk has been waiting to be indexed."""
+
+    def update(self) -> None:
+        """Bring counts, marks and timers in line with the segments."""
+
+    def remove_for_split(self) -> None:
+        """Remove the chunk, keeping its history."""
+
+
+class GroupHandle(Protocol):
+    """See `storage.work.groups.OpenGroup`."""
+
+    def count(self, chunk_id: int, before: Tally, after: Tally) -> None:
+        """Update the group after one of its chunks has changed."""
+
+    def mark(self) -> None:
+        """Update the group's ready mark."""
