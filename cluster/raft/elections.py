@@ -1,154 +1,191 @@
-"""Elections: when a replica campaigns, and whom it votes for.
+"""Elections: when a replica campaigns, and which vote requests and votes reach PySyncObj.
 
-A campaign begins with a *pre-vote*: a round of questions that binds nobody, so that a replica that was cut off disturbs
-no living leader. Only who would surely win begins a term. A replica whose leader's connection broke need not wait for
-silence, and asks at once.
+A campaign starts with a pre-vote, a non-binding poll of the voters (Ongaro's thesis, section 9.6). A replica starts a
+new term only after a majority has granted its pre-vote, so one that was partitioned away cannot disrupt a healthy
+leader. A follower whose connection to the leader breaks starts a pre-vote without waiting for the election timeout.
 """
 
 from __future__ import annotations
 
-import random
 from collections import Counter
-from collections.abc import Callable
 from math import inf
 
-from trimaran.cluster.raft.log import Log
-from trimaran.cluster.raft.messages import Message, PreVote, PreVoteResponse, RequestVote, Vote
+from trimaran.cluster.raft.enrollment import Enrollment
+from trimaran.cluster.raft.host import Context
+from trimaran.cluster.raft.journal import Journal
+from trimaran.cluster.raft.messages import PreVote, PreVoteResponse, RequestVote, Vote
+from trimaran.cluster.raft.pysyncobj_adapter import RaftCore
+from trimaran.cluster.raft.timeouts import Timeouts
 from trimaran.cluster.raft.trust import Trust
 
 
-class Elections(Log):
-    """The part of the engine that elects. `cluster.raft.engine.Engine` is the whole."""
+class Elections:
+    """Runs the election timer and the pre-vote, and implements `ElectionHooks`."""
 
-    is_removed: bool
-    _rng: random.Random
-    _send: Callable[[str, Message], None]
-    _trust: Trust
-    _connected: set[str]
-    _join_cluster: Callable[[str | None], None]
-    election_delay_s = 0.0
-    """Delay with which this replica campaigns after others, so that it leads only if nobody else can."""
-    _campaigning = False  # PySyncObj's constructor asks for a timeout already
-
-    def _begin_elections(self, now_s: float, alone: bool, was_torn: bool) -> None:
-        """Wait for a leader, or for the time to campaign. `alone`: this replica is the only voter."""
-        self._leader_heard_s = -inf
-        # A campaign: the pre-vote's round and who has granted it, then who has voted (voters only).
+    def __init__(
+        self,
+        context: Context,
+        core: RaftCore,
+        journal: Journal,
+        trust: Trust,
+        enrollment: Enrollment,
+        timeouts: Timeouts,
+        *,
+        was_torn: bool,
+    ) -> None:
+        """Start the election timer. `was_torn`: the store dropped a torn write when it was opened."""
+        self._name, self._host, self._connected = context.name, context.host, context.connected
+        self._monotonic, self._tuning, self._timeouts = context.monotonic, context.tuning, timeouts
+        self._core, self._journal, self._trust, self._enrollment = core, journal, trust, enrollment
+        self.steps: Counter[str] = Counter()
+        """How often this replica has requested pre-votes ("asked"), "campaigned" and "won"."""
+        self.was_forced = False
+        """Whether the last campaign was requested by a leader that was handing over."""
         self._round = 0
-        self._granted: set[str] | None = None
-        self._voters: set[str] = set()
-        self._forced = False
-        self.election_steps: Counter[str] = Counter()
-        """Counts how often this replica has asked for pre-votes, campaigned, and won."""
-        self._rest_until_s = now_s
-        waits = self._trust.is_trusted and not alone
-        # After a restart nobody knows whom this node was following a moment ago, so it does not help to depose them.
-        self._votes_from_s = now_s + (self._tuning.election_min_s if waits else 0.0)
-        # Nothing to lose for a new or a single node by trying at once.
-        self._election_deadline_s = now_s + (self._timeout_s() if waits else self._jitter_s())
-        # What looked torn may have been acknowledged. So whoever still has it gets the first chance.
-        self._torn_until_s = -inf
-        if waits and was_torn:
-            self._election_deadline_s += self._tuning.torn_write_delay_s
-            self._torn_until_s = self._election_deadline_s
+        self._pre_votes: set[str] | None = None
+        """The peers that granted the current pre-vote round. None if no round is open."""
+        self._votes: set[str] = set()
+        """The voters whose votes were counted in the current campaign."""
+        self._leader_contact_s = -inf
 
-    def _campaigns(self) -> bool:
-        """An election is due: whether to begin a term now. Asks for pre-votes first, unless the leader wants it."""
-        now_s, forced = self._monotonic(), self._is_handed_over_to
-        if self.is_removed or self.name not in self._voting or not self._trust.may_vote():
-            self._is_handed_over_to = False
-            self._rest(now_s)
+        now_s = self._backoff_until_s = self._monotonic()
+        # A new replica or a sole voter has no leader to disrupt, so it can campaign immediately.
+        may_have_leader = trust.is_trusted and core.voters != {self._name}
+        # A restarted replica may have been following a leader a moment ago, and must not help to depose it.
+        self._no_votes_until_s = now_s + (self._tuning.election_min_s if may_have_leader else 0.0)
+        core.election_deadline_s = now_s + (timeouts.election_s() if may_have_leader else timeouts.jitter_s())
+        # A write that looked torn may have been acknowledged, so replicas that still have it get a head start.
+        self._torn_until_s = -inf
+        if may_have_leader and was_torn:
+            core.election_deadline_s += self._tuning.torn_write_delay_s
+            self._torn_until_s = core.election_deadline_s
+
+    # --- the election timer -------------------------------------------------------------------------------------------
+
+    @property
+    def next_s(self) -> float:
+        """Monotonic time at which the next pre-vote round is due."""
+        return max(self._core.election_deadline_s, self._backoff_until_s)
+
+    def has_live_leader(self, now_s: float) -> bool:
+        """Return whether the leader is connected and has sent a message within the minimum election timeout."""
+        # `leader` is cleared when its connection breaks, so its followers can grant each other pre-votes immediately.
+        return self._core.leader is not None and now_s - self._leader_contact_s < self._tuning.election_min_s
+
+    def on_leader_contact(self) -> None:
+        """Restart the election timer and abandon any open pre-vote round."""
+        self._leader_contact_s = self._monotonic()
+        self._pre_votes = None
+        if not self._core.is_handover_target:
+            self._core.election_deadline_s = self._leader_contact_s + self._timeouts.election_s()
+
+    def on_leader_disconnected(self) -> None:
+        """Forget the leader, and start an election after a short random delay."""
+        core = self._core
+        core.leader = None
+        core.election_deadline_s = min(core.election_deadline_s, self._monotonic() + self._timeouts.jitter_s())
+        self._backoff_until_s = 0.0
+
+    def on_peer_connected(self) -> None:
+        """Shorten the backoff if there is no leader, because the new peer may complete a majority."""
+        if self._core.leader is None:
+            self._backoff_until_s = min(self._backoff_until_s, self._monotonic() + self._timeouts.jitter_s())
+
+    def on_admitted(self, leader: str) -> None:
+        """Count the admission as a vote for `leader`, and do not help to depose it for one election timeout."""
+        self._core.record_vote(leader)
+        self._no_votes_until_s = self._monotonic() + self._tuning.election_max_s
+
+    def _back_off(self, now_s: float) -> None:
+        self._backoff_until_s = now_s + self._timeouts.retry_s()
+
+    # --- campaigning --------------------------------------------------------------------------------------------------
+
+    def should_campaign(self) -> bool:
+        """Return whether to start a term now. Runs a pre-vote first, unless the leader is handing over."""
+        core, journal = self._core, self._journal
+        now_s, forced = self._monotonic(), core.is_handover_target
+        if self._enrollment.is_removed or self._name not in core.voters or not self._trust.may_vote():
+            core.is_handover_target = False
+            self._back_off(now_s)
             return False
-        if forced or self._is_majority({self.name, *(self._granted or ())}):
-            self._campaigning, self._forced, self._granted = True, forced, None
-            self._voters = set()
-            self._join_cluster(None)
-            self._trust.promise()
-            self.election_steps["campaigned"] += 1
+        if forced or core.is_majority({self._name, *(self._pre_votes or ())}):
+            self.was_forced = forced
+            self._pre_votes, self._votes = None, set()
+            self._enrollment.join(None)
+            self._trust.voted()
+            self.steps["campaigned"] += 1
             return True
-        if now_s > self._rest_until_s:
+        if now_s > self._backoff_until_s:
             self._round += 1
-            self._granted = set()
-            self._rest(now_s)
-            self.election_steps["asked"] += 1
-            question = PreVote(self.current_term + 1, self.last_index, self._journal.last_term, self._round)
-            for name in sorted(self._connected & self._voting):
-                self._send(name, question)
+            self._pre_votes = set()
+            self._back_off(now_s)
+            self.steps["asked"] += 1
+            request = PreVote(core.current_term + 1, journal.last_index, journal.last_term, self._round)
+            for name in sorted(self._connected & core.voters):
+                self._host.send(name, request)
         return False
 
-    def _on_pre_vote(self, candidate: str, message: PreVote) -> None:
-        now_s = self._monotonic()
+    def on_pre_vote_response(self, voter: str, message: PreVoteResponse) -> None:
+        """Count a granted pre-vote, or adopt the voter's higher term."""
+        if message.term > self._core.current_term and not self._core.is_leader:
+            self._core.enter_term(message.term)
+        elif message.granted and message.round == self._round and self._pre_votes is not None:
+            self._pre_votes.add(voter)
+
+    def send_vote_request(self, voter: str, term: int, last_index: int, last_term: int) -> None:
+        """Request the vote of `voter`."""
+        self._host.send(voter, RequestVote(term, last_index, last_term, self.was_forced))
+
+    def on_vote(self, voter: str, message: Vote) -> None:
+        """Pass a vote to PySyncObj, once per voter and only while the candidacy lasts."""
+        core = self._core
+        # By the time a late vote arrives, the voter may have lost its disk and forgotten it (`cluster.raft.trust`).
+        if self._monotonic() > core.election_deadline_s:
+            return
+        if message.term == core.current_term and voter in core.voters - self._votes:
+            self._votes.add(voter)
+            core.on_vote(voter, message.term)
+
+    def on_won(self) -> None:
+        """Count a won election."""
+        self.steps["won"] += 1
+
+    # --- voting -------------------------------------------------------------------------------------------------------
+
+    def on_pre_vote(self, candidate: str, message: PreVote) -> None:
+        """Grant the pre-vote if the candidate's log is up to date and there is no live leader."""
+        now_s, term = self._monotonic(), self._core.current_term
         theirs = (message.last_term, message.last_index)
-        ours = (self._journal.last_term, self.last_index)
+        ours = (self._journal.last_term, self._journal.last_index)
         granted = (
-            message.term > self.current_term
+            message.term > term
             and (theirs > ours if now_s < self._torn_until_s else theirs >= ours)
-            and self._may_help(now_s)
-            # Two that ask each other at once would both win and then split the votes: only one does.
-            and (self._granted is None or (*theirs, candidate) > (*ours, self.name))
+            and self._accepts_election(now_s)
+            # Two replicas that poll each other at the same time would both succeed and split the vote: break the tie.
+            and (self._pre_votes is None or (*theirs, candidate) > (*ours, self._name))
         )
         if granted:
-            self._granted = None
-            self._rest(now_s)
-        self._send(candidate, PreVoteResponse(self.current_term, message.round, granted))
+            self._pre_votes = None
+            self._back_off(now_s)
+        self._host.send(candidate, PreVoteResponse(term, message.round, granted))
 
-    def _on_pre_voted(self, voter: str, message: PreVoteResponse) -> None:
-        if message.term > self.current_term and not self.is_leader:
-            self._enter_term(message.term)
-        elif message.granted and message.round == self._round and self._granted is not None:
-            self._granted.add(voter)
+    def on_request_vote(self, candidate: str, message: RequestVote) -> None:
+        """Pass a vote request to PySyncObj, unless this replica may not vote or the request would disrupt a leader."""
+        if self._trust.may_vote() and (message.forced or self._accepts_election(self._monotonic())):
+            self._core.on_vote_request(candidate, message.term, message.last_index, message.last_term)
 
-    def _on_request_vote(self, candidate: str, message: RequestVote) -> None:
-        if not self._trust.may_vote() or not (message.forced or self._may_help(self._monotonic())):
-            return
-        self._take_vote_request(candidate, message.term, message.last_index, message.last_term)
+    def send_vote(self, candidate: str, term: int) -> None:
+        """Send the vote that PySyncObj has granted."""
+        self._enrollment.join(candidate)
+        self._trust.voted()
+        self._host.send(candidate, Vote(term))
 
-    def _on_vote(self, voter: str, message: Vote) -> None:
-        # A candidacy ends with its time: from then on nobody is elected by a vote that its giver may have forgotten.
-        if self._monotonic() > self._election_deadline_s:
-            return
-        if message.term == self.current_term and voter in self._voting - self._voters:
-            self._voters.add(voter)
-            self._take_vote(voter, message.term)
-
-    def _may_help(self, now_s: float) -> bool:
-        """Whether another election would be welcome. A leader that has lost its majority gives up by itself."""
+    def _accepts_election(self, now_s: float) -> bool:
+        """Return whether this replica supports a new election. A leader never does: it steps down without a quorum."""
         return (
-            not self.is_leader
-            and not self._hears_leader(now_s)
-            and now_s >= self._votes_from_s
+            not self._core.is_leader
+            and not self.has_live_leader(now_s)
+            and now_s >= self._no_votes_until_s
             and self._trust.may_vote()
         )
-
-    def _request_vote(self, voter: str, term: int, last_index: int, last_term: int) -> None:
-        self._send(voter, RequestVote(term, last_index, last_term, self._forced))
-
-    def _vote_for(self, candidate: str, term: int) -> None:
-        self._join_cluster(candidate)
-        self._trust.promise()
-        self._send(candidate, Vote(term))
-
-    def _election_timeout_s(self) -> float:
-        if self._campaigning:
-            self._campaigning = False
-            return self._rng.uniform(0.5, 1) * self._tuning.candidacy_s
-        return self._timeout_s()
-
-    def _timeout_s(self) -> float:
-        return self._rng.uniform(self._tuning.election_min_s, self._tuning.election_max_s) + self.election_delay_s
-
-    def _jitter_s(self) -> float:
-        return self._rng.uniform(0.0, self._tuning.jitter_s) + self.election_delay_s
-
-    def _rest(self, now_s: float) -> None:
-        self._rest_until_s = now_s + self._rng.uniform(1, 2) * self._tuning.election_retry_s
-
-    def _hurry(self) -> None:
-        self._rest_until_s = min(self._rest_until_s, self._monotonic() + self._jitter_s())
-
-    def _is_majority(self, names: set[str]) -> bool:
-        return 2 * len(self._voting & names) > len(self._voting)
-
-    def _hears_leader(self, now_s: float) -> bool:
-        # A leader whose connection broke is None here, so that its followers need not wait for one another.
-        return self.leader is not None and now_s - self._leader_heard_s < self._tuning.election_min_s

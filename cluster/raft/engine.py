@@ -1,197 +1,431 @@
-"""The Raft engine: one replica's consensus, without I/O.
+"""The Raft engine: the consensus logic of one replica, without I/O.
 
-`Engine` has no sockets, threads, clock or chance of its own. Its caller opens a transaction of the store, hands it what
-has arrived, and releases what it sends, in this order:
+`Engine` has no sockets or threads, and gets its clock and random numbers from the caller. The caller, its `Host`,
+drives it one tick at a time:
 
     store.begin()
     engine.receive(node, message)          for each message; connected() and disconnected() as they happen
-    engine.tick()                          elections, commit, apply, compaction
-    index = engine.propose(payload)        as leader
+    engine.tick()                          elect, commit, apply, compact
+    index = engine.propose(payload)        on the leader
     engine.replicate()
     store.commit()
-    engine.synced()                        what was written is durable: from now on this node counts as having it
-    …release the messages that are not urgent
+    engine.synced()                        the writes are durable, so this replica now counts as holding them
+    ...send the messages that are not urgent
 
-Between `synced` and the next `begin` it may offer a message to `receive_now` first: most messages between idle replicas
-need no transaction. Then it asks `next_wakeup` anew.
+Between `synced` and the next `begin`, the host may first offer a message to `receive_now`, because most messages
+between idle replicas need no transaction. It must then call `next_wakeup` again.
 
-The engine is built in layers, each a class on the one before: Raft's state and rules
-(`cluster.raft.pysyncobj_adapter`), the log
-(`cluster.raft.log`), elections (`cluster.raft.elections`), the leader's part (`cluster.raft.leader`), and here what the
-caller does, and the follower's part.
+`Engine` itself only builds its parts and routes calls to them. Each part uses only those listed before it, except that
+`RaftCore` calls back into `Elections` and `LeaderRole` through two small protocols:
+
+    Trust, Enrollment                      whether this replica may vote, and which cluster it belongs to
+    Log                                    entries, commit index, applying and compaction
+    RaftCore                               PySyncObj: role, term, vote and the commit rule
+    SnapshotSender, SnapshotReceiver       snapshot transfer
+    Elections                              election timer and pre-vote
+    Replication, LeaderRole                the leader's side
+    FollowerRole                           the follower's side
 """
 
 from __future__ import annotations
 
 import random
-import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from math import inf, nextafter
 
-from trimaran.cluster.raft.entry_parts import EntryAssembler
-from trimaran.cluster.raft.handover import Handover
-from trimaran.cluster.raft.journal import ContradictionError, Journal
+from trimaran.cluster.raft import messages
+from trimaran.cluster.raft.elections import Elections
+from trimaran.cluster.raft.enrollment import ADOPTED_META, Enrollment
+from trimaran.cluster.raft.follower import FollowerRole
+from trimaran.cluster.raft.handover import Cause
+from trimaran.cluster.raft.host import Context, Host
+from trimaran.cluster.raft.journal import ConflictError, Journal
 from trimaran.cluster.raft.leader import LeaderRole
-from trimaran.cluster.raft.membership import (
-    Memberships,
-    configured,
-)
-from trimaran.cluster.raft.messages import (
-    AckReminder,
-    Admit,
-    AppendEntries,
-    AppendResponse,
-    EntryPart,
-    Message,
-    PreVote,
-    PreVoteResponse,
-    RequestVote,
-    SnapshotChunk,
-    SnapshotNeeded,
-    SnapshotProgress,
-    SnapshotRejected,
-    SnapshotRequest,
-    TimeoutNow,
-    Vote,
-)
+from trimaran.cluster.raft.log import Log
+from trimaran.cluster.raft.membership import Membership, Memberships, configured
+from trimaran.cluster.raft.messages import AppendEntries, AppendResponse, Message
+from trimaran.cluster.raft.pysyncobj_adapter import RaftCore
 from trimaran.cluster.raft.replication import Replication
 from trimaran.cluster.raft.snapshot_receiver import SnapshotReceiver
 from trimaran.cluster.raft.snapshot_sender import SnapshotSender
+from trimaran.cluster.raft.timeouts import Timeouts
 from trimaran.cluster.raft.trust import Trust
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.storage.base.protocols import Store
 
-ADOPTED_META, REMOVED_META, _DATA_META = "cluster", "removed", "data"
-"""Meta values: the cluster that the replica belongs to, until its log says so; not empty when the replica was removed;
-the store's own random number."""
-
 
 class SnapshotInstalledError(Exception):
-    """Another replica's state has taken the place of the store's: close it, open it again, and build a new engine."""
+    """A snapshot has replaced the store's state. Close and reopen the store, then build a new engine."""
 
 
-class Engine(LeaderRole):
-    """One replica's consensus. See the module for the order of calls."""
+class Engine:
+    """The consensus logic of one replica. The module docstring gives the order of calls."""
 
     def __init__(
         self,
         name: str,
         members: Mapping[str, str] | Iterable[str],
         store: Store,
+        host: Host,
         *,
-        apply: Callable[[int, int, bytes], None],
-        send: Callable[[str, Message], None],
-        monotonic: Callable[[], float] = time.monotonic,
-        rng: random.Random | None = None,
-        tuning: Tuning | None = None,
-        stamp: Callable[[], int] = lambda: 0,
-        observe: Callable[[int], None] = lambda clock_ms: None,
-        wall_ms: Callable[[], int] = lambda: 0,
-        has_space: Callable[[], bool] = lambda: True,
-        heard: Callable[[str, int, int, bool], None] = lambda node, wall_ms, clock_ms, has_space: None,
+        monotonic: Callable[[], float],
+        rng: random.Random,
+        tuning: Tuning,
         cluster: str = "",
-        belong: Callable[[str | None], str] | None = None,
-        marked: Callable[[int, bytes], None] = lambda index, payload: None,
-        doubted: Callable[[], None] = lambda: None,
-        contradicted: Callable[[str, str], None] | None = None,
     ) -> None:
-        """Begin where the store ends. No transaction may be open: this takes one of its own.
+        """Resume from `store` as a follower. This runs its own transaction, so none may be open.
 
-        name, members: this replica, and the replicas that the shard is configured with (addresses by name, or names):
-            they are the voters until the journal or the state says otherwise (`cluster.raft.membership`).
-        apply(index, term, payload): an entry is committed; write its effects into the open transaction. What it
-            raises is fatal. Each entry is applied once, in order.
-        send(node, message): hand over to the transport, now or after the commit, see `cluster.raft.messages`.
-        monotonic, rng: time in seconds and chance.
-        stamp() → observe(clock_ms): the leader's cluster time, told to followers with every append.
-        wall_ms(), stamp(), has_space() → heard(node, wall_ms, clock_ms, has_space): what a follower tells the leader
-            with every answer.
-        cluster: the cluster's identity, as far as the store does not say another one.
-        belong(node): called when this replica was blank, and is about to follow or to elect `node`, or to found a
-            cluster (None). Returns the identity of the cluster that it belongs to from now on.
-        marked(index, payload): a mark is applied (`MARK_KIND`), and nothing after it in this tick.
-        doubted(): somebody got a whole copy of this store's state, and could not use it.
-        contradicted(node, words): `node` says what cannot be, and is not heard until it connects anew. Without this
-            callback the error is raised.
+        members: the configured replicas, as addresses by name or as names. They are the voters until the log or the
+            state holds a membership (`cluster.raft.membership`).
+        cluster: the cluster ID to use unless the store holds one.
         """
         adopted = store.meta(ADOPTED_META)
         founders = configured(members, adopted.decode() if adopted is not None else cluster)
         if name not in founders.voters:
             raise ValueError(f"{name} is not among the members {', '.join(founders.voters)}")
-        self._store, self._send = store, send
-        self._rng = rng or random.Random()
-        self._stamp, self._observe = stamp, observe
-        self._wall_ms, self._has_space, self._heard = wall_ms, has_space, heard
-        self._doubted = doubted
-        self._belong, self._contradicted = belong, contradicted
-        self._refuted: set[str] = set()
-        self.handovers = Counter()
-        tuning = tuning or Tuning()
+        self.name, self._host, self._monotonic = name, host, monotonic
+        self.is_low_on_space = False
+        """Set by the host when disk space is too low to retain entries for disconnected members."""
+        self._connected: set[str] = set()
+        self._conflicting: set[str] = set()
+        """Peers that are ignored until they reconnect, because they caused a `ConflictError`."""
+        context = Context(name, host, monotonic, tuning, self._connected)
+
         store.begin()
-        journal = Journal(store, tuning.cache_bytes)
-        self._trust = Trust(store, founders.voters.keys() - {name})
-        memberships = Memberships(store, journal, journal.applied_index, founders)
-        self.data_id = (store.meta(_DATA_META) or self._rng.getrandbits(64).to_bytes(8)).hex()
-        """A random number made with the store: tells it from another one under the same name
-        (`cluster.replica.identity`)."""
-        store.set_meta(_DATA_META, bytes.fromhex(self.data_id))
+        journal = self._journal = Journal(store, tuning.cache_bytes)
+        trust = self._trust = Trust(store, founders.voters.keys() - {name})
+        self.memberships = Memberships(store, journal, journal.applied_index, founders)
+        """The applied membership, and the later ones in the log."""
+        enrollment = self._enrollment = Enrollment(store, host, trust, self.memberships, rng)
         store.commit()
         journal.synced()
-        self._replication = Replication(journal, tuning, send=send, stamp=stamp)
-        self._handover, self._gathering = Handover(), EntryAssembler()
-        self._connected: set[str] = set()
-        self._snapshot_sender, self._snapshot_receiver = (
-            SnapshotSender(store, tuning, send),
-            SnapshotReceiver(store, tuning, send, self._connected),
-        )
-        self._is_adopted, self.is_removed = adopted is not None, bool(store.meta(REMOVED_META))
-        self._unsaved: dict[str, bytes] = {}
 
-        super().__init__(name, journal, memberships, monotonic, tuning, apply=apply, marked=marked)
-        self._begin_elections(monotonic(), alone=self._voting == {name}, was_torn=store.was_torn)
+        timeouts = self._timeouts = Timeouts(tuning, rng)
+        log = self._log = Log(context, journal, self.memberships)
+        core = self._core = RaftCore(context, log, timeouts)
+        self._snapshot_sender = SnapshotSender(store, tuning, host.send)
+        self._snapshot_receiver = SnapshotReceiver(store, tuning, host.send, self._connected)
+        self._elections = Elections(context, core, journal, trust, enrollment, timeouts, was_torn=store.was_torn)
+        self._replication = Replication(context, journal)
+        self._leader = LeaderRole(context, core, log, trust, self._replication)
+        self._follower = FollowerRole(context, core, log, trust, enrollment, self._elections, self._snapshot_receiver)
+        core.attach(self._elections, self._leader)
 
-    # --- what the caller sees -----------------------------------------------------------------------------------------
+    # --- input --------------------------------------------------------------------------------------------------------
 
-    @property
-    def initialized(self) -> bool:
-        """Whether this replica knows that its cluster was founded. Its connections say so in their hello."""
-        return self._trust.initialized
+    def connected(self, node: str, initialized: bool) -> None:
+        """Handle a new connection to `node`. Messages in flight on an earlier connection are lost.
 
-    @property
-    def is_trusted(self) -> bool:
-        """Whether this replica remembers all it has promised, so that its word counts (`cluster.raft.trust`)."""
-        return self._trust.is_trusted
+        `node` may be missing from this replica's membership, for example if it joined later and is now the leader.
+        """
+        self._connected.add(node)
+        self._conflicting.discard(node)
+        self._trust.connected(node, initialized)
+        self._replication.connected(node)
+        self._elections.on_peer_connected()
 
-    @property
-    def initialized_peers(self) -> list[str]:
-        """Connected replicas that know that the cluster was founded. An empty replica waits for a leader among them."""
-        return sorted(self._trust.initialized_peers)
+    def disconnected(self, node: str) -> None:
+        """Handle the loss of the connection to `node`. If it was the leader, an election starts almost immediately."""
+        self._connected.discard(node)
+        self._trust.disconnected(node)
+        self._snapshot_receiver.disconnected(node)
+        self._follower.on_disconnected(node)
 
-    @property
-    def is_lost(self) -> bool:
-        """Whether this replica has lost what it had promised, and no leader has vouched for it since."""
-        return self._trust.is_lost
+    def receive(self, node: str, message: Message) -> None:
+        """Handle a message that arrived on the current connection to `node`."""
+        if node in self._conflicting or (node not in self._connected and node not in self.membership.members):
+            return
+        try:
+            self._dispatch(node, message)
+        except ConflictError as error:
+            self._host.on_conflict(node, error)
+            self.disconnected(node)
+            self._conflicting.add(node)
+
+    def _dispatch(self, node: str, message: Message) -> None:
+        match message:
+            case AppendEntries():
+                self._follower.on_append_entries(node, message)
+            case AppendResponse():
+                self._leader.on_append_response(node, message)
+            case messages.PreVote():
+                self._elections.on_pre_vote(node, message)
+            case messages.PreVoteResponse():
+                self._elections.on_pre_vote_response(node, message)
+            case messages.RequestVote():
+                self._elections.on_request_vote(node, message)
+            case messages.Vote():
+                self._elections.on_vote(node, message)
+            case messages.TimeoutNow() if message.term == self.current_term:
+                self._core.on_timeout_now(node, message.term)
+            case messages.Admit():
+                self._follower.on_admit(node, message)
+            case messages.AckReminder():
+                self._follower.on_ack_reminder(node, message)
+            case messages.SnapshotNeeded():
+                self._follower.on_snapshot_needed(node, message)
+            case messages.SnapshotProgress():
+                self._leader.on_snapshot_progress(node, message)
+            case messages.SnapshotRequest():
+                self._snapshot_sender.on_request(node, message, self._monotonic())
+            case messages.SnapshotChunk():
+                self._snapshot_receiver.on_chunk(node, message, self._monotonic())
+            case messages.SnapshotRejected():
+                self._snapshot_sender.on_rejected(node)
+                self._host.on_snapshot_rejected()
+
+    def receive_now(self, node: str, message: Message) -> bool:
+        """Handle a message between ticks if it changes nothing durable. Return whether it was handled.
+
+        No transaction is open, so nothing may be written, and a response is sent without waiting for a commit. A
+        heartbeat therefore qualifies only if everything in its response is already durable: the term, whether this
+        replica is trusted, and the end of the log. A follower's response changes only the leader's memory. It
+        qualifies if it can make nothing due except a commit, which `next_wakeup` then reports.
+
+        Do not call this while an earlier message is waiting for a tick. A message qualifies only if its sender was
+        already responsive, so that `has_quorum` does not change.
+        """
+        match message:
+            case AppendEntries():
+                qualifies = self._follower.is_plain_heartbeat(node, message)
+            case AppendResponse():
+                qualifies = self._leader.is_plain_ack(node, message)
+            case _:
+                qualifies = False
+        if qualifies:
+            self.receive(node, message)
+        return qualifies
+
+    def continues_log(self, node: str, message: Message) -> bool:
+        """Return whether `message` only extends the log from the current leader. It then needs no `tick`."""
+        return type(message) is AppendEntries and self._follower.continues_log(node, message)
+
+    def mark_removed(self) -> None:
+        """Never campaign again, because a member has reported that this replica was removed."""
+        self._enrollment.mark_removed()
+
+    # --- ticks --------------------------------------------------------------------------------------------------------
+
+    def tick(self) -> None:
+        """Campaign, commit, apply, compact and transfer snapshots, as due. Errors from `Host.apply` propagate."""
+        core, leader = self._core, self._leader
+        self._enrollment.flush()
+        leader.advance_handover()
+        core.advance()
+        floors = self._replication.floors() + self._snapshot_sender.floors
+        self._log.compact(floors, is_low_on_space=self.is_low_on_space)
+        leader.promote_learner()
+        now_s = self._monotonic()
+        if core.is_leader:
+            self._snapshot_receiver.stop()
+        else:
+            self._snapshot_receiver.step(core.current_term, self._log.commit_index, now_s)
+        refusal = f"the store of {self.name} is damaged" if self.name in leader.ineligible else ""
+        self._snapshot_sender.step(core.current_term, refusal, now_s)
+
+    def commit(self) -> None:
+        """On the leader, commit and apply what a majority holds. This is the part of `tick` that clients wait for."""
+        if self._core.can_commit():
+            self._core.advance()
+
+    def can_commit(self) -> bool:
+        """Return whether `commit` or `tick` would advance this leader's commit index."""
+        return self._core.can_commit()
+
+    def synced(self) -> None:
+        """Count the store's last commit as durable. Raises `SnapshotInstalledError` after installing a snapshot."""
+        self._journal.synced()
+        if self._snapshot_receiver.finish_install(self._core.current_term, self._log.commit_index, self._monotonic()):
+            raise SnapshotInstalledError(f"{self.name} has installed a snapshot and must reopen its store")
+
+    def next_wakeup(self) -> float:
+        """Return the monotonic time at which `tick` must run even if no message arrives."""
+        core, log = self._core, self._log
+        if log.commit_index > log.applied_index or core.can_commit() or self._leader.handover.is_new:
+            return self._monotonic()
+        if core.is_leader:
+            wakeup_s = core.next_heartbeat_s
+        elif core.is_handover_target:
+            return self._monotonic()
+        else:
+            wakeup_s = self._elections.next_s
+        return nextafter(min(wakeup_s, self._snapshot_sender.next_s, self._snapshot_receiver.next_s), inf)
+
+    # --- leading ------------------------------------------------------------------------------------------------------
+
+    def propose(self, payload: bytes) -> int:
+        """Append an entry and return its index. `payload[0]` is the entry's kind. Raises `NotLeaderError`."""
+        return self._leader.propose(payload)
+
+    def replicate(self) -> None:
+        """On the leader, send each follower the entries that its window allows, and any heartbeats that are due."""
+        self._leader.replicate()
+
+    def confirm_leadership(self) -> None:
+        """Make the next `replicate` send heartbeats, whose responses advance `confirmed_since`."""
+        self._leader.request_heartbeats()
+
+    def confirmed_since(self) -> float:
+        """Return the time up to which a majority has confirmed this leader. See `LeaderRole.confirmed_since`."""
+        return self._leader.confirmed_since()
+
+    def change_membership(self, membership: Membership) -> int:
+        """Append a membership change and return its index. See `LeaderRole.change_membership`."""
+        return self._leader.change_membership(membership)
+
+    def transfer(self, to: str | None = None, *, cause: Cause = "stop") -> None:
+        """Hand leadership over to `to`, or to the first follower that holds the whole log.
+
+        Proposals are refused meanwhile. After `Tuning.handover_timeout_s` without success, this replica keeps leading.
+        """
+        self._leader.transfer(to, cause)
+
+    def match_index(self, name: str) -> int | None:
+        """Return the last index that `name` is known to hold, or None if this replica is not the leader."""
+        if name == self.name and self.is_leader:
+            return self.durable_index
+        follower = self._replication.followers.get(name)
+        return follower.match_index if follower is not None else None
+
+    def snapshot_percent(self, name: str) -> int | None:
+        """Return how much of a snapshot the follower `name` has fetched, or None if it is not fetching one."""
+        follower = self._replication.followers.get(name)
+        return follower.snapshot_percent if follower is not None else None
+
+    def last_clock_ms(self) -> int:
+        """Return the cluster time of the last operation in the log. See `Journal.clock_ms`."""
+        return self._journal.clock_ms()
 
     @property
     def has_quorum(self) -> bool:
-        """Whether a majority was heard lately. A follower that hears its leader takes that for a majority."""
+        """Whether this replica is in contact with a majority. For a follower, a live leader counts as one."""
         now_s = self._monotonic()
         if self.is_leader:
-            since_s = now_s - self._tuning.election_min_s
-            heard = {name for name, at_s in self._answered_s.items() if at_s > since_s}
-            return self._is_majority(heard | {self.name})
-        return self._hears_leader(now_s) or self._is_majority(self._connected | {self.name})
+            return self._leader.has_quorum(now_s)
+        return self._elections.has_live_leader(now_s) or self._core.is_majority(self._connected | {self.name})
+
+    # --- state of the parts -------------------------------------------------------------------------------------------
+
+    @property
+    def is_leader(self) -> bool:
+        """Whether this replica considers itself the leader. A newer leader may already exist."""
+        return self._core.is_leader
+
+    @property
+    def leader(self) -> str | None:
+        """The current leader, if known."""
+        return self._core.leader
+
+    @property
+    def current_term(self) -> int:
+        """The highest term that this replica has seen."""
+        return self._core.current_term
+
+    @property
+    def first_index(self) -> int:
+        """Index of the first entry that can still be replicated."""
+        return self._journal.first_index
+
+    @property
+    def last_index(self) -> int:
+        """Index of the last entry in the log."""
+        return self._journal.last_index
+
+    @property
+    def durable_index(self) -> int:
+        """Index of the last entry that would survive a crash."""
+        return self._journal.durable_index
+
+    @property
+    def commit_index(self) -> int:
+        """Index of the last entry known to be committed."""
+        return self._log.commit_index
+
+    @property
+    def applied_index(self) -> int:
+        """Index of the last applied entry."""
+        return self._log.applied_index
+
+    @property
+    def has_applied_own_term(self) -> bool:
+        """Whether an entry of the current term is applied, and with it all that earlier leaders committed."""
+        return self._journal.applied_term == self._core.current_term
+
+    @property
+    def membership(self) -> Membership:
+        """The membership in effect: the last one in the log, committed or not."""
+        return self.memberships.latest
+
+    @property
+    def may_propose(self) -> bool:
+        """Whether `propose` would succeed: this replica is the leader and is not handing over."""
+        return self._leader.may_propose
+
+    @property
+    def may_change(self) -> bool:
+        """Whether a membership change may start now."""
+        return self._leader.may_change
+
+    @property
+    def handover_candidates(self) -> dict[str, int]:
+        """The match index of each follower that could take over immediately."""
+        return self._leader.handover_candidates
+
+    @property
+    def handovers(self) -> Counter[Cause]:
+        """Number of handovers that this replica has started, by cause."""
+        return self._leader.handovers
+
+    @property
+    def was_handover_target(self) -> bool:
+        """Whether this replica is the leader because the previous one handed over to it."""
+        return self._core.is_leader and self._elections.was_forced
+
+    @property
+    def election_steps(self) -> Counter[str]:
+        """How often this replica has requested pre-votes ("asked"), "campaigned" and "won" since it started."""
+        return self._elections.steps
+
+    @property
+    def initialized(self) -> bool:
+        """Whether this replica has evidence that its cluster was founded (`cluster.raft.trust`)."""
+        return self._trust.initialized
+
+    @property
+    def initialized_peers(self) -> list[str]:
+        """The connected peers that are initialized. An empty replica waits for one of them to lead."""
+        return sorted(self._trust.initialized_peers)
+
+    @property
+    def is_trusted(self) -> bool:
+        """Whether this replica remembers all its votes and acknowledgements, and so counts towards a quorum."""
+        return self._trust.is_trusted
+
+    @property
+    def is_lost(self) -> bool:
+        """Whether this replica has lost data, and no leader has admitted it since."""
+        return self._trust.is_lost
 
     @property
     def is_blank(self) -> bool:
-        """Whether this replica holds nothing, has promised nothing, and belongs to no cluster yet."""
-        return not (self._trust.is_trusted or self._is_adopted or self.last_index > 1)
+        """Whether this replica has no entries, has never voted, and belongs to no cluster yet."""
+        return self._enrollment.is_blank
 
     @property
-    def snapshot_error(self) -> str | None:
-        """The reason why this replica cannot get what the leader's log does not hold any more, or None."""
-        return self._snapshot_receiver.error
+    def is_removed(self) -> bool:
+        """Whether this replica has learned that it was removed from the cluster."""
+        return self._enrollment.is_removed
+
+    @property
+    def data_id(self) -> str:
+        """The store's random ID, which tells apart two stores used under one name (`cluster.replica.identity`)."""
+        return self._enrollment.data_id
+
+    @property
+    def needs_snapshot(self) -> bool:
+        """Whether this replica is behind the start of the leader's log, and is fetching a snapshot."""
+        return self._snapshot_receiver.is_active
 
     @property
     def needs_old_space(self) -> bool:
@@ -199,268 +433,33 @@ class Engine(LeaderRole):
         return self._snapshot_receiver.needs_old_space
 
     @property
-    def needs_snapshot(self) -> bool:
-        """Whether this replica is behind the start of the leader's log, and is fetching a snapshot."""
-        return self._snapshot_receiver.is_active
+    def snapshot_error(self) -> str | None:
+        """The reason why fetching a snapshot is failing, or None."""
+        return self._snapshot_receiver.error
 
-    def next_wakeup(self) -> float:
-        """Monotonic time in seconds at which `tick` must run even if nothing arrives."""
-        if self.commit_index > self.applied_index or self.can_commit() or self._handover.is_new:
-            return self._monotonic()
-        if self.is_leader:
-            wakeup_s = self._next_heartbeat_s
-        elif self._is_handed_over_to:
-            return self._monotonic()
-        else:
-            wakeup_s = max(self._election_deadline_s, self._rest_until_s)
-        return nextafter(min(wakeup_s, self._snapshot_sender.next_s, self._snapshot_receiver.next_s), inf)
+    @property
+    def ineligible(self) -> frozenset[str]:
+        """Set by the host: replicas that must not lead or serve snapshots, because their store is damaged."""
+        return self._leader.ineligible
 
-    # --- what the caller does -----------------------------------------------------------------------------------------
+    @ineligible.setter
+    def ineligible(self, value: frozenset[str]) -> None:
+        self._leader.ineligible = value
 
-    def connected(self, node: str, initialized: bool) -> None:
-        """Begin to speak with `node`, over a new connection. Whatever was under way on an earlier one is lost.
+    @property
+    def last_choice(self) -> frozenset[str]:
+        """Set by the host: replicas that should lead only if no other one can, because their disk is nearly full."""
+        return self._leader.last_choice
 
-        It may be a node that this replica's journal knows nothing of yet: a leader of later times, for example.
-        """
-        self._connected.add(node)
-        self._refuted.discard(node)
-        self._trust.connected(node, initialized)
-        self._replication.connected(node)
-        if self.leader is None:
-            self._hurry()
+    @last_choice.setter
+    def last_choice(self, value: frozenset[str]) -> None:
+        self._leader.last_choice = value
 
-    def disconnected(self, node: str) -> None:
-        """Stop speaking with `node`: the connection is gone. If it led, an election begins almost at once."""
-        self._connected.discard(node)
-        self._trust.disconnected(node)
-        self._snapshot_receiver.disconnected(node)
-        if self.leader == node:
-            self.leader = None
-            self._gathering.forget()
-            deadline_s = self._monotonic() + self._jitter_s()
-            self._election_deadline_s = min(self._election_deadline_s, deadline_s)
-            self._rest_until_s = 0.0
+    @property
+    def election_delay_s(self) -> float:
+        """Set by the host: extra wait before campaigning, so that this replica leads only if no other one can."""
+        return self._timeouts.election_delay_s
 
-    def receive(self, node: str, message: Message) -> None:
-        """Handle a message that came over the present connection to `node`."""
-        if node in self._refuted or (node not in self._connected and node not in self.membership.members):
-            return
-        try:
-            self._receive(node, message)
-        except ContradictionError as error:
-            if self._contradicted is None:
-                raise
-            self.disconnected(node)
-            self._refuted.add(node)
-            self._contradicted(node, str(error))
-
-    def _receive(self, node: str, message: Message) -> None:
-        match message:
-            case AppendEntries():
-                self._on_append(node, message)
-            case AppendResponse():
-                self._on_appended(node, message)
-            case PreVote():
-                self._on_pre_vote(node, message)
-            case PreVoteResponse():
-                self._on_pre_voted(node, message)
-            case RequestVote():
-                self._on_request_vote(node, message)
-            case Vote():
-                self._on_vote(node, message)
-            case TimeoutNow() if message.term == self.current_term:
-                self._take_timeout_now(node, message.term)
-            case Admit() if message.term == self.current_term and self.leader == node and not self._trust.is_trusted:
-                self._trust.admitted()
-                self._set_term(self.current_term, node)
-                self._votes_from_s = self._monotonic() + self._tuning.election_max_s
-            case AckReminder() if message.term >= self.current_term and self._trust.is_trusted:
-                self._on_reminder(node, message)
-            case SnapshotNeeded() if message.term >= self.current_term:
-                self._on_behind(node, message)
-            case SnapshotProgress() if message.term == self.current_term and self.is_leader:
-                self._replication.catching_up(node, message)
-            case SnapshotRequest():
-                self._snapshot_sender.asked(node, message, self._monotonic())
-            case SnapshotChunk():
-                self._snapshot_receiver.on_chunk(node, message, self.commit_index, self._monotonic())
-            case SnapshotRejected():
-                self._snapshot_sender.doubted(node)
-                self._doubted()
-
-    def receive_now(self, node: str, message: Message) -> bool:
-        """Handle a message between two ticks, if nothing durable comes of it. Returns whether it did.
-
-        No transaction is open, so nothing may be written, and what is sent leaves before any commit. So a heartbeat is
-        taken only when all that its answer says is durable: the term, whether this replica is trusted, the end of the
-        journal. An answer to the leader only changes what the leader keeps in memory. It is taken when that makes
-        nothing due but a commit, and `next_wakeup` tells of that.
-
-        Nothing may be offered while an earlier message waits for a tick. Either side must have heard the other lately,
-        so that what `has_quorum` says does not change.
-        """
-        match message:
-            case AppendEntries():
-                is_idle = self._is_mere_heartbeat(node, message)
-            case AppendResponse():
-                is_idle = self._is_mere_answer(node, message)
-            case _:
-                is_idle = False
-        if is_idle:
-            self.receive(node, message)
-        return is_idle
-
-    def tick(self) -> None:
-        """Do what is due: begin an election, commit, apply, compact. Raises what `apply` raises."""
-        while self._unsaved:
-            self._store.set_meta(*self._unsaved.popitem())
-        self._hand_over()
-        self._let_time_pass()
-        self._compact()
-        self._promote()
-        now_s = self._monotonic()
-        if self.is_leader:
-            self._snapshot_receiver.stop()
-        else:
-            self._snapshot_receiver.step(self.current_term, self.commit_index, now_s)
-        refusal = f"the store of {self.name} is damaged" if self.name in self.ineligible else ""
-        self._snapshot_sender.step(self.current_term, refusal, now_s)
-
-    def commit(self) -> None:
-        """Commit and apply what a majority holds, as leader: the part of `tick` for which clients wait."""
-        if self.can_commit():
-            self._let_time_pass()
-
-    def continues_log(self, node: str, message: Message) -> bool:
-        """Whether the leader that is followed sends what comes next. That needs `receive`, but no `tick`."""
-        return (
-            type(message) is AppendEntries
-            and message.term == self.current_term
-            and node == self.leader
-            and message.prev_index >= self._journal.last_index
-            and not (self._unsaved or self._snapshot_receiver.is_verifying)
-        )
-
-    def synced(self) -> None:
-        """Count as durable what the store has committed. Raises `SnapshotInstalledError` if another state took its
-        place."""
-        self._journal.synced()
-        if self._snapshot_receiver.finish_install(self.current_term, self.commit_index, self._monotonic()):
-            raise SnapshotInstalledError(f"{self.name} begins again on another replica's state")
-
-    def mark_removed(self) -> None:
-        """Never campaign again: members say that this replica was removed."""
-        self._unsaved[REMOVED_META] = b"1"
-        self.is_removed = True
-
-    # --- following ----------------------------------------------------------------------------------------------------
-
-    def _is_mere_heartbeat(self, node: str, message: AppendEntries) -> bool:
-        """Whether the leader that is followed and heard says only that it leads, of a journal that is durable here."""
-        journal = self._journal
-        return (
-            self.leader == node
-            and message.term == self.current_term
-            and not message.entries
-            and (message.part is None or message.part.end < message.part.size)
-            and (message.prev_index, message.prev_term) == (journal.last_index, journal.last_term)
-            and journal.durable_index == journal.last_index
-            and not self._unsaved
-            and self._hears_leader(self._monotonic())
-        )
-
-    def _on_append(self, node: str, message: AppendEntries) -> None:
-        if message.term < self.current_term:
-            self._answer(node, message, ok=False)
-            return
-        prev = message.prev_index
-        differs = self._differs(prev, message.prev_term)  # nobody is followed who contradicts what is committed
-        self._follow(node, message.term)
-        self._observe(message.clock_ms)
-        if differs:
-            self._answer(node, message, ok=False)
-            return
-        self._take_entries(prev + 1, message.entries)
-        verified, part_end = prev + len(message.entries), 0
-        if message.part is not None:
-            verified, part_end = self._take_part(prev + 1, message.part)
-        if verified:
-            self._snapshot_receiver.stop()
-        self._advance_commit(message.commit_index, verified)
-        self._answer(node, message, ok=True, match_index=verified, part_end=part_end)
-
-    def _take_part(self, index: int, part: EntryPart) -> tuple[int, int]:
-        """Gather the entry at `index`. Returns up to where this has shown the journal to be the leader's, and how much
-        of the entry after that is here."""
-        if index > self.last_index or self._differs(index, part.term):
-            part_end = self._gathering.take(index, part)
-            if part_end < part.size:
-                return index - 1, part_end
-            self._take_entries(index, [(part.term, self._gathering.whole())])
-        return index, 0
-
-    def _take_entries(self, index: int, entries: list[tuple[int, bytes]]) -> None:
-        """Append what is new from `index` on. Only an entry of another term is truncated, with all that follow it."""
-        for term, payload in entries:
-            if index <= self.last_index and self._differs(index, term):
-                self._truncate(index)
-            if index > self.last_index:
-                self._append(index, term, payload)
-                self._trust.appended()
-            index += 1
-
-    def _answer(self, node: str, message: AppendEntries, *, ok: bool, match_index: int = 0, part_end: int = 0) -> None:
-        answer = AppendResponse(
-            self.current_term,
-            ok,
-            message.prev_index,
-            match_index,
-            self.commit_index + 1,
-            message.echo,
-            self._wall_ms(),
-            self._has_space(),
-            self._trust.is_trusted,
-            self._stamp(),
-            part_end,
-        )
-        self._send(node, answer)
-
-    def _on_reminder(self, node: str, message: AckReminder) -> None:
-        """Be lost if an acknowledged entry is gone: only the leader of a later term could have taken it back."""
-        index, term = message.index, message.index_term
-        if index > self.last_index or (term is not None and self._differs(index, term)):
-            self._follow(node, message.term)
-            self._trust.forgot()
-
-    def _on_behind(self, node: str, message: SnapshotNeeded) -> None:
-        self._follow(node, message.term)
-        self._snapshot_receiver.start(message.sources, message.last_index)
-        self._snapshot_receiver.committed(message.commit_index, self._monotonic())
-        taking = self._snapshot_receiver
-        self._send(node, SnapshotProgress(message.term, self.commit_index + 1, taking.percent, taking.resume_after))
-
-    def _floors(self) -> list[int]:
-        return super()._floors() + self._snapshot_sender.floors
-
-    def _join_cluster(self, node: str | None) -> None:
-        """Make a blank replica belong to a cluster, before it follows or elects `node`, or founds one (None)."""
-        if self._belong is not None and self.is_blank:
-            cluster = self._belong(node)
-            self._store.set_meta(ADOPTED_META, cluster.encode())
-            self._is_adopted = True
-            self._memberships.adopt(cluster)
-
-    def _follow(self, leader: str, term: int) -> None:
-        """Follow `leader`, which leads in `term`: that is not below the current one."""
-        self._join_cluster(leader)
-        if term == self.current_term and self.is_leader:
-            raise ContradictionError(f"{leader} and {self.name} both lead in term {term}")
-        if term > self.current_term:
-            self._enter_term(term)
-        if self.leader != leader:
-            self._gathering.forget()
-            self._begin_following(leader)
-        self._leader_heard_s = self._monotonic()
-        self._granted = None
-        if not self._is_handed_over_to:
-            self._election_deadline_s = self._leader_heard_s + self._timeout_s()
+    @election_delay_s.setter
+    def election_delay_s(self, value: float) -> None:
+        self._timeouts.election_delay_s = value

@@ -1,4 +1,4 @@
-"""A large entry on its way in: a follower gathers its parts in memory, and the journal gets it whole."""
+"""Reassembly of an entry that is too large for one message. The parts stay in memory until the entry is complete."""
 
 from __future__ import annotations
 
@@ -6,20 +6,20 @@ from trimaran.cluster.raft.messages import EntryPart
 
 
 class EntryAssembler:
-    """The parts of one entry, at most. An index and a term name an entry, so parts of both belong together."""
+    """Collects the parts of one entry at a time. Index and term identify the entry that a part belongs to."""
 
     def __init__(self) -> None:
         self._entry = (0, 0)
         self._data: list[bytes] = []
         self._end = 0
 
-    def take(self, index: int, part: EntryPart) -> int:
-        """Take a part of the entry at `index`. Returns how many bytes of that entry are here, from its first on.
+    def add(self, index: int, part: EntryPart) -> int:
+        """Add a part of the entry at `index`. Return how many contiguous bytes of that entry have arrived.
 
-        A first part begins anew. One that does not follow the last is left out: the leader will send all again.
+        A part at offset 0 restarts the entry. A part out of sequence is ignored: the leader will resend the entry.
         """
         if part.offset == 0:
-            self.forget()
+            self.reset()
             self._entry = (index, part.term)
         if self._entry != (index, part.term):
             return 0
@@ -28,12 +28,12 @@ class EntryAssembler:
             self._end = part.end
         return self._end
 
-    def whole(self) -> bytes:
-        """The entry's payload, all parts of which are here. They are forgotten."""
+    def finish(self) -> bytes:
+        """Return the payload of the completed entry, and reset."""
         payload = b"".join(self._data)
-        self.forget()
+        self.reset()
         return payload
 
-    def forget(self) -> None:
-        """Drop what was gathered: the leader or the connection is another one."""
+    def reset(self) -> None:
+        """Discard the collected parts, for example because the leader or the connection has changed."""
         self._entry, self._data, self._end = (0, 0), [], 0

@@ -1,7 +1,7 @@
-"""Handing over: a leader has another replica lead in its place, as soon as that one has everything.
+"""Leadership transfer (Ongaro's thesis, section 3.10): the leader tells a follower with the whole log to campaign.
 
-The leader takes no proposals meanwhile, so that there comes a moment at which the other has everything. If it does not
-come in time the leader leads on.
+The leader accepts no proposals during a handover, so that a follower can catch up completely. If the handover times
+out, the leader resumes normal operation.
 """
 
 from __future__ import annotations
@@ -11,55 +11,57 @@ from dataclasses import dataclass
 from typing import Literal
 
 Cause = Literal["stop", "removal", "damage", "no_room"]
-"""Reasons to hand over: the leader's node stops, it is to be removed, its store is damaged, or its disk has too little
-room while others have enough."""
+"""Reasons for a handover: the leader's node is stopping, it is being removed, its store is damaged, or its disk is low
+on free space while other disks are not."""
 
 
 @dataclass(slots=True)
 class _Attempt:
     to: str | None
-    until_s: float
+    deadline_s: float
     is_new: bool = True
-    is_asked: bool = False
+    has_target: bool = False
 
 
 class Handover:
-    """Keeps the one attempt that may be under way."""
+    """Tracks the handover in progress, if there is one."""
 
     def __init__(self) -> None:
         self._attempt: _Attempt | None = None
 
     @property
-    def is_under_way(self) -> bool:
-        """Whether an attempt is under way."""
+    def is_active(self) -> bool:
+        """Whether a handover is in progress."""
         return self._attempt is not None
 
     @property
     def is_new(self) -> bool:
-        """Whether no heir was looked for since the attempt began: there may be one already."""
+        """Whether `choose_target` has not run yet for this handover. A follower may already qualify."""
         return self._attempt is not None and self._attempt.is_new
 
-    def begin(self, to: str | None, until_s: float) -> None:
-        """Try until then to hand over to `to`, or to whoever has most."""
-        self._attempt = _Attempt(to, until_s)
+    def start(self, to: str | None, deadline_s: float) -> None:
+        """Try until `deadline_s` to hand over to `to`, or to any follower if it is None."""
+        self._attempt = _Attempt(to, deadline_s)
 
-    def end(self) -> None:
-        """End the attempt."""
+    def cancel(self) -> None:
+        """End the handover."""
         self._attempt = None
 
-    def heir(self, able: Mapping[str, int], last_index: int, now_s: float, last_choice: Container[str]) -> str | None:
-        """Return the replica to ask to campaign at once; None: none yet, or one was asked already.
+    def choose_target(
+        self, eligible: Mapping[str, int], last_index: int, now_s: float, last_choice: Container[str]
+    ) -> str | None:
+        """Return the follower to send `TimeoutNow` to, or None if none qualifies yet or one was already chosen.
 
-        able: replicas that could lead, and up to where each holds the log. avoided: those to ask only if no other one
-        has everything.
+        eligible: the match index of each follower that may lead. last_choice: followers to choose only if no other one
+        holds the whole log.
         """
         attempt = self._attempt
-        if attempt is not None and now_s > attempt.until_s:
+        if attempt is not None and now_s > attempt.deadline_s:
             attempt = self._attempt = None
-        if attempt is None or attempt.is_asked:
+        if attempt is None or attempt.has_target:
             return None
         attempt.is_new = False
-        fit = [name for name, index in able.items() if index == last_index and attempt.to in (None, name)]
-        heir = max(fit, key=lambda name: (name not in last_choice, name), default=None)
-        attempt.is_asked = heir is not None
-        return heir
+        ready = [name for name, index in eligible.items() if index == last_index and attempt.to in (None, name)]
+        target = max(ready, key=lambda name: (name not in last_choice, name), default=None)
+        attempt.has_target = target is not None
+        return target

@@ -1,20 +1,20 @@
-"""Membership: the replicated record of who belongs to the cluster, changed one member at a time.
+"""Cluster membership: a replicated record that changes by one member at a time.
 
-A *voter* counts towards majorities. A *learner* is sent everything and counts for nothing; it is made a voter when it
-holds everything. A name that was removed is never used again, so whatever its old owner still says is known to be old.
-A change is a log entry of its own kind.
+A *voter* counts towards majorities. A *learner* receives the log but does not count, and is promoted to voter once it
+has caught up. The name of a removed member is never reused, so any message under that name is known to be stale. A
+change is a log entry of kind `MEMBERSHIP_KIND`.
 
-    membership entry = kind u8 | record                     the whole membership after the change, not the change
-    state MEMBERSHIP_KEY = record                           of the last applied entry; travels with every copy
+    membership entry = kind u8 | record          the complete membership after the change
+    state MEMBERSHIP_KEY = record                from the last applied entry; included in every snapshot
 
-The membership in force is that of the last membership entry in the journal, committed or not: it takes effect when it
-is appended and is undone when it is truncated (Ongaro's thesis, section 4.1). A replica without any such entry has
-never seen a change, and takes the nodes that it was configured with for voters.
+The membership in effect is the last one in the log, committed or not. It takes effect when it is appended, and is
+reverted when it is truncated (Ongaro's thesis, section 4.1). A replica that has never seen a membership entry uses its
+configured nodes as the voters.
 
-Why one change at a time. Majorities of two memberships share a member if these differ in one voter. So a leader appends
-the next change only when the last one is committed, and its first only when an entry of its own term is. Without the
-latter, two leaders could each replace the other's uncommitted change by one of its own, with majorities that share
-nobody.
+Changes are made one at a time because the majorities of two memberships overlap if they differ by one voter. A leader
+therefore appends a change only after the previous one is committed. It also waits until an entry of its own term is
+committed. Without that second rule, two leaders could each overwrite the other's uncommitted change, using majorities
+that do not overlap.
 """
 
 from __future__ import annotations
@@ -31,12 +31,13 @@ MEMBERSHIP_KIND = 2
 """Kind of an entry that holds a membership."""
 
 MEMBERS_MAX = 8
-"""Most members of a cluster. Each one more costs every write a copy. Seven survive the loss of three, and the eighth
-replaces one of them."""
+"""Maximum number of members. Each member adds a copy to every write. Seven tolerate the loss of three, and the eighth
+allows one of them to be replaced.
+"""
 
 
 class ChangeRefusedError(Exception):
-    """The membership cannot be changed like this, or not now. `code` is for programs, the message for people."""
+    """A membership change is invalid, or is not possible now. `code` is machine-readable, `detail` is for users."""
 
     def __init__(self, code: str, detail: str) -> None:
         super().__init__(detail)
@@ -44,10 +45,10 @@ class ChangeRefusedError(Exception):
 
 
 class Membership(msgspec.Struct, array_like=True, frozen=True):
-    """Addresses by name: of those who vote and of those who do not yet; and the names that were removed.
+    """The addresses of the voters and learners by name, and the names of removed members.
 
-    `cluster` is the cluster's identity: nodes with another one are strangers. It changes only when a cluster that has
-    lost its majority is recovered by force, so that what was left behind is not taken for a part of it.
+    `cluster` is the cluster ID. Nodes with a different ID are refused. It changes only when a cluster that has lost its
+    majority is recovered by force, so that the nodes left behind cannot rejoin by accident.
     """
 
     cluster: str
@@ -57,16 +58,16 @@ class Membership(msgspec.Struct, array_like=True, frozen=True):
 
     @property
     def members(self) -> dict[str, str]:
-        """Addresses of all, by name."""
+        """The addresses of all voters and learners, by name."""
         return self.voters | self.learners
 
     @property
     def age(self) -> int:
-        """A number that grows when a member joins, gets a vote or goes: the later of two memberships has more."""
+        """A number that grows with every addition, promotion and removal, and so orders two memberships."""
         return len(self.members) + len(self.voters) + 3 * len(self.removed)
 
     def with_learner(self, name: str, address: str) -> Membership:
-        """With a new learner. The same again changes nothing. Raises `ChangeRefusedError`."""
+        """Return the membership with a learner added. Idempotent. Raises `ChangeRefusedError`."""
         members = self.members
         if members.get(name) == address:
             return self
@@ -84,12 +85,12 @@ class Membership(msgspec.Struct, array_like=True, frozen=True):
         return self._with(learners=self.learners | {name: address})
 
     def with_voter(self, name: str) -> Membership:
-        """With the learner `name` made a voter."""
+        """Return the membership with the learner `name` promoted to voter."""
         learners = {other: address for other, address in self.learners.items() if other != name}
         return self._with(voters=self.voters | {name: self.learners[name]}, learners=learners)
 
     def without(self, name: str) -> Membership:
-        """Without a member. The same again changes nothing. Raises `ChangeRefusedError`."""
+        """Return the membership with a member removed. Idempotent. Raises `ChangeRefusedError`."""
         if name in self.removed:
             return self
         self._check_member(name)
@@ -100,7 +101,7 @@ class Membership(msgspec.Struct, array_like=True, frozen=True):
         return self._with(voters=voters, learners=learners, removed=tuple(sorted({*self.removed, name})))
 
     def moved(self, name: str, address: str) -> Membership:
-        """With a member at another address. The same again changes nothing. Raises `ChangeRefusedError`."""
+        """Return the membership with a member's address changed. Idempotent. Raises `ChangeRefusedError`."""
         self._check_member(name)
         if self.members[name] == address:
             return self
@@ -122,16 +123,13 @@ class Membership(msgspec.Struct, array_like=True, frozen=True):
                 raise ChangeRefusedError("address_in_use", f"{address} is the address of {name}")
 
 
-def check_majority_left(present: Membership, wanted: Membership, sound: Set[str]) -> None:
-    """Raise `ChangeRefusedError` when those who would be left to vote could not commit anything now, not even this.
-
-    `sound` are those who can be counted on.
-    """
-    sound &= wanted.voters.keys()
-    if 2 * len(sound) <= len(wanted.voters) and not wanted.voters.keys() >= present.voters.keys():
+def check_majority_left(current: Membership, proposed: Membership, healthy: Set[str]) -> None:
+    """Raise `ChangeRefusedError` if a removal would leave no healthy majority, even to commit the removal itself."""
+    healthy &= proposed.voters.keys()
+    if 2 * len(healthy) <= len(proposed.voters) and not proposed.voters.keys() >= current.voters.keys():
         raise ChangeRefusedError(
             "no_majority_left",
-            f"of the voters that would be left, {', '.join(wanted.voters)}, only {', '.join(sorted(sound))} "
+            f"of the voters that would be left, {', '.join(proposed.voters)}, only {', '.join(sorted(healthy))} "
             "can be counted on now, which is no majority",
         )
 
@@ -141,33 +139,33 @@ _decode = msgspec.msgpack.Decoder(Membership).decode
 
 
 def encode_membership(membership: Membership) -> bytes:
-    """The payload of the entry that puts `membership` in force."""
+    """Return the payload of the log entry for `membership`."""
     return bytes((MEMBERSHIP_KIND,)) + _encode(membership)
 
 
 def read_record(store: Store) -> Membership | None:
-    """The applied membership; None if it was never changed."""
+    """Return the applied membership, or None if it has never changed."""
     record = store.get(MEMBERSHIP_KEY)
     return None if record is None else _decode(record)
 
 
 class Memberships:
-    """Keeps the applied membership, and those in the journal after it."""
+    """Tracks the applied membership, and the later ones in the log."""
 
     def __init__(self, store: Store, journal: Journal, applied_index: int, configured: Membership) -> None:
-        """Read the record, and look for entries that are not applied yet."""
+        """Load the applied membership, and scan the unapplied entries for later ones."""
         self._store = store
         self.applied = read_record(store)
         self._configured = configured
         self._entries: list[tuple[int, Membership]] = []
         self.version = 0
-        """Number of changes so far."""
+        """A counter that increases whenever any of these memberships changes."""
         for index in range(applied_index + 1, journal.last_index + 1):
             self.appended(index, journal.entry(index).payload)
 
     @property
     def latest(self) -> Membership:
-        """The membership in force."""
+        """The membership in effect."""
         return self._entries[-1][1] if self._entries else self.applied or self._configured
 
     @property
@@ -177,21 +175,21 @@ class Memberships:
 
     @property
     def known(self) -> list[Membership]:
-        """All memberships that are in force, or may come back into force when entries are truncated."""
+        """The membership in effect, and those that a truncation could bring back into effect, oldest first."""
         return [self.applied or self._configured, *(membership for _, membership in self._entries)]
 
     @property
     def is_changed(self) -> bool:
-        """Whether the membership in force comes from the log, and not from the configuration."""
+        """Whether the membership in effect comes from the log rather than from the configuration."""
         return bool(self._entries or self.applied)
 
     def adopt(self, cluster: str) -> None:
-        """Belong to `cluster` from now on. Only for a blank replica."""
+        """Adopt the cluster ID `cluster`. Only valid on a blank replica."""
         self._configured = msgspec.structs.replace(self._configured, cluster=cluster)
         self.version += 1
 
     def appended(self, index: int, payload: bytes) -> bool:
-        """Look at an appended entry. Returns whether another membership is in force now."""
+        """Track an appended entry. Return whether it changed the membership in effect."""
         if payload[0] != MEMBERSHIP_KIND:
             return False
         self._entries.append((index, _decode(payload[1:])))
@@ -199,7 +197,7 @@ class Memberships:
         return True
 
     def truncated(self, index: int) -> bool:
-        """Forget the entries from `index` on. Returns whether another membership is in force now."""
+        """Forget the entries from `index` on. Return whether that changed the membership in effect."""
         before = len(self._entries)
         while self._entries and self._entries[-1][0] >= index:
             self._entries.pop()
@@ -216,6 +214,6 @@ class Memberships:
 
 
 def configured(members: Mapping[str, str] | Iterable[str], cluster: str = "") -> Membership:
-    """Return the membership before the first change: all configured nodes vote. Names do where nobody dials."""
+    """Return the initial membership, in which all configured nodes vote. Without a network, names alone suffice."""
     addresses = dict(members) if isinstance(members, Mapping) else dict.fromkeys(members, "")
     return Membership(cluster, addresses)

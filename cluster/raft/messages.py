@@ -1,12 +1,12 @@
-"""Messages between replicas.
+"""The messages that replicas exchange.
 
-A message is *urgent* when it promises nothing: it may leave before this tick's transaction is durable. All others are
-promises (votes, acknowledgements, whatever names a term that was just adopted) and must be held back until the store
-has committed, else a crash would break a promise already given. The caller of the engine does the holding back; it
-looks at the class attribute.
+An *urgent* message does not depend on the current tick's transaction, so it may be sent before that is durable. All
+others (votes, acknowledgements, and anything that carries a newly adopted term) must be held back until the store has
+committed. Otherwise a crash could make the replica forget what it has already told a peer. The engine's host does the
+holding back, based on the class attribute `urgent`.
 
-All but those of mending name their sender's term. Bytes travel as MessagePack with a small tag; nothing is ever
-unpickled.
+All messages except those for entry repair carry the sender's term. They are encoded as MessagePack arrays with an
+integer tag. Pickle is never used.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from trimaran.storage.base.protocols import DamagedEntry, Patch
 
 
 class EntryPart(msgspec.Struct, array_like=True, frozen=True):
-    """`data` of an entry of `size` bytes, from `offset` on. `term` is the entry's."""
+    """A slice of a large entry: `data` starts at `offset` of the entry's `size` bytes. `term` is the entry's term."""
 
     term: int
     size: int
@@ -29,18 +29,19 @@ class EntryPart(msgspec.Struct, array_like=True, frozen=True):
 
     @property
     def end(self) -> int:
-        """Offset of what follows. The last part ends at `size`."""
+        """Offset of the next part. For the last part it equals `size`."""
         return self.offset + len(self.data)
 
 
 class AppendEntries(msgspec.Struct, array_like=True, frozen=True, tag=1):
-    """The leader's entries after `prev_index`, perhaps none (a heartbeat). → `AppendResponse`.
+    """The leader's entries after `prev_index`, or a heartbeat if there are none. Response: `AppendResponse`.
 
-    An entry too large for one message comes in parts, as `part` of messages without entries: each is a heartbeat too.
+    An entry that is too large for one message is sent as the `part` of several messages without entries. Each of them
+    also serves as a heartbeat.
 
-    Urgent: an entry counts for its leader only when it is durable there, and a term only leads once it is.
-    `prev_index` 0 precedes everything and always matches. `clock_ms` is the leader's cluster time (0: unknown), `echo`
-    its monotonic clock (seconds), which comes back in the answer.
+    This message is urgent because the leader counts its own copy of an entry only once that is durable, and its term
+    was durable before it was elected. `prev_index` 0 precedes all entries and always matches. `clock_ms` is the
+    leader's cluster time (0 if unknown). `echo` is its monotonic time in seconds, which the response returns.
     """
 
     urgent: ClassVar[bool] = True
@@ -55,14 +56,14 @@ class AppendEntries(msgspec.Struct, array_like=True, frozen=True, tag=1):
 
 
 class AppendResponse(msgspec.Struct, array_like=True, frozen=True, tag=2):
-    """The answer to an `AppendEntries` with this `prev_index` and `echo`.
+    """The response to the `AppendEntries` with the same `prev_index` and `echo`.
 
-    ok: every entry up to `match_index` is durable here and the same as the leader's.
-    not ok: the entry before was another one; the leader may go on at `next_index`.
-    trusted: this answer may count towards a majority (`cluster.raft.trust`).
-    has_space: there is enough room on this replica's disk.
-    wall_ms, clock_ms: its wall clock, and the cluster time it has come to (0: unknown).
-    part_end: so many bytes of the entry after `match_index` are here, if a part of it was sent.
+    ok: if true, the entries up to `match_index` are durable here and match the leader's. If false, the consistency
+        check failed, and the leader may retry from `next_index`.
+    trusted: whether this response may count towards a majority (`cluster.raft.trust`).
+    has_space: whether this replica's disk has enough free space.
+    wall_ms, clock_ms: this replica's wall clock, and its cluster time (0 if unknown).
+    part_end: bytes received of the entry after `match_index`, if the request carried a part of it.
     """
 
     urgent: ClassVar[bool] = False
@@ -80,7 +81,7 @@ class AppendResponse(msgspec.Struct, array_like=True, frozen=True, tag=2):
 
 
 class PreVote(msgspec.Struct, array_like=True, frozen=True, tag=3):
-    """Asks: would you vote for me in `term`, which I have not begun? → `PreVoteResponse` with the same `round`."""
+    """Asks whether the receiver would vote for the sender in `term`, its next term. Response: `PreVoteResponse`."""
 
     urgent: ClassVar[bool] = True
     term: int
@@ -90,7 +91,7 @@ class PreVote(msgspec.Struct, array_like=True, frozen=True, tag=3):
 
 
 class PreVoteResponse(msgspec.Struct, array_like=True, frozen=True, tag=4):
-    """Answers a `PreVote`. `term` is the answerer's own."""
+    """The response to the `PreVote` with the same `round`. `term` is the responder's current term."""
 
     urgent: ClassVar[bool] = True
     term: int
@@ -99,7 +100,7 @@ class PreVoteResponse(msgspec.Struct, array_like=True, frozen=True, tag=4):
 
 
 class RequestVote(msgspec.Struct, array_like=True, frozen=True, tag=5):
-    """Asks for a vote: the sender has begun `term`. → `Vote`, or silence. `forced`: the leader itself asked it to."""
+    """Requests a vote in `term`. Response: `Vote`, or none. `forced`: the leader is handing over to the sender."""
 
     urgent: ClassVar[bool] = False
     term: int
@@ -109,30 +110,31 @@ class RequestVote(msgspec.Struct, array_like=True, frozen=True, tag=5):
 
 
 class Vote(msgspec.Struct, array_like=True, frozen=True, tag=6):
-    """Gives the sender's only vote in `term`."""
+    """Grants the sender's vote in `term`."""
 
     urgent: ClassVar[bool] = False
     term: int
 
 
 class TimeoutNow(msgspec.Struct, array_like=True, frozen=True, tag=7):
-    """Hands over leadership: the receiver shall campaign at once."""
+    """Transfers leadership by telling the receiver to campaign immediately."""
 
     urgent: ClassVar[bool] = True
     term: int
 
 
 class Admit(msgspec.Struct, array_like=True, frozen=True, tag=8):
-    """Makes the receiver trusted: it holds again all it may have promised before it forgot (`cluster.raft.trust`)."""
+    """Makes the receiver trusted, because it again holds all that it may have lost (`cluster.raft.trust`)."""
 
     urgent: ClassVar[bool] = True
     term: int
 
 
 class AckReminder(msgspec.Struct, array_like=True, frozen=True, tag=14):
-    """Tells a follower, first on a new connection, the last entry that it has acknowledged in this term.
+    """The leader's first message on a new connection: the last entry that the follower acknowledged in this term.
 
-    One that lacks it is lost (`cluster.raft.trust`). `index_term` is None if the leader's log has let go of the entry.
+    A follower that lacks this entry has lost data (`cluster.raft.trust`). `index_term` is None if the leader has
+    compacted the entry.
     """
 
     urgent: ClassVar[bool] = True
@@ -142,9 +144,9 @@ class AckReminder(msgspec.Struct, array_like=True, frozen=True, tag=14):
 
 
 class SnapshotNeeded(msgspec.Struct, array_like=True, frozen=True, tag=9):
-    """Tells a follower that the leader's log does not lead on from its own any more. → `SnapshotProgress`.
+    """Tells a follower that the entries it needs have been compacted. Response: `SnapshotProgress`.
 
-    `sources` have what it lacks (`cluster.raft.snapshot_receiver`), the best first. The indexes are the leader's.
+    `sources` lists the replicas that can send a snapshot, in order of preference. The indexes are the leader's.
     """
 
     urgent: ClassVar[bool] = True
@@ -155,10 +157,10 @@ class SnapshotNeeded(msgspec.Struct, array_like=True, frozen=True, tag=9):
 
 
 class SnapshotProgress(msgspec.Struct, array_like=True, frozen=True, tag=10):
-    """Answers a `SnapshotNeeded`: everything before `next_index` is here and committed.
+    """The response to `SnapshotNeeded`. The follower holds all entries before `next_index`, and they are committed.
 
-    percent: how much is here of all that there is, by a rough estimate.
-    comes_back_after: an entry after which the log will be needed, for a state is on its way. 0: not yet.
+    `percent` is a rough estimate of the transfer's progress. `resume_after` is the index after which the follower will
+    need the log once its snapshot is installed, or 0 if that is not known yet.
     """
 
     urgent: ClassVar[bool] = False
@@ -169,10 +171,10 @@ class SnapshotProgress(msgspec.Struct, array_like=True, frozen=True, tag=10):
 
 
 class SnapshotRequest(msgspec.Struct, array_like=True, frozen=True, tag=11):
-    """Asks for `size` bytes from `offset` on of what the sender lacks. → `SnapshotChunk`s with the same `number`.
+    """Requests `size` bytes of snapshot data from `offset` on. Response: `SnapshotChunk`s with the same `number`.
 
-    That is bodies of the entries after `after`, or, if `of_state`, a state: the one with `after` for its last entry if
-    the receiver still has that copy, else any that is as new.
+    The data is the bodies of the entries after index `after`. If `of_state` is set, it is a state instead: the copy
+    whose last applied index is `after` if the receiver still has it, otherwise any copy that is at least as new.
     """
 
     urgent: ClassVar[bool] = True
@@ -185,9 +187,9 @@ class SnapshotRequest(msgspec.Struct, array_like=True, frozen=True, tag=11):
 
 
 class BodiesHeader(msgspec.Struct, array_like=True, frozen=True, tag=1):
-    """Tells what a piece is of: bodies, in `size` bytes (`storage.base.protocols.Bodies`).
+    """Describes the batch of bodies, `size` bytes long, that a chunk belongs to (`storage.base.protocols.BodyBatch`).
 
-    is_end: when they were read, the giver's saved state had no more.
+    `is_end`: whether the batch reached the source's checkpoint at the time it was read.
     """
 
     size: int
@@ -198,9 +200,9 @@ class BodiesHeader(msgspec.Struct, array_like=True, frozen=True, tag=1):
 
 
 class StateHeader(msgspec.Struct, array_like=True, frozen=True, tag=2):
-    """Tells what a piece is of: a state of `size` bytes, whose last applied entry is `(index, index_term)`.
+    """Describes the state that a chunk belongs to: `size` bytes, with `(index, index_term)` as its last applied entry.
 
-    `format` is the store's (`storage.database.formats`).
+    `format` is the store format (`storage.database.migrations`).
     """
 
     size: int
@@ -210,9 +212,10 @@ class StateHeader(msgspec.Struct, array_like=True, frozen=True, tag=2):
 
 
 class SnapshotChunk(msgspec.Struct, array_like=True, frozen=True, tag=12):
-    """Carries `data` of what the `SnapshotRequest` of this number wants, from `offset` on.
+    """Part of the response to the `SnapshotRequest` with the same `number`: `data`, starting at `offset`.
 
-    Without a `head` it says that the sender is still preparing it, or, with a `refusal`, why it cannot be had.
+    A chunk without a `head` is a keepalive while the source prepares the data, or has a `refusal` that says why the
+    request cannot be served.
     """
 
     urgent: ClassVar[bool] = True
@@ -225,17 +228,16 @@ class SnapshotChunk(msgspec.Struct, array_like=True, frozen=True, tag=12):
 
 
 class SnapshotRejected(msgspec.Struct, array_like=True, frozen=True, tag=13):
-    """Says that a state came whole and is not what it should be: the store that it was made of may be damaged."""
+    """Reports that a complete snapshot failed verification. The source's store may be damaged."""
 
     urgent: ClassVar[bool] = True
     term: int
 
 
 class Digest(msgspec.Struct, array_like=True, frozen=True, tag=20):
-    """Tells the digest of the span of the sender's state that the mark at `index` asks for, in the pass `pass_ms`
-    (`cluster.replica.scrub`).
+    """The digest of one range of the sender's state, as requested by the mark at `index` in the scrub pass `pass_ms`.
 
-    `format` is that of its store. A replica ignores the digest of a format that it does not know.
+    `format` is the sender's store format. Digests of an unknown format are ignored. See `cluster.replica.scrub`.
     """
 
     urgent: ClassVar[bool] = True
@@ -247,10 +249,9 @@ class Digest(msgspec.Struct, array_like=True, frozen=True, tag=20):
 
 
 class ResetRequest(msgspec.Struct, array_like=True, frozen=True, tag=21):
-    """Asks whether the sender, whose store is damaged, can be spared. → `ResetApproved` with the same `round`, or
-    silence.
+    """Asks whether the sender may reset its damaged store. Response: `ResetApproved` with the same `round`, or none.
 
-    Whoever spares it must hold everything up to `index` (`cluster.replica.reset`).
+    A replica may approve only if it holds the log up to `index` (`cluster.replica.reset`).
     """
 
     urgent: ClassVar[bool] = True
@@ -261,10 +262,9 @@ class ResetRequest(msgspec.Struct, array_like=True, frozen=True, tag=21):
 
 
 class ResetApproved(msgspec.Struct, array_like=True, frozen=True, tag=22):
-    """Says that the receiver can be spared: the sender is sound and trusted, and has durably what was asked for.
+    """Approves a `ResetRequest`. The sender is healthy and trusted, and durably holds the requested entries.
 
-    `membership` is the one that the sender has applied: a replica that cannot read its store may remember members that
-    have gone.
+    `membership` is the sender's applied membership. A replica that cannot read its store may know only an outdated one.
     """
 
     urgent: ClassVar[bool] = True
@@ -274,8 +274,7 @@ class ResetApproved(msgspec.Struct, array_like=True, frozen=True, tag=22):
 
 
 class PatchRequest(msgspec.Struct, array_like=True, frozen=True, tag=23):
-    """Asks for the bytes of log entries that are damaged at the sender (`replica.entry_repair`). →
-    `PatchResponse`."""
+    """Requests intact copies of log entries that are damaged at the sender. Response: `PatchResponse`."""
 
     urgent: ClassVar[bool] = True
     number: int
@@ -283,7 +282,7 @@ class PatchRequest(msgspec.Struct, array_like=True, frozen=True, tag=23):
 
 
 class PatchResponse(msgspec.Struct, array_like=True, frozen=True, tag=24):
-    """Answers the `PatchRequest` of this number with what the sender has, perhaps nothing."""
+    """The response to the `PatchRequest` with the same `number`: the copies that the sender has, possibly none."""
 
     urgent: ClassVar[bool] = True
     number: int
@@ -306,5 +305,5 @@ def encode_message(message: Message) -> bytes:
 
 
 def decode_message(data: bytes | memoryview) -> Message:
-    """Decode one message. Raises `ValueError` (msgspec's is one) when the bytes are none."""
+    """Decode one message. Raises `ValueError` if the bytes are not a valid message."""
     return _decoder.decode(data)

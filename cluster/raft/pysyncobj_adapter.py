@@ -1,21 +1,21 @@
-"""PySyncObj under the names of Raft's paper. No other file knows what its private parts are called.
+"""The adapter around PySyncObj. No other module uses its private names.
 
-`Core` is PySyncObj as a base class. PySyncObj keeps the roles, the terms, the votes, the election and the commit rule.
-It opens no descriptor here, starts no thread, and reads no clock but the one given. The engine does the rest better:
-the log, pre-votes, replication, and bringing back who fell behind. So `Core` has two halves: the state of Raft, and
-what PySyncObj asks of the engine.
+`RaftCore` subclasses PySyncObj, which holds the role, the term and the vote. PySyncObj starts candidacies, grants and
+counts votes, applies the leader's commit rule, and demotes a leader without a quorum. Here it opens no file descriptor,
+starts no thread, and reads only the engine's clock. It calls the rest of the engine through `ElectionHooks`,
+`LeaderHooks` and `Log.apply_committed`.
 
-PySyncObj's private methods call each other through `self`, so a subclass that defines `_SyncObj__name` replaces one.
-Each such name is checked when this module is imported, and the version is pinned.
+PySyncObj's private methods call each other through `self`, so a subclass overrides one by defining its mangled name,
+`_SyncObj__name`. The version is pinned, and every such name is checked when this module is imported.
 """
 # ruff: noqa: N802, N803  (PySyncObj's names)
 
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Protocol
 
 import pysyncobj.syncobj
 from pysyncobj import SyncObj, SyncObjConf
@@ -23,8 +23,10 @@ from pysyncobj.poller import Poller
 from pysyncobj.transport import Transport
 from pysyncobj.version import VERSION
 
+from trimaran.cluster.raft.host import Context
 from trimaran.cluster.raft.journal import BrokenInvariantError, Journal
-from trimaran.cluster.raft.tuning import Tuning
+from trimaran.cluster.raft.log import Log
+from trimaran.cluster.raft.timeouts import Timeouts
 
 _PINNED = "0.3.17"
 _METHODS = (
@@ -38,23 +40,57 @@ _ATTRIBUTES = (
 )
 
 if VERSION != _PINNED:
-    raise ImportError(f"pysyncobj {VERSION} is installed, but the engine was made for {_PINNED} and no other")
+    raise ImportError(f"pysyncobj {VERSION} is installed, but Trimaran requires exactly {_PINNED}")
 _missing = [name for name in _METHODS if not hasattr(SyncObj, f"_SyncObj__{name}")] + [
     name for name in _ATTRIBUTES if f"_SyncObj__{name}" not in SyncObj.__init__.__code__.co_names
 ]
 if _missing:
-    raise ImportError(f"pysyncobj {VERSION} lacks what the engine replaces or reads: {', '.join(_missing)}")
+    raise ImportError(f"pysyncobj {VERSION} lacks private names that Trimaran relies on: {', '.join(_missing)}")
 
 _FOLLOWER, _CANDIDATE, _LEADER = 0, 1, 2
 
 
+class ElectionHooks(Protocol):
+    """The calls that PySyncObj makes during an election. Implemented by `cluster.raft.elections`."""
+
+    def should_campaign(self) -> bool:
+        """Return whether to start a new term now. Called on every tick once the election timeout has expired."""
+
+    def send_vote_request(self, voter: str, term: int, last_index: int, last_term: int) -> None:
+        """Request the vote of `voter`."""
+
+    def send_vote(self, candidate: str, term: int) -> None:
+        """Send this replica's vote to `candidate`."""
+
+    def on_won(self) -> None:
+        """Record that this replica has won an election."""
+
+
+class LeaderHooks(Protocol):
+    """The calls that PySyncObj makes on a leader. Implemented by `cluster.raft.leader`."""
+
+    def on_elected(self) -> None:
+        """Prepare to lead. Called before the term's empty entry is appended."""
+
+    def on_step_down(self) -> None:
+        """Stop leading."""
+
+    def request_heartbeats(self) -> None:
+        """Schedule a heartbeat to every follower."""
+
+
 def _alias(name: str) -> property:
-    """Make another name for an attribute."""
+    """Return a property that reads and writes the attribute `name`."""
     return property(attrgetter(name), lambda self, value: setattr(self, name, value))
 
 
+def _log_alias(name: str) -> property:
+    """Return a property that reads and writes the attribute `name` of the `Log`."""
+    return property(attrgetter(f"_log.{name}"), lambda self, value: setattr(self._log, name, value))
+
+
 class _Clock:
-    """The clock that PySyncObj reads: a module-wide name there, so each engine puts its own in before it calls."""
+    """Replaces PySyncObj's module-level clock. Each engine installs its own clock before it calls PySyncObj."""
 
     read: Callable[[], float] = staticmethod(time.monotonic)
 
@@ -66,21 +102,21 @@ _clock = _Clock()
 pysyncobj.syncobj.monotonicTime = _clock
 
 
-class _NoPoller(Poller):  # type: ignore[misc]
-    """Watches no descriptors, and never waits."""
+class _NullPoller(Poller):  # type: ignore[misc]
+    """A poller that watches no file descriptors and never blocks."""
 
     def poll(self, timeout: float) -> None:
-        """Return at once."""
+        """Return immediately."""
 
 
-class _Log:
-    """The journal as PySyncObj wants its log: it looks at the last entry, and adds the first one of a leader's term."""
+class _JournalAdapter:
+    """Presents the journal as PySyncObj's log. PySyncObj only reads the last entry and appends a term's empty entry."""
 
     def __init__(self, journal: Journal) -> None:
         self._journal = journal
 
     def __getitem__(self, position: int) -> tuple[bytes, int, int]:
-        """The last entry as (payload, index, term), without its payload; no other is ever asked for."""
+        """Return the last entry as (payload, index, term), with an empty payload."""
         if position != -1:
             raise IndexError(position)
         return b"", self._journal.last_index, self._journal.last_term
@@ -90,21 +126,21 @@ class _Log:
         self._journal.append(index, term, payload)
 
     def setCurrentTerm(self, term: int, voted_for: str | None) -> None:
-        """Keep the term and the vote."""
-        self._journal.set_hard(term, voted_for)
+        """Store the term and the vote."""
+        self._journal.set_hard_state(term, voted_for)
 
     def setRaftCommitIndex(self, index: int) -> None:
-        """Do nothing: the commit index is not kept (`cluster.raft.journal`)."""
+        """Do nothing: the host passes the commit index to the store when it commits."""
 
     def onOneSecondTimer(self) -> None:
-        """Do nothing: all is written at once."""
+        """Do nothing: there are no deferred writes to flush."""
 
     def _destroy(self) -> None:
-        """Do nothing: the store belongs to the engine's caller."""
+        """Do nothing: the host owns the store."""
 
 
-class _Name(str):
-    """A replica's name, with the one attribute that PySyncObj wants of a node."""
+class _NodeName(str):
+    """A replica's name, with the `id` attribute that PySyncObj expects of a node."""
 
     __slots__ = ()
 
@@ -114,37 +150,35 @@ class _Name(str):
         return str(self)
 
 
-class _Outlet(Transport):  # type: ignore[misc]
-    """Passes on what PySyncObj sends: requests for votes, and votes. It sends nothing else."""
+class _VoteTransport(Transport):  # type: ignore[misc]
+    """Forwards vote requests and votes, the only messages that PySyncObj sends here."""
 
     ready = True
-
-    def __init__(self, core: Core) -> None:
-        super().__init__(None, None, ())
-        self._core = core
+    elections: ElectionHooks
 
     def send(self, node: str, message: dict[str, Any]) -> bool:
-        """Have the engine send it."""
-        if message["type"] == "request_vote":
-            self._core._request_vote(str(node), message["term"], message["last_log_index"], message["last_log_term"])
-        elif message["type"] == "response_vote":
-            self._core._vote_for(str(node), message["term"])
+        """Translate one of PySyncObj's messages into a call of `elections`."""
+        kind, term = message["type"], message["term"]
+        if kind == "request_vote":
+            self.elections.send_vote_request(str(node), term, message["last_log_index"], message["last_log_term"])
+        elif kind == "response_vote":
+            self.elections.send_vote(str(node), term)
         else:
-            raise BrokenInvariantError(f"PySyncObj sends {message['type']}")
+            raise BrokenInvariantError(f"PySyncObj sent an unexpected message: {kind}")
         return True
 
 
 if TYPE_CHECKING:
 
-    class _Stock:
-        """PySyncObj, as far as the engine uses it: it has no types of its own."""
+    class _SyncObjBase:
+        """Type stubs for the parts of PySyncObj that are used here. The library has no annotations."""
 
         _SyncObj__raftState: int
         _SyncObj__votedForNodeId: str | None
         _SyncObj__raftMatchIndex: dict[str, int]
         _SyncObj__lastResponseTime: dict[str, float]
         _SyncObj__noopIDx: int | None
-        _SyncObj__raftLog: _Log
+        _SyncObj__raftLog: _JournalAdapter
         _SyncObj__otherNodes: set[str]
         _SyncObj__needLoadDumpFile: bool
         _poller: Poller
@@ -155,47 +189,71 @@ if TYPE_CHECKING:
         def doTick(self, timeToWait: float) -> None: ...
         def _SyncObj__setState(self, state: int) -> None: ...
         def _SyncObj__setCurrentTerm(self, term: int, voted_for: str | None) -> None: ...
-        def _SyncObj__onMessageReceived(self, node: _Name, message: dict[str, Any]) -> None: ...
+        def _SyncObj__onMessageReceived(self, node: _NodeName, message: dict[str, Any]) -> None: ...
         def _SyncObj__onBecomeLeader(self) -> None: ...
 
 else:
-    _Stock = SyncObj
+    _SyncObjBase = SyncObj
 
 
-class Core(_Stock):
-    """The state of Raft, and the rules of PySyncObj. `cluster.raft.engine.Engine` is the whole."""
+class RaftCore(_SyncObjBase):
+    """Raft's role, term, vote and voters, and the rules of PySyncObj that change them."""
 
-    def __init__(
-        self,
-        name: str,
-        voters: Collection[str],
-        journal: Journal,
-        monotonic: Callable[[], float],
-        tuning: Tuning,
-    ) -> None:
-        """Begin as a follower, where the journal ends.
+    # These are read many times per entry, so they are plain attributes, and PySyncObj's private names are the aliases.
+    is_leader = False
+    """Whether this replica considers itself the leader. A newer leader may already exist."""
+    leader: str | None
+    """The current leader, if known."""
+    current_term: int
+    """The highest term that this replica has seen."""
+    voters: frozenset[str]
+    """The voters of the membership in effect."""
+    election_deadline_s: float
+    """Time at which a follower starts an election unless a leader contacts it, or at which a candidacy expires."""
+    is_handover_target: bool
+    """Whether the leader has told this replica to campaign immediately."""
+    next_heartbeat_s = 0.0
+    """Time at which this leader sends its next heartbeats."""
 
-        NB: PySyncObj's constructor reads every property of the engine, so what they stand on must be there before.
-        """
-        self.name = name
-        self._journal, self._monotonic, self._tuning = journal, monotonic, tuning
-        self._voting = frozenset(voters)
-        _clock.read = monotonic
-        super().__init__(name, (), self._settings(), nodeClass=_Name, transport=_Outlet(self))
-        self._poller = _NoPoller()
+    _SyncObj__raftLeader = _alias("leader")
+    _SyncObj__raftCurrentTerm = _alias("current_term")
+    _SyncObj__raftElectionDeadline = _alias("election_deadline_s")
+    _SyncObj__transferInProgress = _alias("is_handover_target")
+    _SyncObj__newAppendEntriesTime = _alias("next_heartbeat_s")
+    _SyncObj__raftCommitIndex = _log_alias("commit_index")
+    _SyncObj__raftLastApplied = _log_alias("applied_index")
+
+    def __init__(self, context: Context, log: Log, timeouts: Timeouts) -> None:
+        """Start as a follower with the stored term and vote. Call `attach` before anything else."""
+        # PySyncObj's constructor reads every property and draws a timeout, so these must be set first.
+        self._name, self._monotonic, self._tuning = context.name, context.monotonic, context.tuning
+        self._log, self._journal, self._timeouts = log, log.journal, timeouts
+        self._starts_candidacy = False
+        self._transport = _VoteTransport(None, None, ())
+        _clock.read = self._monotonic
+
+        indexes = log.commit_index, log.applied_index
+        super().__init__(self._name, (), self._config(), nodeClass=_NodeName, transport=self._transport)
+        log.commit_index, log.applied_index = indexes  # the constructor reset them through the aliases
+
+        self._poller = _NullPoller()
         self._SyncObj__needLoadDumpFile = False
-        self._set_voters(voters)
-        self._match_index: dict[str, int] = self._SyncObj__raftMatchIndex
-        """Index up to which each of the other voters is known to hold the log. Kept by a leader."""
-        self._answered_s: dict[str, float] = self._SyncObj__lastResponseTime
-        """Time at which each of them last answered. Kept by a leader."""
-        self._SyncObj__raftLog = _Log(journal)
-        term, voted_for = journal.hard()
-        self.current_term = max(term, journal.last_term)
+        self._SyncObj__raftLog = _JournalAdapter(self._journal)
+        self.reload_voters()
+        self.match_index: dict[str, int] = self._SyncObj__raftMatchIndex
+        """The last index that each other voter is known to hold. The leader updates it for the commit rule."""
+        self.last_response_s: dict[str, float] = self._SyncObj__lastResponseTime
+        """Time of each other voter's last response. The leader updates it for the quorum check."""
+        term, voted_for = self._journal.hard_state()
+        self.current_term = max(term, self._journal.last_term)
         self._SyncObj__votedForNodeId = voted_for if term == self.current_term else None
-        self.commit_index, self.applied_index = journal.committed_index, journal.applied_index
 
-    def _settings(self) -> SyncObjConf:
+    def attach(self, elections: ElectionHooks, leader: LeaderHooks) -> None:
+        """Register the hooks. This is a separate step because they are built on top of this object."""
+        self._elections = self._transport.elections = elections
+        self._leader_role = leader
+
+    def _config(self) -> SyncObjConf:
         tuning = self._tuning
         return SyncObjConf(
             autoTick=False,
@@ -208,154 +266,119 @@ class Core(_Stock):
             raftMaxTimeout=tuning.election_max_s,
             leaderFallbackTimeout=tuning.election_min_s,
             connectionTimeout=tuning.election_max_s,
-            onStateChanged=self._role_changed,
+            onStateChanged=self._on_role_changed,
         )
 
-    # --- the state of Raft --------------------------------------------------------------------------------------------
-
-    # These are read dozens of times for each entry, so they are plain attributes, and PySyncObj's names lead to them.
-
-    is_leader = False
-    """Whether this replica believes that it leads. Others may already know better."""
-    leader: str | None
-    """The leader, as far as this replica knows."""
-    current_term: int
-    """The latest term that this replica has seen."""
-    commit_index: int
-    """Index of the last entry known to be committed."""
-    applied_index: int
-    """Index of the last applied entry."""
-    _election_deadline_s: float
-    """Time at which a follower asks to be elected, unless it hears a leader, and at which a candidate gives up."""
-    _is_handed_over_to: bool
-    """Whether the leader has told this replica to campaign at once."""
-    _next_heartbeat_s = 0.0
-    """Time at which this leader sends the next heartbeat to everybody."""
-
-    _SyncObj__raftLeader = _alias("leader")
-    _SyncObj__raftCurrentTerm = _alias("current_term")
-    _SyncObj__raftCommitIndex = _alias("commit_index")
-    _SyncObj__raftLastApplied = _alias("applied_index")
-    _SyncObj__raftElectionDeadline = _alias("_election_deadline_s")
-    _SyncObj__transferInProgress = _alias("_is_handed_over_to")
-    _SyncObj__newAppendEntriesTime = _alias("_next_heartbeat_s")
+    # --- state --------------------------------------------------------------------------------------------------------
 
     @property
-    def _noop_index(self) -> int:
-        """Index of the empty entry with which this leader began its term."""
+    def noop_index(self) -> int:
+        """Index of the empty entry with which this leader started its term."""
         return self._SyncObj__noopIDx or 0
 
-    def _set_voters(self, names: Collection[str]) -> None:
-        """Replace the voters."""
-        self._voting = frozenset(names)
-        self._SyncObj__otherNodes = set(self._voting - {self.name})
+    def is_majority(self, names: set[str]) -> bool:
+        """Return whether `names` includes a majority of the voters."""
+        return 2 * len(self.voters & names) > len(self.voters)
 
-    def _set_term(self, term: int, voted_for: str | None) -> None:
-        """Be in `term`, and remember who has this replica's vote in it."""
-        self._SyncObj__setCurrentTerm(term, voted_for)
+    def can_commit(self) -> bool:
+        """Return whether `advance` would commit an entry. This only predicts PySyncObj's commit rule."""
+        durable_index, commit_index = self._journal.durable_index, self._log.commit_index
+        if durable_index <= commit_index or not self.is_leader:
+            return False
+        held = sorted((durable_index, *self.match_index.values()), reverse=True)
+        index = min(held[len(self.voters) // 2], durable_index)
+        return index > commit_index and index >= self.noop_index
 
-    def _enter_term(self, term: int) -> None:
-        """Become a follower in a higher term, whose leader is not known yet."""
-        self._set_term(term, None)
+    def reload_voters(self) -> None:
+        """Count majorities among the voters of the membership that is now in effect."""
+        self.voters = frozenset(self._log.memberships.latest.voters)
+        self._SyncObj__otherNodes = set(self.voters - {self._name})
+
+    def record_vote(self, candidate: str) -> None:
+        """Store `candidate` as this replica's vote in the current term, without sending a vote."""
+        self._SyncObj__setCurrentTerm(self.current_term, candidate)
+
+    def enter_term(self, term: int) -> None:
+        """Become a follower in a higher term whose leader is not known yet."""
+        self._SyncObj__setCurrentTerm(term, None)
         self._SyncObj__setState(_FOLLOWER)
-        self.leader, self._is_handed_over_to = None, False
+        self.leader, self.is_handover_target = None, False
 
-    def _begin_following(self, leader: str) -> None:
-        """Follow `leader` in the current term. A candidate gives up."""
+    def follow(self, leader: str) -> None:
+        """Follow `leader` in the current term. A candidate reverts to follower."""
         if self._SyncObj__raftState == _CANDIDATE:
             self._SyncObj__setState(_FOLLOWER)
         self.leader = leader
 
-    # --- what PySyncObj is told ---------------------------------------------------------------------------------------
+    # --- calls into PySyncObj -----------------------------------------------------------------------------------------
 
-    def _let_time_pass(self) -> None:
-        """Begin an election, commit, apply and send heartbeats, whatever is due."""
+    def advance(self) -> None:
+        """Run PySyncObj's tick: campaign, commit, check the quorum, apply and schedule heartbeats, each if due."""
         _clock.read = self._monotonic
         self.doTick(0.0)
 
-    def _take_vote_request(self, candidate: str, term: int, last_index: int, last_term: int) -> None:
-        self._take(candidate, "request_vote", term, last_log_index=last_index, last_log_term=last_term)
+    def on_vote_request(self, candidate: str, term: int, last_index: int, last_term: int) -> None:
+        """Vote for `candidate` if Raft's rules allow it."""
+        self._deliver(candidate, "request_vote", term, last_log_index=last_index, last_log_term=last_term)
 
-    def _take_vote(self, voter: str, term: int) -> None:
-        self._take(voter, "response_vote", term)
+    def on_vote(self, voter: str, term: int) -> None:
+        """Count a vote, and become leader with a majority. The caller must filter out duplicates and non-voters."""
+        self._deliver(voter, "response_vote", term)
 
-    def _take_timeout_now(self, leader: str, term: int) -> None:
-        self._take(leader, "timeout_now", term)
+    def on_timeout_now(self, leader: str, term: int) -> None:
+        """Expire the election timeout if the request is from the current leader."""
+        self._deliver(leader, "timeout_now", term)
 
-    def _take(self, sender: str, kind: str, term: int, **more: int) -> None:
+    def _deliver(self, sender: str, kind: str, term: int, **fields: int) -> None:
         _clock.read = self._monotonic
-        self._SyncObj__onMessageReceived(_Name(sender), {"type": kind, "term": term, **more})
+        self._SyncObj__onMessageReceived(_NodeName(sender), {"type": kind, "term": term, **fields})
 
-    # --- what PySyncObj asks of the engine ----------------------------------------------------------------------------
-
-    def _request_vote(self, voter: str, term: int, last_index: int, last_term: int) -> None:
-        """Ask `voter` for its vote."""
-        raise NotImplementedError
-
-    def _vote_for(self, candidate: str, term: int) -> None:
-        """Tell `candidate` that it has this replica's vote."""
-        raise NotImplementedError
-
-    def _campaigns(self) -> bool:
-        """Whether to begin a term now. Asked when an election is due."""
-        raise NotImplementedError
-
-    def _election_timeout_s(self) -> float:
-        """Time that a follower waits for a leader, and a candidate for votes."""
-        raise NotImplementedError
-
-    def _apply_committed(self) -> None:
-        """Apply entries up to the commit index, as many as fit into a tick."""
-        raise NotImplementedError
-
-    def confirm_leadership(self) -> None:
-        """Send a heartbeat to every follower with the next `replicate`."""
-        raise NotImplementedError
-
-    def _begin_leading(self) -> None:
-        """Prepare to lead: this replica was elected."""
-        raise NotImplementedError
-
-    def _end_leading(self) -> None:
-        """Stop leading."""
-        raise NotImplementedError
+    # --- calls from PySyncObj -----------------------------------------------------------------------------------------
 
     def _SyncObj__connectedToAnyone(self) -> bool:
-        """Answer what PySyncObj asks exactly when an election is due: it campaigns if this says yes."""
-        return self._campaigns()
+        """Decide whether to campaign. PySyncObj calls this only when the election timeout has expired."""
+        self._starts_candidacy = self._elections.should_campaign()
+        return self._starts_candidacy
 
     def _SyncObj__generateRaftTimeout(self) -> float:
-        return self._election_timeout_s()
+        if self._starts_candidacy:
+            self._starts_candidacy = False
+            return self._timeouts.candidacy_s()
+        return self._timeouts.election_s()
 
     def _SyncObj__applyLogEntries(self) -> bool:
-        self._apply_committed()
+        self._log.apply_committed()
         return False
 
     def _SyncObj__tryLogCompaction(self) -> None:
-        """Do nothing: the engine drops entries by itself."""
+        """Do nothing: the engine calls `Log.compact` instead."""
 
     def _SyncObj__sendAppendEntries(self) -> None:
-        """Send heartbeats, which are due."""
-        self._next_heartbeat_s = self._monotonic() + self._tuning.heartbeat_s
-        self.confirm_leadership()
+        """Schedule the heartbeats that are due."""
+        self.next_heartbeat_s = self._monotonic() + self._tuning.heartbeat_s
+        self._leader_role.request_heartbeats()
 
     def _SyncObj__onBecomeLeader(self) -> None:
-        self._match_index.clear()
-        self._begin_leading()
+        self.match_index.clear()
+        self._elections.on_won()
+        self._leader_role.on_elected()
         super()._SyncObj__onBecomeLeader()
-        self.leader = self.name
+        self.leader = self._name
 
     def _SyncObj__getEntries(
         self, index: int, count: int | None = None, bytes_max: int | None = None
     ) -> list[tuple[bytes, int, int]]:
-        """Tell the commit rule an entry's term. It counts this replica as having every entry that it gets here, so it
-        gets durable ones only."""
+        """Give the commit rule the term of an entry.
+
+        The rule counts the leader as holding every entry returned here, so only durable entries are returned.
+        """
         return [(b"", index, self._journal.term(index))] if index <= self._journal.durable_index else []
 
-    def _role_changed(self, old: int, new: int) -> None:
+    def _on_role_changed(self, old: int, new: int) -> None:
         self.is_leader = new == _LEADER
         if old == _LEADER:
-            self._end_leading()
+            self._leader_role.on_step_down()
+            self.election_deadline_s = self._monotonic() + self._timeouts.election_s()
 
     def _checkCommandsToApply(self) -> None:
-        """Do nothing: proposals do not pass through PySyncObj's queue."""
+        """Do nothing: proposals bypass PySyncObj's command queue."""

@@ -1,10 +1,11 @@
-"""Giving: what followers need that fell behind the leader's log (`cluster.raft.snapshot_receiver`), from any
-replica that has it.
+"""The sending side of snapshot transfer (`cluster.raft.snapshot_receiver`). Any replica can serve as the source.
 
-Bodies are read from the log, and a state from a copy made for the follower that asks: both beside the ticks. What is
-ready leaves in pieces, so much at a time that the replica's own ticks do not suffer. Bodies are named by index, so
-nothing is held for a follower that takes them. Only when it has nearly all is the log kept from there on: the state
-that it gets next may need bodies that go meanwhile.
+Bodies are read from the log, and the state from a copy that is made for the requesting follower. Both happen in the
+background. The result is sent in chunks, with a limit per tick so that this replica's own work is not delayed.
+
+Bodies are identified by index, so no log is retained for a follower while it fetches them. Retention starts only when
+it has nearly all of them, because the state that it fetches next may refer to bodies that would otherwise be deleted in
+the meantime.
 """
 
 from __future__ import annotations
@@ -16,164 +17,177 @@ from typing import NamedTuple
 
 from trimaran.cluster.raft.messages import BodiesHeader, Message, SnapshotChunk, SnapshotRequest, StateHeader
 from trimaran.cluster.raft.tuning import Tuning
-from trimaran.storage.base.protocols import BodyReader, Snapshot, SnapshotError, Store
+from trimaran.storage.base.protocols import BodiesRead, Copy, CopyError, Store
 from trimaran.storage.database.formats import format_of
 from trimaran.storage.levels import read_level
 
-ALIVE_S = 1.0
-"""Pause between two signs of life while something is prepared."""
+KEEPALIVE_S = 1.0
+"""Interval between keepalives while a response is being prepared."""
 
 
-class _Reading(NamedTuple):
-    """Bodies that are read, or were. `checkpoint_index` is that of the state by which it was decided what is needed."""
+class _BodiesRead(NamedTuple):
+    """A background read of bodies, and the index of the checkpoint that determined which of them are live."""
 
-    read: BodyReader
-    checkpoint_index: int
+    read: BodiesRead
+    saved_index: int
 
 
 @dataclass(slots=True)
-class _Taker:
-    """One follower that asks."""
+class _Transfer:
+    """The transfer to one follower."""
 
-    used_s: float
-    asked: SnapshotRequest | None = None
-    given: int = 0
-    """Offset up to which it has been answered."""
-    told_s: float = -inf
-    readings: dict[int, _Reading] = field(default_factory=dict)
-    """By the entry that they come after: those that were asked for, and the next, which are read ahead."""
+    last_active_s: float
+    request: SnapshotRequest | None = None
+    sent_offset: int = 0
+    """Offset up to which the current request has been served."""
+    last_keepalive_s: float = -inf
+    reads: dict[int, _BodiesRead] = field(default_factory=dict)
+    """The requested batch and the next one, which is read ahead, keyed by the index that they follow."""
     after: int = 0
-    """It has all bodies up to here."""
-    is_near: bool = False
-    """Whether it had everything a moment ago."""
-    copy: Snapshot | None = None
+    """Index up to which the follower has all bodies."""
+    has_all_bodies: bool = False
+    """Whether the last batch reached this store's checkpoint."""
+    copy: Copy | None = None
     format: int = 0
-    """The store's format when the copy began. The copy may be of an earlier checkpoint, so its own is no higher."""
+    """The store's format when the copy was started. The copy may be of an earlier checkpoint, whose format is no
+    higher.
+    """
 
     def drop_copy(self) -> None:
         if self.copy is not None:
             self.copy.close()
             self.copy = None
 
-    def drop_readings(self, but: int = -1) -> None:
-        for after in self.readings.keys() - {but}:
-            self.readings.pop(after).read.close()
+    def drop_reads(self, keep: int = -1) -> None:
+        for after in self.reads.keys() - {keep}:
+            self.reads.pop(after).read.close()
 
 
 class SnapshotSender:
-    """Answers one question of each follower at a time."""
+    """Serves snapshot requests, one at a time for each follower."""
 
     def __init__(self, store: Store, tuning: Tuning, send: Callable[[str, Message], None]) -> None:
         self._store, self._tuning, self._send = store, tuning, send
-        self._takers: dict[str, _Taker] = {}
-        self._rests_until_s = -inf
+        self._transfers: dict[str, _Transfer] = {}
+        self._throttled_until_s = -inf
         self.next_s = inf
-        """Monotonic time at which there is something to do."""
+        """Monotonic time at which `step` must run."""
 
     @property
     def floors(self) -> list[int]:
-        """Entries from which on the log must be kept."""
-        return [taker.after + 1 for taker in self._takers.values() if taker.is_near]
+        """The indexes from which the log must be retained for transfers in progress."""
+        return [transfer.after + 1 for transfer in self._transfers.values() if transfer.has_all_bodies]
 
-    def asked(self, node: str, ask: SnapshotRequest, now_s: float) -> None:
-        """Take a question of `node`, in the place of the one before."""
-        taker = self._takers.setdefault(node, _Taker(now_s))
-        taker.asked, taker.given, taker.used_s, taker.told_s = ask, ask.offset, now_s, now_s
-        self.next_s = min(self.next_s, max(now_s, self._rests_until_s))
-        if not ask.of_state:
-            taker.after = ask.after
+    def on_request(self, node: str, request: SnapshotRequest, now_s: float) -> None:
+        """Accept a request from `node`, replacing its previous one."""
+        transfer = self._transfers.setdefault(node, _Transfer(now_s))
+        transfer.request, transfer.sent_offset, transfer.last_active_s, transfer.last_keepalive_s = (
+            request,
+            request.offset,
+            now_s,
+            now_s,
+        )
+        self.next_s = min(self.next_s, max(now_s, self._throttled_until_s))
+        if not request.of_state:
+            transfer.after = request.after
 
-    def doubted(self, node: str) -> None:
-        """Drop the copy that `node` got and could not use: the store may be sound, and the next one, too."""
-        if node in self._takers:
-            self._takers[node].drop_copy()
+    def on_rejected(self, node: str) -> None:
+        """Discard the copy that `node` rejected. The store may be intact, so a new copy may succeed."""
+        if node in self._transfers:
+            self._transfers[node].drop_copy()
 
     def step(self, term: int, refusal: str, now_s: float) -> None:
-        """Send what is ready, if it is time. `refusal`: why nobody gets anything from here, or empty.
+        """Send the chunks that are ready and due. A non-empty `refusal` is sent in response to every request instead.
 
-        Raises `StorageFailure` when the store cannot be read.
+        Raises `StorageFailure` if the store cannot be read.
         """
         if now_s < self.next_s:
             return
         self.next_s = inf
-        for node, taker in list(self._takers.items()):
-            if taker.asked is None:
-                ends_s = taker.used_s + self._tuning.snapshot_linger_s
-                if now_s < ends_s:
-                    self.next_s = min(self.next_s, ends_s)
+        for node, transfer in list(self._transfers.items()):
+            if transfer.request is None:
+                expires_s = transfer.last_active_s + self._tuning.snapshot_linger_s
+                if now_s < expires_s:
+                    self.next_s = min(self.next_s, expires_s)
                     continue
-                taker.drop_readings()
-                taker.drop_copy()
-                del self._takers[node]
+                transfer.drop_reads()
+                transfer.drop_copy()
+                del self._transfers[node]
                 continue
-            taker.used_s = now_s
+            transfer.last_active_s = now_s
             try:
                 if refusal:
-                    raise SnapshotError(refusal)
-                self._answer(node, taker, taker.asked, term, now_s)
-            except SnapshotError as error:
-                self._send(node, SnapshotChunk(term, taker.asked.number, refusal=str(error)))
-                taker.asked = None
-                taker.drop_copy()
-            self.next_s = self._rests_until_s = now_s + self._tuning.snapshot_poll_s
+                    raise CopyError(refusal)
+                self._respond(node, transfer, transfer.request, term, now_s)
+            except CopyError as error:
+                self._send(node, SnapshotChunk(term, transfer.request.number, refusal=str(error)))
+                transfer.request = None
+                transfer.drop_copy()
+            self.next_s = self._throttled_until_s = now_s + self._tuning.snapshot_poll_s
 
-    def _answer(self, node: str, taker: _Taker, ask: SnapshotRequest, term: int, now_s: float) -> None:
-        found = self._state(taker, ask) if ask.of_state else self._bodies(taker, ask)
+    def _respond(self, node: str, transfer: _Transfer, request: SnapshotRequest, term: int, now_s: float) -> None:
+        found = self._state(transfer, request) if request.of_state else self._bodies(transfer, request)
         if found is None:
-            if now_s - taker.told_s >= ALIVE_S:
-                taker.told_s = now_s
-                self._send(node, SnapshotChunk(term, ask.number))
+            if now_s - transfer.last_keepalive_s >= KEEPALIVE_S:
+                transfer.last_keepalive_s = now_s
+                self._send(node, SnapshotChunk(term, request.number))
             return
-        (head, read), ask = found, taker.asked or ask
-        end = min(ask.offset + ask.size, head.size)
-        pause_at = taker.given + self._tuning.snapshot_tick_bytes
+        (head, read), request = found, transfer.request or request
+        end = min(request.offset + request.size, head.size)
+        pause_at = transfer.sent_offset + self._tuning.snapshot_tick_bytes
         while True:
-            data = read(taker.given, min(self._tuning.snapshot_chunk_bytes, end - taker.given))
-            self._send(node, SnapshotChunk(term, ask.number, head, taker.given, data))
-            taker.given += len(data)
-            if taker.given >= end:
-                taker.asked = None
+            data = read(transfer.sent_offset, min(self._tuning.snapshot_chunk_bytes, end - transfer.sent_offset))
+            self._send(node, SnapshotChunk(term, request.number, head, transfer.sent_offset, data))
+            transfer.sent_offset += len(data)
+            if transfer.sent_offset >= end:
+                transfer.request = None
                 return
-            if taker.given >= pause_at:
+            if transfer.sent_offset >= pause_at:
                 return
 
-    def _bodies(self, taker: _Taker, ask: SnapshotRequest) -> tuple[BodiesHeader, Callable[[int, int], bytes]] | None:
-        """The bodies after an entry, once they are read. The next ones are read meanwhile."""
-        if taker.copy is not None and taker.copy.ready and ask.after >= taker.copy.applied[0]:
-            taker.drop_copy()  # it was not wanted after all
-        if ask.after not in taker.readings:
-            taker.drop_readings()
-            self._read(taker, ask.after, ask.size)
-        read, checkpoint_index = taker.readings[ask.after]
+    def _bodies(
+        self, transfer: _Transfer, request: SnapshotRequest
+    ) -> tuple[BodiesHeader, Callable[[int, int], bytes]] | None:
+        """Return the header and a reader for the requested bodies, or None if they are not ready. Reads ahead."""
+        if transfer.copy is not None and transfer.copy.ready and request.after >= transfer.copy.applied[0]:
+            transfer.drop_copy()  # the follower is already past this copy
+        if request.after not in transfer.reads:
+            transfer.drop_reads()
+            self._read(transfer, request.after, request.size)
+        read, saved_index = transfer.reads[request.after]
         if not read.ready:
             return None
         after, upto, saved, data = read.result
-        is_end = taker.is_near = upto >= checkpoint_index
+        is_end = transfer.has_all_bodies = upto >= saved_index
         if is_end:
-            taker.after = upto
-        if not is_end and upto not in taker.readings:
-            taker.drop_readings(but=after)
-            self._read(taker, upto, ask.size)
+            transfer.after = upto
+        if not is_end and upto not in transfer.reads:
+            transfer.drop_reads(keep=after)
+            self._read(transfer, upto, request.size)
         return BodiesHeader(len(data), after, upto, saved, is_end), lambda offset, size: data[offset : offset + size]
 
-    def _read(self, taker: _Taker, after: int, size: int) -> None:
-        taker.readings[after] = _Reading(self._store.start_body_read(after, size), self._store.checkpoint_index)
+    def _read(self, transfer: _Transfer, after: int, size: int) -> None:
+        transfer.reads[after] = _BodiesRead(self._store.start_bodies(after, size), self._store.saved_index)
 
-    def _state(self, taker: _Taker, ask: SnapshotRequest) -> tuple[StateHeader, Callable[[int, int], bytes]] | None:
-        """A copy of the state, once it is made."""
-        if taker.copy is None:
-            if self._store.checkpoint_index < ask.after:
-                self._store.request_checkpoint()  # or it may be long before anything changes
+    def _state(
+        self, transfer: _Transfer, request: SnapshotRequest
+    ) -> tuple[StateHeader, Callable[[int, int], bytes]] | None:
+        """Return the header and a reader for a copy of the state, or None if it is not ready."""
+        if transfer.copy is None:
+            if self._store.saved_index < request.after:
+                self._store.save()  # on an idle store, the next checkpoint could be far off
                 return None
-            taker.drop_readings()
-            taker.copy, taker.format = self._store.start_snapshot(), format_of(read_level(self._store))
-        if not taker.copy.ready:
+            transfer.drop_reads()
+            transfer.copy, transfer.format = self._store.start_copy(), format_of(read_level(self._store))
+        if not transfer.copy.ready:
             return None
-        index, index_term = taker.copy.applied
-        if index < ask.after:
-            taker.drop_copy()
+        index, index_term = transfer.copy.applied
+        if index < request.after:
+            transfer.drop_copy()
             return None
-        if ask.offset and index != ask.after:  # it had a part of another copy, which is gone
-            taker.asked = ask = SnapshotRequest(ask.term, ask.number, ask.of_state, index, 0, ask.size)
-            taker.given = 0
-        return StateHeader(taker.copy.size, index, index_term, taker.format), taker.copy.read
+        if request.offset and index != request.after:  # the follower has part of an earlier copy, which is gone
+            transfer.request = request = SnapshotRequest(
+                request.term, request.number, request.of_state, index, 0, request.size
+            )
+            transfer.sent_offset = 0
+        return StateHeader(transfer.copy.size, index, index_term, transfer.format), transfer.copy.read

@@ -1,64 +1,69 @@
-"""Trust: the rule that a wiped replica cannot undo what it once promised.
+"""Safety after the loss of a disk: when a replica's votes and acknowledgements may count.
 
-A replica whose disk was replaced comes back under its old name, but without its votes and acknowledgements. If its word
-counted at once, a second leader could be elected in a term in which it had voted, or a majority be formed without an
-entry that it had acknowledged. But in a new cluster every replica is just as empty, and somebody has to begin. So:
+A replica whose disk was replaced returns under its old name, but has forgotten its votes and acknowledgements. If it
+counted immediately, a second leader could be elected in a term in which it had already voted, or a majority could form
+without an entry that it had acknowledged. Yet in a new cluster all replicas are equally empty, and they must be able to
+elect a first leader. The rules are:
 
-* An *unborn* replica (its store is empty) is not trusted: it neither votes nor campaigns, and its acknowledgements do
-  not count. There is one exception. While every other member is connected to it and none of them was born, it may vote.
-  The vote makes it a *founder*, in the same transaction: from here on it remembers its promises like any other replica,
-  and its word counts. A founder is *born* when it holds the first entry of a leader. So the first election ever needs
-  all members, and no later one does.
-* Any other unborn replica is born when a leader welcomes it: one that was wiped, and one that has just been added. The
-  leader does so when
+  * An *uninitialized* replica, whose store is empty, is not *trusted*: it neither votes nor campaigns, and its
+    acknowledgements do not count. There is one exception. It may vote while every other member is connected to it
+    and none of them is initialized. That vote makes it a *founder* in the same transaction. A founder is trusted,
+    because from then on it remembers its votes and acknowledgements. It becomes *initialized* when it holds the
+    first entry from a leader. The very first election therefore needs all members, and no later one does.
+  * Any other uninitialized replica, whether wiped or newly added, becomes initialized and trusted when a leader
+    *admits* it. Let t be the time of the first response in which the replica told that leader it is untrusted. The
+    leader admits it when
 
-  (1) a majority of the voters, the replica itself not counted, has answered a message that was sent a candidacy
-      (`Tuning.candidacy_s`) or more after the leader first heard the replica say that its word does not count, and
-  (2) the replica holds, and the others have committed, all that was in the leader's journal at that first moment.
+    (1) a majority of the voters, not counting the replica, has responded to a message sent at least one candidacy
+        (`Tuning.candidacy_s`) after t, and
+    (2) the replica holds, and the others have committed, every entry that was in the leader's log at t.
 
-  A welcome counts as a vote for that leader in its term.
+    An admission counts as a vote for that leader in its term.
 
-Why that is enough. Let W be wiped and welcomed by the leader L in term T, and let Q be the majority of (1).
+Why admission is safe. Let W be wiped and then admitted by the leader L in term T, and let Q be the majority in (1).
 
-The votes that W has forgotten. Nobody was elected in a term above T before the candidacies of these votes were over.
-Suppose that somebody was, and take the lowest such term. All memberships in that leader's journal are from leaders up
-to T. Memberships change one voter at a time, each after the last was committed and after an entry of its leader's own
-term was (`cluster.raft.membership`). So that leader's membership is L's, or differs from it by one voter. Hence its
-electors and Q share a member, which is not W. That member voted in a term above T before it answered L in term T, which
-cannot be. So W's forgotten votes elected nobody above T. They never will: a vote that arrives after its candidacy
-counts for nothing (`Elections._on_vote`). In T the welcome is W's vote, whatever it voted before: L has been elected in
-T already, and W helps nobody else in it. Below T it votes no more.
+First, the votes that W has forgotten. No leader was elected in a term above T before the candidacies of those votes
+expired. Suppose one was, and take the lowest such term. All memberships in that leader's log come from leaders of terms
+up to T. A membership changes by one voter at a time, and only after the previous change and an entry of its leader's
+own term are committed (`cluster.raft.membership`). So that leader's membership equals L's or differs from it by one
+voter. Hence the majority that elected it shares a member with Q, and that member is not W. The member then voted in a
+term above T before it responded to L in term T, which is impossible. So W's forgotten votes have elected no leader
+above T. They never will, because a vote that arrives after its candidacy has expired is ignored (`Elections.on_vote`).
+In T itself the admission is W's vote, whatever it voted before: L has already been elected in T, and W supports no
+other candidate in it. In terms below T, W no longer votes.
 
-The entries that W had acknowledged, by the leader that it told:
+Second, the entries that W had acknowledged, by the leader that received the acknowledgement:
 
-* Leaders of terms above T: there were none.
-* Leaders below T, who committed something by it: L was elected by voters among whom one held it (W only if it still
-  remembered), so it is in L's journal.
-* L itself: what L commits by W's forgotten word is below the mark of (2), for W's next word says that it does not
-  count.
+  * Leaders of terms above T: there were none.
+  * Leaders of terms below T that committed an entry with it: one of the voters that elected L held the entry (that
+    voter can be W only if it still had it), so the entry is in L's log.
+  * L itself: any entry that L commits with W's forgotten acknowledgement is covered by (2), because W's next
+    response says that it is untrusted.
 
-Why no cluster is founded beside living data. Data is acknowledged when a majority holds it, and whoever holds an entry
-and has promised is born. Replicas that were wiped are a minority. So among the nodes that an empty replica is
-configured with there is one that was not wiped, and was born before the wiped ones came back. All these nodes must be
-connected to the empty replica before it may vote, and then it knows. A majority of them would not do in place of
-"every": it may consist of a wiped replica and one that never took part, while the third is away. And no founding is
-needed once there was a leader: a majority has voted for it, and its votes count ever after.
+Why a new cluster is never founded while data exists. Data is acknowledged once a majority holds it, and a trusted
+replica that holds an entry is initialized. Wiped replicas are assumed to be a minority. So among the nodes in an empty
+replica's configuration there is one that was not wiped, and that was initialized before the wiped ones returned. The
+empty replica may vote only when all of those nodes are connected, and then it learns that the cluster exists. Requiring
+only a majority of them would not suffice: it could consist of a wiped replica and one that never took part, while the
+third is down. Nor is founding ever needed once there has been a leader, because a majority voted for that leader and
+remains trusted.
 
-NB: with changing members this asks one thing of the operator, which `trimaran cluster remove` says: an empty replica
-must not be started with a configuration that names only nodes that were removed and wiped. One that names the members
-as they are, as it should, always has a living one among them. A node that joins a cluster is safe in the same way: it
-names the members and itself, and founds nothing as long as one of them remembers.
+With membership changes, this requires one thing of the operator, which `trimaran cluster remove` points out: an empty
+replica must not be started with a configuration that lists only nodes that were removed and wiped. A configuration that
+lists the current members, as it should, always includes one that has the data. A joining node is safe for the same
+reason: it lists the members and itself, and founds no cluster as long as one of them has its data.
 
-A cluster of one is founded by itself at once.
+A single-node cluster founds itself immediately.
 
-A replica whose store was set aside because it was damaged (`cluster.replica.reset`) is *lost*: it is like an unborn
-one that knows that its cluster was founded. So it never founds, and nobody does while it is there. Should all replicas
-lose their stores, they wait for an operator (`cluster.replica.recovery`), and do not begin as an empty cluster.
+A replica whose damaged store was reset (`cluster.replica.reset`) is *lost*. It is untrusted like an uninitialized
+replica, but has a record that its cluster was founded. So it never founds a cluster, and no other replica does while it
+is present. If all replicas lose their stores, they wait for an operator (`cluster.replica.recovery`) instead of
+starting an empty cluster.
 
-A replica is lost, too, when its leader reminds it of an entry that it has acknowledged and does not have: its disk has
-dropped a write, or was put back to an earlier time. Votes may have gone with the entry.
+A replica also becomes lost when its leader reminds it of an entry that it acknowledged and no longer has. Its disk has
+then dropped a write or been rolled back, and votes may have been lost along with the entry.
 
-    meta "born" = absent: unborn | "0": founder | "1": born | "2": lost
+    meta "born" = absent: uninitialized | "0": founder | "1": initialized | "2": lost
 """
 
 from __future__ import annotations
@@ -68,95 +73,95 @@ from collections.abc import Set
 from trimaran.storage.base.protocols import Store
 
 _FOUNDER = b"0"
-_BORN = b"1"
+_INITIALIZED = b"1"
 _LOST = b"2"
 
 
 def mark_lost(store: Store) -> None:
-    """Mark a new store as lost: a damaged one was set aside for it. Needs its open transaction."""
+    """Mark a new store as lost, because it replaces a damaged one. Requires an open transaction."""
     store.set_meta("born", _LOST)
 
 
 def is_trusted(store: Store) -> bool:
-    """Whether the replica of this store remembers everything it has promised, by what the store says of itself."""
-    return store.meta("born") in (_FOUNDER, _BORN)
+    """Return whether the store records its replica as trusted."""
+    return store.meta("born") in (_FOUNDER, _INITIALIZED)
 
 
 def mark_initialized(store: Store) -> None:
-    """Mark the replica of this store as born, because an operator says so. Needs its open transaction."""
-    store.set_meta("born", _BORN)
+    """Mark the store as initialized and trusted, on an operator's authority. Requires an open transaction."""
+    store.set_meta("born", _INITIALIZED)
 
 
 class Trust:
-    """Knows whether this replica is trusted, and which peers know that the cluster was founded.
+    """Tracks whether this replica is trusted, and which connected peers are initialized.
 
-    Changes need the store's open transaction.
+    Changes of this replica's status require an open transaction.
     """
 
     def __init__(self, store: Store, others: Set[str]) -> None:
-        """`others`: the other nodes with which the cluster is founded, if it is new."""
+        """`others`: the other nodes that found the cluster together with this one, if it is new."""
         self._store = store
         self._others = others
         self._value = store.meta("born")
-        self._unborn_peers: set[str] = set()
+        self._uninitialized_peers: set[str] = set()
         self.initialized_peers: set[str] = set()
-        """Connected peers that know that the cluster was founded."""
-        # Entries of a leader, or a peer that has some: the cluster was founded long ago.
+        """The connected peers that are initialized or lost."""
+        # Whether there is evidence that the cluster exists: entries from a leader, here or at a peer.
         self._is_founded = store.last_index > 1 or self.is_lost
         if self._is_founded:
-            self.appended()  # by a state that was taken from another replica
+            self.appended()  # a founder may have received its first entries through a snapshot
 
     @property
     def initialized(self) -> bool:
-        """Whether this replica knows that the cluster was founded. It tells its peers when it connects."""
-        return self._value in (_BORN, _LOST)
+        """Whether this replica is initialized or lost, which proves that its cluster exists. Sent in every hello."""
+        return self._value in (_INITIALIZED, _LOST)
 
     @property
     def is_lost(self) -> bool:
-        """Whether this replica has lost what it had promised, and no leader has vouched for it since."""
+        """Whether this replica has lost data, and no leader has admitted it since."""
         return self._value == _LOST
 
     @property
     def is_trusted(self) -> bool:
-        """Whether this replica remembers everything it has promised."""
-        return self._value in (_FOUNDER, _BORN)
+        """Whether this replica remembers all its votes and acknowledgements."""
+        return self._value in (_FOUNDER, _INITIALIZED)
 
     def may_vote(self) -> bool:
-        """Whether this replica may vote or campaign now."""
+        """Return whether this replica may vote or campaign now."""
         if self.is_trusted:
             return True
-        return not self._is_founded and self._others <= self._unborn_peers
+        return not self._is_founded and self._others <= self._uninitialized_peers
 
     def connected(self, node: str, initialized: bool) -> None:
-        """Note what a peer says when it connects: whether it was born."""
+        """Record whether a newly connected peer is initialized."""
         self._is_founded |= initialized
         self.disconnected(node)
-        (self.initialized_peers if initialized else self._unborn_peers).add(node)
+        (self.initialized_peers if initialized else self._uninitialized_peers).add(node)
 
     def disconnected(self, node: str) -> None:
-        """Forget a peer that is not connected any more."""
-        self._unborn_peers.discard(node)
+        """Forget a disconnected peer."""
+        self._uninitialized_peers.discard(node)
         self.initialized_peers.discard(node)
 
-    def promise(self) -> None:
-        """Remember that this replica votes: an unborn one becomes a founder."""
+    def voted(self) -> None:
+        """Record a vote. An uninitialized replica becomes a founder."""
         if self._value is None:
             self._set(_FOUNDER)
 
     def appended(self) -> None:
-        """Note that the journal has an entry of a leader: a founder is born."""
+        """Record that the log holds an entry from a leader. A founder becomes initialized."""
         self._is_founded = True
         if self._value == _FOUNDER:
-            self._set(_BORN)
+            self._set(_INITIALIZED)
 
-    def forgot(self) -> None:
-        """Be lost: something is gone that this replica had promised."""
+    def lost(self) -> None:
+        """Become lost, because an acknowledged entry is missing."""
         self._is_founded = True
         self._set(_LOST)
 
     def admitted(self) -> None:
-        """Be born: the leader vouches for this replica."""
-        self._set(_BORN)
+        """Become initialized and trusted, because the leader has admitted this replica."""
+        self._set(_INITIALIZED)
 
     def _set(self, value: bytes) -> None:
         self._value = value

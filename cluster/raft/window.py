@@ -1,35 +1,35 @@
-"""How much may be under way to a follower: what it took lately in a fifth of a second.
+"""Flow control: limits the bytes in flight to a peer to what it has recently accepted within `WINDOW_S`.
 
-More would only wait in the leader's socket, and with it whatever is sent after it: the heartbeats that confirm queries,
-and small entries.
+Any more would only queue in the sender's socket and delay everything behind it, including small entries and the
+heartbeats that confirm reads.
 """
 
 from __future__ import annotations
 
 WINDOW_S = 0.2
-"""Time that a message may take from the leader to a follower and back because of those before it."""
+"""Target round-trip time of a message, including the time it queues behind earlier ones."""
 
 WINDOW_BYTES_MIN = 1024 * 1024
-"""Window of a follower not measured yet, and the least: a disk that takes long to sync still gets much at a time."""
+"""Initial and minimum window. Large enough that a follower whose disk syncs slowly still gets large batches."""
 
 MEASURED_BYTES_MIN = 64 * 1024
-"""Less under way says nothing about how much a follower can take."""
+"""Minimum bytes in flight for a round trip to count as a measurement of throughput."""
 
 
 class Window:
-    """The window of one follower, in bytes."""
+    """The flow-control window for one peer, in bytes."""
 
     __slots__ = ("size",)
 
     def __init__(self) -> None:
         self.size = WINDOW_BYTES_MIN
 
-    def answered(self, payload_bytes: int, under_way: int, took_s: float) -> None:
-        """Learn from the answer to a message that took `took_s`. `under_way`: bytes up to and with this message's.
+    def update(self, payload_bytes: int, in_flight_bytes: int, round_trip_s: float) -> None:
+        """Adjust the window after an acknowledgement. `in_flight_bytes` includes this message and those before it.
 
-        It grows by no more than was taken: a link may carry a little much faster than a lot.
+        The window grows by at most the acknowledged bytes, because a link may be much faster for short bursts.
         """
-        if took_s > WINDOW_S:
-            self.size = max(WINDOW_BYTES_MIN, int(under_way * WINDOW_S / took_s))
-        elif self.size * took_s < under_way * WINDOW_S:
+        if round_trip_s > WINDOW_S:
+            self.size = max(WINDOW_BYTES_MIN, int(in_flight_bytes * WINDOW_S / round_trip_s))
+        elif self.size * round_trip_s < in_flight_bytes * WINDOW_S:
             self.size += payload_bytes

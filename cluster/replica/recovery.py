@@ -78,7 +78,7 @@ def summarize(store: Store, founders: Membership) -> StoreSummary:
         founders = msgspec.structs.replace(founders, cluster=adopted.decode())
     journal = Journal(store, _CACHE_BYTES)
     applied_index = journal.applied_index
-    term, _ = journal.hard()
+    term, _ = journal.hard_state()
     return StoreSummary(
         Memberships(store, journal, applied_index, founders).latest,
         max(term, journal.last_term),
@@ -99,7 +99,7 @@ def recover(store: Store, founders: Membership, node: str, address: str, cluster
     store.begin()
     journal = Journal(store, _CACHE_BYTES)
     journal.append(journal.last_index + 1, summary.term + 1, encode_membership(membership_after))
-    journal.set_hard(summary.term + 1, None)
+    journal.set_hard_state(summary.term + 1, None)
     mark_initialized(store)
     store.set_meta(REMOVED_META, b"")
     store.commit()

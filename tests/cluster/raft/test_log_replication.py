@@ -7,7 +7,7 @@ from math import inf
 import pytest
 
 from tests.cluster.raft.harness import EngineHarness
-from trimaran.cluster.raft.journal import ContradictionError
+from trimaran.cluster.raft.journal import ConflictError
 from trimaran.cluster.raft.leader import NotLeaderError
 from trimaran.cluster.raft.messages import AppendEntries, AppendResponse, SnapshotNeeded, SnapshotProgress
 from trimaran.cluster.raft.replication import Progress
@@ -50,7 +50,7 @@ def test_only_entries_that_the_message_has_shown_to_be_the_same_are_committed() 
 def test_a_committed_entry_is_never_replaced() -> None:
     harness = follower_with((1, "x"), (1, "y"), commit=3)
     assert harness.engine.commit_index == 3
-    with pytest.raises(ContradictionError, match="entry 3 is committed"):
+    with pytest.raises(ConflictError, match="entry 3 is committed"):
         harness.tick(("c", harness.append((2, 1), (2, "other"), term=2)))
     assert harness.log() == [(1, "x"), (1, "y")]
 

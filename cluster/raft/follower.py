@@ -1,0 +1,187 @@
+"""The follower's side of Raft: checking, appending and acknowledging the entries that a leader sends."""
+
+from __future__ import annotations
+
+from trimaran.cluster.raft.elections import Elections
+from trimaran.cluster.raft.enrollment import Enrollment
+from trimaran.cluster.raft.entry_parts import EntryAssembler
+from trimaran.cluster.raft.host import Context
+from trimaran.cluster.raft.journal import ConflictError
+from trimaran.cluster.raft.log import Log
+from trimaran.cluster.raft.messages import (
+    AckReminder,
+    Admit,
+    AppendEntries,
+    AppendResponse,
+    EntryPart,
+    SnapshotNeeded,
+    SnapshotProgress,
+)
+from trimaran.cluster.raft.pysyncobj_adapter import RaftCore
+from trimaran.cluster.raft.snapshot_receiver import SnapshotReceiver
+from trimaran.cluster.raft.trust import Trust
+
+
+class FollowerRole:
+    """Handles the messages of a leader. One from a newer leader makes this replica a follower, whatever its role."""
+
+    def __init__(
+        self,
+        context: Context,
+        core: RaftCore,
+        log: Log,
+        trust: Trust,
+        enrollment: Enrollment,
+        elections: Elections,
+        snapshots: SnapshotReceiver,
+    ) -> None:
+        self._name, self._host, self._monotonic = context.name, context.host, context.monotonic
+        self._core, self._log, self._journal = core, log, log.journal
+        self._trust, self._enrollment, self._elections, self._snapshots = trust, enrollment, elections, snapshots
+        self._assembler = EntryAssembler()
+
+    # --- messages that need less than a full tick ---------------------------------------------------------------------
+
+    def is_plain_heartbeat(self, node: str, message: AppendEntries) -> bool:
+        """Return whether `message` is from the live leader, completes no entry, and matches a fully durable log."""
+        journal = self._journal
+        return (
+            self._core.leader == node
+            and message.term == self._core.current_term
+            and not message.entries
+            and (message.part is None or message.part.end < message.part.size)
+            and (message.prev_index, message.prev_term) == (journal.last_index, journal.last_term)
+            and journal.durable_index == journal.last_index
+            and not self._enrollment.is_dirty
+            and self._elections.has_live_leader(self._monotonic())
+        )
+
+    def continues_log(self, node: str, message: AppendEntries) -> bool:
+        """Return whether `message` is from the current leader and can only extend the log, with no other work due."""
+        return (
+            message.term == self._core.current_term
+            and node == self._core.leader
+            and message.prev_index >= self._journal.last_index
+            and not (self._enrollment.is_dirty or self._snapshots.is_verifying)
+        )
+
+    # --- log replication ----------------------------------------------------------------------------------------------
+
+    def on_append_entries(self, node: str, message: AppendEntries) -> None:
+        """Run Raft's consistency check, append the new entries, advance the commit index, and respond."""
+        if message.term < self._core.current_term:
+            self._respond(node, message, ok=False)
+            return
+        prev_index = message.prev_index
+        # Checked before `_follow`, so that a leader whose log conflicts with a committed entry is never followed.
+        lacks_prev = self._log.lacks(prev_index, message.prev_term)
+        self._follow(node, message.term)
+        self._host.on_leader_time(message.clock_ms)
+        if lacks_prev:
+            self._respond(node, message, ok=False)
+            return
+        self._append_entries(prev_index + 1, message.entries)
+        verified_index, part_end = prev_index + len(message.entries), 0
+        if message.part is not None:
+            verified_index, part_end = self._append_part(prev_index + 1, message.part)
+        if verified_index:
+            self._snapshots.stop()
+        self._log.advance_commit(message.commit_index, verified_index)
+        self._respond(node, message, ok=True, match_index=verified_index, part_end=part_end)
+
+    def _append_part(self, index: int, part: EntryPart) -> tuple[int, int]:
+        """Add a part of the entry at `index`, and append the entry once it is complete.
+
+        Return the index up to which the log matches the leader's, and the bytes received of the entry after that.
+        """
+        if index > self._journal.last_index or self._log.lacks(index, part.term):
+            part_end = self._assembler.add(index, part)
+            if part_end < part.size:
+                return index - 1, part_end
+            self._append_entries(index, [(part.term, self._assembler.finish())])
+        return index, 0
+
+    def _append_entries(self, index: int, entries: list[tuple[int, bytes]]) -> None:
+        """Append the entries that are new, starting at `index`. Truncate only at an entry whose term differs."""
+        log, journal = self._log, self._journal
+        for term, payload in entries:
+            if index <= journal.last_index and log.lacks(index, term):
+                self._truncate(index)
+            if index > journal.last_index:
+                if log.append(index, term, payload):
+                    self._core.reload_voters()
+                self._trust.appended()
+            index += 1
+
+    def _truncate(self, index: int) -> None:
+        if self._log.truncate(index):
+            self._core.reload_voters()
+
+    def _respond(self, node: str, message: AppendEntries, *, ok: bool, match_index: int = 0, part_end: int = 0) -> None:
+        host = self._host
+        response = AppendResponse(
+            self._core.current_term,
+            ok,
+            message.prev_index,
+            match_index,
+            self._log.commit_index + 1,
+            message.echo,
+            host.wall_ms(),
+            host.has_space(),
+            self._trust.is_trusted,
+            host.cluster_time_ms(),
+            part_end,
+        )
+        host.send(node, response)
+
+    def on_snapshot_needed(self, node: str, message: SnapshotNeeded) -> None:
+        """Start or continue fetching a snapshot, and report the progress to the leader."""
+        if message.term < self._core.current_term:
+            return
+        self._follow(node, message.term)
+        snapshots = self._snapshots
+        snapshots.start(message.sources, message.last_index)
+        snapshots.on_leader_commit(message.commit_index, self._monotonic())
+        next_index = self._log.commit_index + 1
+        self._host.send(node, SnapshotProgress(message.term, next_index, snapshots.percent, snapshots.resume_after))
+
+    # --- recovery from data loss (`cluster.raft.trust`) ---------------------------------------------------------------
+
+    def on_ack_reminder(self, node: str, message: AckReminder) -> None:
+        """Mark this replica as lost if it lacks an entry that it acknowledged.
+
+        Only the leader of a later term could have legitimately truncated that entry.
+        """
+        if message.term < self._core.current_term or not self._trust.is_trusted:
+            return
+        index, term = message.index, message.index_term
+        if index > self._journal.last_index or (term is not None and self._log.lacks(index, term)):
+            self._follow(node, message.term)
+            self._trust.lost()
+
+    def on_admit(self, node: str, message: Admit) -> None:
+        """Become trusted, if the admission is from the current leader."""
+        if message.term == self._core.current_term and self._core.leader == node and not self._trust.is_trusted:
+            self._trust.admitted()
+            self._elections.on_admitted(node)
+
+    # --- tracking the leader ------------------------------------------------------------------------------------------
+
+    def on_disconnected(self, node: str) -> None:
+        """If `node` was the leader, drop any partly received entry and start an election soon."""
+        if self._core.leader == node:
+            self._assembler.reset()
+            self._elections.on_leader_disconnected()
+
+    def _follow(self, leader: str, term: int) -> None:
+        """Accept `leader` as the leader of `term`, which must be at least the current term."""
+        core = self._core
+        self._enrollment.join(leader)
+        if term == core.current_term and core.is_leader:
+            raise ConflictError(f"{leader} and {self._name} both lead in term {term}")
+        if term > core.current_term:
+            core.enter_term(term)
+        if core.leader != leader:
+            self._assembler.reset()
+            core.follow(leader)
+        self._elections.on_leader_contact()

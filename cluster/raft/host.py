@@ -1,0 +1,65 @@
+"""The engine's view of the outside world."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Set
+from dataclasses import dataclass
+from typing import Protocol
+
+from trimaran.cluster.raft.journal import ConflictError
+from trimaran.cluster.raft.messages import Message
+from trimaran.cluster.raft.tuning import Tuning
+
+
+class Host(Protocol):
+    """The program that runs an engine. It provides the transport, the state machine and the cluster clock."""
+
+    def send(self, node: str, message: Message) -> None:
+        """Send `message` now if it is urgent, otherwise after the store's next commit (`cluster.raft.messages`)."""
+
+    def apply(self, index: int, term: int, payload: bytes) -> None:
+        """Apply a committed entry within the open transaction. Called once per entry, in order. Errors are fatal."""
+
+    def on_mark(self, index: int, payload: bytes) -> None:
+        """Handle an applied mark (`MARK_KIND`). No later entry is applied in this tick."""
+
+    def cluster_time_ms(self) -> int:
+        """Return the cluster time, or 0 if it is unknown. Every `AppendEntries` and `AppendResponse` carries it."""
+
+    def on_leader_time(self, clock_ms: int) -> None:
+        """Handle the cluster time that the leader sent with an `AppendEntries`."""
+
+    def wall_ms(self) -> int:
+        """Return the wall clock, which a follower reports in every response."""
+
+    def has_space(self) -> bool:
+        """Return whether the disk has enough free space, which a follower reports in every response."""
+
+    def on_follower_status(self, node: str, wall_ms: int, clock_ms: int, has_space: bool) -> None:
+        """Handle, on the leader, the clocks and the disk state that the follower `node` reported."""
+
+    def choose_cluster(self, node: str | None) -> str | None:
+        """Return the cluster ID that this blank replica adopts, or None to adopt none.
+
+        Called just before the replica follows or votes for `node`, or founds a cluster (`node` is None).
+        """
+
+    def on_snapshot_rejected(self) -> None:
+        """Handle a report that a complete snapshot failed verification. This replica's store may be damaged."""
+
+    def on_conflict(self, node: str, error: ConflictError) -> None:
+        """Handle a peer whose log or term conflicts with ours. The engine ignores it until it reconnects."""
+
+
+@dataclass(frozen=True, slots=True)
+class Context:
+    """The surroundings that all parts of one engine share."""
+
+    name: str
+    """The name of this replica."""
+    host: Host
+    monotonic: Callable[[], float]
+    """The monotonic clock, in seconds."""
+    tuning: Tuning
+    connected: Set[str]
+    """The peers that are connected now. Only the engine changes this set."""

@@ -1,0 +1,161 @@
+"""The leader's record of one follower: how much of the log it holds, and which messages are in flight to it.
+
+The leader first *probes* a follower, one message at a time, until it finds the index at which their logs match. It then
+*pipelines* messages, up to a limit on their number and bytes. A rejection, a new connection or a timeout returns the
+follower to probing. Messages and responses arrive in the order they were sent, on one connection at a time.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from dataclasses import dataclass, field
+from math import inf
+
+import msgspec
+
+from trimaran.cluster.raft.window import MEASURED_BYTES_MIN, Window
+from trimaran.storage.base.protocols import Logged
+
+
+class _InFlight(msgspec.Struct, gc=False):
+    """A message in flight. It covers the log up to `last_index`, plus `part_end` bytes of the next entry."""
+
+    last_index: int
+    part_end: int
+    payload_bytes: int
+    in_flight_bytes: int
+    """Payload bytes in flight when this message was sent, including its own."""
+    at_s: float
+
+
+@dataclass(slots=True)
+class Progress:
+    """The replication state of one follower.
+
+    Invariant: match_index < next_index. While probing, the message in flight follows the entry `next_index - 1`.
+    """
+
+    next_index: int
+    match_index: int = 0
+    acked_index: int = 0
+    """The highest index that the follower acknowledged on earlier connections."""
+    probing: bool = True
+    heartbeat_due: bool = True
+    echo_s: float = -inf
+    """Send time, on the leader's clock, of the latest message that it responded to. -inf while it is untrusted."""
+    admit_index: int | None = None
+    """For an untrusted follower: the index that it must hold, and the others must commit, before it is admitted."""
+    admit_after_s: float = inf
+    is_caught_up: bool = False
+    """Whether the follower is trusted and caught up. A learner is promoted to voter once this holds."""
+    window: Window = field(default_factory=Window)
+    split_entry: Logged | None = None
+    """The entry at `next_index`, if it is being sent in parts."""
+    part_end: int = 0
+    """Bytes of `split_entry` sent so far."""
+    snapshot_percent: int | None = None
+    """The progress that the follower last reported, if it is fetching a snapshot."""
+    resume_after: int = 0
+    """Index after which the follower will need the log once its snapshot is installed. 0 if not known yet."""
+    _catch_up_round: tuple[int, float] = (0, -inf)
+    _last_ack_s: float = -inf
+    """Time at which the follower last acknowledged a message in flight."""
+    _in_flight: deque[_InFlight] = field(default_factory=deque)
+    _in_flight_bytes: int = 0
+
+    def restart(self, next_index: int) -> None:
+        """Reset for a new connection: the messages in flight are lost, and the follower may have lost its store."""
+        self._probe(next_index)
+        self.acked_index = max(self.acked_index, self.match_index)
+        self.match_index = 0
+        self.admit_index = None
+        self.is_caught_up = False
+        self._catch_up_round = (0, -inf)
+
+    def can_send(self, messages_max: int, bytes_max: int) -> bool:
+        """Return whether the window allows another message with entries."""
+        if self.probing:
+            return not self._in_flight
+        return (
+            len(self._in_flight) < messages_max
+            and self._in_flight_bytes < bytes_max
+            and self._in_flight_bytes < self.window.size
+        )
+
+    def sent(self, last_index: int, part_end: int, payload_bytes: int, now_s: float) -> None:
+        """Record a sent message that covers the log up to `last_index`, plus `part_end` bytes of the next entry."""
+        self._in_flight_bytes += payload_bytes
+        self._in_flight.append(_InFlight(last_index, part_end, payload_bytes, self._in_flight_bytes, now_s))
+        if not self.probing:
+            self.next_index = last_index + 1
+
+    def is_stalled(self, now_s: float, timeout_s: float) -> bool:
+        """Return whether the oldest message in flight has timed out. Its timer restarts with each acknowledgement."""
+        return bool(self._in_flight) and now_s - max(self._in_flight[0].at_s, self._last_ack_s) > timeout_s
+
+    def resend(self) -> None:
+        """Probe again, starting after the last acknowledged entry."""
+        self._probe(self.match_index + 1 if self.match_index else self.next_index)
+
+    def accepted(self, match_index: int, part_end: int, now_s: float) -> None:
+        """Record that the follower holds the log up to `match_index`, plus `part_end` bytes of the next entry.
+
+        A `match_index` of 0 carries no information: it responds to a heartbeat with `prev_index` 0.
+        """
+        if match_index == 0:
+            return
+        while self._in_flight and (self._in_flight[0].last_index, self._in_flight[0].part_end) <= (
+            match_index,
+            part_end,
+        ):
+            message = self._in_flight.popleft()
+            self._in_flight_bytes -= message.payload_bytes
+            self._last_ack_s = now_s
+            if message.in_flight_bytes >= MEASURED_BYTES_MIN:
+                self.window.update(message.payload_bytes, message.in_flight_bytes, now_s - message.at_s)
+        self.match_index = max(self.match_index, match_index)
+        if match_index + 1 >= self.next_index:
+            self.probing = False
+            if match_index >= self.next_index:
+                self.next_index = match_index + 1
+                self.split_entry, self.part_end = None, 0
+
+    def update_caught_up(self, last_index: int, now_s: float, timeout_s: float) -> None:
+        """Update `is_caught_up` after a trusted response. `last_index` is the leader's.
+
+        Catching up is measured in rounds (Ongaro's thesis, section 4.2.1). A round ends when the follower holds all
+        that the leader had at its start. The follower is caught up if the round took less than `timeout_s`, or if it
+        holds the whole log.
+        """
+        goal_index, since_s = self._catch_up_round
+        if self.match_index >= goal_index:
+            self.is_caught_up = now_s - since_s < timeout_s or self.match_index == last_index
+            self._catch_up_round = (last_index, now_s)
+
+    def keeps_up(self, now_s: float, timeout_s: float) -> bool:
+        """Return whether the follower is caught up, and finished its last round within `timeout_s`."""
+        return self.is_caught_up and now_s - self._catch_up_round[1] < timeout_s
+
+    def resume(self, next_index: int) -> None:
+        """Resume log replication after a snapshot."""
+        self._probe(next_index)
+        self.snapshot_percent, self.resume_after = None, 0
+
+    def rejected(self, prev_index: int, next_index: int) -> None:
+        """Back up after a rejection: the follower lacks `prev_index` and holds all entries before `next_index`.
+
+        Stale rejections are ignored.
+        """
+        if prev_index <= self.match_index or prev_index >= self.next_index:
+            return
+        if self.probing and prev_index != self.next_index - 1:
+            return
+        self._probe(max(self.match_index + 1, min(next_index, prev_index)))
+
+    def _probe(self, next_index: int) -> None:
+        self.next_index = next_index
+        self.probing = True
+        self.heartbeat_due = True
+        self.split_entry, self.part_end = None, 0
+        self._in_flight.clear()
+        self._in_flight_bytes = 0

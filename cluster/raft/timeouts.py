@@ -1,0 +1,32 @@
+"""Randomized election timeouts, which make it unlikely that two replicas campaign at the same time."""
+
+from __future__ import annotations
+
+import random
+
+from trimaran.cluster.raft.tuning import Tuning
+
+
+class Timeouts:
+    """Draws durations in seconds. Every call returns a new random value."""
+
+    def __init__(self, tuning: Tuning, rng: random.Random) -> None:
+        self._tuning, self._rng = tuning, rng
+        self.election_delay_s = 0.0
+        """Extra wait before campaigning, so that this replica becomes leader only if no other one can."""
+
+    def election_s(self) -> float:
+        """Return how long a follower waits for a message from a leader."""
+        return self._rng.uniform(self._tuning.election_min_s, self._tuning.election_max_s) + self.election_delay_s
+
+    def jitter_s(self) -> float:
+        """Return the short wait before campaigning when there is no leader to wait for."""
+        return self._rng.uniform(0.0, self._tuning.jitter_s) + self.election_delay_s
+
+    def candidacy_s(self) -> float:
+        """Return how long a candidate waits for votes."""
+        return self._rng.uniform(0.5, 1) * self._tuning.candidacy_s
+
+    def retry_s(self) -> float:
+        """Return the backoff before the next pre-vote round."""
+        return self._rng.uniform(1, 2) * self._tuning.election_retry_s
