@@ -26,11 +26,9 @@ from trimaran import cluster, storage
 
 Places = dict[Any, dict[str, Any]]
 
-ENGINES = {settings["engine_class"] for settings in broken_engines.BROKEN.values() if "engine_class" in settings}
-BASES = {Variant.engine, Variant.replica, Variant.disk}
-OWN_CLASSES = ENGINES | {
-    kind for rule in SIMULATION.values() for kind in (rule.engine, rule.replica, rule.disk) if kind not in BASES
-}
+ENGINE_PARTS = set(broken_engines.PARTS.values())
+BASES = {Variant.replica, Variant.disk}
+OWN_CLASSES = ENGINE_PARTS | {kind for rule in SIMULATION.values() for kind in (rule.replica, rule.disk)} - BASES
 
 
 def misfit(there: Any, instead: Any) -> str | None:
@@ -68,13 +66,13 @@ def test_what_a_class_of_its_own_replaces_is_there(kind: type) -> None:
         assert misfit(getattr(base, name), vars(kind)[name]) is None
 
 
-@pytest.mark.parametrize("kind", sorted(ENGINES, key=lambda kind: kind.__name__))
+@pytest.mark.parametrize("kind", sorted(ENGINE_PARTS, key=lambda kind: kind.__name__))
 def test_what_a_broken_engine_reads_or_sets_of_itself_is_there(kind: type) -> None:
     tree = ast.parse(textwrap.dedent(inspect.getsource(kind)))
     own = {f"self.{name}" for name, value in vars(kind).items() if isinstance(value, bool)}
     chains = {ast.unparse(node) for node in ast.walk(tree) if isinstance(node, ast.Attribute)} - own
-    engine = EngineHarness().engine
-    assert [chain for chain in sorted(chains) if chain.startswith("self.") and not has(engine, chain)] == []
+    (part,) = [part for part in vars(EngineHarness().engine).values() if type(part) is kind.__bases__[0]]
+    assert [chain for chain in sorted(chains) if chain.startswith("self.") and not has(part, chain)] == []
 
 
 def has(thing: object, chain: str) -> bool:

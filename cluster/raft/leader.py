@@ -148,7 +148,7 @@ class LeaderRole:
         self._host.on_follower_status(node, message.wall_ms, message.clock_ms, message.has_space)
 
     def is_plain_ack(self, node: str, message: AppendResponse) -> bool:
-        """Return whether `message` is a successful response of a responsive, trusted voter with nothing left to send."""
+        """Return whether `message` is an ack from a responsive, trusted voter that was sent every entry."""
         core, follower = self._core, self._replication.followers.get(node)
         return (
             follower is not None

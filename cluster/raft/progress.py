@@ -14,7 +14,7 @@ from math import inf
 import msgspec
 
 from trimaran.cluster.raft.window import MEASURED_BYTES_MIN, Window
-from trimaran.storage.base.protocols import Logged
+from trimaran.storage.base.protocols import LogEntry
 
 
 class _InFlight(msgspec.Struct, gc=False):
@@ -49,7 +49,7 @@ class Progress:
     is_caught_up: bool = False
     """Whether the follower is trusted and caught up. A learner is promoted to voter once this holds."""
     window: Window = field(default_factory=Window)
-    split_entry: Logged | None = None
+    split_entry: LogEntry | None = None
     """The entry at `next_index`, if it is being sent in parts."""
     part_end: int = 0
     """Bytes of `split_entry` sent so far."""

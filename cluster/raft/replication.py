@@ -14,7 +14,7 @@ from trimaran.cluster.raft.host import Context
 from trimaran.cluster.raft.journal import Journal
 from trimaran.cluster.raft.messages import AckReminder, AppendEntries, EntryPart, SnapshotNeeded, SnapshotProgress
 from trimaran.cluster.raft.progress import Progress
-from trimaran.storage.base.protocols import Logged
+from trimaran.storage.base.protocols import LogEntry
 
 
 class Replication:
@@ -128,7 +128,7 @@ class Replication:
         if follower.heartbeat_due:
             self._send_entries(name, follower, follower.next_index - 1, [], commit_index, now_s)
 
-    def _send_part(self, name: str, follower: Progress, entry: Logged, commit_index: int, now_s: float) -> None:
+    def _send_part(self, name: str, follower: Progress, entry: LogEntry, commit_index: int, now_s: float) -> None:
         """Send the next part of a large entry."""
         start, size = follower.part_end, len(entry.payload)
         part = EntryPart(entry.term, size, start, entry.payload[start : start + self._tuning.batch_bytes])

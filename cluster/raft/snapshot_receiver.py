@@ -44,7 +44,7 @@ from trimaran.cluster.raft.messages import (
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.raft.window import MEASURED_BYTES_MIN, Window
 from trimaran.storage.base.protocols import BodyBatch, SnapshotError, SnapshotInstaller, Store
-from trimaran.storage.database.migrations import FORMAT_MAX
+from trimaran.storage.database.formats import FORMAT_MAX
 
 RETRY_S = (5.0, 600.0)
 """Initial and maximum backoff after a failed transfer. It doubles with each failure."""
@@ -171,7 +171,7 @@ class SnapshotReceiver:
     # --- control ------------------------------------------------------------------------------------------------------
 
     def start(self, sources: list[str], last_index: int) -> None:
-        """Start a transfer, or update the one in progress. `sources` is in order of preference, with the leader last."""
+        """Start a transfer, or update the one in progress. `sources` is in order of preference, the leader last."""
         self._sources, self._leader_last_index = sources, last_index
         if self.phase is Phase.IDLE:
             self.phase = Phase.BODIES

@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 from trimaran.cluster.raft.messages import BodiesHeader, Message, SnapshotChunk, SnapshotRequest, StateHeader
 from trimaran.cluster.raft.tuning import Tuning
-from trimaran.storage.base.protocols import BodiesRead, Copy, CopyError, Store
+from trimaran.storage.base.protocols import BodyReader, Snapshot, SnapshotError, Store
 from trimaran.storage.database.formats import format_of
 from trimaran.storage.levels import read_level
 
@@ -28,8 +28,8 @@ KEEPALIVE_S = 1.0
 class _BodiesRead(NamedTuple):
     """A background read of bodies, and the index of the checkpoint that determined which of them are live."""
 
-    read: BodiesRead
-    saved_index: int
+    read: BodyReader
+    checkpoint_index: int
 
 
 @dataclass(slots=True)
@@ -47,7 +47,7 @@ class _Transfer:
     """Index up to which the follower has all bodies."""
     has_all_bodies: bool = False
     """Whether the last batch reached this store's checkpoint."""
-    copy: Copy | None = None
+    copy: Snapshot | None = None
     format: int = 0
     """The store's format when the copy was started. The copy may be of an earlier checkpoint, whose format is no
     higher.
@@ -117,9 +117,9 @@ class SnapshotSender:
             transfer.last_active_s = now_s
             try:
                 if refusal:
-                    raise CopyError(refusal)
+                    raise SnapshotError(refusal)
                 self._respond(node, transfer, transfer.request, term, now_s)
-            except CopyError as error:
+            except SnapshotError as error:
                 self._send(node, SnapshotChunk(term, transfer.request.number, refusal=str(error)))
                 transfer.request = None
                 transfer.drop_copy()
@@ -154,11 +154,11 @@ class SnapshotSender:
         if request.after not in transfer.reads:
             transfer.drop_reads()
             self._read(transfer, request.after, request.size)
-        read, saved_index = transfer.reads[request.after]
+        read, checkpoint_index = transfer.reads[request.after]
         if not read.ready:
             return None
         after, upto, saved, data = read.result
-        is_end = transfer.has_all_bodies = upto >= saved_index
+        is_end = transfer.has_all_bodies = upto >= checkpoint_index
         if is_end:
             transfer.after = upto
         if not is_end and upto not in transfer.reads:
@@ -167,18 +167,18 @@ class SnapshotSender:
         return BodiesHeader(len(data), after, upto, saved, is_end), lambda offset, size: data[offset : offset + size]
 
     def _read(self, transfer: _Transfer, after: int, size: int) -> None:
-        transfer.reads[after] = _BodiesRead(self._store.start_bodies(after, size), self._store.saved_index)
+        transfer.reads[after] = _BodiesRead(self._store.start_body_read(after, size), self._store.checkpoint_index)
 
     def _state(
         self, transfer: _Transfer, request: SnapshotRequest
     ) -> tuple[StateHeader, Callable[[int, int], bytes]] | None:
         """Return the header and a reader for a copy of the state, or None if it is not ready."""
         if transfer.copy is None:
-            if self._store.saved_index < request.after:
-                self._store.save()  # on an idle store, the next checkpoint could be far off
+            if self._store.checkpoint_index < request.after:
+                self._store.request_checkpoint()  # on an idle store, the next checkpoint could be far off
                 return None
             transfer.drop_reads()
-            transfer.copy, transfer.format = self._store.start_copy(), format_of(read_level(self._store))
+            transfer.copy, transfer.format = self._store.start_snapshot(), format_of(read_level(self._store))
         if not transfer.copy.ready:
             return None
         index, index_term = transfer.copy.applied

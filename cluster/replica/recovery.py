@@ -30,7 +30,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from trimaran.cluster.raft.engine import ADOPTED_META, REMOVED_META
+from trimaran.cluster.raft.enrollment import ADOPTED_META, REMOVED_META
 from trimaran.cluster.raft.journal import Journal
 from trimaran.cluster.raft.membership import Membership, Memberships, configured, encode_membership
 from trimaran.cluster.raft.trust import is_trusted, mark_initialized

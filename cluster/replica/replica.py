@@ -34,6 +34,7 @@ from trimaran.cluster.network.wire import (
 )
 from trimaran.cluster.raft.clock import ClusterClock
 from trimaran.cluster.raft.engine import Engine
+from trimaran.cluster.raft.journal import ConflictError
 from trimaran.cluster.raft.messages import AppendEntries, Digest, Message, ResetApproved, ResetRequest
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.replica.health import Health
@@ -103,26 +104,8 @@ class Replica:
         self._leadership: Leadership | None = None
         self._access_index = 0
         self._polled_s = -inf
-        self.engine = Engine(
-            name,
-            members,
-            store,
-            apply=self._apply,
-            send=self._outbox.send,
-            monotonic=monotonic,
-            rng=rng,
-            tuning=tuning,
-            stamp=self.clock.stamp_ms,
-            observe=self.clock.observe,
-            wall_ms=wall_ms,
-            has_space=lambda: self._disk_space.has_local_space,
-            heard=self._heard,
-            cluster=cluster,
-            belong=belong,
-            contradicted=contradicted,
-            marked=lambda index, payload: self.scrub.on_marker(index, payload),
-            doubted=self._doubt,
-        )
+        self._choose_cluster, self._on_conflict = belong, contradicted
+        self.engine = Engine(name, members, store, self, monotonic=monotonic, rng=rng, tuning=tuning, cluster=cluster)
         self._levels = Levels(store, self.engine, self._connected, level_max=level_max, auto_finish=auto_finish_upgrade)
         self._migration = MigrationAgreement(store, self.engine, self._connected)
         self._upgrade_entry = (0, 0)
@@ -426,17 +409,6 @@ class Replica:
         if engine.has_applied_own_term:
             self._staleness.applied(engine.applied_index, self._monotonic())
 
-    def _apply(self, index: int, term: int, payload: bytes) -> None:
-        if len(payload) < ENTRY_HEADER.size:
-            raise ValueError(f"entry {index} is shorter than an entry header")
-        result = machine.apply(self._store, index, payload)
-        self._levels.is_founding = False
-        if result.is_upgrade:
-            self._levels.reload()
-            self._migration.reload()
-        if self._leadership is not None:
-            self._leadership.applied(index, term, result)
-
     def _poll_clock_and_disk(self, now_s: float) -> None:
         self._polled_s = now_s
         room_bytes = self._store.available_bytes()
@@ -447,7 +419,56 @@ class Replica:
             last_ms = self.engine.last_clock_ms() or clock_ms(self._store)
             self.clock.steer(len(self.engine.membership.voters) // 2 + 1, last_ms)
 
-    def _heard(self, node: str, wall_ms: int, clock_ms: int, has_space: bool) -> None:
+    # --- the engine's host (`cluster.raft.host.Host`) -----------------------------------------------------------------
+
+    def send(self, node: str, message: Message) -> None:
+        """Send an urgent message now, and any other after the next commit."""
+        self._outbox.send(node, message)
+
+    def apply(self, index: int, term: int, payload: bytes) -> None:
+        """Apply a committed entry to the state machine."""
+        if len(payload) < ENTRY_HEADER.size:
+            raise ValueError(f"entry {index} is shorter than an entry header")
+        result = machine.apply(self._store, index, payload)
+        self._levels.is_founding = False
+        if result.is_upgrade:
+            self._levels.reload()
+            self._migration.reload()
+        if self._leadership is not None:
+            self._leadership.applied(index, term, result)
+
+    def on_mark(self, index: int, payload: bytes) -> None:
+        """Pass an applied mark to the scrub."""
+        self.scrub.on_marker(index, payload)
+
+    def cluster_time_ms(self) -> int:
+        """Return the cluster time, or 0 if it is unknown."""
+        return self.clock.stamp_ms()
+
+    def on_leader_time(self, clock_ms: int) -> None:
+        """Synchronize the cluster clock with the leader's."""
+        self.clock.observe(clock_ms)
+
+    def wall_ms(self) -> int:
+        """Return this machine's wall clock."""
+        return self._wall_ms()
+
+    def has_space(self) -> bool:
+        """Return whether this replica's disk has enough free space."""
+        return self._disk_space.has_local_space
+
+    def choose_cluster(self, node: str | None) -> str | None:
+        """Return the cluster ID that this blank replica adopts, if any."""
+        return None if self._choose_cluster is None else self._choose_cluster(node)
+
+    def on_conflict(self, node: str, error: ConflictError) -> None:
+        """Report a conflicting peer, or raise `error` if no handler was given."""
+        if self._on_conflict is None:
+            raise error
+        self._on_conflict(node, str(error))
+
+    def on_follower_status(self, node: str, wall_ms: int, clock_ms: int, has_space: bool) -> None:
+        """Record the clocks and the disk state that a follower reported."""
         self.clock.hear(node, wall_ms)
         if self.engine.confirmed_since() == -inf:
             # Nothing is stamped before a majority has confirmed, so this hears how far a majority has come.
@@ -455,7 +476,7 @@ class Replica:
         self._disk_space.update_peer(node, has_space, self._monotonic())
         self.engine.last_choice = self._disk_space.full_peers
 
-    def _doubt(self) -> None:
+    def on_snapshot_rejected(self) -> None:
         """Read the whole store again now, so that nobody gets a copy of a damaged one."""
         self.scrub.verify_log()
         self.scrub.request_pass()

@@ -64,7 +64,7 @@ class StateResync:
         if type(message) is SnapshotChunk:
             if message.head is not None:
                 self._has_begun, self._progress_s = True, now_s
-            self._receiver.on_chunk(node, message, 0, now_s)
+            self._receiver.on_chunk(node, message, now_s)
 
     def step(self, connected: Set[str], now_s: float) -> bool:
         """Request the next chunk if it is due. Return whether the snapshot has been installed."""

@@ -18,7 +18,7 @@ import trimaran.cluster.raft.clock
 import trimaran.storage.machine
 import trimaran.storage.rules.filter_indexes
 import trimaran.storage.rules.settle
-from tests.simulation import broken_engines as engines
+from tests.simulation.broken_engines import PARTS, engine_with
 from tests.simulation.disk import Disk, DiskStore, SlowCopy, WornStore
 from tests.simulation.oracle import Watched
 from trimaran.cluster.client.client import ClusterClient
@@ -29,7 +29,7 @@ from trimaran.cluster.network.peers import Peers
 from trimaran.cluster.raft.clock import ClusterClock
 from trimaran.cluster.raft.engine import Engine
 from trimaran.cluster.raft.messages import Message
-from trimaran.cluster.raft.replication import Progress
+from trimaran.cluster.raft.progress import Progress
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.replica.levels import Levels
 from trimaran.cluster.replica.reset import ResetPoll
@@ -48,7 +48,7 @@ from trimaran.storage.work.unit_of_work import UnitOfWork
 class Variant:
     """What is put in the place of what. `patches`: module or class → its names → what they stand for."""
 
-    engine: type[Engine] = Engine
+    engine: Callable[..., Engine] = Engine
     replica: type[Watched] = Watched
     disk: type[Disk] = Disk
     tuning: Callable[[Tuning], Tuning] = lambda tuning: tuning
@@ -230,15 +230,11 @@ def _check_only_raises(levels: Levels, operation: Any) -> Any:
 
 
 BROKEN: dict[str, Variant] = {
-    "truncates": Variant(engine=engines.Truncates),
-    "commits-unverified": Variant(engine=engines.CommitsUnverified),
+    **{name: Variant(engine=engine_with(part)) for name, part in PARTS.items()},
     "drops-the-suffix": Variant(patches={MemoryStore: {"_replace": _replace_all}}),
     "commits-in-parts": Variant(disk=TornDisk),
     "never-syncs": Variant(disk=UnsyncedDisk),
     "releases-early": Variant(patches={Outbox: {"send": _send_early}}),
-    "counts-itself-too-soon": Variant(engine=engines.CountsItselfTooSoon),
-    "believes-its-journal": Variant(engine=engines.BelievesItsJournal),
-    "trusts-old-answers": Variant(engine=engines.TrustsOldAnswers),
     "installs-unchecked": Variant(
         patches={DiskStore: {"start_body_read": _give_half}, MemoryStore: {"_lacks": lambda self, saved: False}}
     ),
@@ -246,19 +242,10 @@ BROKEN: dict[str, Variant] = {
     "hears-old-connections": Variant(
         patches={Peers: {"accepted": _accept_beside, "is_current": lambda self, node, connection: True}}
     ),
-    "counts-votes-twice": Variant(engine=engines.CountsVotesTwice),
     "ignores-checksums": Variant(patches={WornStore: {"read": _read_unchecked, "get_entry": _logged_unchecked}}),
-    "forgets-that-it-forgot": Variant(engine=engines.ForgetsThatItForgot),
-    "welcomes-at-once": Variant(engine=engines.WelcomesAtOnce),
-    "mixes-parts": Variant(engine=engines.MixesParts),
-    "heaps-parts": Variant(engine=engines.HeapsParts),
     "spares-itself": Variant(patches={ResetPoll: {"is_reset_approved": True}}),
     "gives-no-patches": Variant(patches={DiskStore: {"read_patch": lambda self, hole: None}}),
-    "compacts-too-much": Variant(engine=engines.CompactsWhatIsNotSaved),
-    "walks-back-by-one": Variant(patches={Progress: {"refused": _refused_by_one}}),
-    "asks-nobody-before": Variant(engine=engines.AsksNobodyBefore),
-    "answers-alone": Variant(engine=engines.AnswersAlone),
-    "answers-too-soon": Variant(engine=engines.AnswersTooSoon),
+    "walks-back-by-one": Variant(patches={Progress: {"rejected": _refused_by_one}}),
     "forgets-outcomes": Variant(patches={OpenSession: {"remembered": lambda self, seq: b""}}),
     "forgets-keys": Variant(
         patches={

@@ -1,176 +1,196 @@
-"""Engines that break one rule each, to show that the simulation would notice."""
+"""Engines that each break one rule of Raft, to show that the simulation detects the resulting bug.
+
+Each class overrides one part of the engine. `engine_with` builds an engine that uses it.
+"""
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from math import inf
 from typing import Any
+from unittest import mock
 
 import msgspec
 
+import trimaran.cluster.raft.engine
+from trimaran.cluster.raft.elections import Elections
 from trimaran.cluster.raft.engine import Engine
 from trimaran.cluster.raft.entry_parts import EntryAssembler
-from trimaran.cluster.raft.messages import Admit, AppendEntries, AppendResponse, EntryPart, Message, Vote
-from trimaran.cluster.raft.replication import Progress
+from trimaran.cluster.raft.follower import FollowerRole
+from trimaran.cluster.raft.leader import LeaderRole
+from trimaran.cluster.raft.log import Log
+from trimaran.cluster.raft.messages import Admit, AppendEntries, AppendResponse, EntryPart, Vote
+from trimaran.cluster.raft.progress import Progress
 
 
-class Truncates(Engine):
-    """Drops whatever follows the entry before a message, also what is the same."""
+def engine_with(part: type) -> Callable[..., Engine]:
+    """Return a replacement for the `Engine` constructor that builds `part` instead of the class that it extends."""
 
-    def _take_entries(self, index: int, entries: list[tuple[int, bytes]]) -> None:
-        if self.commit_index < index <= self.last_index:
+    def build(*args: Any, **kwargs: Any) -> Engine:
+        with mock.patch.object(trimaran.cluster.raft.engine, part.__mro__[-2].__name__, part):
+            return Engine(*args, **kwargs)
+
+    return build
+
+
+class TruncatesMatchingEntries(FollowerRole):
+    """Truncates the log after `prev_index` on every message, even where the entries match."""
+
+    def _append_entries(self, index: int, entries: list[tuple[int, bytes]]) -> None:
+        if self._log.commit_index < index <= self._journal.last_index:
             self._truncate(index)
-        super()._take_entries(index, entries)
+        super()._append_entries(index, entries)
 
 
-class TrustsOldAnswers(Engine):
-    """Counts acknowledgements of other terms."""
+class CountsStaleAcks(LeaderRole):
+    """Counts acknowledgements from earlier terms."""
 
-    def receive(self, node: str, message: Message) -> None:
-        if isinstance(message, AppendResponse) and message.term < self.current_term:
-            message = msgspec.structs.replace(message, term=self.current_term)
-        super().receive(node, message)
-
-
-class CommitsUnverified(Engine):
-    """Commits up to its own last entry, whether the leader has shown it to be the same or not."""
-
-    def _advance_commit(self, leader_commit_index: int, verified_index: int) -> None:
-        super()._advance_commit(leader_commit_index, self.last_index)
+    def on_append_response(self, node: str, message: AppendResponse) -> None:
+        if message.term < self._core.current_term:
+            message = msgspec.structs.replace(message, term=self._core.current_term)
+        super().on_append_response(node, message)
 
 
-class ForgetsThatItForgot(Engine):
-    """A wiped replica votes and acknowledges as if it remembered."""
+class CommitsUnverified(Log):
+    """Commits up to its own last entry, whether or not that is known to match the leader's."""
+
+    def advance_commit(self, leader_commit_index: int, verified_index: int) -> None:
+        super().advance_commit(leader_commit_index, self.journal.last_index)
+
+
+class TrustsWipedReplica(FollowerRole):
+    """Votes and acknowledges after a wipe as if it still had its data."""
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         self._trust.may_vote = lambda: True
 
-    def _answer(self, peer: Any, message: AppendEntries, **kwargs: Any) -> None:
-        known = self._trust._value
-        self._trust._value = known or b"0"
-        super()._answer(peer, message, **kwargs)
-        self._trust._value = known
+    def _respond(self, node: str, message: AppendEntries, **kwargs: Any) -> None:
+        status = self._trust._value
+        self._trust._value = status or b"0"
+        super()._respond(node, message, **kwargs)
+        self._trust._value = status
 
 
-class AnswersAlone(Engine):
-    """Answers queries without asking whether it still leads."""
-
-    def confirmed_since(self) -> float:
-        return self._monotonic() if self.is_leader else super().confirmed_since()
-
-
-class AnswersTooSoon(Engine):
-    """Answers queries before the first entry of its term is applied."""
-
-    _is_asked = False
+class ReadsWithoutQuorum(LeaderRole):
+    """Serves queries without confirming that it is still the leader."""
 
     def confirmed_since(self) -> float:
-        self._is_asked = True
-        try:
-            return super().confirmed_since()
-        finally:
-            self._is_asked = False
-
-    @property
-    def _noop_index(self) -> int:
-        return 0 if self._is_asked else super()._noop_index
+        return self._monotonic() if self._core.is_leader else -inf
 
 
-class CompactsWhatIsNotSaved(Engine):
-    """Lets go of the log up to what it has applied in a state that is not saved."""
+class ReadsBeforeOwnTerm(LeaderRole):
+    """Serves queries before the first entry of its term is applied."""
 
-    def _compact(self) -> None:
-        store: Any = self._store
-        saved, store._saved_applied = store._saved_applied, store.applied
-        super()._compact()
-        store._saved_applied = saved
+    def confirmed_since(self) -> float:
+        if not self._core.is_leader:
+            return -inf
+        return self._quorum_echo_s if len(self._core.voters) > 1 else self._monotonic()
 
 
-class CountsItselfTooSoon(Engine):
-    """A leader counts its own copy of an entry before that is durable."""
+class CompactsPastCheckpoint(Log):
+    """Compacts the log up to the applied index instead of the last checkpoint."""
+
+    def compact(self, floors: Any, **kwargs: Any) -> None:
+        store: Any = self.journal._store
+        checkpoint, store._saved_applied = store._saved_applied, store.applied
+        super().compact(floors, **kwargs)
+        store._saved_applied = checkpoint
+
+
+class CountsUnsyncedEntry(LeaderRole):
+    """Counts its own copy of an entry before that is durable."""
 
     def propose(self, payload: bytes) -> int:
         index = self._journal.durable_index = super().propose(payload)
         return index
 
 
-class BelievesItsJournal(Engine):
-    """Takes whatever is in its journal at the start for committed."""
+class CommitsLogAtStartup(Log):
+    """Treats its whole log as committed at startup."""
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
-        self.commit_index = self.last_index
+        self.commit_index = self.journal.last_index
 
 
-class CountsVotesTwice(Engine):
-    """Counts votes without asking who gave them."""
+class CountsVotesTwice(Elections):
+    """Counts duplicate votes from one voter."""
 
-    def _on_vote(self, peer: Any, message: Vote) -> None:
-        self._voters.discard(peer)
-        super()._on_vote(peer, message)
-
-
-class WelcomesAtOnce(Engine):
-    """A leader vouches for whoever has forgotten everything."""
-
-    def _consider_welcome(self, peer: Any, follower: Progress) -> None:
-        self._send(peer, Admit(self.current_term))
+    def on_vote(self, voter: str, message: Vote) -> None:
+        self._votes.discard(voter)
+        super().on_vote(voter, message)
 
 
-class AsksNobodyBefore(Engine):
+class AdmitsImmediately(LeaderRole):
+    """Admits a wiped replica before it has caught up."""
+
+    def _admit_when_safe(self, node: str, follower: Progress) -> None:
+        self._host.send(node, Admit(self._core.current_term))
+
+
+class SkipsPreVote(Elections):
     """Campaigns without a pre-vote."""
 
-    def _campaigns(self) -> bool:
-        self._granted = set(self._voting)
-        return super()._campaigns()
+    def should_campaign(self) -> bool:
+        self._pre_votes = set(self._core.voters)
+        return super().should_campaign()
 
 
-class _Hoard(EntryAssembler):
-    """Keeps the parts of each index until they are whole, whatever term and connection they are of."""
+class _CarelessAssembler(EntryAssembler):
+    """Keeps the parts for each index until they are complete, regardless of their term and connection."""
 
-    def __init__(self, *, in_order: bool) -> None:
+    def __init__(self, *, checks_offset: bool) -> None:
         super().__init__()
-        self._kept: dict[int, bytes] = {}
-        self._in_order = in_order
+        self._parts: dict[int, bytes] = {}
+        self._checks_offset = checks_offset
 
-    def take(self, index: int, part: EntryPart) -> int:
-        self._index, kept = index, self._kept.get(index, b"")
-        if part.offset == len(kept) or not self._in_order:
-            kept = self._kept[index] = kept + part.data
-        return len(kept)
+    def add(self, index: int, part: EntryPart) -> int:
+        self._index, data = index, self._parts.get(index, b"")
+        if part.offset == len(data) or not self._checks_offset:
+            data = self._parts[index] = data + part.data
+        return len(data)
 
-    def whole(self) -> bytes:
-        return self._kept.pop(self._index)
-
-
-class MixesParts(Engine):
-    """Goes on with an entry's parts where those of another term's entry ended."""
-
-    def __init__(self, *args: Any, **kwargs: Any) -> None:
-        super().__init__(*args, **kwargs)
-        self._gathering = _Hoard(in_order=True)
+    def finish(self) -> bytes:
+        return self._parts.pop(self._index)
 
 
-class HeapsParts(Engine):
-    """Puts parts together as they come, those that are sent again among them."""
+class MixesParts(FollowerRole):
+    """Continues a partly received entry with the parts of another term's entry."""
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
-        self._gathering = _Hoard(in_order=False)
+        self._assembler = _CarelessAssembler(checks_offset=True)
 
+
+class DuplicatesParts(FollowerRole):
+    """Concatenates parts as they arrive, including resent ones."""
+
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        self._assembler = _CarelessAssembler(checks_offset=False)
+
+
+PARTS: dict[str, type] = {
+    "truncates": TruncatesMatchingEntries,
+    "trusts-old-answers": CountsStaleAcks,
+    "commits-unverified": CommitsUnverified,
+    "forgets-that-it-forgot": TrustsWipedReplica,
+    "answers-alone": ReadsWithoutQuorum,
+    "answers-too-soon": ReadsBeforeOwnTerm,
+    "compacts-too-much": CompactsPastCheckpoint,
+    "asks-nobody-before": SkipsPreVote,
+    "counts-itself-too-soon": CountsUnsyncedEntry,
+    "believes-its-journal": CommitsLogAtStartup,
+    "counts-votes-twice": CountsVotesTwice,
+    "welcomes-at-once": AdmitsImmediately,
+    "mixes-parts": MixesParts,
+    "heaps-parts": DuplicatesParts,
+}
+"""The broken parts, by their names on the command line."""
 
 BROKEN: dict[str, dict[str, Any]] = {
     "releases-early": {"release_early": True},
-    "truncates": {"engine_class": Truncates},
-    "trusts-old-answers": {"engine_class": TrustsOldAnswers},
-    "commits-unverified": {"engine_class": CommitsUnverified},
-    "forgets-that-it-forgot": {"engine_class": ForgetsThatItForgot},
-    "answers-alone": {"engine_class": AnswersAlone},
-    "answers-too-soon": {"engine_class": AnswersTooSoon},
-    "compacts-too-much": {"engine_class": CompactsWhatIsNotSaved},
-    "asks-nobody-before": {"engine_class": AsksNobodyBefore},
-    "counts-itself-too-soon": {"engine_class": CountsItselfTooSoon},
-    "believes-its-journal": {"engine_class": BelievesItsJournal},
-    "counts-votes-twice": {"engine_class": CountsVotesTwice},
-    "welcomes-at-once": {"engine_class": WelcomesAtOnce},
-    "heaps-parts": {"engine_class": HeapsParts},
+    **{name: {"engine_class": engine_with(part)} for name, part in PARTS.items() if part is not MixesParts},
 }
+"""Arguments for `tests.simulation.chaos.failure_of`. Only the full simulation covers `MixesParts`."""

@@ -33,7 +33,7 @@ TIGHT = Tuning(
 class Chaos:
     """Faults of every kind at random moments, clients all the while."""
 
-    def __init__(self, seed: int, *, engine_class: type[Engine] = Engine, release_early: bool = False) -> None:
+    def __init__(self, seed: int, *, engine_class: Callable[..., Engine] = Engine, release_early: bool = False) -> None:
         self.rng = random.Random(seed)
         rng = self.rng
         names = rng.choice(("abc", "abc", "abcde"))
@@ -211,7 +211,7 @@ class Chaos:
         return all(engine and engine.initialized and engine.applied_index == last_index for engine in engines)
 
 
-def failure_of(seed: int, *, engine_class: type[Engine] = Engine, release_early: bool = False) -> str | None:
+def failure_of(seed: int, *, engine_class: Callable[..., Engine] = Engine, release_early: bool = False) -> str | None:
     """How `seed` fails, or None."""
     try:
         Chaos(seed, engine_class=engine_class, release_early=release_early).run()

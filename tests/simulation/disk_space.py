@@ -34,7 +34,9 @@ class DiskSpaces:
             return
         followers = engine._replication.followers
         fit = {
-            name for name in engine.handover_candidates if followers[name]._race[1] - followers[name].echo_s < QUICK_S
+            name
+            for name in engine.handover_candidates
+            if followers[name]._catch_up_round[1] - followers[name].echo_s < QUICK_S
         }
         roomy = sorted(name for name in (replica.name, *fit) if has_room(name))
         if 2 * len(roomy) <= len(voters):

@@ -400,8 +400,7 @@ class Watched(Replica):
 
     def __init__(self, oracle: Oracle, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
-        self.oracle, self._observe = oracle, self.engine._observe
-        self.engine._observe = self._told
+        self.oracle = oracle
         self._announced = {self.name: self._levels.level_max}
         """The highest level of each replica, by its last hello."""
         self._lost: set[str] = set()
@@ -422,9 +421,9 @@ class Watched(Replica):
             self.oracle.levels.requested(self.name, level_max, [item.operation for item, _ in decode_items(items)])
         return super().request(gateway, items)
 
-    def _told(self, stamp_ms: int) -> None:
+    def on_leader_time(self, stamp_ms: int) -> None:
         self.oracle.time.told(self, stamp_ms)
-        self._observe(stamp_ms)
+        super().on_leader_time(stamp_ms)
 
     def _lead(self, leadership: Leadership, now_s: float) -> None:
         self._watch_proposals(super()._lead, leadership, now_s)

@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from math import inf
 from typing import Any
 
+from tests.simulation.null_host import NullHost
 from trimaran.cluster.raft.engine import Engine, SnapshotInstalledError
 from trimaran.cluster.raft.messages import Message, decode_message, encode_message
 from trimaran.cluster.raft.tuning import Tuning
@@ -78,6 +79,26 @@ class Node:
         return self.engine is not None
 
 
+class _NodeHost(NullHost):
+    """The host of one node's engine. Its state machine is a running digest, which must agree on all nodes."""
+
+    def __init__(self, world: World, node: Node) -> None:
+        self._world, self._node = world, node
+
+    def send(self, node: str, message: Message) -> None:
+        self._world._outbox.append((node, message))
+
+    def apply(self, index: int, term: int, payload: bytes) -> None:
+        node = self._node
+        node.applied_now.append((index, term, payload))
+        before = node.store.get(DIGEST) or b""
+        digest = hashlib.blake2b(before + index.to_bytes(8, "big") + payload, digest_size=16).digest()
+        node.store.put(DIGEST, digest)
+        node.store.put(payload[1:9], index.to_bytes(8, "big"))
+        if self._world.digests.setdefault(index, digest) != digest:
+            raise Violation(f"{node.name} applied other entries up to {index} than the first to apply it")
+
+
 class World:
     """Nodes, a network and an oracle. `engine_class` and `release_early` exist to break one rule at a time."""
 
@@ -87,7 +108,7 @@ class World:
         seed: int,
         tuning: Tuning | None = None,
         *,
-        engine_class: type[Engine] = Engine,
+        engine_class: Callable[..., Engine] = Engine,
         release_early: bool = False,
         delay_s: tuple[float, float] = (0.0002, 0.002),
         disk_s: tuple[float, float] = (0.0002, 0.004),
@@ -170,22 +191,11 @@ class World:
         node.waiting, node.busy, node.wakeup_s = {}, False, inf
         node.was_leader_in = 0
         self._outbox: list[tuple[str, Message]] = []
-
-        def apply(index: int, term: int, payload: bytes) -> None:
-            node.applied_now.append((index, term, payload))
-            before = node.store.get(DIGEST) or b""
-            digest = hashlib.blake2b(before + index.to_bytes(8, "big") + payload, digest_size=16).digest()
-            node.store.put(DIGEST, digest)
-            node.store.put(payload[1:9], index.to_bytes(8, "big"))
-            if self.digests.setdefault(index, digest) != digest:
-                raise Violation(f"{node.name} applied other entries up to {index} than the first to apply it")
-
         node.engine = self.engine_class(
             node.name,
             self.nodes,
             node.store,
-            apply=apply,
-            send=lambda target, message: self._outbox.append((target, message)),
+            _NodeHost(self, node),
             monotonic=lambda: self.now_s,
             rng=random.Random(self.rng.getrandbits(64)),
             tuning=self.tuning,

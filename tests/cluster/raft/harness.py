@@ -6,7 +6,9 @@ import random
 from collections.abc import Callable, Mapping
 from typing import TypeVar
 
+from tests.simulation.null_host import NullHost
 from trimaran.cluster.raft.engine import Engine
+from trimaran.cluster.raft.journal import ConflictError
 from trimaran.cluster.raft.messages import AppendEntries, AppendResponse, Message, PreVote, PreVoteResponse, Vote
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.storage.database.memory_store import MemoryStore
@@ -19,7 +21,7 @@ def payload(text: str) -> bytes:
     return bytes((ENTRY_KIND,)) + text.encode()
 
 
-class EngineHarness:
+class EngineHarness(NullHost):
     """Engine "a" of a, b and c, unless told otherwise; what it sends is kept in `sent` as (node, message)."""
 
     def __init__(
@@ -35,19 +37,33 @@ class EngineHarness:
         self.sent: list[tuple[str, Message]] = []
         self.applied: list[tuple[int, int, str]] = []
         self.heard: list[tuple[str, int, int, bool]] = []
+        self._choose_cluster, self._on_conflict = belong, contradicted
         self.engine = Engine(
             "a",
             members,
             self.store,
-            apply=lambda index, term, data: self.applied.append((index, term, data[1:].decode())),
-            send=lambda node, message: self.sent.append((node, message)),
+            self,
             monotonic=lambda: self.now_s,
             rng=random.Random(1),
-            tuning=tuning,
-            belong=belong,
-            contradicted=contradicted,
-            heard=lambda node, wall_ms, clock_ms, has_space: self.heard.append((node, wall_ms, clock_ms, has_space)),
+            tuning=tuning or Tuning(),
         )
+
+    def send(self, node: str, message: Message) -> None:
+        self.sent.append((node, message))
+
+    def apply(self, index: int, term: int, payload: bytes) -> None:
+        self.applied.append((index, term, payload[1:].decode()))
+
+    def on_follower_status(self, node: str, wall_ms: int, clock_ms: int, has_space: bool) -> None:
+        self.heard.append((node, wall_ms, clock_ms, has_space))
+
+    def choose_cluster(self, node: str | None) -> str | None:
+        return None if self._choose_cluster is None else self._choose_cluster(node)
+
+    def on_conflict(self, node: str, error: ConflictError) -> None:
+        if self._on_conflict is None:
+            raise error
+        self._on_conflict(node, str(error))
 
     def connect(self, *nodes: str, initialized: bool = False) -> None:
         self.store.begin()

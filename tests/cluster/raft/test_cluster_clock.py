@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.cluster.memory_cluster import START_MS, Trio
+from tests.cluster.memory_cluster import START_MS, MemoryCluster
 from trimaran.cluster.raft.clock import BRAKE, LATE_MS, LEAP_MS, SLEW, STABLE_S, STARTUP_S, ClusterClock
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.storage.block import encode_block
@@ -23,7 +23,7 @@ LEASE_MS, DELAY_MS = 10_000, 6_000
 JUMPS = [HOUR_MS, -HOUR_MS]
 
 
-def busy(trio: Trio) -> tuple[str, list[str]]:
+def busy(trio: MemoryCluster) -> tuple[str, list[str]]:
     """Start it, lease one message for LEASE_MS and put back another for DELAY_MS. Returns leader and followers."""
     trio.start()
     trio.run(1.0)
@@ -36,13 +36,13 @@ def busy(trio: Trio) -> tuple[str, list[str]]:
     return trio.leader, [name for name in trio.names if name != trio.leader]
 
 
-def counts(trio: Trio) -> tuple[int, int, int]:
+def counts(trio: MemoryCluster) -> tuple[int, int, int]:
     queue = trio.do(GetQueue("q"))
     assert isinstance(queue, QueueInfo)
     return queue.ready, queue.leased, queue.delayed
 
 
-def check_times(trio: Trio, passed_s: float = 0.0) -> None:
+def check_times(trio: MemoryCluster, passed_s: float = 0.0) -> None:
     """From here on the delay and the lease end when they should, give or take the slew and a tenth of a second."""
     slack_s = 0.1 + SLEW * LEASE_MS / 1000
     began_s = trio.now_s - passed_s
@@ -60,7 +60,7 @@ def check_times(trio: Trio, passed_s: float = 0.0) -> None:
 @pytest.mark.parametrize("jump_ms", JUMPS)
 @pytest.mark.parametrize("who", ["the leader", "a follower"])
 def test_a_wall_clock_jumps_while_leases_run(who: str, jump_ms: int) -> None:
-    trio = Trio()
+    trio = MemoryCluster()
     leader, followers = busy(trio)
     trio.wrong_ms[leader if who == "the leader" else followers[0]] = jump_ms
     check_times(trio)
@@ -68,7 +68,7 @@ def test_a_wall_clock_jumps_while_leases_run(who: str, jump_ms: int) -> None:
 
 @pytest.mark.parametrize("jump_ms", JUMPS)
 def test_a_node_whose_wall_clock_is_off_takes_over(jump_ms: int) -> None:
-    trio = Trio()
+    trio = MemoryCluster()
     leader, followers = busy(trio)
     # Whichever of the others is elected, its clock is off; the dead leader's was right.
     for follower in followers:
@@ -83,7 +83,7 @@ def test_a_node_whose_wall_clock_is_off_takes_over(jump_ms: int) -> None:
 @pytest.mark.parametrize("jump_ms", JUMPS)
 @pytest.mark.parametrize("wrong", "abc")
 def test_all_start_anew_and_one_wall_clock_is_off(wrong: str, jump_ms: int) -> None:
-    trio = Trio()
+    trio = MemoryCluster()
     busy(trio)
     for name in trio.names:
         trio.crash(name)
@@ -96,7 +96,7 @@ def test_all_start_anew_and_one_wall_clock_is_off(wrong: str, jump_ms: int) -> N
 @pytest.mark.parametrize("jump_ms", JUMPS)
 @pytest.mark.parametrize("wrong", "abc")
 def test_a_new_cluster_takes_the_median(wrong: str, jump_ms: int) -> None:
-    trio = Trio()
+    trio = MemoryCluster()
     trio.wrong_ms[wrong] = jump_ms
     trio.start()
     trio.run(1.0)
@@ -133,7 +133,7 @@ def test_a_long_wait_for_the_others_does_not_add_up_to_a_step() -> None:
 
 
 def test_cluster_time_never_runs_back_and_comes_nearer_by_one_in_a_hundred() -> None:
-    trio = Trio()
+    trio = MemoryCluster()
     leader, followers = busy(trio)
     clock = trio.replicas[leader].clock
     before_ms = clock.now_ms()
@@ -181,7 +181,7 @@ def test_a_follower_gives_way_to_a_leader_that_slews_back() -> None:
 
 def test_a_new_leader_goes_on_where_a_majority_has_come_to() -> None:
     """However little it has heard itself."""
-    trio = Trio()
+    trio = MemoryCluster()
     leader, (heir, other) = busy(trio)
     ahead_ms = trio.replicas[leader].clock.now_ms() + 60_000
     trio.replicas[other].clock.observe(ahead_ms)
@@ -193,8 +193,8 @@ def test_a_new_leader_goes_on_where_a_majority_has_come_to() -> None:
 
 def test_all_start_anew_with_an_old_state_and_no_lease_is_from_the_future(monkeypatch: pytest.MonkeyPatch) -> None:
     """The last entry tells the time, which the leader has not applied again when it begins to lead."""
-    monkeypatch.setattr(MemoryStore, "_is_save_due", lambda store: store.saved_index == 0)
-    trio = Trio()
+    monkeypatch.setattr(MemoryStore, "_is_save_due", lambda store: store.checkpoint_index == 0)
+    trio = MemoryCluster()
     busy(trio)
     for _ in range(100):
         trio.do(Send("q", 1), encode_block([(b"x", b"")]))
@@ -213,7 +213,7 @@ def test_all_start_anew_with_an_old_state_and_no_lease_is_from_the_future(monkey
 
 
 def test_wall_clocks_that_are_days_ahead_after_a_power_cut_delete_nothing() -> None:
-    trio = Trio()
+    trio = MemoryCluster()
     busy(trio)
     for name in trio.names:
         trio.crash(name)

@@ -10,7 +10,7 @@ from tests.cluster.raft.harness import EngineHarness
 from trimaran.cluster.raft.journal import ConflictError
 from trimaran.cluster.raft.leader import NotLeaderError
 from trimaran.cluster.raft.messages import AppendEntries, AppendResponse, SnapshotNeeded, SnapshotProgress
-from trimaran.cluster.raft.replication import Progress
+from trimaran.cluster.raft.progress import Progress
 from trimaran.cluster.raft.tuning import Tuning
 
 START = (1, 0)
@@ -194,7 +194,7 @@ def test_what_apply_raises_is_fatal() -> None:
     def fail(index: int, term: int, data: bytes) -> None:
         raise ZeroDivisionError
 
-    harness.engine._apply = fail
+    harness.apply = fail
     with pytest.raises(ZeroDivisionError):
         harness.tick(("b", harness.append((2, 1), term=1, commit=2)))
 
@@ -257,12 +257,12 @@ def test_who_contradicts_what_is_certain_is_left_and_ends_nobody() -> None:
     harness = EngineHarness(contradicted=lambda *words: told.append(words))
     harness.lead()
     harness.tick(("b", harness.ack(9)), ("b", harness.ack(2, term=7)), ("c", harness.append(START, term=1)))
-    assert told == [("b", "b acknowledges entry 9 of 2"), ("c", "c and a both lead in term 1")]
+    assert told == [("b", "b acknowledges entry 9, but the log ends at 2"), ("c", "c and a both lead in term 1")]
     assert harness.engine.is_leader, "what they say after it is not heard either"
 
     harness.connect("b", "c")
     harness.tick(("b", harness.append((2, 5), (5, "x"), term=5)))
-    assert told[2:] == [("b", "entry 2 is committed, but the leader has another one of term 5")]
+    assert told[2:] == [("b", "entry 2 is committed, but the leader has a different entry of term 5")]
     assert harness.engine.is_leader, "nor does it follow whom it cannot follow"
     harness.tick(("c", harness.ack(2)), propose=("y",))
     harness.tick(("c", harness.ack(3)))
@@ -321,7 +321,7 @@ def test_old_refusals_change_nothing(
     probing: bool, match: int, next_index: int, refusal: tuple[int, int], expected: int
 ) -> None:
     follower = Progress(next_index, match_index=match, probing=probing)
-    follower.refused(*refusal)
+    follower.rejected(*refusal)
     assert follower.next_index == expected
 
 

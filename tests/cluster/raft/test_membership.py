@@ -9,11 +9,12 @@ from typing import Any
 import pytest
 
 from tests.cluster.raft.harness import EngineHarness, payload
+from tests.simulation.broken_engines import engine_with
 from tests.simulation.world import Violation, World
 from tests.storage.harness import install, whole
 from trimaran.cluster.raft.engine import Engine
 from trimaran.cluster.raft.journal import BrokenInvariantError
-from trimaran.cluster.raft.leader import NotLeaderError
+from trimaran.cluster.raft.leader import LeaderRole, NotLeaderError
 from trimaran.cluster.raft.membership import ChangeRefusedError, Membership, encode_membership
 from trimaran.cluster.raft.messages import Admit, AppendEntries, PreVote, PreVoteResponse, RequestVote, TimeoutNow, Vote
 from trimaran.cluster.raft.tuning import Tuning
@@ -100,7 +101,7 @@ def test_a_follower_takes_it_over_when_it_is_appended_and_back_when_it_is_trunca
     assert harness.engine.membership == FOUR
     harness.tick(("c", AppendEntries(2, 2, 1, [(2, payload("other"))], 2, 0, 0.0)))
     assert harness.engine.membership == WITH_D
-    assert harness.engine._voting == {"a", "b", "c"}
+    assert harness.engine._core.voters == {"a", "b", "c"}
 
 
 @pytest.mark.parametrize("commit", [1, 2, 3], ids=["nothing applied", "one applied", "all applied"])
@@ -149,14 +150,14 @@ def test_no_change_before_an_entry_of_the_term_is_committed() -> None:
     harness.tick(*((n, PreVoteResponse(0, question.round, True)) for n in "bc"))
     harness.tick(("b", Vote(1)))
     assert harness.engine.is_leader
-    with pytest.raises(ChangeRefusedError, match="under way"):
+    with pytest.raises(ChangeRefusedError, match="in progress"):
         change(harness, WITH_D)
 
 
 def test_no_change_while_another_is_not_committed() -> None:
     harness = leading()
     change(harness, WITH_D)
-    with pytest.raises(ChangeRefusedError, match="under way"):
+    with pytest.raises(ChangeRefusedError, match="in progress"):
         change(harness, WITH_D.without("c"))
     harness.store.commit()
     harness.tick(("b", harness.ack(3)))
@@ -322,20 +323,20 @@ def test_nobody_is_removed_when_those_who_are_left_would_be_no_majority(trouble:
     assert harness.engine.membership.voters.keys() == {"a", "c"}
 
 
-class Manual(Engine):
+class Manual(LeaderRole):
     """Makes voters only when the story says so."""
 
-    def _promote(self) -> None:
+    def promote_learner(self) -> None:
         pass
 
 
 class Hasty(Manual):
     """Changes the membership before an entry of its term is committed."""
 
-    may_change = Engine.may_propose
+    may_change = LeaderRole.may_propose
 
 
-def two_leaders_change_the_membership(engine_class: type[Engine]) -> World:
+def two_leaders_change_the_membership(engine_class: Callable[..., Engine]) -> World:
     """The fault of single-server changes that was found in 2015.
 
     In a cluster of a, b, c and d, leader a makes a voter of e, of which only e hears. The next leader, whose first
@@ -356,7 +357,7 @@ def two_leaders_change_the_membership(engine_class: type[Engine]) -> World:
             for one, another in product(side, other):
                 world.block(one, another)
 
-    world = World("abcdef", 1, engine_class=engine)  # type: ignore[arg-type]
+    world = World("abcdef", 1, engine_class=engine)
     world.start()
     world.run_until(
         lambda: all(node.engine and node.engine.initialized for node in world.nodes.values() if node.name in "abcd")
@@ -391,10 +392,10 @@ def two_leaders_change_the_membership(engine_class: type[Engine]) -> World:
 
 
 def test_a_leader_commits_an_entry_of_its_term_before_it_changes_the_membership() -> None:
-    with pytest.raises(ChangeRefusedError, match="under way"):
-        two_leaders_change_the_membership(Manual)
+    with pytest.raises(ChangeRefusedError, match="in progress"):
+        two_leaders_change_the_membership(engine_with(Manual))
     with pytest.raises(Violation):
-        two_leaders_change_the_membership(Hasty)
+        two_leaders_change_the_membership(engine_with(Hasty))
 
 
 # --- who knows less or more -------------------------------------------------------------------------------------------

@@ -7,14 +7,16 @@ left must serve, be level, and have everything that was acknowledged; those that
 from __future__ import annotations
 
 import random
+from collections.abc import Callable
 from typing import Any
 
 import pytest
 
+from tests.simulation.broken_engines import engine_with
 from tests.simulation.chaos import TIGHT
 from tests.simulation.world import Node, Violation, World
 from trimaran.cluster.raft.engine import Engine
-from trimaran.cluster.raft.leader import NotLeaderError
+from trimaran.cluster.raft.leader import LeaderRole, NotLeaderError
 from trimaran.cluster.raft.membership import ChangeRefusedError
 
 FOUNDERS, JOINERS = "abc", "defghijk"
@@ -24,14 +26,14 @@ TROUBLE_S, PEACE_S = 10.0, 60.0
 class MembershipChaos:
     """One seed's history."""
 
-    def __init__(self, seed: int, engine_class: type[Engine] = Engine) -> None:
+    def __init__(self, seed: int, engine_class: Callable[..., Engine] = Engine) -> None:
         self.rng = random.Random(seed)
 
         def engine(name: str, members: Any, *args: Any, **kwargs: Any) -> Engine:
             # A node that joins is configured with the founders and itself.
             return engine_class(name, {*FOUNDERS, name}, *args, **kwargs)
 
-        self.world = World(FOUNDERS + JOINERS, seed, TIGHT, engine_class=engine)  # type: ignore[arg-type]
+        self.world = World(FOUNDERS + JOINERS, seed, TIGHT, engine_class=engine)
         self.unused = list(JOINERS)
         self.label = 0
         self.changes = 0
@@ -194,7 +196,7 @@ class MembershipChaos:
             self.world.at(self.rng.uniform(0.0, 1.0), lambda: self.world.start(a))
 
 
-def failure_of(seed: int, engine_class: type[Engine] = Engine) -> str | None:
+def failure_of(seed: int, engine_class: Callable[..., Engine] = Engine) -> str | None:
     try:
         MembershipChaos(seed, engine_class).run()
     except Exception as error:
@@ -202,13 +204,13 @@ def failure_of(seed: int, engine_class: type[Engine] = Engine) -> str | None:
     return None
 
 
-class Blind(Engine):
+class Blind(LeaderRole):
     """Takes a learner for a voter as soon as it is connected."""
 
-    def _on_appended(self, peer: Any, message: Any) -> None:
-        super()._on_appended(peer, message)
+    def on_append_response(self, peer: Any, message: Any) -> None:
+        super().on_append_response(peer, message)
         if peer in self._replication.followers:
-            self._replication.followers[peer].is_level = True
+            self._replication.followers[peer].is_caught_up = True
 
 
 @pytest.mark.parametrize("first", range(0, 8, 4))
@@ -217,4 +219,4 @@ def test_nothing_is_lost_while_members_come_and_go(first: int) -> None:
 
 
 def test_a_learner_that_votes_too_soon_is_noticed() -> None:
-    assert any(failure_of(seed, Blind) for seed in range(10))
+    assert any(failure_of(seed, engine_with(Blind)) for seed in range(10))

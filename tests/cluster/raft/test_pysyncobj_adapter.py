@@ -14,8 +14,9 @@ import pytest
 
 import trimaran.cluster.raft.pysyncobj_adapter
 from tests.cluster.raft.harness import EngineHarness
-from trimaran.cluster.raft.engine import REMOVED_META, Engine
+from trimaran.cluster.raft.enrollment import REMOVED_META
 from trimaran.cluster.raft.journal import BrokenInvariantError, Journal
+from trimaran.cluster.raft.pysyncobj_adapter import RaftCore
 from trimaran.cluster.raft.trust import mark_lost
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.storage.database.memory_store import MemoryStore
@@ -32,13 +33,13 @@ def import_again() -> None:
 
 def test_another_version_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pysyncobj.version, "VERSION", "0.3.18")
-    with pytest.raises(ImportError, match=r"0\.3\.18 is installed, but the engine was made for 0\.3\.17"):
+    with pytest.raises(ImportError, match=r"0\.3\.18 is installed, but Trimaran requires exactly 0\.3\.17"):
         import_again()
 
 
 def test_a_missing_name_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delattr(pysyncobj.syncobj.SyncObj, "_SyncObj__connectedToAnyone")
-    with pytest.raises(ImportError, match="lacks what the engine replaces or reads: connectedToAnyone"):
+    with pytest.raises(ImportError, match="lacks private names that Trimaran relies on: connectedToAnyone"):
         import_again()
 
 
@@ -83,10 +84,10 @@ def test_every_property_can_be_read_while_the_engine_is_built(
     make: Callable[[], MemoryStore], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The stock constructor reads all that `dir` names, when nothing is known yet of where the store stands."""
-    properties = [name for name in dir(Engine) if isinstance(getattr(Engine, name), property)]
+    properties = [name for name in dir(RaftCore) if isinstance(getattr(RaftCore, name), property)]
     failures: list[dict[str, Exception]] = []
 
-    def names(engine: Engine) -> list[str]:
+    def names(engine: RaftCore) -> list[str]:
         failures.append({})
         for name in properties:
             try:
@@ -96,7 +97,7 @@ def test_every_property_can_be_read_while_the_engine_is_built(
         return properties[:0]
 
     store = make()
-    monkeypatch.setattr(Engine, "__dir__", names, raising=False)
+    monkeypatch.setattr(RaftCore, "__dir__", names, raising=False)
     EngineHarness("a", store)
     assert failures, "the stock constructor asks for no names any more"
     assert failures == [{}] * len(failures), "make them methods, or give them what they need before the constructor"

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from trimaran.cluster.raft.replication import Progress
+from trimaran.cluster.raft.progress import Progress
 
 PATIENCE_S = 3.0
 MESSAGE_BYTES = 128 * 1024
@@ -33,7 +33,7 @@ def taken_in_10_s(bytes_per_s: float, sync_s: float = 0.0) -> tuple[float, int]:
     follower, now_s, free_s, taken, most = Progress(2, match_index=1, probing=False), 0.0, 0.0, 0, 0
     link: list[tuple[float, int]] = []
     while now_s < 10.0:
-        while follower.has_room(1000, 1 << 30):
+        while follower.can_send(1000, 1 << 30):
             free_s = max(free_s, now_s) + MESSAGE_BYTES / bytes_per_s
             link.append((free_s + sync_s, follower.next_index))
             follower.sent(follower.next_index, 0, MESSAGE_BYTES, now_s)

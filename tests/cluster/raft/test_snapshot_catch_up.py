@@ -122,7 +122,7 @@ def test_two_go_on_though_one_has_bodies_of_which_the_other_does_not_know_that_t
     ward.stop(heir)
     save()
     ward.start(taker)
-    ward.run_until(lambda: ward.replicas[taker].engine._snapshot_receiver._is_near)
+    ward.run_until(lambda: ward.replicas[taker].engine._snapshot_receiver._has_all_bodies)
     assert ward.replicas[taker].engine.applied_index < ward.replicas[giver].engine.applied_index
     ward.stop(giver)
     ward.start(heir)

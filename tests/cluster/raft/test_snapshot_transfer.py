@@ -10,7 +10,7 @@ import pytest
 from trimaran.cluster.raft.journal import Journal
 from trimaran.cluster.raft.messages import Message, SnapshotChunk, SnapshotRejected, SnapshotRequest
 from trimaran.cluster.raft.snapshot_receiver import RETRY_S, SnapshotReceiver
-from trimaran.cluster.raft.snapshot_sender import ALIVE_S, SnapshotSender
+from trimaran.cluster.raft.snapshot_sender import KEEPALIVE_S, SnapshotSender
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.storage.base.protocols import SnapshotError
 from trimaran.storage.database.formats import FORMAT_MAX
@@ -50,7 +50,7 @@ class Pair:
             assert isinstance(message, SnapshotChunk)
             assert len(message.data) <= TUNING.snapshot_chunk_bytes
             if name in self.connected:
-                self.taking.on_chunk(name, message, 1, self.now_s)
+                self.taking.on_chunk(name, message, self.now_s)
 
         return SnapshotSender(self.stores[name], TUNING, send)
 
@@ -61,10 +61,10 @@ class Pair:
         for node, message in self.sent:
             if isinstance(message, SnapshotRequest):
                 self.asked.append((self.now_s, node, message))
-                self.giving[node].asked("a", message, self.now_s)
+                self.giving[node].on_request("a", message, self.now_s)
             elif isinstance(message, SnapshotRejected):
                 self.doubted.append(node)
-                self.giving[node].doubted("a")
+                self.giving[node].on_rejected("a")
         self.sent.clear()
         for name in "bc":
             self.giving[name].step(TERM, self.refusals[name], self.now_s)
@@ -106,7 +106,7 @@ def test_bodies_are_given_up_only_if_they_stay_ahead_of_the_leader(commit_indexe
     while not pair.taking.resume_after:
         pair.step()
     for commit_index in commit_indexes:
-        pair.taking.committed(commit_index, pair.now_s)
+        pair.taking.on_leader_commit(commit_index, pair.now_s)
         pair.now_s += 0.6 * TUNING.snapshot_timeout_s
     assert pair.store.start_install().bodies_upto == (LAST if is_kept else 1)
     assert pair.run(5.0)
@@ -116,7 +116,7 @@ def test_what_is_given_in_one_tick_is_bounded() -> None:
     pair = Pair()
     given: list[Message] = []
     pair.giving["b"]._send = lambda node, message: given.append(message)
-    pair.giving["b"].asked("a", SnapshotRequest(TERM, 1, False, 1, 0, 400), 200.0)
+    pair.giving["b"].on_request("a", SnapshotRequest(TERM, 1, False, 1, 0, 400), 200.0)
     pair.giving["b"].step(TERM, "", 200.0)
     assert len(given) == 2
     pair.giving["b"].step(TERM, "", 200.0)
@@ -140,14 +140,14 @@ def test_a_copy_that_takes_long_is_waited_for(monkeypatch: pytest.MonkeyPatch) -
     pair.run(10 * TUNING.snapshot_timeout_s)
     assert {node for _, node, _ in pair.asked} == {"b"}, "it gives signs of life"
     assert pair.taking.error is None
-    assert TUNING.snapshot_timeout_s > 2 * ALIVE_S
+    assert TUNING.snapshot_timeout_s > 2 * KEEPALIVE_S
 
 
 def test_a_state_that_is_half_there_goes_on_after_a_lost_connection(monkeypatch: pytest.MonkeyPatch) -> None:
     pair = Pair()
-    while pair.taking._state_came < 100:
+    while pair.taking._state_bytes < 100:
         pair.step()
-    state, came = pair.taking._state, pair.taking._state_came
+    state, came = pair.taking._state, pair.taking._state_bytes
     pair.taking.disconnected("b")
     pair.asked.clear()
     assert pair.run(5.0)
@@ -157,7 +157,7 @@ def test_a_state_that_is_half_there_goes_on_after_a_lost_connection(monkeypatch:
 
 def test_a_state_of_which_the_giver_has_forgotten_the_beginning_begins_anew() -> None:
     pair = Pair()
-    while pair.taking._state_came < 100:
+    while pair.taking._state_bytes < 100:
         pair.step()
     store = pair.stores["b"]
     store.begin()
@@ -228,7 +228,7 @@ def test_a_state_that_is_no_good_makes_its_giver_and_the_leader_doubt() -> None:
         fail_for_damage(pair, patch)
         pair.run(2.0)
     assert pair.doubted == ["b", "c", "c"], "c leads, and gives when b has failed"
-    assert all(taker.copy is None for giving in pair.giving.values() for taker in giving._takers.values())
+    assert all(taker.copy is None for giving in pair.giving.values() for taker in giving._transfers.values())
 
 
 def test_trouble_is_over_when_the_log_was_enough() -> None:
@@ -248,7 +248,7 @@ def test_what_came_while_the_log_went_on_is_not_installed() -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(MemoryInstaller, "checked", False)
         pair.run(2.0)
-        assert pair.taking._is_checking
+        assert pair.taking.is_verifying
         pair.taking.stop()
     assert not pair.run(2.0)
     assert pair.store.last_index == 1

@@ -1,0 +1,36 @@
+"""A base class for the hosts of engines in tests."""
+
+from __future__ import annotations
+
+from trimaran.cluster.raft.journal import ConflictError
+
+
+class NullHost:
+    """A `Host` without clocks that ignores notifications and raises conflicts. Subclasses add `send` and `apply`."""
+
+    def on_mark(self, index: int, payload: bytes) -> None:
+        pass
+
+    def cluster_time_ms(self) -> int:
+        return 0
+
+    def on_leader_time(self, clock_ms: int) -> None:
+        pass
+
+    def wall_ms(self) -> int:
+        return 0
+
+    def has_space(self) -> bool:
+        return True
+
+    def on_follower_status(self, node: str, wall_ms: int, clock_ms: int, has_space: bool) -> None:
+        pass
+
+    def choose_cluster(self, node: str | None) -> str | None:
+        return None
+
+    def on_snapshot_rejected(self) -> None:
+        pass
+
+    def on_conflict(self, node: str, error: ConflictError) -> None:
+        raise error
