@@ -250,7 +250,7 @@ BROKEN: dict[str, Variant] = {
     "forgets-keys": Variant(
         patches={
             trimaran.storage.machine: {
-                "_keyed": lambda work, keyed, b: trimaran.storage.machine._do(work, keyed.operation, b)
+                "_apply_keyed": lambda work, keyed, b: trimaran.storage.machine._dispatch(work, keyed.operation, b)
             }
         }
     ),
