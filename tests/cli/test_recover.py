@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from trimaran.cli.main import run
-from trimaran.cluster.raft.engine import REMOVED_META
+from trimaran.cluster.raft.enrollment import REMOVED_META
 from trimaran.cluster.raft.journal import Journal
 from trimaran.cluster.raft.membership import Membership
 from trimaran.cluster.replica.identity import claim_directory

@@ -201,7 +201,7 @@ def fail_for_damage(pair: Pair, patch: pytest.MonkeyPatch) -> str:
 
 def fail_for_format(pair: Pair, patch: pytest.MonkeyPatch) -> str:
     patch.setattr("trimaran.cluster.raft.snapshot_sender.format_of", lambda level: FORMAT_MAX + 1)
-    return f"format {FORMAT_MAX + 1}, this release knows formats up to {FORMAT_MAX}"
+    return f"format {FORMAT_MAX + 1}, but this release supports formats up to {FORMAT_MAX}"
 
 
 @pytest.mark.parametrize("fail", [fail_for_room, fail_for_refusals, fail_for_damage, fail_for_format])

@@ -175,7 +175,7 @@ def test_one_never_took_part_and_another_lost_its_disk() -> None:
     found = summarize(trio.stores[left], FOUNDERS)
     assert found.is_complete
     cut = trio.stores[left].crashed()
-    cut.is_lost = True
+    cut.has_lost_data = True
     assert not summarize(cut, FOUNDERS).is_complete, "no replica has run on it since, to write that down"
     assert START_MS < found.clock_ms < START_MS + 5_000, "when the last operation was entered"
     recover(trio.stores[left], FOUNDERS, left, "A", "new")
