@@ -56,6 +56,10 @@ test: $(VENV)/ready
 	$(BIN)/python -m pytest -m "processes and not alone" --numprocesses 2 --dist loadfile
 	$(BIN)/python -m pytest -m alone
 
+test-terraform: $(VENV)/ready
+	@$(BIN)/python -m tests.terraform.tools
+	$(BIN)/python -m pytest --capture=no tests/terraform/check_lifecycle.py
+
 # Versions stay as they are, unless UPGRADE says otherwise: make lock UPGRADE="--upgrade-package aiohttp"
 LOCK := uv pip compile --quiet --universal --python-version 3.11 --no-annotate --generate-hashes \
 	--custom-compile-command "make lock" pyproject.toml --extra server --group build $(UPGRADE)
