@@ -17,6 +17,7 @@ from trimaran.api.access.sealing import SealFile
 from trimaran.api.access.sign_ins import SIGN_INS, SignIns
 from trimaran.api.admin import metrics
 from trimaran.api.aws import endpoint
+from trimaran.api.aws.shared_state import SharedState
 from trimaran.api.console.pages import OPEN, add_console
 from trimaran.api.http.decoder import BESIDE, Beside
 from trimaran.api.http.drain import DRAIN, LINGER_S, Drain
@@ -55,6 +56,7 @@ def application(client: ClusterClient, settings: HttpSettings, around: Sequence[
     app[DRAIN] = Drain()
     app[KEYS] = KeyRing(client, SealFile(settings.seal_key), settings.request_timeout_ms)
     app[SETTINGS] = settings
+    app[endpoint.SHARED] = SharedState(client, settings.request_timeout_ms)
     app[TABLES] = QueueTables()
     app[HISTORY] = history = FlowHistory(settings.flow_file)
     app.on_cleanup.append(lambda _: history.close())

@@ -16,6 +16,8 @@ the same state and the same outcomes, byte for byte. `CONTRIBUTING.md` explains 
         one dead letter can be retried by its id (`storage.rules.redrive`); the queries for stuck work
         a session remembers refusals (`storage.machine`)
         a `stored_bytes` quota counts a fixed overhead for each message (`storage.work.usage`)
+        the time of the upgrade, and the key that signs SNS notifications (`storage.operations.aws`)
+        conditional changes of a topic's labels
 """
 
 from __future__ import annotations

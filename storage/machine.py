@@ -31,6 +31,7 @@ import msgspec
 
 from trimaran.storage import keys
 from trimaran.storage.base.protocols import State
+from trimaran.storage.operations.aws import CreateSigningKey
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import (
     AnyOperation,
@@ -72,6 +73,7 @@ from trimaran.storage.rules import (
     schedules,
     topics,
 )
+from trimaran.storage.rules.aws import create_signing_key
 from trimaran.storage.rules.batches import EntryBlock
 from trimaran.storage.rules.filter_indexes import step_indexing
 from trimaran.storage.rules.publish import publish
@@ -190,6 +192,8 @@ def _dispatch(work: UnitOfWork, operation: AnyOperation, bodies: EntryBlock) -> 
             return step_indexing(work, operation)
         case RaiseLevel():
             return raise_level(work, operation)
+        case CreateSigningKey():
+            return create_signing_key(work, operation)
         case AdoptMigration():
             return adopt_migration(work, operation)
         case Forget():

@@ -6,6 +6,7 @@
         text would read as the same value ("1.10")
     k   the routing key by which it was published
     s   what SQS keeps of a message beside the sender's attributes, such as AWSTraceHeader
+    n   present only in an SNS notification: the version of the signature that it gets when it is received
 
 Whoever reads attributes needs `a` alone; `t` is for those who sent them with types, and want them back as they were.
 """
@@ -37,6 +38,7 @@ class Properties(msgspec.Struct, frozen=True, omit_defaults=True):
     types: dict[str, AttributeType] = msgspec.field(default_factory=dict, name="t")
     system: dict[str, str] = msgspec.field(default_factory=dict, name="s")
     routing_key: str = msgspec.field(default="", name="k")
+    signature_version: int = msgspec.field(default=0, name="n")
 
 
 NONE = Properties()

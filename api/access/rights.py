@@ -16,6 +16,7 @@ import msgspec
 from trimaran.api.access.request_rates import Excess, Throttle
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.operations.access_keys import CreateAccessKey, ListAccessKeys, RevokeAccessKey
+from trimaran.storage.operations.aws import CreateSigningKey, GetAwsState
 from trimaran.storage.operations.entry import AnyOperation, Forget, Keyed, Operation
 from trimaran.storage.operations.filter_indexes import StepIndexing
 from trimaran.storage.operations.levels import RaiseLevel
@@ -219,6 +220,8 @@ def needs(operation: AnyOperation) -> Iterator[Need]:
         case CreateAccessKey() | RevokeAccessKey() | ListAccessKeys() | PutQuota() | DeleteQuota() | ListQuotas():
             yield Need(Right.ADMINISTER)
         case RaiseLevel() | AdoptMigration() | FindIdempotencyKey():
+            yield Need(Right.ADMINISTER)
+        case CreateSigningKey() | GetAwsState():  # submitted only by gateways themselves
             yield Need(Right.ADMINISTER)
         case (
             RunTimers() | Forget() | FireSchedule() | StepRedrive() | StepIndexing()

@@ -9,6 +9,7 @@ from typing import NamedTuple, Protocol
 from trimaran.api.aws.errors import AwsError, common, sqs
 from trimaran.api.aws.names import HOME, Place, no_such_queue
 from trimaran.api.aws.protocols import SQS
+from trimaran.api.aws.shared_state import SharedState
 from trimaran.api.http.problem import quota_detail, upgrade_detail
 from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.leader.disk_space import STORE_FULL
@@ -48,6 +49,9 @@ class Call:
     """
 
     submit: Submit
+    submit_unmetered: Submit
+    """Like `submit`, but not counted against request quotas: for a lookup that only prepares the real operation."""
+    shared: SharedState
     base: Callable[[], str]
     trace: str | None = None
     invocation: str | None = None

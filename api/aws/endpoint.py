@@ -32,7 +32,9 @@ from trimaran.api.aws.errors import AwsError, common, of_signature, sayable
 from trimaran.api.aws.names import is_host, is_queue_path, place_of
 from trimaran.api.aws.protocols import SNS, SQS, SQS_JSON, SQS_QUERY, Dialect
 from trimaran.api.aws.shapes import Shape
+from trimaran.api.aws.shared_state import SharedState
 from trimaran.api.aws.sns import actions as sns
+from trimaran.api.aws.sns.signing import CERTIFICATE_PATH
 from trimaran.api.aws.sqs import actions as sqs
 from trimaran.api.http.decoder import AT_ONCE_BYTES, BESIDE, takes_long
 from trimaran.api.http.drain import DRAIN
@@ -53,6 +55,7 @@ from trimaran.storage.operations.refusals import Refused
 FORM = "application/x-www-form-urlencoded"
 ACTION = web.RequestKey("action", str)
 """The request's item that holds its service and action."""
+SHARED = web.AppKey("aws_shared_state", SharedState)
 _INVOCATION = "amz-sdk-invocation-id"
 """The header by which AWS's SDKs name a call, however often they repeat it."""
 TRACE_HEADER = "X-Amzn-Trace-Id"
@@ -66,7 +69,7 @@ def is_for_aws(request: web.Request) -> bool:
     is_native = request.match_info.http_exception is None and request.path != "/"
     if is_native or request.method not in ("GET", "POST"):
         return False
-    if "Action" in request.query or is_queue_path(request.path):
+    if "Action" in request.query or is_queue_path(request.path) or CERTIFICATE_PATH.search(request.path):
         return True
     return request.method == "POST" and request.content_type == FORM
 
@@ -82,6 +85,8 @@ async def face(request: web.Request, handler: Any) -> web.StreamResponse:
 
 async def _answer(request: web.Request) -> web.Response:
     if request.method == "GET" and "Action" not in request.query and "X-Amz-Target" not in request.headers:
+        if CERTIFICATE_PATH.search(request.path):
+            return await _certificate(request)
         return web.Response(status=404, body=b"<UnknownOperationException/>", content_type=protocols.XML_TYPE)
     request_id, refusal = _request_id(), None
     dialect = SQS_JSON if "X-Amz-Target" in request.headers else SQS_QUERY
@@ -133,11 +138,23 @@ async def _answer(request: web.Request) -> web.Response:
     return response
 
 
+async def _certificate(request: web.Request) -> web.Response:
+    """Serve the certificate at a `SigningCertURL`. It is public, so no authentication is needed."""
+    request[ACTION] = "SNS certificate"
+    try:
+        signer = await request.app[SHARED].existing_signer()
+    except ClusterError as error:
+        return web.Response(status=503, text=f"The cluster is unavailable: {error.detail}.")
+    if signer is None or not request.path.endswith(signer.path):
+        return web.Response(status=404, text="This cluster has no such certificate.")
+    return web.Response(body=signer.certificate, content_type="text/plain")
+
+
 async def _act(
     request: web.Request, grant: Grant, body: bytes, dialect: Dialect, action: str, wish: Shape
 ) -> Shape | None:
     handlers = sns.HANDLERS if dialect.service is SNS else sqs.HANDLERS
-    return await handlers[action](_call(request, body, _submit(request, grant, dialect.service.name, action)), wish)
+    return await handlers[action](_call(request, body, grant, dialect.service.name, action), wish)
 
 
 def _request_id() -> str:
@@ -193,13 +210,25 @@ def base_url(request: web.Request) -> str:
 # --- what is asked ----------------------------------------------------------------------------------------------------
 
 
-def _call(request: web.Request, body: bytes, submit: Submit) -> Call:
+def _call(request: web.Request, body: bytes, grant: Grant, service: str, action: str) -> Call:
     """Make the call that the actions get from a request."""
     trace, invocation = (_header(request, name) for name in (TRACE_HEADER, _INVOCATION))
     whole = b"" if invocation is None else _digest(request, body)
     signature = request.headers.get("Authorization") or f"Credential={request.query.get('X-Amz-Credential', '')}"
     pauses = not request.app[SETTINGS].sqs_without_pauses
-    return Call(submit, partial(base_url, request), trace, invocation, whole, pauses, place_of(signature))
+    submit = _submit(request, grant, service, action)
+    unmetered = submit if grant.throttle is None else _submit(request, grant._replace(throttle=None), service, action)
+    return Call(
+        submit,
+        unmetered,
+        request.app[SHARED],
+        partial(base_url, request),
+        trace,
+        invocation,
+        whole,
+        pauses,
+        place_of(signature),
+    )
 
 
 def _once_key(name: str) -> bytes:
@@ -272,7 +301,7 @@ _UNKEPT = (refusals.IDEMPOTENCY_WINDOW_FULL, refusals.IDEMPOTENCY_MISMATCH)
 
 
 async def call_aws(request: web.Request) -> web.StreamResponse:
-    """Call SQS or SNS, in the protocols of AWS: see docs/sqs.md."""
+    """Call SQS or SNS, in the protocols of AWS: see docs/use/sqs.md."""
     raise web.HTTPMethodNotAllowed(request.method, ["GET", "HEAD"])
 
 

@@ -7,7 +7,9 @@ they compare it with what they have: see `Place`.
 
 from __future__ import annotations
 
+import hashlib
 import re
+import uuid
 from typing import NamedTuple
 
 from trimaran.api.aws.errors import AwsError, sqs
@@ -49,6 +51,12 @@ def queue_of_url(url: str) -> str:
     if not is_queue_name(name):
         raise no_such_queue()
     return name
+
+
+def subscription_name(topic: str, queue: str) -> str:
+    """Return the name of a queue's subscription to a topic. It is derived from both, so `Subscribe` is idempotent."""
+    digest = hashlib.blake2b(f"{topic}\n{queue}".encode(), digest_size=16, person=b"subscription").digest()
+    return str(uuid.UUID(bytes=digest, version=4))
 
 
 def no_such_queue() -> AwsError:

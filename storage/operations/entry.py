@@ -30,6 +30,7 @@ import msgspec
 
 from trimaran.storage.limits import ACCESS_KEY_ID_MAX, fits
 from trimaran.storage.operations.access_keys import AccessKeyOperation, AccessKeyOutcome, AccessKeyQuery
+from trimaran.storage.operations.aws import AwsState, CreateSigningKey, GetAwsState
 from trimaran.storage.operations.command import Command, Done, Returns
 from trimaran.storage.operations.filter_indexes import StepIndexing
 from trimaran.storage.operations.levels import CurrentLevel, RaiseLevel
@@ -111,6 +112,7 @@ Change = (
     | StepIndexing
     | RaiseLevel
     | AdoptMigration
+    | CreateSigningKey
 )
 
 
@@ -129,6 +131,7 @@ Query = (
     | SearchQuery
     | StuckQuery
     | FindIdempotencyKey
+    | GetAwsState
 )
 AnyOperation = Change | Query
 """Every operation and query, as a union for decoding and for exhaustive matching."""
@@ -165,6 +168,7 @@ Outcome = (
     | StuckOutcome
     | CurrentLevel
     | IdempotencyKeyFound
+    | AwsState
 )
 
 Operation = Returns[Outcome]

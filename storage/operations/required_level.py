@@ -9,6 +9,7 @@ from __future__ import annotations
 from trimaran.storage.levels import LEVEL_MIN
 from trimaran.storage.limits import TAGS_MAX
 from trimaran.storage.operations.access_keys import CreateAccessKey
+from trimaran.storage.operations.aws import CreateSigningKey, GetAwsState
 from trimaran.storage.operations.entry import Keyed, Operation
 from trimaran.storage.operations.levels import RaiseLevel
 from trimaran.storage.operations.migration import AdoptMigration, FindIdempotencyKey
@@ -16,6 +17,7 @@ from trimaran.storage.operations.publish import Publish
 from trimaran.storage.operations.queues import PutQueue
 from trimaran.storage.operations.redrive import RetryDeadLetter
 from trimaran.storage.operations.search import FindFailingSchedules, FindStuckMessages
+from trimaran.storage.operations.topics import PutTopic
 from trimaran.storage.operations.transactions import Transaction
 from trimaran.storage.roles import READ_ONLY_ROLES
 
@@ -39,6 +41,10 @@ def level_of(operation: Operation) -> int:
         case AdoptMigration() | FindIdempotencyKey():
             return 8
         case PutQueue() if len(operation.settings.sqs) > TAGS_MAX:
+            return 8
+        case CreateSigningKey() | GetAwsState():
+            return 8
+        case PutTopic() if operation.expected_labels:
             return 8
         case Publish() if operation.external_ids:
             return 8

@@ -29,6 +29,8 @@ class PutTopic(Command["TopicPut"], frozen=True, tag=operation_tag):
     """With "new", a topic that is there is left alone; with "there", none is created."""
     owner: str = ""
     """The access key that creates it, if there is one: the topic counts for it."""
+    expected_labels: dict[str, str] = {}
+    """Values that the topic's labels must currently have; an empty value stands for an absent label. Needs level 8."""
 
     @property
     def is_valid(self) -> bool:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from trimaran.storage.base.protocols import State
 from trimaran.storage.operations.access_keys import AccessKeyQuery
+from trimaran.storage.operations.aws import GetAwsState
 from trimaran.storage.operations.entry import Outcome, Query
 from trimaran.storage.operations.messages import MessageQuery
 from trimaran.storage.operations.migration import FindIdempotencyKey, IdempotencyKeyFound
@@ -26,6 +27,7 @@ from trimaran.storage.queries import (
     stuck,
     topics,
 )
+from trimaran.storage.queries.aws import aws_state
 from trimaran.storage.queries.shard import stored_fingerprint
 
 
@@ -35,6 +37,8 @@ def answer(state: State, query: Query) -> tuple[Outcome, bytes]:
         return messages.answer(state, query)
     if isinstance(query, StuckQuery):
         return stuck.answer(state, query), b""
+    if isinstance(query, GetAwsState):
+        return aws_state(state), b""
     if isinstance(query, FindIdempotencyKey):
         return IdempotencyKeyFound(stored_fingerprint(state, query.key)), b""
     return _answer(state, query), b""

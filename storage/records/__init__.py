@@ -51,7 +51,9 @@ order and types are not: a store of an older release is read with them.
     U HOLDER             Usage      what counts for an access key, or for the pattern of a quota
     M                    -          the members of the cluster: the engine's, not the rules' (`cluster.raft.membership`)
     V                    u32        the level of the rules (`storage.levels`); absent at level 7
+    Vt                   u64        when an existing cluster was raised to level 8 (cluster milliseconds)
     W                    Migration  only in a state that was migrated from store format 2
+    S                    SigningKey the key that signs SNS notifications
 
 A *chunk* is named by the id of its first message: message `id` lies in the chunk with the greatest name ≤ `id`, at
 position `id - name`. Its *segments* say in which state its messages are; a position in no segment is gone (acked or
@@ -185,10 +187,12 @@ from trimaran.storage.records.topics import (
     Placed,
     Routed,
     Routes,
+    SigningKey,
     Subscription,
     Topic,
     decode_original,
     decode_routes,
+    decode_signing_key,
     decode_subscription,
     decode_topic,
 )
@@ -233,6 +237,7 @@ __all__ = [
     "Segment",
     "Session",
     "Shard",
+    "SigningKey",
     "Subscription",
     "Topic",
     "Usage",
@@ -259,6 +264,7 @@ __all__ = [
     "decode_schedule",
     "decode_session",
     "decode_shard",
+    "decode_signing_key",
     "decode_subscription",
     "decode_topic",
     "decode_usage",

@@ -85,6 +85,16 @@ class Original(msgspec.Struct, array_like=True, frozen=True):
     """See `storage.operations.publish.Publish.external_ids`."""
 
 
+class SigningKey(msgspec.Struct, array_like=True, frozen=True):
+    """The key that signs SNS notifications. From level 8 on."""
+
+    private_key: bytes
+    """PKCS #8 in DER, unencrypted."""
+    certificate: bytes
+    """X.509 in PEM."""
+
+
+decode_signing_key = msgspec.msgpack.Decoder(SigningKey).decode
 decode_original = msgspec.msgpack.Decoder(Original).decode
 decode_topic = msgspec.msgpack.Decoder(Topic).decode
 decode_subscription = msgspec.msgpack.Decoder(Subscription).decode

@@ -15,6 +15,7 @@ from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.refusals import (
     LABELS_LIMIT,
     QUEUE_NOT_FOUND,
+    SETTINGS_CHANGED,
     SUBSCRIPTION_CHANGED,
     SUBSCRIPTION_LIMIT,
     SUBSCRIPTION_NOT_FOUND,
@@ -61,6 +62,8 @@ def put_topic(work: UnitOfWork, operation: PutTopic) -> Outcome:
     if topic is not None and operation.when == "new":
         return TopicPut(created=False, changed=False)
     old = {} if topic is None else topic.labels
+    if any(old.get(name, "") != text for name, text in operation.expected_labels.items()):
+        return Refused(SETTINGS_CHANGED)
     labels = {name: text for name, text in sorted((old | operation.labels).items()) if text}
     if sum(len(name.encode()) + len(text.encode()) for name, text in labels.items()) > TOPIC_LABELS_BYTES_MAX:
         return Refused(LABELS_LIMIT, TOPIC_LABELS_BYTES_MAX)

@@ -557,9 +557,18 @@ async def test_a_cluster_that_cannot_answer_is_told_as_sdks_expect_it(aws: Aws) 
 
 
 async def test_the_example_of_the_documentation_does_what_it_says(aws: Aws) -> None:
-    page = (Path(__file__).parents[2] / "docs/sns.md").read_text()
+    page = (Path(__file__).parents[2] / "docs/use/sns.md").read_text()
     code = page.partition("```python\n")[2].partition("```")[0]
     assert "http://127.0.0.1:7700" in code
     code = code.replace("http://127.0.0.1:7700", f"http://127.0.0.1:{aws.sns.gateway.port}")
-    await asyncio.to_thread(exec, compile(code, "docs/sns.md", "exec"), {})
+    await asyncio.to_thread(exec, compile(code, "docs/use/sns.md", "exec"), {})
     assert await aws.bodies("invoices") == ["one sloop"]
+
+
+async def test_message_ids_differ_between_the_copies_of_one_publish(aws: Aws) -> None:
+    queues = ("tenant-15", "tenant-92")  # their names have the same hash in the legacy id format
+    for queue in queues:
+        await aws.sqs("CreateQueue", QueueName=queue)
+        await aws.subscribe(queue, RawMessageDelivery="true")
+    await aws.publish()
+    assert len({message["MessageId"] for queue in queues for message in await aws.receive(queue)}) == 2

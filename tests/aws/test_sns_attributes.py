@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import itertools
 import json
 
 import pytest
@@ -128,3 +130,39 @@ async def test_subject_is_any_text_without_control_characters(aws: Aws):
     for character in "\r\t\x7f\x85\u2028":
         error = await refused(aws.sns, "Publish", TopicArn=NEWS, Message="x", Subject=f"a{character}")
         assert error[2] == "Invalid parameter: Subject"
+
+
+@pytest.mark.parametrize(("attribute", "limit"), [("1024", 1024), ("", 256 * 1024), ("1048576", 1024 * 1024)])
+async def test_maximum_message_size_limits_messages_with_attributes_and_batches(aws, attribute, limit):
+    await aws.set_attribute("MaximumMessageSize", attribute)
+    await aws.subscribe(RawMessageDelivery="true")
+    attributes = {"k": {"DataType": "String", "StringValue": "é"}}  # 9 bytes
+    await aws.publish("x" * (limit - 9), MessageAttributes=attributes)
+    error = await refused(aws.sns, "Publish", TopicArn=NEWS, Message="x" * (limit - 8), MessageAttributes=attributes)
+    assert error == (400, "InvalidParameter", "Invalid parameter: Message too long")
+    entries = [{"Id": "a", "Message": "x" * (limit - 1)}, {"Id": "b", "Message": "y"}]
+    assert not (await aws.sns("PublishBatch", TopicArn=NEWS, PublishBatchRequestEntries=entries))["Failed"]
+    entries[1]["Message"] = "yy"
+    error = await refused(aws.sns, "PublishBatch", TopicArn=NEWS, PublishBatchRequestEntries=entries)
+    assert error[:2] == (400, "BatchRequestTooLong")
+    assert list(map(len, await aws.bodies())) == [limit - 9, limit - 1, 1]
+
+
+async def test_concurrent_permission_edits_all_take_effect(aws, monkeypatch):
+    async def add(label):
+        await aws.sns("AddPermission", TopicArn=NEWS, Label=label, AWSAccountId=["1" * 12], ActionName=["Publish"])
+
+    await add("old")
+    client = aws.sns.gateway.client
+    submit, barrier, reads = client.submit, asyncio.Barrier(4), itertools.count()
+
+    async def read_together(operation, block=b"", *, timeout_ms):
+        reply = await submit(operation, block, timeout_ms=timeout_ms)
+        if next(reads) < barrier.parties:  # all four requests read the policy before any of them writes it
+            await barrier.wait()
+        return reply
+
+    monkeypatch.setattr(client, "submit", read_together)
+    await asyncio.gather(*map(add, "abc"), aws.sns("RemovePermission", TopicArn=NEWS, Label="old"))
+    policy = json.loads((await aws.sns("GetTopicAttributes", TopicArn=NEWS))["Attributes"]["Policy"])
+    assert {each["Sid"] for each in policy["Statement"]} == {"__default_statement_ID", "a", "b", "c"}

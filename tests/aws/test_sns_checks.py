@@ -338,7 +338,7 @@ STRUCTURE = "Invalid parameter: Message Structure - "
     ],
 )
 def test_messages_that_may_not(wish: shapes.Publish, code: str, said: str) -> None:
-    found = refusal(lambda: checks.check_publish(wish))
+    found = refusal(lambda: (checks.check_publish(wish), checks.check_size(wish, 256 * 1024)))
     assert found[0] == code
     assert said in found[1]
 
@@ -393,10 +393,8 @@ def test_a_batch_is_as_good_as_its_messages() -> None:
     ],
 )
 def test_a_batch_that_is_none(entries: list[shapes.PublishEntry], code: str, said: str) -> None:
-    assert refusal(lambda: checks.check_publish_batch(shapes.PublishBatch(topic_arn=TOPIC, entries=entries))) == (
-        code,
-        said,
-    )
+    batch = shapes.PublishBatch(topic_arn=TOPIC, entries=entries)
+    assert refusal(lambda: (checks.check_publish_batch(batch), checks.check_size(batch, 256 * 1024))) == (code, said)
 
 
 CHECKS: dict[str, tuple[type[shapes.Shape], Callable[[Any], object]]] = {

@@ -14,7 +14,8 @@ from hypothesis import strategies as st
 from trimaran.api.aws.digests import md5_of_body
 from trimaran.api.aws.errors import AwsError
 from trimaran.api.aws.query import render
-from trimaran.api.aws.sqs.message_format import chosen, incoming, is_legal, message_uuid, outgoing
+from trimaran.api.aws.sqs.message_format import chosen, incoming, is_legal, outgoing
+from trimaran.api.aws.sqs.message_ids import MessageIds
 from trimaran.api.aws.sqs.shapes import AttributeValue, Message, ReceiveMessage, SendMessage
 from trimaran.api.aws.sqs.shapes import Received as ReceivedShape
 from trimaran.storage.block import StoredMessage, encode_block, messages_in
@@ -262,6 +263,7 @@ def test_a_message_of_another_api_is_shown_with_types() -> None:
 
 @given(st.integers(1, 2**62 - 1), st.integers(0, 2**48 - 1))
 def test_ids_are_uuids_that_tell_messages_apart(message_id: int, sent_ms: int) -> None:
+    message_uuid = MessageIds(0).of
     first = message_uuid("a", message_id, sent_ms)
     assert str(uuid.UUID(first)) == first
     assert (uuid.UUID(first).version, uuid.UUID(first).variant) == (4, uuid.RFC_4122)

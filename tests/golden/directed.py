@@ -25,6 +25,7 @@ from trimaran.storage.operations import (
     search,
     topics,
 )
+from trimaran.storage.operations.aws import CreateSigningKey, GetAwsState
 from trimaran.storage.operations.entry import Forget, encode_entry, encode_item
 from trimaran.storage.operations.levels import RaiseLevel
 from trimaran.storage.operations.migration import AdoptMigration, FindIdempotencyKey
@@ -216,6 +217,8 @@ def _raises() -> Writer:
     log.do(RaiseLevel(0), RaiseLevel(7))
     log.do(Send("q", 1), RaiseLevel(8), RaiseLevel(8), Send("q", 1))
     log.do(RaiseLevel(7), Receive("q", 2, 1000, 1))
+    log.do(*(CreateSigningKey(records.SigningKey(key, b"certificate")) for key in (bytes(20_000), b"first", b"second")))
+    log.do(*(topics.PutTopic("t", labels={"a": text}, expected_labels={"a": ""}) for text in ("first", "second")))
     log.do(AdoptMigration(5), session=0)
     return log
 
@@ -350,7 +353,7 @@ def _queries(state: dict[bytes, bytes]) -> Iterator[msgspec.Struct]:
         registrations.ListRegistrations("consumer"),
         registrations.GetRegistration("producer", "p"),
     )
-    yield from (search.SearchMessages("k", "key"), FindIdempotencyKey(b"k" * 16))
+    yield from (search.SearchMessages("k", "key"), FindIdempotencyKey(b"k" * 16), GetAwsState())
     yield from (FindStuckMessages(names(keys.QUEUE_NAMES), 2**50), FindFailingSchedules())
     for queue in names(keys.QUEUE_NAMES):
         yield from (queues.GetQueue(queue), messages.Browse(queue, 0, 20), messages.FindMessages(queue, "k", 0, 5))

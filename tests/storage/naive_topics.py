@@ -63,6 +63,9 @@ class Topics:
             return Refused(refusals.TOPIC_NOT_FOUND)
         if topic is not None and operation.when == "new":
             return TopicPut(False, False)
+        for name, text in operation.expected_labels.items():
+            if (topic.labels.get(name, "") if topic else "") != text:
+                return Refused(refusals.SETTINGS_CHANGED)
         mine = self.known.setdefault(operation.topic, Topic(operation.fifo, self.model.now_ms))
         before = dict(mine.labels)
         for name, text in operation.labels.items():

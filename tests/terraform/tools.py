@@ -79,10 +79,10 @@ class Terraform:
         finally:
             if process.returncode is None:
                 process.kill()
-        print(output.decode())
+        sys.stdout.write(output.decode())
         assert process.returncode == 0, f"{command} exited with {process.returncode}"
         return output.decode()
 
 
 if __name__ == "__main__":
-    print("==> using {} with the provider in {}".format(*find_tools()))
+    sys.stdout.write("==> using {} with the provider in {}\n".format(*find_tools()))

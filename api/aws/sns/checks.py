@@ -18,8 +18,6 @@ from trimaran.api.aws.sns.gaps import SNS_GAPS, sns_gap
 from trimaran.storage.settings import TOPIC_NAME
 
 NAME_MAX = 256
-MESSAGE_BYTES_MAX = 256 * 1024
-"""Bytes of a message with its attributes, and of a whole batch."""
 SUBJECT_MAX = 100
 FILTER_KEYS_MAX = 5
 """Keys of a filter policy; the native API takes more."""
@@ -226,10 +224,7 @@ def check_publish(wish: shapes.Publish) -> tuple[str, Notice]:
         raise invalid("TopicArn or TargetArn Reason: no value for required parameter")
     parameter = "TopicArn" if wish.topic_arn else "TargetArn"
     topic = topic_of_arn(wish.topic_arn or wish.target_arn or "", parameter)
-    notice = _notice(topic, wish)
-    if _size(wish) > MESSAGE_BYTES_MAX:
-        raise invalid("Message too long")
-    return topic, notice
+    return topic, _notice(topic, wish)
 
 
 def check_publish_batch(wish: shapes.PublishBatch) -> tuple[str, dict[str, Notice]]:
@@ -249,10 +244,16 @@ def check_publish_batch(wish: shapes.PublishBatch) -> tuple[str, dict[str, Notic
         if not _ID.fullmatch(entry.id):
             said = f"The Id of a batch entry in the batch request contains an impermissible character: {entry.id}"
             raise sns("InvalidBatchEntryIdException", said)
-    if sum(map(_size, wish.entries)) > MESSAGE_BYTES_MAX:
-        said = "The length of all the messages put together is more than the limit."
-        raise sns("BatchRequestTooLongException", said)
     return topic, {entry.id: _notice(topic, entry) for entry in wish.entries}
+
+
+def check_size(request: shapes.Publish | shapes.PublishBatch, limit: int) -> None:
+    """Check a message, or all messages of a batch together, against a topic's size limit. Raises `AwsError`."""
+    if isinstance(request, shapes.Publish):
+        if _size(request) > limit:
+            raise invalid("Message too long")
+    elif sum(map(_size, request.entries)) > limit:
+        raise sns("BatchRequestTooLongException", "The length of all the messages put together is more than the limit.")
 
 
 def _notice(topic: str, wish: shapes.Publishable) -> Notice:

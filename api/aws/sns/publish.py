@@ -20,15 +20,16 @@ from trimaran.api.aws.calls import Call
 from trimaran.api.aws.errors import AwsError
 from trimaran.api.aws.names import Place, is_fifo
 from trimaran.api.aws.sns import shapes
-from trimaran.api.aws.sns.calls import find_topic, no_dedup_id, refused
-from trimaran.api.aws.sns.checks import Notice, check_publish, check_publish_batch
-from trimaran.api.aws.sns.topic_attributes import CONTENT_DEDUP
+from trimaran.api.aws.sns.calls import no_dedup_id, refused
+from trimaran.api.aws.sns.checks import Notice, check_publish, check_publish_batch, check_size
+from trimaran.api.aws.sns.topic_attributes import CONTENT_DEDUP, message_bytes_max, signature_version
 from trimaran.api.aws.sqs.message_format import TRACE, UNNUMBERED
 from trimaran.storage.block import encode_block
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.publish import Publish as PublishAll
 from trimaran.storage.operations.publish import Published, originals_of
 from trimaran.storage.operations.refusals import Refused
+from trimaran.storage.operations.topics import GetTopic, TopicInfo
 from trimaran.storage.options import Options, Run
 from trimaran.storage.properties import Properties, encode_properties
 
@@ -38,7 +39,8 @@ _PLAIN = Options()
 async def publish(call: Call, wish: shapes.Publish) -> shapes.Published:
     """Publish one message."""
     topic, notice = check_publish(wish)
-    done, failures = await _publish_all(call, topic, {"": notice}, call.place.at(wish.topic_arn or wish.target_arn))
+    place = call.place.at(wish.topic_arn or wish.target_arn)
+    done, failures = await _publish_all(call, await _checked_topic(call, topic, wish), {"": notice}, place)
     if failures:
         raise failures[""]
     message_id, sequence = done[""]
@@ -48,7 +50,8 @@ async def publish(call: Call, wish: shapes.Publish) -> shapes.Published:
 async def publish_batch(call: Call, wish: shapes.PublishBatch) -> shapes.PublishedBatch:
     """Publish up to ten messages; only one that a queue does not take leaves the others unharmed."""
     topic, notices = check_publish_batch(wish)
-    done, failures = await _publish_all(call, topic, notices, call.place.at(wish.topic_arn))
+    place = call.place.at(wish.topic_arn)
+    done, failures = await _publish_all(call, await _checked_topic(call, topic, wish), notices, place)
     return shapes.PublishedBatch(
         successful=[
             shapes.PublishedEntry(id=each, message_id=message_id, sequence_number=sequence)
@@ -61,18 +64,29 @@ async def publish_batch(call: Call, wish: shapes.PublishBatch) -> shapes.Publish
     )
 
 
+async def _checked_topic(call: Call, name: str, request: shapes.Publish | shapes.PublishBatch) -> TopicInfo:
+    """Look up the topic, and check the request against its `MaximumMessageSize`. Raises `AwsError`."""
+    topic = (await call.submit_unmetered(GetTopic(name))).outcome
+    if isinstance(topic, Refused):
+        raise refused(topic)
+    check_size(request, message_bytes_max(topic.labels))
+    return topic
+
+
 async def _publish_all(
-    call: Call, topic: str, notices: dict[str, Notice], place: Place
+    call: Call, info: TopicInfo, notices: dict[str, Notice], place: Place
 ) -> tuple[dict[str, tuple[str, str | None]], dict[str, AwsError]]:
     """Publish in one operation; a message that a queue does not take for its size is left out, and the others are
     published. Returns the id and sequence number of each message, or why it is refused."""
     failures: dict[str, AwsError] = {}
+    topic = info.topic
     if is_fifo(topic):
-        notices = await _with_dedup_ids(call, topic, notices)
+        notices = _with_dedup_ids(info, notices)
+    version = signature_version(info.labels) if call.shared.level >= 8 else 0  # level 7 cannot store a signing key
     ids = dict(zip(notices, _message_ids(call, topic, notices), strict=True))
     waiting, arn = list(notices), place.topic_arn(topic)
     while waiting:
-        operation, block = _operation(topic, arn, {ids[each]: notices[each] for each in waiting}, call.trace)
+        operation, block = _operation(topic, arn, {ids[each]: notices[each] for each in waiting}, call.trace, version)
         message_ids = [ids[each] for each in waiting]
         outcome = await _submit(call, operation, block, message_ids)
         if isinstance(outcome, Published):
@@ -104,11 +118,11 @@ def _identities(topic: str, outcome: Published, message_ids: list[str]) -> Itera
             yield original.external_id or message_id, f"{original.message_id:020d}"
 
 
-async def _with_dedup_ids(call: Call, topic: str, notices: dict[str, Notice]) -> dict[str, Notice]:
+def _with_dedup_ids(topic: TopicInfo, notices: dict[str, Notice]) -> dict[str, Notice]:
     """Messages with their deduplication ids, those of their contents if the topic is set so. Raises `AwsError`."""
     if all(notice.dedup_id is not None for notice in notices.values()):
         return notices
-    if (await find_topic(call, topic)).labels.get(CONTENT_DEDUP) != "true":
+    if topic.labels.get(CONTENT_DEDUP) != "true":
         raise no_dedup_id()
     return {
         each: notice._replace(dedup_id=notice.dedup_id or hashlib.sha256(notice.text.encode()).hexdigest())
@@ -126,13 +140,16 @@ def _message_ids(call: Call, topic: str, entries: Iterable[str]) -> Iterable[str
             yield str(uuid.UUID(bytes=digest.digest(), version=4))
 
 
-def _operation(topic: str, arn: str, notices: dict[str, Notice], trace: str | None) -> tuple[PublishAll, bytes]:
+def _operation(
+    topic: str, arn: str, notices: dict[str, Notice], trace: str | None, version: int
+) -> tuple[PublishAll, bytes]:
     """Make the operation that publishes messages, and the block with both their forms and the call's trace."""
     runs = [Run(1, Options(group=each.group or "", dedup_id=each.dedup_id or "")) for each in notices.values()]
     plain = all(run.options == _PLAIN for run in runs)
     system = {} if trace is None else {TRACE: trace}
     raw = [_raw(notice, system) for notice in notices.values()]
-    enveloped = [(_document(arn, *each), encode_properties(Properties(system=system))) for each in notices.items()]
+    properties = encode_properties(Properties(system=system, signature_version=version))
+    enveloped = [(_document(arn, *each), properties) for each in notices.items()]
     block = encode_block(raw + enveloped)
     return PublishAll(topic, len(notices), runs=[] if plain else runs, enveloped=True), block
 
@@ -144,7 +161,7 @@ def _raw(notice: Notice, system: dict[str, str]) -> tuple[bytes, bytes]:
 
 
 def _document(arn: str, message_id: str, notice: Notice) -> bytes:
-    """The document that tells of a message. It is not signed: it never leaves the cluster on its way."""
+    """Encode a notification as it is stored. `api.aws.sns.notifications` adds its signature and URLs on delivery."""
     now = datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
     document: dict[str, Any] = {"Type": "Notification", "MessageId": message_id}
     if is_fifo(arn):

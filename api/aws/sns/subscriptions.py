@@ -5,15 +5,13 @@ A subscription's name is made of topic and queue: whoever subscribes a queue aga
 
 from __future__ import annotations
 
-import hashlib
-import uuid
 from functools import partial
 
 import msgspec
 
 from trimaran.api.aws.calls import Call
 from trimaran.api.aws.errors import AwsError, sns
-from trimaran.api.aws.names import HOME, Place
+from trimaran.api.aws.names import HOME, Place, subscription_name
 from trimaran.api.aws.sns import shapes
 from trimaran.api.aws.sns.calls import PAGE, do, find_topic, no_subscription, read_token, refused, token
 from trimaran.api.aws.sns.checks import (
@@ -53,7 +51,7 @@ async def subscribe(call: Call, wish: shapes.Subscribe) -> shapes.SubscriptionAr
     except AwsError:
         await find_topic(call, topic_of_arn(wish.topic_arn))  # one that is not there is told before all else
         raise
-    name = _name(topic, queue)
+    name = subscription_name(topic, queue)
     await _check_count(call, topic, name)
     new = _changed(PutSubscription(topic, name, queue, enveloped=True, instead_of=0, early=True), attributes)
     outcome = (await call.submit(new)).outcome
@@ -79,11 +77,6 @@ async def _check_count(call: Call, topic: str, name: str) -> None:
 
 _UNSET = {"FilterPolicyScope": _ATTRIBUTES}
 """The scope of a subscription without a filter, which does not show it."""
-
-
-def _name(topic: str, queue: str) -> str:
-    digest = hashlib.blake2b(f"{topic}\n{queue}".encode(), digest_size=16, person=b"subscription").digest()
-    return str(uuid.UUID(bytes=digest, version=4))
 
 
 def _changed(put: PutSubscription, attributes: dict[str, str]) -> PutSubscription:

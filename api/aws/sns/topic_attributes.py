@@ -121,6 +121,11 @@ def message_bytes_max(labels: Mapping[str, str]) -> int:
     return min(int(text), INTEGERS[MESSAGE_SIZE][1]) if _INTEGER.fullmatch(text) else MESSAGE_BYTES_DEFAULT
 
 
+def signature_version(labels: Mapping[str, str]) -> int:
+    """Return the `SignatureVersion` of a topic's notifications."""
+    return 2 if labels.get(SIGNATURE_VERSION) == "2" else 1
+
+
 def check_subscription_count(labels: Mapping[str, str], subscriptions: int) -> None:
     """Check that a topic with these labels may have this many subscriptions. Raises `AwsError`."""
     if message_bytes_max(labels) > MESSAGE_BYTES_DEFAULT and subscriptions > LARGE_MESSAGE_SUBSCRIPTIONS_MAX:

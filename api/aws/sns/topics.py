@@ -5,13 +5,13 @@ A topic's attributes and tags are its labels in the cluster, the tags under name
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from trimaran.api.aws.calls import Call
-from trimaran.api.aws.errors import AwsError, sns
+from trimaran.api.aws.errors import AwsError, common, sns
 from trimaran.api.aws.names import is_fifo
 from trimaran.api.aws.sns import shapes
-from trimaran.api.aws.sns.calls import PAGE, do, find_topic, read_token, token
+from trimaran.api.aws.sns.calls import PAGE, do, find_topic, read_token, refused, token
 from trimaran.api.aws.sns.checks import TAGS_MAX, check_tags, invalid, topic_of_arn
 from trimaran.api.aws.sns.permissions import with_permission, without_permission
 from trimaran.api.aws.sns.topic_attributes import (
@@ -25,7 +25,12 @@ from trimaran.api.aws.sns.topic_attributes import (
     has_labels,
     shown,
 )
+from trimaran.storage.operations import refusals
+from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.topics import DeleteTopic, ListTopics, PutTopic, TopicInfo
+
+_EDIT_ATTEMPTS = 20
+"""Attempts to edit a policy. An attempt fails only if a concurrent edit succeeds."""
 
 
 async def create_topic(call: Call, wish: shapes.CreateTopic) -> shapes.TopicArn:
@@ -87,16 +92,31 @@ async def _put_labels(call: Call, topic: str, labels: dict[str, str]) -> None:
 
 async def add_permission(call: Call, request: shapes.AddPermission) -> None:
     """Add a statement to the topic's policy."""
-    topic = topic_of_arn(request.topic_arn)
-    attributes = shown(await find_topic(call, topic), call.place.at(request.topic_arn))
-    await _put_labels(call, topic, {"Policy": with_permission(attributes["Policy"], attributes["TopicArn"], request)})
+    await _edit_policy(call, request.topic_arn, lambda policy, arn: with_permission(policy, arn, request))
 
 
 async def remove_permission(call: Call, request: shapes.RemovePermission) -> None:
     """Remove a statement from the topic's policy."""
-    topic = topic_of_arn(request.topic_arn)
-    attributes = shown(await find_topic(call, topic), call.place.at(request.topic_arn))
-    await _put_labels(call, topic, {"Policy": without_permission(attributes["Policy"], request.label)})
+    await _edit_policy(call, request.topic_arn, lambda policy, _: without_permission(policy, request.label))
+
+
+async def _edit_policy(call: Call, arn: str, edit: Callable[[str, str], str]) -> None:
+    """Replace the policy with `edit(policy, topic_arn)`, and start over if it changed meanwhile. Raises `AwsError`."""
+    name = topic_of_arn(arn)
+    for _ in range(_EDIT_ATTEMPTS):
+        topic = await find_topic(call, name)
+        attributes = shown(topic, call.place.at(arn))
+        labels = {"Policy": edit(attributes["Policy"], attributes["TopicArn"])}
+        expected = {"Policy": topic.labels.get("Policy", "")}
+        outcome = (await call.submit(PutTopic(name, topic.fifo, labels, "there", expected_labels=expected))).outcome
+        if not isinstance(outcome, Refused):
+            return
+        if outcome.code == refusals.UPGRADE_NOT_FINISHED:  # level 7 has only the unconditional change
+            await _put_labels(call, name, labels)
+            return
+        if outcome.code != refusals.SETTINGS_CHANGED:
+            raise refused(outcome)
+    raise common("ServiceUnavailableException", "Other requests keep changing the topic's policy. Retry the request.")
 
 
 async def put_data_protection_policy(call: Call, request: shapes.PutDataProtectionPolicy) -> None:

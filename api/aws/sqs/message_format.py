@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import base64
-import hashlib
 import re
 from collections.abc import Mapping
-from functools import lru_cache
 from typing import Any, NamedTuple
 
 from trimaran.api.aws.attributes import is_number, keep, show
@@ -289,17 +287,6 @@ def _value(attribute: Attribute) -> shapes.AttributeValue:
     if isinstance(value, bytes):
         return shapes.AttributeValue(data_type=kind, binary_value=value)
     return shapes.AttributeValue(data_type=kind, string_value=value)
-
-
-def message_uuid(queue: str, message_id: int, sent_ms: int) -> str:
-    """Make a message's id for SQS, a UUID, from its queue, its number and its time."""
-    digits = f"{sent_ms & (1 << 48) - 1:012x}4{_where(queue):03x}{1 << 63 | message_id:016x}"
-    return f"{digits[:8]}-{digits[8:12]}-{digits[12:16]}-{digits[16:20]}-{digits[20:]}"
-
-
-@lru_cache(maxsize=1024)
-def _where(queue: str) -> int:
-    return int.from_bytes(hashlib.blake2b(queue.encode(), digest_size=2).digest()) & 0xFFF
 
 
 def sequence_number(queue: str, message_id: int) -> str | None:

@@ -5,26 +5,29 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import time
+from collections.abc import Iterator
 
 from trimaran.api.aws.calls import Call, Once, check_range
 from trimaran.api.aws.errors import sayable
-from trimaran.api.aws.names import FIFO, Place, is_fifo, queue_of_url
+from trimaran.api.aws.names import Place, is_fifo, queue_of_url
+from trimaran.api.aws.sns.notifications import Notification, complete
 from trimaran.api.aws.sqs import shapes
 from trimaran.api.aws.sqs.message_format import (
     Chosen,
     check_fifo_id,
     chosen,
     incoming,
-    message_uuid,
     not_of_this_kind,
     numbered,
     sequence_number,
 )
+from trimaran.api.aws.sqs.message_ids import MessageIds
 from trimaran.api.aws.sqs.queue_attributes import INTEGERS, check_visibility
 from trimaran.api.http.decoder import AT_ONCE_BYTES
 from trimaran.api.native.receipts import new_token, receipt
-from trimaran.storage.block import messages_in
+from trimaran.storage.block import StoredMessage, messages_in
 from trimaran.storage.operations.receive import Delivery, MessageMetadata, Receive, Received
+from trimaran.storage.properties import decode_properties
 
 _, WAIT_S_MAX = INTEGERS["ReceiveMessageWaitTimeSeconds"]
 RECEIVE_MAX = 10
@@ -48,44 +51,63 @@ async def receive_message(call: Call, wish: shapes.ReceiveMessage) -> shapes.Rec
         once = Once(f"{queue}\n{wish.receive_request_attempt_id}")
     lease_ms = 0 if visibility_s is None else max(1, visibility_s * _MS)  # to the rules, 0 is the queue's own
     operation = Receive(queue, most or 1, lease_ms, new_token(), -1 if wait_s is None else wait_s * _MS)
+    ids = await call.shared.message_ids()
     outcome, block = await call.do(operation, once=once)
     if once is not None and outcome.until_ms and not outcome.deliveries:
         # The attempt had leased messages, and holds none of them any more. An empty queue has no `until_ms`.
         outcome, block = await call.do(operation, once=call.once(f"{queue} receive"))
-    messages = await _delivered(queue, outcome, block, choice, call.place.at(wish.queue_url))
+    parts = await _stored_messages(call, queue, outcome, block)
+    messages = await _delivered(queue, outcome, iter(parts), choice, call.place.at(wish.queue_url), ids)
     return shapes.Received(messages=messages or None)
 
 
+async def _stored_messages(call: Call, queue: str, outcome: Received, block: memoryview) -> list[StoredMessage]:
+    """Return the received messages, with the fields that SNS notifications get only on delivery."""
+    parts = list(messages_in(block, sum(delivery.count for delivery in outcome.deliveries)))
+    notifications: dict[int, Notification] = {}
+    end = 0
+    for delivery in outcome.deliveries:
+        about, start, end = delivery.about or _NOTHING, end, end + delivery.count
+        if not about.topic:
+            continue
+        for index in range(start, end):
+            if is_fifo(about.topic):
+                parts[index] = numbered(parts[index], about.publish_id + index - start)
+            if version := decode_properties(parts[index].properties).signature_version:
+                subscribed = queue if about.dead is None else about.dead.queue
+                notifications[index] = Notification(parts[index], version, about.topic, subscribed)
+    if notifications:
+        for index, part in zip(notifications, await complete(call, list(notifications.values())), strict=True):
+            parts[index] = part
+    return parts
+
+
 async def _delivered(
-    queue: str, outcome: Received, block: memoryview, choice: Chosen, place: Place
+    queue: str, outcome: Received, found: Iterator[StoredMessage], choice: Chosen, place: Place, ids: MessageIds
 ) -> list[shapes.Message]:
-    found = messages_in(block, sum(delivery.count for delivery in outcome.deliveries))
     messages: list[shapes.Message] = []
     for delivery in outcome.deliveries:
-        about = delivery.about or _NOTHING
         shared = _system(queue, delivery, place) if choice.system else {}
         for position in range(delivery.count):
             part, message_id = next(found), delivery.message_id + position
             if len(part.data) > AT_ONCE_BYTES:
                 await asyncio.sleep(0)  # its digest takes a while
-            if about.topic.endswith(FIFO):
-                part = numbered(part, about.publish_id + position)
             system = shared
             if shared and is_fifo(queue):
                 system = shared | {"SequenceNumber": str(sequence_number(queue, message_id))}
                 if "MessageDeduplicationId" not in shared:  # then it is the content's
                     system["MessageDeduplicationId"] = hashlib.sha256(part.body).hexdigest()
-            identity = _identity(queue, message_id, delivery, position)
+            identity = _identity(ids, queue, message_id, delivery, position)
             messages.append(incoming(part, identity, receipt(message_id, outcome.token), system, choice))
     return messages
 
 
-def _identity(queue: str, message_id: int, delivery: Delivery, position: int) -> str:
+def _identity(ids: MessageIds, queue: str, message_id: int, delivery: Delivery, position: int) -> str:
     """Return a message's id, which it keeps in a dead-letter queue."""
     dead = None if delivery.about is None else delivery.about.dead
     if dead is None:
-        return message_uuid(queue, message_id, delivery.sent_ms)
-    return message_uuid(dead.queue, dead.message_id + position, dead.sent_ms)
+        return ids.of(queue, message_id, delivery.sent_ms)
+    return ids.of(dead.queue, dead.message_id + position, dead.sent_ms)
 
 
 def _system(queue: str, delivery: Delivery, place: Place) -> dict[str, str]:

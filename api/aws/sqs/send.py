@@ -13,7 +13,6 @@ from trimaran.api.aws.sqs.message_format import (
     MESSAGE_BYTES_MAX,
     Outgoing,
     check_fifo_id,
-    message_uuid,
     not_of_this_kind,
     outgoing,
     sequence_number,
@@ -38,10 +37,11 @@ async def send_message(call: Call, wish: shapes.SendMessage) -> shapes.Sent:
     options = _options(queue, wish)
     message = outgoing(wish, call.trace)
     operation = Send(queue, 1, [] if options == _PLAIN else [Run(1, options)], _counted([message]))
+    ids = await call.shared.message_ids()
     sent = (await call.do(operation, encode_block([message[:2]]), call.once(queue))).outcome
     message_id, sent_ms = next(_sent(sent))
     return shapes.Sent(
-        message_id=message_uuid(queue, message_id, sent_ms),
+        message_id=ids.of(queue, message_id, sent_ms),
         md5_of_body=message.md5_of_body,
         md5_of_attributes=message.md5_of_attributes,
         md5_of_system_attributes=message.md5_of_system_attributes,
@@ -105,11 +105,12 @@ async def send_message_batch(call: Call, wish: shapes.SendMessageBatch) -> shape
             messages[entry.id] = outgoing(entry, call.trace), _options(queue, entry)
         except AwsError as error:
             failures.append(failed(entry.id, error))
+    ids = await call.shared.message_ids()
     done = await _send_all(call, queue, messages, failures)
     answered = [
         shapes.SentEntry(
             id=entry_id,
-            message_id=message_uuid(queue, message_id, sent_ms),
+            message_id=ids.of(queue, message_id, sent_ms),
             md5_of_body=messages[entry_id][0].md5_of_body,
             md5_of_attributes=messages[entry_id][0].md5_of_attributes,
             md5_of_system_attributes=messages[entry_id][0].md5_of_system_attributes,

@@ -1,0 +1,68 @@
+"""A gateway's cache of the replicated values that SQS and SNS need. Each value is written once and never changes."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import time
+
+from trimaran.api.aws.sns.signing import Signer, generate_key
+from trimaran.api.aws.sqs.message_ids import MessageIds
+from trimaran.cluster.client.client import Client
+from trimaran.cluster.client.errors import ClusterError
+from trimaran.storage.operations.aws import AwsState, CreateSigningKey, GetAwsState
+
+RECHECK_S = 10.0
+"""Interval between queries while the cluster is at level 7. It must be well below `message_ids.SWITCH_DELAY_MS`."""
+
+
+class SharedState:
+    """Fetches the shared values on first use. These queries are the gateway's own, so no access key is checked."""
+
+    def __init__(self, client: Client, timeout_ms: int) -> None:
+        self._client, self._timeout_ms = client, timeout_ms
+        self._ids, self._ids_expire_s = MessageIds(None), -math.inf
+        self._signer: Signer | None = None
+        self._generating = asyncio.Lock()
+
+    @property
+    def level(self) -> int:
+        """The cluster's level, as last reported to this gateway."""
+        return self._client.status().level
+
+    async def message_ids(self) -> MessageIds:
+        """Return the id format for a send or receive that is about to be submitted. Raises `ClusterError`."""
+        now_s = time.monotonic()
+        if now_s < self._ids_expire_s:
+            return self._ids
+        state = await self._fetch()
+        if state is not None:
+            self._ids, self._ids_expire_s = MessageIds(state.upgraded_ms), math.inf
+        else:
+            self._ids_expire_s = max(self._ids_expire_s, now_s + RECHECK_S)
+        return self._ids
+
+    async def existing_signer(self) -> Signer | None:
+        """Return the signer, or None if the cluster has no signing key yet. Raises `ClusterError`."""
+        if self._signer is None:
+            state = await self._fetch()
+            if state is not None and state.signing_key is not None:
+                self._signer = await asyncio.to_thread(Signer, state.signing_key)
+        return self._signer
+
+    async def signer(self) -> Signer:
+        """Return the signer, and create the cluster's signing key if there is none. Raises `ClusterError`."""
+        if await self.existing_signer() is None:
+            async with self._generating:
+                if self._signer is None:
+                    key = await asyncio.to_thread(generate_key)
+                    await self._client.submit(CreateSigningKey(key), timeout_ms=self._timeout_ms)
+                    await self.existing_signer()  # another gateway's key may have been stored first
+        if self._signer is None:
+            raise ClusterError("not_done", "the key that signs notifications could not be stored")
+        return self._signer
+
+    async def _fetch(self) -> AwsState | None:
+        """Query the cluster. Returns None while it is at level 7."""
+        outcome = (await self._client.submit(GetAwsState(), timeout_ms=self._timeout_ms)).outcome
+        return outcome if isinstance(outcome, AwsState) else None

@@ -1,0 +1,58 @@
+"""Signatures of SNS notifications: RSA with PKCS #1 v1.5 padding, and a self-signed certificate.
+
+These functions use the CPU for a millisecond or more, so callers run them in a thread. `cryptography` is imported on
+first use, because the import is slow and most gateways never need it.
+"""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import re
+from collections.abc import Mapping
+from datetime import UTC, datetime
+
+from trimaran.storage.records import SigningKey
+
+CERTIFICATE_PATH = re.compile(r"/SimpleNotificationService-[0-9a-f]{32}\.pem\Z")
+"""The end of a certificate's path, in the form that AWS uses."""
+
+_SIGNED_FIELDS = ("Message", "MessageId", "Subject", "Timestamp", "TopicArn", "Type")
+_KEY_BITS = 2048
+
+
+def generate_key() -> SigningKey:
+    """Generate a private key and a certificate that never expires."""
+    from cryptography import x509
+    from cryptography.hazmat.primitives import hashes, serialization
+    from cryptography.hazmat.primitives.asymmetric import rsa
+
+    key = rsa.generate_private_key(public_exponent=65537, key_size=_KEY_BITS)
+    name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "Trimaran SNS")])
+    validity = datetime(2020, 1, 1, tzinfo=UTC), datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC)
+    builder = x509.CertificateBuilder(name, name, key.public_key(), x509.random_serial_number(), *validity)
+    return SigningKey(
+        key.private_bytes(serialization.Encoding.DER, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()),
+        builder.sign(key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM),
+    )
+
+
+class Signer:
+    """Signs notifications with the cluster's key."""
+
+    def __init__(self, key: SigningKey) -> None:
+        from cryptography.hazmat.primitives import hashes, serialization
+        from cryptography.hazmat.primitives.asymmetric import padding, rsa
+
+        private_key = serialization.load_der_private_key(key.private_key, None)
+        assert isinstance(private_key, rsa.RSAPrivateKey)
+        self._key, self._padding = private_key, padding.PKCS1v15()
+        self._hashes = {1: hashes.SHA1(), 2: hashes.SHA256()}
+        self.certificate = key.certificate
+        self.path = f"/SimpleNotificationService-{hashlib.sha256(key.certificate).hexdigest()[:32]}.pem"
+        """The certificate's path. It differs between clusters, because consumers cache certificates by URL."""
+
+    def sign(self, notification: Mapping[str, object], version: int) -> str:
+        """Return the `Signature` of a notification for a `SignatureVersion`."""
+        text = "".join(f"{name}\n{notification[name]}\n" for name in _SIGNED_FIELDS if name in notification)
+        return base64.b64encode(self._key.sign(text.encode(), self._padding, self._hashes[version])).decode()

@@ -1,0 +1,15 @@
+"""The query for the values that all gateways share to serve SQS and SNS."""
+
+from __future__ import annotations
+
+from trimaran.storage import keys, records
+from trimaran.storage.base.protocols import State
+from trimaran.storage.lookup import find_migration
+from trimaran.storage.operations.aws import AwsState
+
+
+def aws_state(state: State) -> AwsState:
+    """Read the shared values. A state from store format 2 reached level 8 by its migration, without a raise."""
+    raised, migration, key = state.get(keys.UPGRADE_TIME_KEY), find_migration(state), state.get(keys.SIGNING_KEY)
+    upgraded_ms = keys.read_u64(raised) if raised else migration.adopted_ms if migration else 0
+    return AwsState(upgraded_ms, None if key is None else records.decode_signing_key(key))

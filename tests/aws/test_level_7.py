@@ -1,0 +1,98 @@
+"""SQS and SNS while an upgrade is unfinished, and across the raise to level 8."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from tests.api.fake_client import START_MS, FakeClient, gateway
+from tests.aws.asking import NEWS, Aws, Caller, send
+from trimaran.api.aws import shared_state
+from trimaran.api.aws.sqs.message_ids import SWITCH_DELAY_MS
+from trimaran.cluster.client.reply import Reply
+from trimaran.storage import keys, records
+from trimaran.storage.database.memory_store import MemoryStore
+from trimaran.storage.levels import read_level
+from trimaran.storage.operations.aws import GetAwsState
+from trimaran.storage.operations.levels import RaiseLevel
+from trimaran.storage.operations.refusals import UPGRADE_NOT_FINISHED, Refused
+from trimaran.storage.operations.required_level import level_of
+from trimaran.storage.queries.aws import aws_state
+
+
+class UpgradingClient(FakeClient):
+    """Starts at level 7, and refuses requests above the cluster's level as a leader does."""
+
+    def __init__(self):
+        super().__init__()
+        self.store = MemoryStore()
+        self.refused = []
+
+    async def submit(self, operation, block=b"", *, timeout_ms):
+        if level_of(operation) > read_level(self.store):
+            self.refused.append(operation)
+            return Reply(Refused(UPGRADE_NOT_FINISHED, level_of(operation)), memoryview(b""))
+        return await super().submit(operation, block, timeout_ms=timeout_ms)
+
+
+@pytest.fixture
+async def aws():
+    async with gateway(UpgradingClient()) as node:
+        both = Aws(Caller(node, in_json=False, service="sns"), Caller(node, in_json=True))
+        await both.sqs("CreateQueue", QueueName="jobs")
+        await both.sns("CreateTopic", Name="news")
+        yield both
+
+
+async def test_fifo_publish_falls_back_and_still_deduplicates_at_level_7(aws):
+    await aws.sns("CreateTopic", Name="a.fifo", Attributes={"FifoTopic": "true"})
+    await aws.subscribe("jobs", "a.fifo")
+    sent = [
+        await aws.publish(text, "a.fifo", MessageGroupId="g", MessageDeduplicationId=text, headers=headers)
+        for text, headers in (("a", {}), ("a", {}), ("b", {"amz-sdk-invocation-id": "1"}))
+    ]
+    assert len(aws.sns.gateway.client.refused) == 3
+    documents = [json.loads(body) for body in await aws.bodies()]
+    assert [(each["MessageId"], each["SequenceNumber"]) for each in documents] == [
+        (each["MessageId"], each["SequenceNumber"]) for each in (sent[0], sent[2])
+    ]
+
+
+async def test_permissions_fall_back_to_unconditional_edits_at_level_7(aws):
+    for label in "ab":
+        await aws.sns("AddPermission", TopicArn=NEWS, Label=label, AWSAccountId=["1" * 12], ActionName=["Publish"])
+    await aws.sns("RemovePermission", TopicArn=NEWS, Label="a")
+    policy = json.loads((await aws.sns("GetTopicAttributes", TopicArn=NEWS))["Attributes"]["Policy"])
+    assert [each["Sid"] for each in policy["Statement"]] == ["__default_statement_ID", "b"]
+    assert len(aws.sns.gateway.client.refused) == 3
+
+
+async def test_message_ids_survive_the_upgrade_and_switch_format_after_a_delay(aws, monkeypatch):
+    monkeypatch.setattr(shared_state, "RECHECK_S", 0)
+    client = aws.sqs.gateway.client
+    ids = [(await send(aws.sqs))["MessageId"]]
+    assert ids == ["018bcfe5-6800-4d13-8000-000000000001"], "the id that release 0.1.0 gives this message"
+    client._apply(RaiseLevel(8))
+    for step_ms in (SWITCH_DELAY_MS - 1, 1):
+        client.pass_time(step_ms)
+        ids.append((await send(aws.sqs))["MessageId"])
+    assert [each.endswith(f"-8000-{number:012x}") for number, each in enumerate(ids, 1)] == [True, True, False]
+    assert [message["MessageId"] for message in await aws.receive()] == ids
+
+
+async def test_message_id_format_is_not_queried_for_every_request(aws, monkeypatch):
+    monkeypatch.setattr(shared_state, "RECHECK_S", 3600)
+    for _ in range(3):
+        await send(aws.sqs)
+    assert aws.sqs.gateway.client.refused == [GetAwsState()]
+
+
+def test_upgrade_time_is_zero_in_a_new_cluster_and_the_adoption_time_after_a_migration():
+    client = UpgradingClient()
+    client._apply(RaiseLevel(8))
+    assert aws_state(client.store).upgraded_ms == 0
+    client.store.begin()
+    client.store.put(keys.MIGRATION_KEY, records.encode(records.Migration(5, adopted_ms=START_MS)))
+    client.store.commit()
+    assert aws_state(client.store).upgraded_ms == START_MS
