@@ -1,10 +1,12 @@
 variable "max_receives" {
   description = "Deliveries of an invoice before it is dead-lettered."
+  type        = number
   default     = 5
 }
 
 variable "regions" {
   description = "The regions whose orders are invoiced."
+  type        = list(string)
   default     = ["eu"]
 }
 

@@ -1,6 +1,7 @@
 # Less common arguments. The check applies this file together with examples/terraform.
 
 variable "changed" {
+  type    = bool
   default = false
 }
 
