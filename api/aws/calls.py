@@ -112,6 +112,8 @@ _OF_OTHERS = (
     refusals.TARGETS_CHANGED,
     refusals.QUEUE_CHANGED,
     refusals.MEMBERS_NOT_READY,
+    refusals.NOT_A_DEAD_LETTER,
+    refusals.RETRY_FORBIDDEN,
     *(
         refusals.QUOTA_NOT_FOUND,
         refusals.QUOTA_LIMIT,

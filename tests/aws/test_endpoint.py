@@ -33,6 +33,7 @@ from trimaran.api.aws.query import FORM_BYTES_MAX
 from trimaran.api.aws.sns import actions as sns
 from trimaran.api.aws.sqs.message_format import MESSAGE_BYTES_MAX
 from trimaran.api.native.receipts import receipt
+from trimaran.storage.operations.aws import GetAwsState
 from trimaran.storage.operations.send import Send
 
 JSON_HEADERS = {"X-Amz-Target": "AmazonSQS.ListQueues", "Content-Type": "application/x-amz-json-1.0"}
@@ -496,6 +497,8 @@ async def test_boto3_tries_a_send_again_until_it_is_done_and_it_is_done_once(mon
         async def unlucky(operation: Any, block: bytes = b"", *, timeout_ms: int) -> Any:
             """The first answer is lost on its way: it has happened, and the gateway cannot tell."""
             reply = await submit(operation, block, timeout_ms=timeout_ms)
+            if isinstance(operation, GetAwsState):
+                return reply
             attempts.append(operation)
             if len(attempts) == 1:
                 raise unknown()

@@ -26,7 +26,7 @@ from trimaran.storage.operations import refusals
 from trimaran.storage.operations.entry import Keyed, Operation
 from trimaran.storage.operations.publish import Publish
 from trimaran.storage.operations.refusals import Refused
-from trimaran.storage.operations.topics import ListSubscriptions, PutSubscription, PutTopic
+from trimaran.storage.operations.topics import GetTopic, ListSubscriptions, PutSubscription, PutTopic
 
 
 def text(value: str, kind: str = "String") -> dict[str, str]:
@@ -318,7 +318,8 @@ async def test_a_message_comes_as_it_is_or_in_a_document_as_each_subscription_sa
     assert "MessageAttributes" not in told
     document = json.loads(told["Body"])
     assert document.pop("Timestamp").endswith("Z")
-    assert document == {
+    signed = dict.fromkeys(("SignatureVersion", "Signature", "SigningCertURL", "UnsubscribeURL"), ANY)
+    assert document == signed | {
         "Type": "Notification",
         "MessageId": published["MessageId"],
         "TopicArn": NEWS,
@@ -333,7 +334,14 @@ async def test_a_message_comes_as_it_is_or_in_a_document_as_each_subscription_sa
     [raw] = await aws.receive("raw")
     assert (raw["Body"], raw["MessageAttributes"]) == ("wörld\n<&>", attributes)
     await aws.publish("plain")
-    assert set(json.loads((await aws.bodies())[0])) == {"Type", "MessageId", "TopicArn", "Message", "Timestamp"}
+    assert set(json.loads((await aws.bodies())[0])) == {
+        "Type",
+        "MessageId",
+        "TopicArn",
+        "Message",
+        "Timestamp",
+        *signed,
+    }
 
 
 async def test_filters_choose_by_attributes_or_body_and_see_the_message_as_it_was_published(aws: Aws) -> None:
@@ -352,7 +360,7 @@ async def test_a_batch_is_published_in_one_operation(aws: Aws) -> None:
     before = len(aws.sns.gateway.client.asked)
     entries = [{"Id": "a", "Message": "1"}, {"Id": "b", "Message": "2"}]
     told = await aws.sns("PublishBatch", TopicArn=NEWS, PublishBatchRequestEntries=entries)
-    assert len(aws.sns.gateway.client.asked) == before + 1
+    assert [type(each) for each in aws.sns.gateway.client.asked[before:]] == [GetTopic, Publish]
     assert [each["Id"] for each in told["Successful"]] == ["a", "b"]
     assert len({each["MessageId"] for each in told["Successful"]}) == 2
     assert await aws.bodies() == ["1", "2"]

@@ -20,6 +20,7 @@ from tests.api.fake_client import FakeClient, Gateway, gateway
 from tests.api.keys import basic
 from tests.golden import symbols
 from tests.golden.logs import FOLDER
+from trimaran.storage import keys
 
 PATH = FOLDER / "bytes-7.json"
 SEAL_KEY, KEY_ID, SECRET = bytes(range(32)), "GOLDENGOLDENGOLDEN00", "a-secret-of-the-golden-tests-0123456789a"
@@ -74,6 +75,9 @@ class Observed(FakeClient):
     def __init__(self) -> None:
         super().__init__()
         self.seen: dict[str, str] = {}
+        self.store.begin()  # just upgraded, so new messages still get the SQS ids of level 7
+        self.store.put(keys.UPGRADE_TIME_KEY, keys.u64(self.now_ms))
+        self.store.commit()
 
     async def submit(self, operation, block=b"", *, timeout_ms):
         if isinstance(operation, symbols.entry.Keyed):
