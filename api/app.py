@@ -34,6 +34,7 @@ from trimaran.api.openapi.document import DESCRIPTION, document
 from trimaran.api.overview.flow import HISTORY
 from trimaran.api.overview.flow_history import FlowHistory
 from trimaran.api.overview.queue_table import TABLES, QueueTables
+from trimaran.api.overview.stuck import STUCK, stuck_cache
 from trimaran.api.routes import RIGHTS, ROUTES, SERVED
 from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.runtime.process import forever
@@ -58,6 +59,7 @@ def application(client: ClusterClient, settings: HttpSettings, around: Sequence[
     app[SETTINGS] = settings
     app[endpoint.SHARED] = SharedState(client, settings.request_timeout_ms)
     app[TABLES] = QueueTables()
+    app[STUCK] = stuck_cache()
     app[HISTORY] = history = FlowHistory(settings.flow_file)
     app.on_cleanup.append(lambda _: history.close())
     app[SIGN_INS] = SignIns()

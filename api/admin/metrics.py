@@ -12,6 +12,7 @@ import gzip
 import time
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from itertools import islice
 from typing import get_args
 
 import msgspec
@@ -86,6 +87,7 @@ class Scrape:
             yield from self._shard(self.shard)
         yield from self._scrub()
         yield from self._queues()
+        yield from self._stuck()
 
     def _cluster(self) -> Iterator[Metric]:
         shard = self.status.shards[0]
@@ -133,7 +135,8 @@ class Scrape:
         copied = _family("trimaran_peer_copy_ratio", "How much of a copy it has, while it gets one.", "peer")
         for name, peer in sorted(shard.peers.items()):
             connected.add_metric([name], peer.connected)
-            if peer.held_index is not None and shard.role == "leader":
+            # A new leader assumes index 0 for a peer that it has never reached.
+            if peer.held_index is not None and (peer.connected or peer.held_index) and shard.role == "leader":
                 behind.add_metric([name], max(shard.last_index - peer.held_index, 0))
             if peer.copy_percent is not None and shard.role == "leader":
                 copied.add_metric([name], peer.copy_percent / 100)
@@ -225,7 +228,33 @@ class Scrape:
             for event in Counts.__struct_fields__:
                 events.add_metric([queue.queue, event], getattr(queue.counts, event))
         yield from (messages, sizes, ages, events)
+        yield from self._dead_letter_queues()
         yield _gauge("trimaran_queues_told", "Queues that have numbers of their own here.", value=len(self.queues))
+
+    def _dead_letter_queues(self) -> Iterator[Metric]:
+        targets = _family("trimaran_queue_dead_letter_target", "1 for a queue's dead-letter queue.", "queue", "target")
+        holders = _family("trimaran_queue_is_dead_letter_queue", "1 if it is another's dead-letter queue.", "queue")
+        for queue in self.queues:
+            if queue.settings.dead_letter_queue is not None:
+                targets.add_metric([queue.queue, queue.settings.dead_letter_queue], 1)
+            if queue.queue in self.problems.queues.sources:
+                holders.add_metric([queue.queue], 1)
+        yield from (targets, holders)
+
+    def _stuck(self) -> Iterator[Metric]:
+        """Export only stuck queues and schedules, whether or not they are among the first `QUEUES_MAX` by name."""
+        blocked = _family("trimaran_queue_blocked_seconds", "How long a FIFO group has been blocked.", "queue")
+        failures = _family("trimaran_queue_message_failures", "Failed deliveries of a failing message.", "queue")
+        schedules = _family("trimaran_schedule_failing", "1 if the schedule's last run failed.", "schedule")
+        if self.shard is not None and self.shard.role == "leader":
+            stuck, now_ms = self.problems.stuck, time.time_ns() // 1_000_000
+            for name, message in islice(stuck.blocking.items(), QUEUES_MAX):
+                blocked.add_metric([name], (now_ms - message.since_ms) / 1000)
+            for name, message in islice(stuck.failing.items(), QUEUES_MAX):
+                failures.add_metric([name], message.failures)
+            for failing in stuck.schedules[:QUEUES_MAX]:
+                schedules.add_metric([failing.schedule], 1)
+        yield from (blocked, failures, schedules)
 
 
 def _family(name: str, help_: str, *labels: str) -> GaugeMetricFamily:

@@ -13,6 +13,7 @@ from trimaran.api.console.charts import read_charts
 from trimaran.api.console.visit import Page, Visit, path_of
 from trimaran.api.overview.problems import problem_out, problems_of
 from trimaran.api.overview.queue_table import Queues, visible_queues
+from trimaran.api.overview.stuck import StuckWork, find_stuck_messages
 from trimaran.cluster.client.errors import ClusterError
 
 PAGE = 50
@@ -51,12 +52,16 @@ async def _summary(visit: Visit) -> dict[str, Any]:
     """Gather what stands on top of each of these pages."""
     name = visit.named["queue"]
     queue = await visit.look(path_of(name))
+    now_ms = time.time_ns() // 1_000_000
     try:
         queues = await visible_queues(visit.request)
+        stuck = await find_stuck_messages(
+            visit.request, [queues.by_name[name]] if name in queues.by_name else [], now_ms
+        )
     except ClusterError:
-        queues = Queues()  # the leader has answered for the rest
+        queues, stuck = Queues(), StuckWork()  # the leader has answered for the rest
     # Not by GET /v1/problems, which tells of ten queues with the same problem, and perhaps not of this one.
-    found = problems_of(queues, name, time.time_ns() // 1_000_000)
+    found = problems_of(queues, name, now_ms, stuck)
     problems = msgspec.to_builtins([problem_out(each) for each in found])
     return {"queue": queue, "problems": problems, "flow": await read_charts(visit, path_of(name, "flow"))}
 

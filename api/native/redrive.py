@@ -39,6 +39,7 @@ from trimaran.storage.operations.redrive import (
     ListRedrives,
     PreviewRedrive,
     RedriveTask,
+    RetryDeadLetter,
     StartRedrive,
 )
 from trimaran.storage.operations.refusals import Refused
@@ -86,6 +87,13 @@ class RedriveIn(UndoIn):
     dry_run: Annotated[bool, said("Say what would be moved, and move nothing.")] = False
     after: Annotated[int, said("Where a dry run goes on that was not complete.", minimum=0)] = 0
     last_id: _LastId | None = None
+
+
+class RetriedOut(msgspec.Struct):
+    """Where a retried dead letter is now."""
+
+    queue: Annotated[str, said("Its source queue.")]
+    message_id: Annotated[Id, said("Its id there. The id stays the same only if it never left that queue.")]
 
 
 class CauseOut(msgspec.Struct):
@@ -270,6 +278,26 @@ async def _preview(request: web.Request, wanted: PreviewRedrive) -> web.Response
     return answer(request, PreviewOut(True, looked, held, dict(sorted(destinations.items())), complete, after))
 
 
+async def retry_dead_letter(request: web.Request) -> web.Response:
+    """Move one dead letter back to its source queue, with its attempts reset."""
+    message_id = path_number(request, "message_id", "Use the dead letter's id in this queue.")
+    retried = (
+        await submit(request, RetryDeadLetter(queue_name(request), message_id), as_problem=_retry_problem)
+    ).outcome
+    return answer(request, RetriedOut(retried.queue, retried.message_id))
+
+
+def _retry_problem(refusal: Refused) -> Problem:
+    problem = refused(refusal)
+    if refusal.detail:
+        problem.document["detail"] += f" It is {refusal.detail}."
+    if refusal.code == refusals.REDRIVE_TO_NOT_FOUND:
+        problem.document["remedy"] = "Create the source queue again, or redrive the dead letters to another queue."
+    elif refusal.code == refusals.MESSAGE_NOT_FOUND:
+        problem.document["remedy"] = "Use the queue that holds the dead letter now, and its id in that queue."
+    return problem
+
+
 async def list_redrives(request: web.Request) -> web.Response:
     """The latest tasks of a queue, the newest first."""
     (found, _), headers = await query(request, ListRedrives(queue_name(request)))
@@ -317,10 +345,12 @@ async def group_dead_letters(request: web.Request) -> web.Response:
 _TASKS = "/v1/queues/{queue}/redrive"
 _TASK = f"{_TASKS}/{{task}}"
 _LETTERS = "/v1/queues/{queue}/dead-letters"
+_RETRY = "/v1/queues/{queue}/messages/{message_id}/retry"
 _GROUPING = [in_query("group_by", {"enum": ["reason"], "default": "reason"}), AFTER_ID, CONSISTENCY]
 _STARTED = {201: RedriveOut, 200: PreviewOut}
 ROUTES = (
     Route("GET", _LETTERS, group_dead_letters, Right.READ, None, {200: DeadLettersOut}, _GROUPING),
+    Route("POST", _RETRY, retry_dead_letter, Right.MANAGE, None, {200: RetriedOut}, [KEY]),
     Route("POST", _TASKS, start_redrive, Right.MANAGE, RedriveIn, _STARTED, [KEY]),
     Route("GET", _TASKS, list_redrives, Right.LOOK, None, {200: RedrivesOut}, [CONSISTENCY]),
     Route("GET", _TASK, get_redrive, Right.LOOK, None, {200: RedriveOut}, [CONSISTENCY]),

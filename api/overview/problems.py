@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from itertools import chain
 from operator import attrgetter
 from typing import Annotated
@@ -19,12 +19,13 @@ from aiohttp import web
 from msgspec import UNSET, UnsetType
 
 from trimaran.api.access.rights import Right
-from trimaran.api.http.fields import Count, Time, said
+from trimaran.api.http.fields import Count, Id, Time, said
 from trimaran.api.http.request import answer
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.submit import CLIENT
 from trimaran.api.openapi.route import Route
 from trimaran.api.overview.queue_table import Queues, visible_queues
+from trimaran.api.overview.stuck import StuckFinding, StuckWork, visible_stuck_work
 from trimaran.api.overview.turns import in_turns
 from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.errors import ClusterError
@@ -58,6 +59,8 @@ class ProblemFoundOut(msgspec.Struct, kw_only=True):
     since: Annotated[Time, said("Left out if it is not known.")] | UnsetType = UNSET
     node: str | UnsetType = UNSET
     queue: str | UnsetType = UNSET
+    message_id: Id | UnsetType = UNSET
+    schedule: str | UnsetType = UNSET
 
 
 class ProblemsOut(msgspec.Struct):
@@ -87,13 +90,14 @@ def _held(queue: QueueInfo) -> int:
     return queue.ready + queue.leased + queue.delayed
 
 
-def problems_of(queues: Queues, name: str, now_ms: int) -> list[Finding]:
+def problems_of(queues: Queues, name: str, now_ms: int, stuck: StuckWork) -> list[Finding]:
     """Find all that is wrong with one of the queues."""
     own = [queues.by_name[name]] if name in queues.by_name else []
-    return sort_by_severity([*map(_waiting, _overdue(queues, own, now_ms)), *_other_problems(queues, own)])
+    overdue = _overdue(queues, own, now_ms, stuck.blocking)
+    return sort_by_severity([*map(_waiting, overdue), *_other_problems(queues, own), *stuck.findings()])
 
 
-async def queue_problems(queues: Queues, now_ms: int) -> tuple[list[Finding], int]:
+async def queue_problems(queues: Queues, now_ms: int, blocked: Container[str] = ()) -> tuple[list[Finding], int]:
     """Find queues that refuse messages, whose messages wait too long, or were given up.
 
     When consumers fail, messages wait in all queues at once. So only the worst of these are put into words, and the
@@ -101,16 +105,20 @@ async def queue_problems(queues: Queues, now_ms: int) -> tuple[list[Finding], in
     """
     worst, count = list[QueueInfo](), 0
     async for some in in_turns(queues.all):
-        if overdue := _overdue(queues, some, now_ms):
+        if overdue := _overdue(queues, some, now_ms, blocked):
             worst, count = sorted(worst + overdue, key=attrgetter("oldest_ms"))[:ALIKE_MAX], count + len(overdue)
     others = [found async for some in in_turns(await _suspects(queues)) for found in _other_problems(queues, some)]
     return [*map(_waiting, worst), *others], count - len(worst)
 
 
-def _overdue(queues: Queues, some: list[QueueInfo], now_ms: int) -> list[QueueInfo]:
-    """Choose those whose messages wait too long. In a dead-letter queue they are meant to wait."""
+def _overdue(queues: Queues, some: list[QueueInfo], now_ms: int, blocked: Container[str]) -> list[QueueInfo]:
+    """Select the queues whose messages have waited too long.
+
+    Dead-letter queues are exempt, and so are the `blocked` queues, which get a more specific finding.
+    """
     before_ms = now_ms - WAITS_MS
-    return [queue for queue in some if 0 < queue.oldest_ms < before_ms and queue.queue not in queues.sources]
+    old = (queue for queue in some if 0 < queue.oldest_ms < before_ms)
+    return [queue for queue in old if queue.queue not in queues.sources and queue.queue not in blocked]
 
 
 def _other_problems(queues: Queues, some: list[QueueInfo]) -> Iterator[Finding]:
@@ -149,17 +157,35 @@ def _full(queue: QueueInfo, held: int) -> str:
 
 
 def _waiting(queue: QueueInfo) -> Finding:
-    name, what = queue.queue, f"{queue.ready:,} {_messages(queue.ready)} in {queue.queue}, ready to be taken"
-    if queue.leased:
-        what += f": its consumers work on {queue.leased:,}, and do not keep up"
-        remedy, command = "Start more consumers, or have them receive and ack in batches.", ""
-    else:
-        what += ", and nobody takes any"
-        remedy, command = (
-            "Start its consumers. If they run, ask a message why it waits.",
-            f"trimaran message list {name}",
-        )
+    name = queue.queue
+    cause, remedy, command = _backlog_advice(queue)
+    what = f"{queue.ready:,} {_messages(queue.ready)} waiting in {name}: {cause}"
     return Finding("queue-waits", "warning", what, remedy, command, queue=name, since_ms=queue.oldest_ms)
+
+
+def _backlog_advice(queue: QueueInfo) -> tuple[str, str, str]:
+    """Return the likely cause of a backlog, a remedy and a command. More consumers do not help against a limit."""
+    settings, change = queue.settings, f"trimaran queues set {queue.queue}"
+    explain = f"trimaran message list {queue.queue}"
+    if 0 < settings.concurrency_max <= queue.leased:
+        cause = f"its concurrency_max of {settings.concurrency_max:,} is reached"
+        return cause, "Raise the limit, or process messages faster.", f"{change} concurrency_max=…"
+    limits = [name for name in ("rate", "group_rate") if getattr(settings, name)]
+    if queue.leased:
+        limits += [name for name in ("group_concurrency_max", "single_active", "fifo") if getattr(settings, name)]
+    if limits:
+        cause = f"{_count_leased(queue)}, and its settings limit deliveries ({', '.join(limits)})"
+        remedy = "Run trimaran message why on the first ready message. If it names no limit, start more consumers."
+        return cause, remedy, explain
+    if queue.leased:
+        cause = f"{_count_leased(queue)}, and its consumers do not keep up"
+        return cause, "Start more consumers, or have them receive and ack in batches.", ""
+    remedy = "Start its consumers. If they are running, check their filters, and run trimaran message why on a message."
+    return "no consumer is receiving them", remedy, explain
+
+
+def _count_leased(queue: QueueInfo) -> str:
+    return f"{queue.leased:,} {'is' if queue.leased == 1 else 'are'} leased"
 
 
 def _reasons(queue: str) -> str:
@@ -181,6 +207,8 @@ class Problems:
         self.worst: list[Finding] = []
         self.counts: Counter[tuple[str, Severity]] = Counter()
         """By code and severity."""
+        self.queues, self.stuck = Queues(), StuckWork()
+        """The data that the findings are based on. The metrics export parts of it."""
         self.add(found)
 
     def add(self, found: list[Finding]) -> None:
@@ -204,13 +232,16 @@ class Problems:
 
 async def find_problems(request: web.Request) -> Problems:
     """Find all that is wrong and that the request's key may know. Raises `Problem`."""
+    now_ms = time.time_ns() // 1_000_000
     try:
         queues = await visible_queues(request)
+        stuck = await visible_stuck_work(request, now_ms)
     except ClusterError as error:
         return without_queues(request.config_dict[CLIENT], error)
     problems = Problems(request.config_dict[CLIENT].problems())
-    found, more_waiting = await queue_problems(queues, time.time_ns() // 1_000_000)
-    async for some in in_turns(found):
+    problems.queues, problems.stuck = queues, stuck
+    found, more_waiting = await queue_problems(queues, now_ms, stuck.blocking)
+    async for some in in_turns(chain(found, stuck.findings())):
         problems.add(some)
     if more_waiting:
         problems.counts["queue-waits", "warning"] += more_waiting
@@ -234,6 +265,7 @@ async def keep_dates(client: ClusterClient) -> None:
 def problem_out(found: Finding) -> ProblemFoundOut:
     """A finding as HTTP tells it."""
     since = timestamp(found.since_ms) if found.since_ms else UNSET
+    message_id, schedule = (found.message_id, found.schedule) if isinstance(found, StuckFinding) else (0, "")
     return ProblemFoundOut(
         code=found.code,
         severity=found.severity,
@@ -243,6 +275,8 @@ def problem_out(found: Finding) -> ProblemFoundOut:
         since=since,
         node=found.node or UNSET,
         queue=found.queue or UNSET,
+        message_id=message_id or UNSET,
+        schedule=schedule or UNSET,
     )
 
 

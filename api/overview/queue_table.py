@@ -5,8 +5,10 @@ from __future__ import annotations
 import asyncio
 import math
 import time
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from operator import attrgetter
+from typing import Generic, TypeVar
 
 from aiohttp import web
 
@@ -37,6 +39,7 @@ TABLES_MAX = 16
 """Tables that are kept: one for all keys that may see the same queues."""
 BUSIEST = 5
 """Queues with the most ready messages that are known as such."""
+_T = TypeVar("_T")
 
 
 class Queues:
@@ -81,43 +84,44 @@ class Queues:
         return [place for place, name in enumerate(self.lower_names) if part in name] if part else range(len(self.all))
 
 
-class QueueTable:
-    """The queues as they were a moment ago. Whoever asks while they are read shares the answer."""
+class Cached(Generic[_T]):
+    """A value that is expensive to read. Concurrent callers share one read.
 
-    def __init__(self, patterns: tuple[str, ...]) -> None:
-        """patterns: for the names of those that are read."""
-        self._patterns = list(patterns)
-        self._queues = Queues()
+    The value is reused for `REST` times as long as reading it took, counting at most `read_s_max`.
+    """
+
+    def __init__(self, initial: _T, read_s_max: float = TOOK_S_MAX) -> None:
+        self._value, self._read_s_max = initial, read_s_max
         self._read_s = -math.inf
         self._took_s = 0.0
         self._reading: asyncio.Task[None] | None = None
 
-    async def read(self, request: web.Request) -> Queues:
-        """All queues in order of name. Raises `Problem` and `ClusterError`."""
+    async def get(self, read: Callable[[], Awaitable[_T]]) -> _T:
+        """Return the value, and refresh it with `read` if that is due. Raises the errors of `read`."""
         age_s = time.monotonic() - self._read_s
         if age_s >= REST * self._took_s:
             if self._reading is None:
-                self._reading = asyncio.create_task(self._read(request))
+                self._reading = asyncio.create_task(self._refresh(read))
                 self._reading.add_done_callback(self._done)
             if self._took_s < SLOW_S or age_s > REST * self._took_s + OLD_S:
                 await asyncio.shield(self._reading)
-                await time_slice.wait_for_next()  # all who waited wake together, and each goes through all queues
-        return self._queues
+                await time_slice.wait_for_next()  # all waiters wake together, and each may then iterate over all queues
+        return self._value
 
-    def take(self, queues: Queues) -> None:
-        """Keep queues that somebody else has just read, for as long as a table is ever kept."""
-        self._queues, self._read_s, self._took_s = queues, time.monotonic(), TOOK_S_MAX
+    def put(self, value: _T) -> None:
+        """Store a value that was just read elsewhere, and keep it for the longest possible time."""
+        self._value, self._read_s, self._took_s = value, time.monotonic(), self._read_s_max
 
-    async def _read(self, request: web.Request) -> None:
+    async def _refresh(self, read: Callable[[], Awaitable[_T]]) -> None:
         began_s = time.monotonic()
-        self._queues = await _read_all(request, self._patterns)
+        self._value = await read()
         self._read_s = time.monotonic()
-        self._took_s = min(self._read_s - began_s, TOOK_S_MAX)
+        self._took_s = min(self._read_s - began_s, self._read_s_max)
 
     def _done(self, task: asyncio.Task[None]) -> None:
         self._reading = None
         if not task.cancelled():
-            task.exception()  # those who wait are told; nobody else is
+            task.exception()  # mark the error as retrieved; only callers that wait for the read receive it
 
 
 async def read_own(request: web.Request, query: Returns[OutcomeT]) -> OutcomeT:
@@ -138,25 +142,27 @@ async def _read_all(request: web.Request, patterns: list[str]) -> Queues:
         queues.add(found.queues)
 
 
-class QueueTables(dict[tuple[str, ...], QueueTable]):
-    """A table for each set of patterns for names that keys have."""
+class QueueTables(dict[tuple[str, ...], Cached[Queues]]):
+    """One cached table for each set of name patterns that access keys have."""
 
     def offer(self, queues: Queues) -> None:
-        """Take all queues as they were read for the charts, if they are many: then no page has to wait for them."""
+        """Reuse the queues that were read for the charts, if there are many, so that no page has to wait for them."""
         if len(queues.all) >= MANY:
-            self.setdefault((), QueueTable(())).take(queues)
+            self.setdefault((), Cached(Queues())).put(queues)
+
+    async def read(self, request: web.Request, patterns: tuple[str, ...]) -> Queues:
+        """Return the queues that match `patterns` (none: all queues). Raises `ClusterError`."""
+        table = self.get(patterns)
+        if table is None:
+            if len(self) >= TABLES_MAX:
+                del self[next(each for each in self if each)]  # the oldest, except the expensive table of all queues
+            table = self[patterns] = Cached(Queues())
+        return await table.get(partial(_read_all, request, list(patterns)))
 
 
 TABLES = web.AppKey("queue_tables", QueueTables)
 
 
 async def visible_queues(request: web.Request) -> Queues:
-    """All queues that the request's key may see, in order of name. Raises `Problem` and `ClusterError`."""
-    tables = request.config_dict[TABLES]
-    patterns = tuple(admitted(request, ListQueues(), here=True).patterns)
-    table = tables.get(patterns)
-    if table is None:
-        if len(tables) >= TABLES_MAX:
-            del tables[next(each for each in tables if each)]  # the oldest, but never that of all: it is the dearest
-        table = tables[patterns] = QueueTable(patterns)
-    return await table.read(request)
+    """Return all queues that the request's key may see, in order of name. Raises `Problem` and `ClusterError`."""
+    return await request.config_dict[TABLES].read(request, tuple(admitted(request, ListQueues(), here=True).patterns))

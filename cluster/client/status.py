@@ -85,12 +85,13 @@ def _node_status(member: MemberReport, links: Links, now_s: float) -> NodeStatus
     link = links.of(member.name)
     report = link.report if link is not None else None
     trouble = report.trouble or report.shortage if report is not None else link.cause or None if link else None
+    is_reachable = link is not None and report is not None and now_s - link.heard_s < STALE_S
     return NodeStatus(
         member.name,
         member.address,
-        link is not None and report is not None and now_s - link.heard_s < STALE_S,
+        is_reachable,
         "voter" if member.voter else "learner",
-        member.held_index,
+        member.held_index if is_reachable else None,  # a new leader assumes 0 for a member that it has never reached
         member.copy_percent,
         report.scrub if report is not None else None,
         trouble,

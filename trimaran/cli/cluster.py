@@ -187,8 +187,8 @@ def _progress(answer: dict[str, Any], node: dict[str, Any]) -> str:
     if node["copy_percent"] is not None:
         return f"has {node['copy_percent']} % of a copy"
     commit_index, held_index = answer["shards"][0]["commit_index"], node["held_index"]
-    if held_index is None:
-        return "-"
+    if held_index is None or not node["reachable"]:
+        return "unknown"
     return "whole" if held_index >= commit_index else f"up to {held_index:,} of {commit_index:,}"
 
 

@@ -134,6 +134,22 @@ def cancel(queue: Queue, message_id: Id, /, *, url: Url = DEFAULT_URL, json: Jso
     return Exit.DONE
 
 
+@message.command
+def retry(queue: Queue, message_id: Id, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
+    """Move one dead letter back to its source queue, with its attempts reset.
+
+    Name the queue that holds the dead letter now, and its id in that queue.
+
+    ```
+    trimaran message retry orders-dead 7
+    ```
+    """
+    answer = Client(url).request("POST", _path(queue, message_id, "retry"))
+    where = f"message {answer['message_id']} of {printable(answer['queue'])}"
+    say_json(answer) if json else say(f"retried message {message_id} of {printable(queue)}: it is now {where}")
+    return Exit.DONE
+
+
 @message.command(name="await")
 def await_(
     queue: Queue,

@@ -10,6 +10,7 @@ from cyclopts import App, Parameter, validators
 from trimaran.cli.terminal.client import Client, path_of
 from trimaran.cli.terminal.output import (
     DEFAULT_URL,
+    CommandError,
     Exit,
     Json,
     Url,
@@ -38,8 +39,8 @@ redrive = App(
 
     ```
     trimaran redrive reasons orders-dead
-    trimaran redrive start orders-dead --reason timeout --dry-run
-    trimaran redrive start orders-dead --reason timeout --per-second 100 --wait
+    trimaran redrive start orders-dead --reason-prefix timeout --dry-run
+    trimaran redrive start orders-dead --reason-prefix timeout --per-second 100 --wait
     trimaran redrive undo orders-dead 1
     ```
     """,
@@ -70,6 +71,7 @@ def reasons(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) -> i
         say_json({"groups": by_count})
     elif not by_count:
         say(f"queue {printable(queue)} has no dead letters")
+        _suggest_other_places(client, queue)
     else:
         columns = ("count", "queue", "reason", "last_given_up")
         say_table(columns, ([group[column] for column in columns] for group in by_count), numbers=("count",))
@@ -82,7 +84,8 @@ def start(
     /,
     *,
     to: Annotated[str | None, Parameter(help="Where to; default: each to the queue that gave it up.")] = None,
-    reason: Annotated[str | None, Parameter(help="Only what was given up for this reason.")] = None,
+    reason: Annotated[str | None, Parameter(help="Only dead letters with exactly this reason.")] = None,
+    reason_prefix: Annotated[str | None, Parameter(help="Only dead letters whose reason starts with this.")] = None,
     of: Annotated[str | None, Parameter(help="Only what this queue gave up.")] = None,
     filter_: Annotated[
         str | None,
@@ -99,15 +102,21 @@ def start(
     ```
     trimaran redrive start orders-dead
     trimaran redrive start orders-dead --of orders --per-second 50
+    trimaran redrive start orders-dead --reason-prefix GatewayTimeout
     trimaran redrive start orders-dead --filter '{"body": {"total": [{"numeric": [">", 100]}]}}' --dry-run
     ```
 
     With --wait, exit code 1: the task was stopped before its end.
     """
-    asked: dict[str, Any] = {"filter": _filter(filter_, reason, of)} if filter_ or reason or of else {}
+    if reason is not None and reason_prefix is not None:
+        raise UsageError("give either --reason or --reason-prefix, not both")
+    pattern = {"prefix": reason_prefix} if reason_prefix else reason
+    asked: dict[str, Any] = {"filter": _filter(filter_, pattern, of)} if filter_ or pattern or of else {}
     asked |= {"to": to} if to is not None else {}
     asked |= _rate(per_second)
     client = Client(url)
+    if reason:
+        _warn_of_partial_reason(client, queue, reason)
     if dry_run:
         return _preview(client, queue, asked, json=json)
     return _tell(client, client.request("POST", path_of("queue", queue, "redrive"), asked), wait=wait, json=json)
@@ -183,7 +192,26 @@ def _rate(per_second: int | None) -> dict[str, Any]:
     return {} if per_second is None else {"rate": {"messages": per_second, "burst": max(1, per_second // 10)}}
 
 
-def _filter(text: str | None, reason: str | None, of: str | None) -> dict[str, Any]:
+def _suggest_other_places(client: Client, queue: str) -> None:
+    """Explain where the dead letters of a queue without any may be, and what else it holds."""
+    info = client.request("GET", path_of("queue", queue))
+    if target := info["settings"].get("dead_letter_queue"):
+        say(f"They move to its dead-letter queue: trimaran redrive reasons {target}")
+    elif others := info["ready"] + info["leased"] + info["delayed"]:
+        say(f"Messages in it that are not dead letters: {others:,}. List them: trimaran message list {queue}")
+
+
+def _warn_of_partial_reason(client: Client, queue: str, reason: str) -> None:
+    """Suggest --reason-prefix if `reason` is only the start of the reasons on the first page of dead letters."""
+    try:
+        known = [group["reason"] for group in client.request("GET", path_of("queue", queue, "dead-letters"))["groups"]]
+    except CommandError:
+        return  # the redrive request that follows reports the error
+    if reason not in known and (longer := next((each for each in known if each.startswith(reason)), None)):
+        complain(f'--reason matches whole reasons only. To match "{printable(longer)}", use --reason-prefix')
+
+
+def _filter(text: str | None, reason: str | dict[str, str] | None, of: str | None) -> dict[str, Any]:
     wanted = json_option("--filter", text) if text else {}
     if not isinstance(wanted, dict):
         raise UsageError("--filter is no JSON object")

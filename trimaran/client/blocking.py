@@ -179,6 +179,10 @@ class Queue(Aliased, Generic[T]):
         """Change the delivery time, TTL, priority or attributes of a message that is not leased."""
         LOOP.run(self.core.reschedule(message_id, **changes))
 
+    def retry(self, message_id: int) -> tuple[str, int]:
+        """Move one dead letter of this queue back to its source queue. Return that queue's name and the id there."""
+        return LOOP.do(self.core.retry(message_id))
+
     def dead_letter_counts(self) -> dict[str, int]:
         """Return the number of dead letters for each reason, most frequent first."""
         return LOOP.run(self.core.dead_letter_counts())

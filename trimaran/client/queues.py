@@ -240,6 +240,14 @@ class AsyncQueue(BaseQueue[T], Aliased):
             raise Conflict(409, {"type": f"redrive-{task['state']}", "detail": detail, **task.get("cause", {})})
         return int(task["moved"])
 
+    async def retry(self, message_id: int) -> tuple[str, int]:
+        """Move one dead letter of this queue back to its source queue. Return that queue's name and the id there.
+
+        Raises `Conflict` if the message is leased or is not a dead letter.
+        """
+        retried = (await self.post(f"messages/{message_id}/retry", {})).document
+        return retried["queue"], retried["message_id"]
+
     async def dead_letter_counts(self) -> dict[str, int]:
         """Return the number of dead letters for each reason, most frequent first."""
         counts, after = Counter[str](), 0

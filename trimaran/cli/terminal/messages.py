@@ -42,5 +42,5 @@ def show_message(message: dict[str, Any]) -> None:
     for name, value in (message.get("attributes") or {}).items():
         say(f"  {printable(name)}: {printable(str(value))}")
     body = message.get("body")
-    text = printable(body) if body is not None else f"(binary, base64) {message.get('body_base64', '')}"
-    say("\n".join(f"    {line}" for line in text.split("\n")))
+    text = body if body is not None else f"(binary, base64) {message.get('body_base64', '')}"
+    say("\n".join(f"    {printable(line)}" for line in text.split("\n")))

@@ -115,9 +115,9 @@ def _cell(value: object) -> str:
 
 
 def printable(text: str) -> str:
-    """Escape all control characters in `text` but newline and tab, so that it cannot steer a terminal."""
+    """Escape all control characters except tab, so that `text` can neither control a terminal nor start a line."""
     return "".join(
-        mark if mark.isprintable() or mark in "\n\t" else mark.encode("unicode_escape").decode() for mark in text
+        mark if mark.isprintable() or mark == "\t" else mark.encode("unicode_escape").decode() for mark in text
     )
 
 

@@ -57,7 +57,7 @@ def draw(readings: Readings, view: View, width: int, height: int | None, trouble
 
 def line(text: str, style: str = "") -> Text:
     """Make one line of a text that may be anybody's: it has no markup, and cannot steer the terminal."""
-    return Text(printable(text).replace("\n", "; ").replace("\t", " "), style)
+    return Text(printable(text.replace("\n", "; ")).replace("\t", " "), style)
 
 
 def _nodes(cluster: dict[str, Any]) -> Text:
