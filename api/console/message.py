@@ -177,6 +177,11 @@ async def act(visit: Visit) -> web.Response:
         case "priority":
             await visit.act("PATCH", path, {"priority": read_number(form, "priority")})
             return visit.go(here, "changed")
+        case "retry":
+            retried = await visit.act("POST", f"{path}/retry")
+            return visit.go(
+                f"/console/queues/{quote(retried['queue'], safe='')}/messages/{retried['message_id']}", "retried"
+            )
         case "cancel":
             await visit.act("DELETE", path)
             return visit.go(f"/console/queues/{quote(queue, safe='')}", "cancelled")

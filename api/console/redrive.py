@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from typing import Any
+from urllib.parse import unquote
 
 from aiohttp import web
 
@@ -45,7 +46,8 @@ def _chosen(reason: str | None, source: str) -> dict[str, Any]:
 
 
 def _reason(form: dict[str, str]) -> str | None:
-    return form["reason"].replace("\r\n", "\n") if "reason" in form else None  # as browsers send the ends of lines
+    """Decode the form's reason. It is percent-encoded, because browsers alter line breaks and NUL in a field."""
+    return unquote(form["reason"]) if "reason" in form else None
 
 
 async def act(visit: Visit) -> web.Response:

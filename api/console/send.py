@@ -28,12 +28,12 @@ async def show(visit: Visit) -> web.Response:
     return await visit.show(
         "send.html",
         queue=queue,
+        target=_target(queue, message),
         like=like,
         body=message["body"],
         is_editable=_is_editable(message["body"]),
         attributes=json.dumps(attributes, ensure_ascii=False, indent=2) if attributes else "",
-        key_=message.get("key", ""),
-        group=message.get("group", ""),
+        fields={name: message.get(name, "") for name in ("key", "group")},
         priority=message.get("priority", 0),
         delays=DELAYS,
     )
@@ -44,7 +44,7 @@ async def act(visit: Visit) -> web.Response:
     queue, form = visit.named["queue"], visit.form
     original = await _original(visit, queue, form.get("like", ""))
     message: dict[str, Any] = {"body": original["body"], "attributes": read_attributes(form.get("attributes", ""))}
-    if "body" in form:  # browsers send each end of a line as two characters
+    if "body" in form and _with_lf(form["body"]) != _with_lf(original["body"]):  # browsers send line breaks as CR LF
         kept = "\r\n" in original["body"] if isinstance(original["body"], str) else False
         message["body"] = form["body"] if kept else form["body"].replace("\r\n", "\n")
     bytes_ = {name: value for name, value in original["attributes"].items() if isinstance(value, bytes)}
@@ -53,16 +53,18 @@ async def act(visit: Visit) -> web.Response:
     same = {name for name, value in message["attributes"].items() if original["attributes"].get(name) == value}
     if kept_types := {name: kind for name, kind in types.items() if name in same}:
         message["attribute_types"] = kept_types
-    message |= {name: form[name] for name in ("key", "group") if form.get(name)}
+    # The form has no field for a key or group that an input element would alter, so the original is kept.
+    message |= {name: value for name in ("key", "group") if (value := form.get(name, original.get(name)))}
     message |= {name: read_number(form, name) for name in ("priority", "delay_ms") if _counts(form, name)}
-    sent = await visit.act("POST", path_of(queue, "messages"), message)
+    target = _target(queue, original)
+    sent = await visit.act("POST", path_of(target, "messages"), message)
     if form.get("instead") and form.get("like"):
         try:
             await visit.act("DELETE", path_of(queue, "messages", form["like"]))
         except Problem as problem:
             if problem.status != 404:  # somebody was done with it meanwhile
                 raise
-    return visit.go(f"/console/queues/{quote(queue, safe='')}/messages/{sent['messages'][0]['message_id']}", "sent")
+    return visit.go(f"/console/queues/{quote(target, safe='')}/messages/{sent['messages'][0]['message_id']}", "sent")
 
 
 async def _original(visit: Visit, queue: str, message_id: str) -> dict[str, Any]:
@@ -71,6 +73,15 @@ async def _original(visit: Visit, queue: str, message_id: str) -> dict[str, Any]
     message: dict[str, Any] = await visit.look(path_of(queue, "messages", message_id))
     message["attributes"] = {name: value for name, value in message["attributes"].items() if name not in NOT_AGAIN}
     return message
+
+
+def _target(queue: str, original: dict[str, Any]) -> str:
+    """Return the queue to send to. A copy of a dead letter goes to its source queue, where the consumers are."""
+    return str(original["dead"]["queue"]) if "dead" in original else queue
+
+
+def _with_lf(body: str | bytes) -> str | bytes:
+    return re.sub(r"\r\n?", "\n", body) if isinstance(body, str) else body
 
 
 def _is_editable(body: str | bytes) -> bool:

@@ -185,6 +185,7 @@ DONE = {
     "changed": "It is changed.",
     "cancelled": "The message is cancelled: nobody will get it.",
     "sent": "Sent. This is the new message.",
+    "retried": "The dead letter is back in its source queue, with its attempts reset.",
     "created": "The queue is created.",
     "purged": "The queue is purged: all messages that were in it are gone.",
     "deleted": "The queue is deleted.",

@@ -144,11 +144,16 @@ groups:
       summary: "Queues that are full and refuse messages: {{ $value }}"
       action: "trimaran doctor says which. Have their consumers catch up, or raise their limits"
   - alert: TrimaranGivenUp
-    expr: increase(max by (job, queue) (trimaran_queue_events_total{event="given_up"})[1h:1m]) > 0
+    # Adds the label `target` if the queue has a dead-letter queue. `topk` guards the join while that setting changes.
+    expr: >
+      (increase(max by (job, queue) (trimaran_queue_events_total{event="given_up"})[1h:1m]) > 0)
+      * on (job, queue) group_left (target)
+      topk by (job, queue) (1, max by (job, queue, target) (trimaran_queue_dead_letter_target))
+      or on (job, queue) increase(max by (job, queue) (trimaran_queue_events_total{event="given_up"})[1h:1m]) > 0
     labels: {severity: warning}
     annotations:
       summary: "Consumers of {{ $labels.queue }} gave up messages in the last hour"
-      action: "GET /v1/queues/QUEUE/dead-letters says why; trimaran redrive gives them another chance"
+      action: "See the reasons: trimaran redrive reasons {{ or $labels.target $labels.queue }}"
   - alert: TrimaranGivenUpElsewhere
     # Of more than 500 queues not all have numbers of their own.
     expr: >
@@ -157,11 +162,35 @@ groups:
     labels: {severity: warning}
     annotations:
       summary: "Consumers gave up messages in the last hour, of a queue that has no numbers of its own"
-      action: "trimaran queues shows which have dead letters"
+      action: "trimaran doctor lists the queues that hold dead letters"
   - alert: TrimaranQueueOld
-    expr: max by (job, queue) (trimaran_queue_oldest_seconds) > 900
+    # Messages are meant to wait in a dead-letter queue, and a blocked group has its own alert.
+    expr: >
+      max by (job, queue) (trimaran_queue_oldest_seconds) > 900
+      unless on (job, queue) (trimaran_queue_is_dead_letter_queue or trimaran_queue_blocked_seconds)
     for: 5m
     labels: {severity: warning}
     annotations:
       summary: "Messages of {{ $labels.queue }} wait for {{ $value | humanizeDuration }}"
-      action: "Are there consumers, and do they keep up?"
+      action: "trimaran doctor reports whether consumers are missing, too slow, or held back by a limit of the queue"
+  - alert: TrimaranGroupBlocked
+    expr: max by (job, queue) (trimaran_queue_blocked_seconds) > 0
+    for: 2m
+    labels: {severity: warning}
+    annotations:
+      summary: "A FIFO group of {{ $labels.queue }} has been blocked for {{ $value | humanizeDuration }}"
+      action: "trimaran doctor names the group and the message that blocks it. Retry or delete that message"
+  - alert: TrimaranMessageFailing
+    expr: max by (job, queue) (trimaran_queue_message_failures) > 0
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: "A message of {{ $labels.queue }} has failed {{ $value }} times"
+      action: "trimaran doctor names the message. Fix the cause, delete the message, or set attempts_max on the queue"
+  - alert: TrimaranScheduleFailing
+    expr: max by (job, schedule) (trimaran_schedule_failing) > 0
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: "Schedule {{ $labels.schedule }} fails to send its message"
+      action: "See the cause: trimaran schedules show {{ $labels.schedule }}"

@@ -155,7 +155,9 @@ def _blocked_group(queue: str, message: StuckMessage, attempts_max: int) -> Find
         if message.state == "delayed":
             remedy += f" To retry it now, run: trimaran message change {target} --delay 0."
         if not attempts_max:
-            remedy += " Set attempts_max on the queue, so that a failing message is dead-lettered and its group resumes."
+            remedy += (
+                " Set attempts_max on the queue, so that a failing message is dead-lettered and its group resumes."
+            )
     elif message.state == "leased":
         cause = f"is still leased by {message.consumer or 'a consumer'}"
         remedy = "Check whether that consumer hangs. If it is restarted, the message returns when its lease expires."
@@ -165,7 +167,9 @@ def _blocked_group(queue: str, message: StuckMessage, attempts_max: int) -> Find
         remedy = "Deliver it now, or delete it: no later message of the group can overtake it."
         command = f"trimaran message change {target} --delay 0"
     what = f"FIFO group {message.group!r} of {queue} is blocked: its first message, {message.message_id}, {cause}"
-    return StuckFinding("group-blocked", "warning", what, remedy, command, "", queue, message.since_ms, message.message_id)
+    return StuckFinding(
+        "group-blocked", "warning", what, remedy, command, "", queue, message.since_ms, message.message_id
+    )
 
 
 def _failing_message(queue: str, message: StuckMessage, attempts_max: int) -> Finding:
@@ -179,7 +183,9 @@ def _failing_message(queue: str, message: StuckMessage, attempts_max: int) -> Fi
             f"trimaran queues set {queue} attempts_max={FAILURES_MIN}."
         )
     command = f"trimaran message history {queue} {message.message_id}"
-    return StuckFinding("message-failing", "warning", what, remedy, command, "", queue, message.since_ms, message.message_id)
+    return StuckFinding(
+        "message-failing", "warning", what, remedy, command, "", queue, message.since_ms, message.message_id
+    )
 
 
 def _failing_schedule(failing: FailingSchedule) -> Finding:
@@ -201,7 +207,9 @@ def _failing_schedule(failing: FailingSchedule) -> Finding:
         remedy += " It will not run again until it is changed."
     else:
         remedy += " Failed runs are not repeated. This warning ends with the next successful run."
-    last = f"it last succeeded at {timestamp(failing.last_sent_ms)}" if failing.last_sent_ms else "it has never succeeded"
+    last = (
+        f"it last succeeded at {timestamp(failing.last_sent_ms)}" if failing.last_sent_ms else "it has never succeeded"
+    )
     what = f"Schedule {name} failed to send to {target or 'its destination'} ({last}): {cause[:1].lower()}{cause[1:]}"
     return StuckFinding("schedule-failing", "warning", what, remedy, command, schedule=name)
 

@@ -16,11 +16,12 @@ from tests.api.keys import basic, keyed_gateway, make_key
 from trimaran.api.overview import problems, queue_table
 from trimaran.api.overview.problems import WAITS_MS, queue_problems
 from trimaran.api.overview.queue_table import Queues
+from trimaran.api.overview.stuck import StuckWork
 from trimaran.api.overview.turns import TURN_ITEMS
 from trimaran.cli.main import run
 from trimaran.cluster.client.problems import Finding
 from trimaran.storage.operations.queues import ListQueues, QueueInfo
-from trimaran.storage.settings import QueueSettings
+from trimaran.storage.settings import QueueSettings, Rate
 
 NOW_MS = START_MS + WAITS_MS
 
@@ -35,7 +36,20 @@ def queue(name: str, settings: QueueSettings | None = None, **counts: int) -> Qu
     [
         ([], []),
         ([queue("a", ready=3, oldest_ms=START_MS)], []),
-        ([queue("a", ready=3, oldest_ms=START_MS - 1)], [("queue-waits", "nobody takes any")]),
+        ([queue("a", ready=3, oldest_ms=START_MS - 1)], [("queue-waits", "no consumer is receiving")]),
+        (
+            [queue("a", QueueSettings(concurrency_max=2), ready=3, leased=2, oldest_ms=1)],
+            [("queue-waits", "concurrency_max of 2 is reached")],
+        ),
+        (
+            [queue("a", QueueSettings(concurrency_max=3), ready=3, leased=2, oldest_ms=1)],
+            [("queue-waits", "do not keep up")],
+        ),
+        ([queue("a", QueueSettings(rate=Rate(1)), ready=3, oldest_ms=1)], [("queue-waits", "limit deliveries (rate)")]),
+        (
+            [queue("a", QueueSettings(single_active=True), ready=3, leased=1, oldest_ms=1)],
+            [("queue-waits", "limit deliveries (single_active)")],
+        ),
         ([queue("a", ready=3, leased=2, oldest_ms=START_MS - 1)], [("queue-waits", "do not keep up")]),
         ([queue("a", dead=1)], [("dead-letters", "1 message is in a, given up by its consumers")]),
         (
@@ -51,7 +65,9 @@ def queue(name: str, settings: QueueSettings | None = None, **counts: int) -> Qu
 )
 async def test_a_queue_in_trouble_is_found(queues: list[QueueInfo], told: list[tuple[str, str]]) -> None:
     found, _ = await queue_problems(Queues(queues), NOW_MS)
-    assert [each for one in queues for each in problems.problems_of(Queues(queues), one.queue, NOW_MS)] == found
+    assert [
+        each for one in queues for each in problems.problems_of(Queues(queues), one.queue, NOW_MS, StuckWork())
+    ] == found
     assert [each.code for each in found] == [code for code, _ in told]
     assert all(words in each.what for each, (_, words) in zip(found, told, strict=True))
     assert all(each.remedy.endswith(".") and each.queue == queues[-1].queue for each in found)

@@ -86,7 +86,7 @@ async def test_a_queue_tells_its_problem_however_many_others_have_it(monkeypatch
     monkeypatch.setattr(problems, "ALIKE_MAX", 0)
     async with visited() as visitor:
         await send(visitor.node, "jobs", "x")
-        assert "nobody takes any" in (await visitor.look("/queues/jobs")).text
+        assert "no consumer is receiving" in (await visitor.look("/queues/jobs")).text
 
 
 async def test_content_that_is_found_is_marked_and_stays_text() -> None:

@@ -30,7 +30,51 @@ _PROBLEMS = 'trimaran_problems{{job="trimaran",instance="a",code="{}",severity="
 _OLDEST = 'trimaran_queue_oldest_seconds{{job="trimaran",instance="{}",queue="orders"}}'
 _REQUESTS = 'trimaran_http_requests_total{{job="trimaran",instance="a",gateway="g",route="r",status="{}"}}'
 
+_STUCK = '{}{{job="trimaran",instance="{}",{}}}'
+
 STORIES = (
+    Story(
+        "a group is blocked and a message fails, briefly and then across a leader change; a schedule recovers",
+        "1m",
+        {
+            _OLDEST.format("a"): "0x19 900+60x40",
+            _STUCK.format("trimaran_queue_blocked_seconds", "a", 'queue="orders"'): "901 stale _x18 901+60x9 stale",
+            _STUCK.format("trimaran_queue_blocked_seconds", "b", 'queue="orders"'): "_x30 1501+60x15 stale",
+            _STUCK.format("trimaran_queue_message_failures", "a", 'queue="orders"'): "10x2 stale _x16 10+5x9 stale",
+            _STUCK.format("trimaran_queue_message_failures", "b", 'queue="orders"'): "_x30 60+5x15 stale",
+            _STUCK.format("trimaran_schedule_failing", "a", 'schedule="report"'): "1x20 stale",
+        },
+        {
+            ("3m", "TrimaranGroupBlocked"): [],
+            ("31m", "TrimaranGroupBlocked"): [QUEUE],
+            ("31m", "TrimaranQueueOld"): [],
+            ("58m", "TrimaranGroupBlocked"): [],
+            ("58m", "TrimaranQueueOld"): [QUEUE],
+            ("6m", "TrimaranMessageFailing"): [],
+            ("31m", "TrimaranMessageFailing"): [QUEUE],
+            ("2m", "TrimaranScheduleFailing"): [],
+            ("10m", "TrimaranScheduleFailing"): [{"schedule": "report"}],
+            ("30m", "TrimaranScheduleFailing"): [],
+        },
+    ),
+    Story(
+        "old messages in a dead-letter queue are no backlog",
+        "1m",
+        {
+            _OLDEST.format("a"): "0+60x60",
+            _STUCK.format("trimaran_queue_is_dead_letter_queue", "a", 'queue="orders"'): "1x60",
+        },
+        {("50m", "TrimaranQueueOld"): []},
+    ),
+    Story(
+        "messages move to a dead-letter queue, which the alert names",
+        "1m",
+        {
+            _EVENTS.format("a"): "0x10 1x30",
+            _STUCK.format("trimaran_queue_dead_letter_target", "a", 'queue="orders",target="orders-dead"'): "1x40",
+        },
+        {("20m", "TrimaranGivenUp"): [QUEUE | {"target": "orders-dead"}]},
+    ),
     Story(
         "a queue is full for a moment, and later for good; a certificate nears its end and is replaced",
         "1m",

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from unittest.mock import Mock
+
 import pytest
 from structlog.testing import capture_logs
 
 from trimaran.cluster.client.problems import Finding, FindingTracker, find_problems, sort_by_severity
-from trimaran.cluster.client.status import NodeStatus, ShardStatus
+from trimaran.cluster.client.status import NodeStatus, ShardStatus, _node_status
 from trimaran.cluster.leader.disk_space import DiskSpace
+from trimaran.cluster.network.wire import MemberReport
 
 FINE = NodeStatus("n1", "a:1", True)
 OTHERS = [NodeStatus("n2", "b:1", True), NodeStatus("n3", "c:1", True)]
@@ -97,3 +100,10 @@ def test_the_log_says_once_that_a_disk_is_full_and_once_that_it_has_room_again()
         for free_bytes in (5000, 999, 10, 0, 1000, 5000):
             space.measured(free_bytes, 0.0)
     assert [(line["log_level"], line["free_bytes"]) for line in logged] == [("warning", 999), ("info", 1000)]
+
+
+@pytest.mark.parametrize(("silent_s", "held_index"), [(0, 7), (60, None)])
+def test_log_position_of_an_unreachable_node_is_unknown(silent_s: int, held_index: int | None) -> None:
+    links = Mock()
+    links.of.return_value.heard_s = 0
+    assert _node_status(MemberReport("n3", "c:1", True, 7), links, silent_s).held_index == held_index

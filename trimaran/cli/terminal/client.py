@@ -48,7 +48,9 @@ class Refused(CommandError):
 
 def explain(status: int, problem: dict[str, Any]) -> str:
     """Say in one or two lines what went wrong, and what to do."""
-    title, detail, remedy = (str(problem.get(name) or "").rstrip(".") for name in ("title", "detail", "remedy"))
+    title, detail, remedy = (
+        printable(str(problem.get(name) or "")).rstrip(".") for name in ("title", "detail", "remedy")
+    )
     said = [part for part in (title, detail) if part] or [f"HTTP {status}"]
     line = ": ".join(dict.fromkeys(said))
     return f"{line}\n{remedy}." if remedy else line
