@@ -160,7 +160,7 @@ async def test_failing_schedule_is_reported_with_its_cause_until_it_succeeds(nod
     assert "schedule-failing" not in await found(node)
     node.client.pass_time(MINUTE_MS)
     assert "the queue is full" in (await found(node))["schedule-failing"]["what"]
-    assert (await ask(node, "PATCH", "/v1/schedules/report", {"paused": True})).status == 200
+    assert (await ask(node, "PATCH", "/v1/schedules/report", {"paused": True})).status == 204
     assert "schedule-failing" not in await found(node)
 
 

@@ -84,7 +84,7 @@ async def test_pages_go_through_all_queues_only_for_what_they_show(
 ) -> None:
     count, touched = queue_table.MANY, list[str]()
 
-    class Watched(QueueInfo, frozen=True):
+    class Watched(QueueInfo, frozen=True, tag=0):
         def __getattribute__(self, name: str) -> Any:
             touched.append(name)
             return super().__getattribute__(name)
