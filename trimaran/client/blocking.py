@@ -181,7 +181,7 @@ class Queue(Aliased, Generic[T]):
 
     def retry(self, message_id: int) -> tuple[str, int]:
         """Move one dead letter of this queue back to its source queue. Return that queue's name and the id there."""
-        return (self.core.retry(message_id))
+        return LOOP.run(self.core.retry(message_id))
 
     def dead_letter_counts(self) -> dict[str, int]:
         """Return the number of dead letters for each reason, most frequent first."""
