@@ -1,1 +1,1 @@
-"""The memory of a node, and the rules of queues. Knows no Raft, no HTTP and no clock."""
+"""A node's storage and the queue rules. This package does not depend on Raft, HTTP or the system clock."""

@@ -1,12 +1,12 @@
-"""Blocks: how the messages of one send lie in the log, so that a receive can slice them out without decoding.
+"""Blocks: the log layout of the messages of one send. A receive can slice messages out without decoding them.
 
     block = table | data
     table = (body_bytes u32, properties_bytes u32, crc u32) for each message
     data  = (body | properties) for each message
 
-`properties` is an opaque msgpack map made and read by the gateway (attributes, whether the body is text); empty for a
-plain text body. `crc` is the CRC-32 of body and properties, made where the message enters the cluster and checked
-whenever it is read from disk.
+`properties` is an opaque msgpack map that the gateway encodes and decodes (attributes, and whether the body is text).
+It is empty for a plain text body. `crc` is the CRC-32 of the body and the properties. It is computed where the message
+enters the cluster, and verified on every read from disk.
 """
 
 from __future__ import annotations
@@ -24,14 +24,14 @@ ROW_BYTES = 12
 
 
 class BadChecksumError(Exception):
-    """A message's bytes are not what was sent: the disk or the wire changed them."""
+    """A message's bytes differ from those that were sent: they were corrupted on disk or in transit."""
 
     entry: int | None = None
-    """The log entry from which it was read, if it was."""
+    """The index of the log entry that the message was read from, if any."""
 
 
 class StoredMessage(msgspec.Struct, frozen=True, gc=False):
-    """One message inside a block: its raw bytes and the length of the body in front of its properties."""
+    """One message of a block: its raw bytes, and the length of the body that precedes its properties."""
 
     data: memoryview
     body_bytes: int
@@ -43,12 +43,12 @@ class StoredMessage(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def properties(self) -> memoryview:
-        """The encoded properties, empty for none."""
+        """The encoded properties; empty if there are none."""
         return self.data[self.body_bytes :]
 
 
 class GarbledMessage(StoredMessage, frozen=True, gc=False):
-    """A message that did not match its checksum when it was logged. It can be looked at, but is never delivered."""
+    """A message that already failed its checksum when it was logged. It can be inspected, but is never delivered."""
 
 
 @cache
@@ -57,7 +57,7 @@ def _table(count: int) -> struct.Struct:
 
 
 def encode_block(messages: Iterable[tuple[bytes, bytes]]) -> bytes:
-    """Make a block of (body, properties) pairs."""
+    """Encode (body, properties) pairs as a block."""
     rows: list[int] = []
     data: list[bytes] = []
     for body, properties in messages:
@@ -67,13 +67,15 @@ def encode_block(messages: Iterable[tuple[bytes, bytes]]) -> bytes:
 
 
 def table(block: bytes | memoryview, count: int, offset: int = 0) -> tuple[int, ...]:
-    """Read the table of a block of `count` messages: three numbers a message. Raises `struct.error` when cut short."""
+    """Read the table of a block of `count` messages, three numbers for each. Raises `struct.error` if truncated."""
     return _table(count).unpack_from(block, offset)
 
 
 def lengths(block: bytes | memoryview, count: int) -> tuple[tuple[int, ...], list[int]] | None:
-    """Read the length of each body, and of each message with its properties; None if the block is not exactly one of
-    `count` messages."""
+    """Return the length of each body, and the length of each message including its properties.
+
+    Returns None unless `block` consists of exactly `count` messages.
+    """
     if count < 1 or len(block) < ROW_BYTES * count:
         return None
     rows = table(block, count)
@@ -83,19 +85,19 @@ def lengths(block: bytes | memoryview, count: int) -> tuple[tuple[int, ...], lis
 
 
 def is_whole(block: bytes | memoryview, count: int) -> bool:
-    """Whether `block` is exactly a block of `count` messages, by its lengths."""
+    """Whether `block` consists of exactly `count` messages, judging by the lengths in its table."""
     return lengths(block, count) is not None
 
 
 def messages_in(block: bytes | memoryview, count: int, offset: int = 0) -> Iterator[StoredMessage]:
-    """Yield the messages of the block at `offset`, checked. Raises `BadChecksumError`."""
+    """Verify and yield the messages of the block at `offset`. Raises `BadChecksumError`."""
     return messages_at(table(block, count, offset), memoryview(block)[offset + ROW_BYTES * count :])
 
 
 def messages_between(
     block: bytes | memoryview, count: int, first: int, last: int, offset: int = 0
 ) -> Iterator[StoredMessage]:
-    """Yield messages `first` … `last - 1` of the block of `count` at `offset`, checked. Raises `BadChecksumError`."""
+    """Verify and yield messages `first` … `last - 1` of the block at `offset`. Raises `BadChecksumError`."""
     view = memoryview(block)
     rows = _table(last).unpack_from(view, offset)
     begin = offset + ROW_BYTES * count + sum(rows[0 : 3 * first : 3]) + sum(rows[1 : 3 * first : 3])
@@ -103,7 +105,7 @@ def messages_between(
 
 
 def messages_at(rows: tuple[int, ...], data: memoryview) -> Iterator[StoredMessage]:
-    """Yield the messages that have these rows of a table, and with which `data` begins, checked.
+    """Verify and yield the messages that the table `rows` describe, from the start of `data`.
 
     Raises `BadChecksumError`.
     """
@@ -118,14 +120,14 @@ def messages_at(rows: tuple[int, ...], data: memoryview) -> Iterator[StoredMessa
 
 
 def unchecked_body(block: bytes | memoryview, count: int, position: int) -> memoryview:
-    """Slice one body out of a block of `count` messages, whether it matches its checksum or not."""
+    """Slice one body out of a block of `count` messages, without verifying its checksum."""
     rows = table(block, position + 1)
     begin = ROW_BYTES * count + sum(rows[0:-3:3]) + sum(rows[1:-3:3])
     return memoryview(block)[begin : begin + rows[-3]]
 
 
 def is_damaged(block: bytes | memoryview, count: int) -> bool:
-    """Whether this is a block of `count` messages by its lengths, of which one is not what its checksum says."""
+    """Whether the block has the right lengths for `count` messages, but one of them fails its checksum."""
     found = lengths(block, count)
     if found is None:
         return False
@@ -134,7 +136,7 @@ def is_damaged(block: bytes | memoryview, count: int) -> bool:
 
 
 def join(chosen: Iterable[StoredMessage]) -> bytes:
-    """Make a new block of the given messages; their bytes are copied once."""
+    """Build a block from stored messages, copying their bytes once."""
     rows: list[int] = []
     data: list[memoryview] = []
     for part in chosen:
@@ -144,7 +146,7 @@ def join(chosen: Iterable[StoredMessage]) -> bytes:
 
 
 def split_block(block: bytes | memoryview, count: int) -> Iterator[bytes]:
-    """Yield a block of its own for each message of a block of `count`."""
+    """Split a block of `count` messages into one block per message."""
     view, begin = memoryview(block), ROW_BYTES * count
     rows = table(block, count)
     for position in range(count):
@@ -154,7 +156,7 @@ def split_block(block: bytes | memoryview, count: int) -> Iterator[bytes]:
 
 
 def join_blocks(blocks: Iterable[tuple[int, bytes]]) -> bytes:
-    """Make one block of several, each given with the number of its messages."""
+    """Concatenate blocks, each given as (message count, block)."""
     tables: list[memoryview] = []
     data: list[memoryview] = []
     for count, block in blocks:

@@ -1,7 +1,7 @@
-"""The places of messages in the log: which bytes of an entry are read for a chunk, and must therefore be kept.
+"""Message locations in the log: the bytes of an entry that are read for a chunk, and must therefore be retained.
 
-A message is read by its row in the block's table, and by its own bytes. Where both lie near each other they are one
-range, and one read.
+Reading a message takes its row of the block's table and its own bytes. If the two are close together, they form one
+range and need one read.
 """
 
 from __future__ import annotations
@@ -16,19 +16,19 @@ from trimaran.storage.records import BlockSlice, Chunk
 from trimaran.storage.work.segments import slice_blocks
 
 NEAR_BYTES = 4096
-"""Bytes that are read in vain rather than reading twice."""
+"""The largest gap that is read along with the data, to avoid a second read."""
 
 _BINARY = encode_properties(Properties(binary=True))
 
 Range = tuple[int, int]
-"""Offset and size of some of an entry's bytes."""
+"""A byte range of a log entry, as (offset, size)."""
 
 
 def ranges(block: BlockSlice) -> list[Range]:
-    """The bytes of an entry that are read for the messages of `block`: their rows, and themselves.
+    """Return the byte ranges that are read for the messages of `block`: their table rows and their data.
 
-    A part of the block is always read within one of these ranges, for its rows and its messages are no nearer to each
-    other than those of the whole.
+    Reading any part of `block` stays within one of these ranges, because the gap between the rows and the data of a
+    part is never smaller than that of the whole.
     """
     rows_place, rows_bytes = block.offset + ROW_BYTES * block.first, ROW_BYTES * block.count
     if block.place - rows_place - rows_bytes <= NEAR_BYTES:
@@ -37,15 +37,16 @@ def ranges(block: BlockSlice) -> list[Range]:
 
 
 def read_block(state: State, index: int, block: BlockSlice) -> Iterator[StoredMessage]:
-    """Read the messages of `block` from the log entry, and check them.
+    """Read the messages of `block` from the log entry, and verify them.
 
-    Raises `BadChecksumError` if the log is damaged. What was wrong before it was logged comes as a `GarbledMessage`.
+    Raises `BadChecksumError` if the log is damaged. A message that was corrupted before it was logged is returned as a
+    `GarbledMessage`.
     """
     found = [state.read(index, offset, size) for offset, size in ranges(block)]
     data = memoryview(found[-1])[-block.size :] if block.size else memoryview(b"")
     rows, done = table(found[0], block.count), 0
     try:
-        # Rows that the disk has turned into zeros tell of empty messages, which match their checksums.
+        # Rows that were zeroed on disk describe empty messages, which would pass their checksums.
         if sum(rows[::3]) + sum(rows[1::3]) != block.size:
             raise BadChecksumError(f"the sizes of {block.count} messages do not add up to {block.size} bytes")
         for message in messages_at(rows, data):
@@ -59,7 +60,7 @@ def read_block(state: State, index: int, block: BlockSlice) -> Iterator[StoredMe
 
 
 def _one_by_one(rows: tuple[int, ...], data: memoryview) -> Iterator[StoredMessage]:
-    """Yield messages of which some are garbled. Those are mere bytes: their text and properties may not decode."""
+    """Yield messages one at a time. Garbled ones are marked as binary: their text and properties may not decode."""
     for place in range(0, len(rows), 3):
         body_bytes, properties_bytes, _ = row = rows[place : place + 3]
         try:
@@ -70,7 +71,7 @@ def _one_by_one(rows: tuple[int, ...], data: memoryview) -> Iterator[StoredMessa
 
 
 def live_ranges_of(chunks: Iterable[Chunk]) -> list[Range]:
-    """The bytes of a log entry that `chunks` still need, in order and apart from each other."""
+    """Return the byte ranges of a log entry that `chunks` still need, sorted and disjoint."""
     needed: list[Range] = []
     for chunk in chunks:
         for first, end in _runs(chunk):
@@ -87,7 +88,7 @@ def live_ranges_of(chunks: Iterable[Chunk]) -> list[Range]:
 
 
 def _runs(chunk: Chunk) -> Iterator[tuple[int, int]]:
-    """The positions at which the chunk has messages, as ranges: messages are read across the bounds of segments."""
+    """Yield the ranges of positions that hold messages. Adjacent segments are joined, because reads can span them."""
     begin = chunk.segments[0].first
     for one, other in pairwise(chunk.segments):
         if one.first + one.count != other.first:

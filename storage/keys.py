@@ -1,4 +1,4 @@
-"""Keys of records: making and reading them. The map in `storage.records` says what each one means."""
+"""Functions that build and parse record keys. The key map in `storage.records` explains each key."""
 
 from __future__ import annotations
 
@@ -80,35 +80,35 @@ NUMBERED_TIMERS = frozenset(
         TIMER_TOPIC_DEDUP,
     )
 )
-"""Kinds of timers whose subject begins with the number of a queue or topic, and which have a lane for each number."""
+"""Timer kinds whose subject begins with a queue or topic number. They have one lane for each number."""
 
 OLD_LANE = bytes(5)
 """The lane of the timers that were set at level 7."""
 
 QUEUE_PREFIXES = b"rghiuvyYINwxfF"
-"""Prefixes of all keys that a queue's number follows, but for its record, its chunks and its redrive tasks."""
+"""The key prefixes that are followed by a queue number, except those of the queue record, chunks and redrive tasks."""
 
 TOPIC_PREFIXES = b"bl"
-"""Prefixes of all keys that a topic's number follows, but for its record."""
+"""The key prefixes that are followed by a topic number."""
 
 
 def u32(value: int) -> bytes:
-    """Write a number as four bytes that sort as it does."""
+    """Encode a number as four bytes that sort in numeric order."""
     return _U32.pack(value)
 
 
 def u64(value: int) -> bytes:
-    """Write a number as eight bytes that sort as it does."""
+    """Encode a number as eight bytes that sort in numeric order."""
     return _U64.pack(value)
 
 
 def read_u32(data: bytes) -> int:
-    """Read a number that `u32` has written."""
+    """Decode a number that `u32` encoded."""
     return int(_U32.unpack(data)[0])
 
 
 def read_u64(data: bytes) -> int:
-    """Read a number that `u64` has written."""
+    """Decode a number that `u64` encoded."""
     return int(_U64.unpack(data)[0])
 
 
@@ -118,12 +118,12 @@ def name_key(name: str) -> bytes:
 
 
 def reserved_name_key(name: str) -> bytes:
-    """Key of the name of a deleted queue, as long as it is kept from others."""
+    """Key that reserves the name of a recently deleted queue."""
     return RESERVED_NAMES + name.encode()
 
 
 def activity_key(name: str) -> bytes:
-    """Key of the activity of a queue that is deleted when it is unused."""
+    """Key of the activity record of a queue that is deleted when unused."""
     return b"X" + name.encode()
 
 
@@ -153,30 +153,30 @@ def ready_prefix(number: int) -> bytes:
 
 
 def ready_key(number: int, rank: int, chunk_id: int, place: int = 0) -> bytes:
-    """Key that says that a chunk may be received from: where it comes by its name, or by another place."""
+    """Key of a chunk's ready mark. Marks sort by rank, then by chunk id, or by `place` instead if that is not 0."""
     if place:
         return b"r" + _NUMBER_RANK_CHUNK.pack(number, rank, place) + _U64.pack(chunk_id)
     return b"r" + _NUMBER_RANK_CHUNK.pack(number, rank, chunk_id)
 
 
 def read_ready(key: bytes) -> tuple[int, int]:
-    """Rank and chunk of a ready mark."""
+    """Parse a ready mark into its rank and chunk id."""
     return int(_U64.unpack_from(key, 5)[0]), int(_U64.unpack_from(key, len(key) - 8)[0])
 
 
 def _short(text: str) -> bytes:
-    """A text in a key, so that no other text's key begins with it."""
+    """Encode text with a length prefix, so that no encoded text is a prefix of another."""
     encoded = text.encode()
     return bytes((len(encoded),)) + encoded
 
 
 def group_subject(number: int, group: str) -> bytes:
-    """Make the name of a group in keys and timers."""
+    """Encode a group for use in keys and timers."""
     return _U32.pack(number) + _short(group)
 
 
 def read_group_subject(subject: bytes) -> tuple[int, str]:
-    """Queue number and group; the group is empty when the subject is a queue alone."""
+    """Parse a group subject into queue number and group. The group is empty if the subject names only a queue."""
     return int(_U32.unpack_from(subject)[0]), subject[5:].decode()
 
 
@@ -191,32 +191,34 @@ def group_chunk_prefix(number: int, group: str) -> bytes:
 
 
 def group_chunk_key(number: int, group: str, chunk_id: int) -> bytes:
-    """Key that says that a chunk belongs to a group's order."""
+    """Key that lists a chunk in its group's delivery order."""
     return b"g" + group_subject(number, group) + _U64.pack(chunk_id)
 
 
 def key_prefix(number: int, key: str) -> bytes:
-    """Prefix of the keys of messages with the producer's own `key`."""
+    """Prefix of the index entries for messages with the producer-assigned `key`."""
     return KEYED + _U32.pack(number) + _short(key)
 
 
 def gone_key_prefix(number: int, key: str) -> bytes:
-    """Prefix of the keys of messages that had the producer's own `key`, have gone, and have a history."""
+    """Prefix of the index entries for removed messages that had the producer-assigned `key` and have a history."""
     return b"I" + _U32.pack(number) + _short(key)
 
 
 def note_prefix(number: int) -> bytes:
-    """Prefix of the keys of what consumers have left with a queue's messages."""
+    """Prefix of the keys of a queue's consumer notes."""
     return b"N" + _U32.pack(number)
 
 
 def note_key(number: int, message_id: int) -> bytes:
-    """Key of what a consumer has left with a message."""
+    """Key of the consumer note on a message."""
     return b"N" + _NUMBER_CHUNK.pack(number, message_id)
 
 
 def forward_subject(number: int, token: int, message_id: int) -> bytes:
-    """Name of a forward in its key and its timer: the queue, the lease's token, and the first message that moved."""
+    """Encode a forward for its key and timer: the queue number, the lease token and the id of the first moved
+    message.
+    """
     return _NUMBER_RANK_CHUNK.pack(number, token, message_id)
 
 
@@ -226,22 +228,22 @@ def forward_key(subject: bytes) -> bytes:
 
 
 def dedup_key(number: int, dedup: bytes) -> bytes:
-    """Key of a remembered dedup id (a digest of 16 bytes)."""
+    """Key of a deduplication record. `dedup` is the 16-byte digest of the dedup id."""
     return b"u" + _U32.pack(number) + dedup
 
 
 def dedup_age_prefix(number: int) -> bytes:
-    """Prefix of the keys of a queue's dedup ids in order of age."""
+    """Prefix of the index that orders a queue's deduplication records by expiry."""
     return b"v" + _U32.pack(number)
 
 
 def dedup_age_key(number: int, known: Dedup, dedup: bytes) -> bytes:
-    """Key of a remembered dedup id in order of age."""
+    """Key of a deduplication record in the index by expiry."""
     return b"v" + _NUMBER_RANK_CHUNK.pack(number, known.until_ms, known.message_id) + dedup
 
 
 def read_dedup_age(key: bytes) -> tuple[Dedup, bytes]:
-    """Read the remembered message and the dedup id from a key in order of age."""
+    """Parse a `dedup_age_key` into the record and the digest of the dedup id."""
     _, until_ms, message_id = _NUMBER_RANK_CHUNK.unpack_from(key, 1)
     return Dedup(message_id, until_ms), key[21:]
 
@@ -257,38 +259,38 @@ def history_key(number: int, chunk_id: int) -> bytes:
 
 
 def gone_prefix(number: int) -> bytes:
-    """Prefix of the keys of a queue's histories of messages that have gone."""
+    """Prefix of the index of a queue's histories whose messages have all been removed."""
     return b"Y" + _U32.pack(number)
 
 
 def gone_key(number: int, gone_ms: int, chunk_id: int) -> bytes:
-    """Key that says that the last message of a chunk with a history went at `gone_ms`."""
+    """Key that records that the last message of a chunk with a history was removed at `gone_ms`."""
     return b"Y" + _NUMBER_RANK_CHUNK.pack(number, gone_ms, chunk_id)
 
 
 def read_gone(key: bytes) -> tuple[int, int]:
-    """When the last message of a chunk went, and which chunk it was."""
+    """Parse a `gone_key` into the removal time and the chunk id."""
     _, gone_ms, chunk_id = _NUMBER_RANK_CHUNK.unpack_from(key, 1)
     return gone_ms, chunk_id
 
 
 def filter_digest_key(number: int, digest: bytes) -> bytes:
-    """Key of the filter of a queue's consumers that has this digest (16 bytes)."""
+    """Key that maps the 16-byte digest of a consumer filter to the number of its filter index."""
     return b"w" + _U32.pack(number) + digest
 
 
 def filter_key(number: int, filter_number: int) -> bytes:
-    """Key of a filter of a queue's consumers."""
+    """Key of a consumer filter."""
     return b"x" + _NUMBER_FILTER.pack(number, filter_number)
 
 
 def filter_ready_prefix(number: int, filter_number: int) -> bytes:
-    """Prefix of the keys of ready chunks that have messages for a filter."""
+    """Prefix of the ready marks of a filter index."""
     return b"f" + _NUMBER_FILTER.pack(number, filter_number)
 
 
 def filter_ready_key(number: int, filter_number: int, rank: int, chunk_id: int, place: int = 0) -> bytes:
-    """Key that says that a chunk has ready messages for a filter. It sorts as the chunk's `ready_key` does."""
+    """Key that marks a chunk as having ready messages that match a filter. It sorts like the chunk's `ready_key`."""
     prefix = b"f" + _NUMBER_FILTER.pack(number, filter_number)
     if place:
         return prefix + _RANK_CHUNK.pack(rank, place) + _U64.pack(chunk_id)
@@ -296,22 +298,22 @@ def filter_ready_key(number: int, filter_number: int, rank: int, chunk_id: int, 
 
 
 def unindexed_prefix(number: int) -> bytes:
-    """Prefix of the keys of a queue's chunks that no filter index has yet."""
+    """Prefix of the keys of a queue's chunks that have not been matched against its filters yet."""
     return UNINDEXED + _U32.pack(number)
 
 
 def unindexed_key(number: int, chunk_id: int) -> bytes:
-    """Key that says that a chunk is to be indexed; chunk 0: an index still lacks messages that were there before it."""
+    """Key that marks a chunk as not yet indexed. Chunk 0 means that an index lacks messages that predate it."""
     return UNINDEXED + _NUMBER_CHUNK.pack(number, chunk_id)
 
 
 def filter_subject(number: int, filter_number: int) -> bytes:
-    """Name of a filter of a queue's consumers in keys of timers."""
+    """Encode a consumer filter as a timer subject."""
     return _NUMBER_FILTER.pack(number, filter_number)
 
 
 def read_filter_subject(subject: bytes) -> tuple[int, int]:
-    """Queue number and filter number in the subject of a filter's timer."""
+    """Parse the subject of a filter's timer into queue number and filter number."""
     number, filter_number = _NUMBER_FILTER.unpack(subject)
     return number, filter_number
 
@@ -327,7 +329,7 @@ def alarm_key(due_ms: int, name: str) -> bytes:
 
 
 def read_alarm(key: bytes) -> tuple[int, str]:
-    """When an alarm is due, and the schedule's name."""
+    """Parse an alarm key into the due time and the schedule's name."""
     return int(_U64.unpack_from(key, 1)[0]), key[9:].decode()
 
 
@@ -342,12 +344,12 @@ def redrive_key(number: int, task: int) -> bytes:
 
 
 def redrive_due_key(due_ms: int, number: int, task: int) -> bytes:
-    """Key that says when a redrive task may take its next step."""
+    """Key that schedules the next step of a redrive task."""
     return REDRIVES_DUE + _U64.pack(due_ms) + _NUMBER_CHUNK.pack(number, task)
 
 
 def read_redrive_due(key: bytes) -> tuple[int, int, int]:
-    """When which queue's (by number) redrive task may take its next step."""
+    """Parse a `redrive_due_key` into the due time, the queue number and the task number."""
     number, task = _NUMBER_CHUNK.unpack_from(key, 9)
     return int(_U64.unpack_from(key, 1)[0]), number, task
 
@@ -368,42 +370,42 @@ def subscription_key(number: int, name: str) -> bytes:
 
 
 def routes_prefix(number: int) -> bytes:
-    """Prefix of the keys of the publishes remembered of a topic."""
+    """Prefix of the keys of a topic's routing records."""
     return b"l" + _U32.pack(number)
 
 
 def routes_key(number: int, first_id: int) -> bytes:
-    """Key of where the messages of a publish, from `first_id` on, were routed to."""
+    """Key of the routing record of the publish whose first message is `first_id`."""
     return b"l" + _NUMBER_CHUNK.pack(number, first_id)
 
 
 def topic_dedup_key(number: int, digest: bytes) -> bytes:
-    """Key of a dedup id that a topic remembers (a digest of 16 bytes)."""
+    """Key of a topic's deduplication record. `digest` is the 16-byte digest of the dedup id."""
     return b"P" + _U32.pack(number) + digest
 
 
 def topic_dedup_age_prefix(number: int) -> bytes:
-    """Prefix of the keys of a topic's dedup ids in order of age."""
+    """Prefix of the index that orders a topic's deduplication records by age."""
     return b"R" + _U32.pack(number)
 
 
 def topic_dedup_age_key(number: int, at_ms: int, digest: bytes) -> bytes:
-    """Key of a topic's dedup id in order of age."""
+    """Key of a topic's deduplication record in the index by age."""
     return b"R" + _NUMBER_CHUNK.pack(number, at_ms) + digest
 
 
 def read_topic_dedup_age(key: bytes) -> tuple[int, bytes]:
-    """Read the time of the publish and the digest from such a key."""
+    """Parse a `topic_dedup_age_key` into the publish time and the digest."""
     return int(_U64.unpack_from(key, 5)[0]), key[13:]
 
 
 def entry_key(index: int, number: int, chunk_id: int) -> bytes:
-    """Key of a chunk under the log entry in which its bodies lie."""
+    """Key that lists a chunk under the log entry that holds its bodies."""
     return ENTRIES + _ENTRY_CHUNK.pack(index, number, chunk_id)
 
 
 def read_entry_key(key: bytes) -> tuple[int, int, int]:
-    """Read the log entry, the queue's number and the chunk's id from such a key."""
+    """Parse an `entry_key` into the log index, the queue number and the chunk id."""
     return _ENTRY_CHUNK.unpack_from(key, 1)
 
 
@@ -423,27 +425,27 @@ def session_key(session: int) -> bytes:
 
 
 def outcomes_prefix(session: int) -> bytes:
-    """Prefix of the keys of a session's remembered outcomes."""
+    """Prefix of the keys of a session's stored outcomes."""
     return b"o" + _U64.pack(session)
 
 
 def idempotency_record_key(key: bytes) -> bytes:
-    """Key of what is remembered under an idempotency key."""
+    """Key of the record for an idempotency key."""
     return b"k" + key
 
 
 def idempotency_batch_key(subject: bytes) -> bytes:
-    """Key of the idempotency keys that an access key used in a log entry: the two are a timer's subject."""
+    """Key of the list of idempotency keys that one access key used in one log entry. `subject` is also its timer's."""
     return b"K" + subject
 
 
 def idempotency_bytes_key(owner: str) -> bytes:
-    """Key of how much is remembered under idempotency keys for an access key."""
+    """Key of the total size of an access key's idempotency records."""
     return b"O" + owner.encode()
 
 
 def usage_key(holder: str) -> bytes:
-    """Key of what counts for an access key, or for the pattern of a quota."""
+    """Key of the usage counters of an access key or a quota pattern."""
     return b"U" + holder.encode()
 
 
@@ -463,7 +465,7 @@ def timer_key(due_ms: int, kind: bytes, subject: bytes) -> bytes:
 
 
 def lane_of(kind: bytes, subject: bytes) -> bytes:
-    """Name the lane of a timer: five bytes. See `storage.work.lanes`."""
+    """Return the five-byte name of a timer's lane. See `storage.work.lanes`."""
     return kind + (subject[:4] if kind in NUMBERED_TIMERS else b"\0\0\0\0")
 
 
@@ -483,28 +485,28 @@ def lane_key(lane: bytes) -> bytes:
 
 
 def turn_key(turn_ms: int, index: int, steps: int, lane: bytes) -> bytes:
-    """Key of a lane's turn. `index` and `steps` order the lanes that were put back in the same millisecond."""
+    """Key of a lane's turn. `index` and `steps` order the lanes that were requeued in the same millisecond."""
     return TURNS + _TURN.pack(turn_ms, index, steps) + lane
 
 
 def read_turn(key: bytes) -> tuple[int, bytes]:
-    """A turn's due time and lane."""
+    """Parse a turn key into the due time and the lane."""
     return _U64.unpack_from(key, 1)[0], key[-5:]
 
 
 def chunk_subject(number: int, chunk_id: int) -> bytes:
-    """Make the name of a chunk in keys of timers."""
+    """Encode a chunk as a timer subject."""
     return _NUMBER_CHUNK.pack(number, chunk_id)
 
 
 def read_timer(key: bytes) -> tuple[int, bytes, bytes]:
-    """A timer's due time, kind and subject, from a key of either form."""
+    """Parse a timer key of either level into the due time, the kind and the subject."""
     if key.startswith(LANE_TIMERS):
         return int(_U64.unpack_from(key, 6)[0]), key[1:2], key[14:]
     return int(_U64.unpack_from(key, 1)[0]), key[9:10], key[10:]
 
 
 def read_chunk_subject(subject: bytes) -> tuple[int, int]:
-    """The queue number and chunk id in the subject of a chunk's timer."""
+    """Parse the subject of a chunk's timer into queue number and chunk id."""
     number, chunk_id = _NUMBER_CHUNK.unpack(subject)
     return number, chunk_id

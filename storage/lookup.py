@@ -1,4 +1,4 @@
-"""Looking things up in the state: queues by name, chunks and segments by message, bodies out of the log."""
+"""Read-only lookups in the state: queues by name, chunks and segments by message id, and bodies from the log."""
 
 from __future__ import annotations
 
@@ -16,16 +16,18 @@ from trimaran.storage.work.segments import slice_blocks
 
 @lru_cache(maxsize=256)
 def _decode_queue(record: bytes) -> Queue:
-    """Decode a queue's record, once for all that read it until it changes: a receive alone does so several times."""
+    """Decode a queue record. The result is cached until the record changes, because one receive reads it several
+    times.
+    """
     return records.decode_queue(record)
 
 
 _RECORD_BYTES = 512
-"""Bytes of a chunk that count as a record by themselves: ten segments."""
+"""The size of a chunk record that `spread` counts as one more record: about ten segments."""
 
 
 def find_queue(state: State, name: str) -> Queue | None:
-    """Find a queue by its name. Its record is not to be changed: readers share it."""
+    """Find a queue by name. Do not modify the result: readers share it."""
     number = state.get(keys.name_key(name))
     if number is None:
         return None
@@ -44,7 +46,7 @@ def find_chunk(state: State, queue: Queue, message_id: int) -> tuple[int, Chunk]
 
 
 def find_message(state: State, queue: Queue, message_id: int) -> tuple[int, Chunk, Segment] | None:
-    """Find the chunk of a message, with the chunk's id, and its segment; None if the message has gone."""
+    """Return the chunk id, the chunk and the segment of a message, or None if the message does not exist."""
     found = find_chunk(state, queue, message_id)
     if found is not None:
         for segment in found[1].segments:
@@ -54,7 +56,7 @@ def find_message(state: State, queue: Queue, message_id: int) -> tuple[int, Chun
 
 
 def state_of(segment: Segment) -> str:
-    """Name the state of a segment's messages."""
+    """Return the name of the state of a segment's messages."""
     if segment.token > 0:
         return "leased"
     if segment.due_ms == DEAD:
@@ -75,13 +77,13 @@ def segments_after(state: State, queue: Queue, after: int) -> Iterator[tuple[int
 
 
 def read_messages(state: State, chunk: Chunk, first: int, end: int) -> Iterator[StoredMessage]:
-    """Slice the messages at positions `first` … `end - 1` of a chunk out of the log, and check them."""
+    """Read and verify the messages at positions `first` … `end - 1` of a chunk."""
     properties = None if chunk.extras is None else chunk.extras.properties
     for block in slice_blocks(chunk, first, end - first):
         found = read_block(state, chunk.index, block)
         if properties is None:
             yield from found
-        else:  # they take the place of the message's own
+        else:  # the edited properties replace those in the log
             for part in found:
                 if type(part) is GarbledMessage:
                     yield part
@@ -90,9 +92,9 @@ def read_messages(state: State, chunk: Chunk, first: int, end: int) -> Iterator[
 
 
 def spread(state: State, name: str, message_id: int, count: int) -> int:
-    """Estimate over how many records a run of messages lies, without decoding any: 1 to `count`.
+    """Estimate how many records a run of messages spans, from 1 to `count`, without decoding any.
 
-    Messages with keys or groups have a chunk each. A large chunk counts as several: it has many segments.
+    A message with a key or a group has its own chunk. A large chunk counts as several, because it has many segments.
     """
     number = state.get(keys.name_key(name))
     if number is None or not 0 <= message_id < message_id + count <= ID_END:

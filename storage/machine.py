@@ -1,26 +1,26 @@
-"""The rules of queues: pure, deterministic, and behind one door.
+"""The state machine: the single entry point to the pure, deterministic queue rules.
 
-`apply(state, index, entry)` does every operation of a log entry and returns their outcomes. The same state, index and
-entry give the same writes and the same outcomes, byte for byte, on every replica and every `State`: no I/O, no clock,
-no chance; the leader stamped time (`at_ms`) and gateways chose tokens before the entry was logged.
+`apply(state, index, entry)` executes every operation of a log entry and returns the outcomes. The same state, index and
+entry produce the same writes and outcomes, byte for byte, on every replica and every `State`. The rules use no I/O, no
+clock and no randomness: the leader stamps the time (`at_ms`), and gateways choose tokens, before the entry is logged.
 
-The life of a message:
+The life cycle of a message:
 
           send                 receive                  ack
-    ────────────────▶ READY ─────────────▶ LEASED ───────────────▶ gone
+    ────────────────▶ READY ─────────────▶ LEASED ───────────────▶ removed
        │              ▲  ▲                 │    │  ▲               ▲
-       │ delay, at    │  │  lease ended,   │    │  │ extend        │ its time is over: of what nobody holds
+       │ delay, at    │  │  lease expired, │    │  │ extend        │ expiry of a message that is not leased
        ▼              │  └── nack ─────────┤    │  └─┐             │ (or it moves to the dead-letter queue)
      DELAYED ─────────┘                    │    ▼
        ▲   delay ended                     │    nack with a delay
        └───────────────────────────────────┼────┘
                                            │ last attempt failed
                                            ▼
-                    moved to the dead-letter queue, READY there; where there is none: DEAD
+                    moved to the dead-letter queue and READY there, or DEAD if there is none
 
-A rule that says no returns `Refused` and nothing has changed. `storage.records` is the map of what is kept;
-`storage.queries.answer` reads it. Each thing that can be done has a file in `storage.rules`; what an entry's operations
-share is in `storage.work`.
+A rule that rejects an operation returns `Refused` and changes nothing. `storage.records` describes the stored records,
+and `storage.queries.answer` reads them. `storage.rules` has a module for each kind of operation. `storage.work` has the
+code and the caches that the operations of an entry share.
 """
 
 from __future__ import annotations
@@ -87,7 +87,7 @@ from trimaran.storage.work.unit_of_work import UnitOfWork
 
 
 class Applied(msgspec.Struct, frozen=True):
-    """An operation of the entry and its outcome, which is also there as it was `encoded`."""
+    """An operation of the entry, with its outcome in both decoded and encoded form."""
 
     item: Item
     outcome: Outcome
@@ -95,14 +95,17 @@ class Applied(msgspec.Struct, frozen=True):
 
 
 class Result(NamedTuple):
-    """The operations of an entry, in order, the queues in which more messages are ready than before, and the messages
-    that have ended, by queue."""
+    """The result of applying an entry.
+
+    `applied` has its operations in order. `more_ready` names the queues that may have more deliverable messages.
+    `ended` has the ids of the messages that reached a final state, by queue.
+    """
 
     applied: list[Applied]
     more_ready: set[str]
     ended: dict[str, list[range]]
     timer_ms: float
-    """Time at which the first of the timers is due that the entry has set; inf: it has set none."""
+    """The earliest due time of the timers that the entry set; inf if it set none."""
     is_upgrade: bool
     """Whether the entry has changed the level or the migration record."""
     deleted: list[str]
@@ -110,7 +113,7 @@ class Result(NamedTuple):
 
 
 def apply(state: State, index: int, entry: bytes | memoryview) -> Result:
-    """Do every operation of the entry at `index`, in order."""
+    """Apply every operation of the entry at `index`, in order."""
     at_ms, items = decode_entry(entry)
     work = UnitOfWork(state, index, at_ms)
     applied = []
@@ -129,10 +132,10 @@ def _apply_sessionless(work: UnitOfWork, item: Item) -> tuple[Outcome, bytes]:
 
 
 def _apply_once(work: UnitOfWork, item: Item) -> tuple[Outcome, bytes]:
-    """Retried means once: an operation of a session whose outcome is remembered is not done again.
+    """Apply an operation of a session at most once: a retry gets the stored outcome.
 
-    After Ongaro's thesis, section 6.3, with a window instead of a single outcome: a gateway has many operations under
-    way, and says with `Forget` up to where it has its answers.
+    This follows section 6.3 of Ongaro's thesis, with a window of outcomes instead of a single one. A gateway has many
+    operations in flight, and reports with `Forget` up to which sequence number it has received the outcomes.
     """
     session = work.session(item.session)
     operation = item.operation
@@ -154,12 +157,12 @@ def _apply_once(work: UnitOfWork, item: Item) -> tuple[Outcome, bytes]:
 
 
 def _is_final_refusal(outcome: Outcome) -> bool:
-    """Whether the client hears this refusal, so that a delayed copy of the operation must not succeed after it."""
+    """Whether this refusal reaches the client. If so, a delayed copy of the operation must not succeed afterwards."""
     return type(outcome) is Refused and outcome.code != TARGETS_CHANGED  # the leader routes that publish again
 
 
 def _has_effect(outcome: Outcome) -> bool:
-    """Whether doing it twice would differ from doing it once; an empty receive is simply tried again."""
+    """Whether applying the operation twice would differ from applying it once. An empty receive is safe to repeat."""
     return not (type(outcome) is Refused or (type(outcome) is Received and not outcome.deliveries))
 
 
@@ -197,7 +200,7 @@ def _dispatch(work: UnitOfWork, operation: AnyOperation, bodies: EntryBlock) -> 
         case AdoptMigration():
             return adopt_migration(work, operation)
         case Forget():
-            return Refused(MALFORMED)  # without a session there is nothing to forget
+            return Refused(MALFORMED)  # `Forget` needs a session
         case _:
             return _dispatch_management(work, operation)
 

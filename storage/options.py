@@ -1,4 +1,4 @@
-"""Options of messages, and plans of schedules. Operations carry them, and records keep them."""
+"""Message options and schedule plans. Operations carry them, and records store them."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from trimaran.storage.limits import (
 from trimaran.storage.settings import QUEUE_NAME, TOPIC_NAME
 
 SCHEDULE_NAME = re.compile(r"[A-Za-z0-9_-]{1,80}", re.ASCII)
-"""Names of schedules: as those of queues, for the same reasons."""
+"""Valid schedule names. They are restricted like queue names, for the same reasons."""
 
 
 class Options(msgspec.Struct, array_like=True, frozen=True):
@@ -36,24 +36,24 @@ class Options(msgspec.Struct, array_like=True, frozen=True):
     group: str = ""
     key: str = ""
     delay_ms: int = -1
-    """How long they are held back; -1: as long as the queue says."""
+    """The delivery delay; -1 for the queue's default."""
     at_ms: int = 0
-    """When they are delivered, by cluster time, instead of a delay; 0: there is none."""
+    """The delivery time, in cluster time, as an alternative to a delay; 0 if not set."""
     ttl_ms: int = 0
-    """How long they are kept; 0: as long as the queue says."""
+    """The time to live; 0 for the queue's retention."""
     dedup_id: str = ""
     schedule: str = ""
-    """The schedule that sends them."""
+    """The name of the schedule that sends the messages."""
     occurrence_ms: int = 0
-    """The time of the schedule for which they are sent."""
+    """The scheduled time that the messages are sent for."""
     producer: str = ""
-    """Who sends them."""
+    """The name of the producer."""
     unique: bool = False
-    """While a message with the same key waits or is worked on, there is no other."""
+    """Whether to treat the message as a duplicate while another with the same key is ready, delayed or leased."""
 
     @property
     def is_valid(self) -> bool:
-        """Whether the rules can work with its numbers and names."""
+        """Whether all values are within the limits of the rules."""
         return (
             0 <= self.priority <= PRIORITY_MAX
             and -1 <= self.delay_ms <= HOLD_MS_MAX
@@ -68,35 +68,35 @@ class Options(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Plan(msgspec.Struct, array_like=True, frozen=True):
-    """The times of a schedule, its message, and where that goes."""
+    """A schedule's definition: its times, its message and its destination."""
 
     queue: str
-    """Where the message goes; empty: it is published to the topic, with the routing key."""
+    """The destination queue. If empty, the message is published to `topic` with `routing_key`."""
     body: bytes
     properties: bytes = b""
     options: Options = Options()
     cron: str = ""
-    """When it is sent, see `cluster.leader.cron`; empty: every `every_ms`."""
+    """A cron expression (see `cluster.leader.cron`). If empty, the schedule runs every `every_ms`."""
     every_ms: int = 0
-    """0 where there is a `cron`."""
+    """The interval; 0 if `cron` is set."""
     time_zone: str = "UTC"
     overlap: Literal["allow", "skip"] = "allow"
-    """Whether to send while the message of the time before is still in the queue."""
+    """Whether to send while the previous run's message is still in the queue."""
     catch_up: Literal["none", "one", "all"] = "one"
-    """The rule for times that were missed: none are sent, or the last one, or all."""
+    """Which missed runs are sent: none, only the last one, or all."""
     paused: bool = False
-    """Nothing is sent."""
+    """Whether sending is suspended."""
     topic: str = ""
     routing_key: str = ""
 
     @property
     def timing(self) -> tuple[str, int, str]:
-        """Everything that its times follow from."""
+        """The fields that determine when the schedule runs."""
         return self.cron, self.every_ms, self.time_zone
 
     @property
     def is_valid(self) -> bool:
-        """Whether the rules can work with its numbers and names."""
+        """Whether all values are within the limits of the rules."""
         return (
             (QUEUE_NAME.fullmatch(self.queue) if self.queue else TOPIC_NAME.fullmatch(self.topic)) is not None
             and not (self.queue and (self.topic or self.routing_key))
@@ -119,5 +119,5 @@ class Run(msgspec.Struct, array_like=True, frozen=True):
 
     @property
     def is_valid(self) -> bool:
-        """Whether the rules can work with it."""
+        """Whether the count and the options are within the limits of the rules."""
         return self.count > 0 and self.options.is_valid

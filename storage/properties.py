@@ -1,14 +1,16 @@
-"""Properties: all that is kept of a message besides its body. Empty for a plain text, else a msgpack map:
+"""Properties: everything that is stored with a message in the log besides its body.
 
-    b   true when the body was sent as bytes
-    a   the attributes: text, numbers, true and false, and bytes from clients that can send them
-    t   what a value does not say of itself: the type that its sender named ("Number.int"), and its text where another
-        text would read as the same value ("1.10")
-    k   the routing key by which it was published
-    s   what SQS keeps of a message beside the sender's attributes, such as AWSTraceHeader
+They are empty for a plain text message, and otherwise a msgpack map:
     n   present only in an SNS notification: the version of the signature that it gets when it is received
 
-Whoever reads attributes needs `a` alone; `t` is for those who sent them with types, and want them back as they were.
+    b   true if the body was sent as bytes
+    a   the attributes: text, numbers, booleans, and bytes from clients that can send them
+    t   details that an attribute's value does not preserve: the type that the sender declared ("Number.int"), and the
+        original text if several texts parse to the same value ("1.10")
+    k   the routing key that the message was published with
+    s   SQS system attributes, such as AWSTraceHeader
+
+Reading attributes only requires `a`. `t` serves clients that sent typed attributes and expect them back unchanged.
 """
 
 from __future__ import annotations
@@ -19,12 +21,12 @@ from typing import Any
 import msgspec
 
 TYPE = re.compile(r"(String|Number|Binary)(\.[A-Za-z0-9_.-]+)?", re.ASCII)
-"""Form of an attribute's type: one of SQS's three, and a label that is the sender's own."""
+"""The syntax of an attribute type: one of the three SQS types, with an optional custom label."""
 TYPE_CHARACTERS_MAX = 256
 
 
 class AttributeType(msgspec.Struct, array_like=True, frozen=True, omit_defaults=True):
-    """Type of an attribute, and its text where the value's own text is another."""
+    """An attribute's declared type, and its original text if formatting the value would give a different one."""
 
     type: str
     text: str | None = None
@@ -47,10 +49,10 @@ _decode = msgspec.msgpack.Decoder(Properties).decode
 
 
 def encode_properties(properties: Properties) -> bytes:
-    """Encode properties as they are kept."""
+    """Encode properties for storage."""
     return b"" if properties == NONE else _encode(properties)
 
 
 def decode_properties(encoded: bytes | memoryview) -> Properties:
-    """Decode properties that were kept. Raises `msgspec.MsgspecError` for what `encode_properties` did not make."""
+    """Decode stored properties. Raises `msgspec.MsgspecError` for bytes that `encode_properties` did not produce."""
     return _decode(encoded) if encoded else NONE

@@ -1,4 +1,4 @@
-"""Roles of access keys, and the patterns that say for which names a key, a quota or a list is."""
+"""Roles of access keys, and the name patterns that scope a key, a quota or a listing."""
 
 from __future__ import annotations
 
@@ -11,23 +11,25 @@ from trimaran.storage.limits import ACCESS_KEY_ID_MAX, ACCESS_KEYS_MAX, ACCESS_P
 
 ADMIN = "admin"
 READ_ONLY_ROLES = ("monitor", "viewer")
-"""These exist from level 8 on."""
+"""Roles that exist from level 8 on."""
 ROLES = (*READ_ONLY_ROLES, "producer", "consumer", "manager", ADMIN)
-"""Roles from the least to the most: a manager may all that producers and consumers may, an admin all."""
+"""All roles, least privileged first. A manager has the rights of producers and consumers, and an admin has all
+rights.
+"""
 ALL_QUEUES = "*"
 PATTERN = re.compile(r"[A-Za-z0-9_.*-]{1,100}", re.ASCII)
-"""Form of a pattern: a queue's name, with stars."""
+"""The syntax of a pattern: a queue name with `*` wildcards."""
 KEY_ID = re.compile(rf"[A-Z0-9]{{16,{ACCESS_KEY_ID_MAX}}}", re.ASCII)
-"""Form of a key's id: as AWS's clients expect it."""
+"""The syntax of an access key id, as AWS clients expect it."""
 
 
 def is_pattern(text: str) -> bool:
-    """Whether a text is a pattern for names of queues."""
+    """Whether `text` is a valid pattern for queue names."""
     return PATTERN.fullmatch(text) is not None and text.count("*") <= ACCESS_PATTERN_STARS_MAX
 
 
 def matches(pattern: str, name: str) -> bool:
-    """Whether a pattern matches a name. Nothing is tried twice, whatever the pattern."""
+    """Whether a pattern matches a name. The match never backtracks."""
     first, *others = pattern.split("*")
     if not others:
         return name == pattern
@@ -43,11 +45,11 @@ def matches(pattern: str, name: str) -> bool:
 
 
 def matcher(patterns: Sequence[str]) -> Callable[[str], object]:
-    """Make a test whether any of the patterns matches a name; with none, all do. For going through many names."""
+    """Return a fast predicate for whether any of the patterns matches a name. With no patterns, every name matches."""
     return _compile(tuple(patterns or [ALL_QUEUES])).match
 
 
 @lru_cache(maxsize=ACCESS_KEYS_MAX)
 def _compile(patterns: tuple[str, ...]) -> re.Pattern[str]:
-    """Compile patterns into one expression. Those of `fnmatch` try nothing twice, either."""
+    """Compile patterns into one regular expression. The expressions of `fnmatch` do not backtrack either."""
     return re.compile("|".join(map(fnmatch.translate, patterns)))

@@ -1,4 +1,4 @@
-"""The settings of a queue: their names, units, defaults and limits. The only place that knows them."""
+"""Queue settings: the single definition of their names, units, defaults and limits."""
 
 from __future__ import annotations
 
@@ -15,69 +15,76 @@ MINUTE_MS = 60 * SECOND_MS
 DAY_MS = 24 * 60 * MINUTE_MS
 
 QUEUE_NAME = re.compile(r"[A-Za-z0-9_-]{1,80}(\.fifo)?", re.ASCII)
-"""Names of queues. Narrow, so that a name is safe in a path, a log line, a metric label and a file name."""
+"""Valid queue names. The set is narrow so that a name is safe in a URL path, a log line, a metric label and a file
+name.
+"""
 TOPIC_NAME = re.compile(r"(?=.{1,256}\Z)[A-Za-z0-9_-]+(\.fifo)?", re.ASCII)
-"""Names of topics: as with SNS, where they are longer than those of queues."""
+"""Valid topic names. As in SNS, they may be longer than queue names."""
 
-NAME_REMEDY = "Use 1 to 80 of A-Z a-z 0-9 _ and -, and .fifo at the end if you like."
+NAME_REMEDY = "Use 1 to 80 characters from A-Z, a-z, 0-9, _ and -, optionally followed by .fifo."
 
 LIMITS: dict[str, tuple[int, int]] = {
-    # Shorter leases would end while the answer is still on its way; twelve hours is what SQS allows. An extend may
-    # hold longer. Of a queue it may be 0 as well: see `SPECIAL`.
+    # A shorter lease could expire while the response is in transit. Twelve hours is the SQS maximum; an extend may hold
+    # a message longer. A queue's setting may also be 0: see `SPECIAL`.
     "lease_ms": (SECOND_MS, 12 * 60 * MINUTE_MS),
-    # 0 is without end. More than a thousand attempts is without end, too.
+    # 0 is unlimited. More than a thousand attempts would be unlimited in practice.
     "attempts_max": (0, 1000),
-    # One body must leave room for others in an entry of the log: see `limits.ENTRY_BYTES_MAX`.
+    # One body must leave space for others in a log entry: see `limits.ENTRY_BYTES_MAX`.
     "body_bytes_max": (1, 1024 * 1024),
-    # A minute to a year: a queue is no archive, and every kept message holds its log entry.
+    # A minute to a year. A queue is not an archive, and every retained message pins its log entry.
     "retention_ms": (MINUTE_MS, 366 * DAY_MS),
-    # A default for all messages of a queue; a message of its own may wait for years.
+    # The default for all messages of a queue. An individual message may be delayed for years.
     "delay_ms": (0, 366 * DAY_MS),
-    # 0 is without limit; beyond 2^53 a JSON reader loses digits.
+    # 0 is unlimited. JSON parsers lose precision above 2^53.
     "messages_max": (0, 2**53),
     "bytes_max": (0, 2**53),
-    # 0 is off; two weeks as the longest retention of SQS. Every remembered id costs a record on disk.
+    # 0 is off. Two weeks is the longest retention in SQS. Every id in the window costs a record on disk.
     "dedup_window_ms": (0, 14 * DAY_MS),
     "dedup_max": (1, 10_000_000),
-    # 0 is off; shorter steps than a second would outrun the clock's own steering.
+    # 0 is off. Steps below a second are finer than the corrections of the cluster clock.
     "ageing_ms": (0, 366 * DAY_MS),
-    # 0 is without limit.
+    # 0 is unlimited.
     "concurrency_max": (0, 1_000_000),
     "group_concurrency_max": (0, 1_000_000),
-    # As for a receive that says how long it waits.
+    # The same limit as for the `wait_ms` of a receive.
     "wait_ms": (0, WAIT_MS_MAX),
-    # 0 keeps what explains trouble, and only while the message is there.
+    # 0 keeps only the events that explain failures.
     "history_ms": (0, 366 * DAY_MS),
-    # A shorter time would end between two polls. It may be 0 as well: see `SPECIAL`.
+    # A shorter time could elapse between two polls. It may also be 0: see `SPECIAL`.
     "delete_unused_after_ms": (SECOND_MS, 366 * DAY_MS),
 }
 
 LABELS_MAX = {"tags": TAGS_MAX, "sqs": SQS_MEMBERS_MAX}
-"""Members of the settings that map names to texts."""
+"""Maximum members of the settings that are string maps."""
 
 SPECIAL = {"lease_ms": 0, "delete_unused_after_ms": 0}
-"""Values outside the limits that mean something of their own. lease_ms 0: what is received is held for nobody, and is
-ready again at once, unless the receive says otherwise; SQS has such queues. delete_unused_after_ms 0: never."""
+"""Values outside the limits that have a special meaning.
+
+With lease_ms 0, a received message is ready again immediately unless the receive sets a lease, as SQS allows. With
+delete_unused_after_ms 0, the queue is never deleted.
+"""
 
 
 class _Default(IntEnum):
     """Defaults that must not be the same object as an equal number that was decoded.
 
-    A field is left out of a record if it *is* its default. Python has only one object for each small number: up to 256,
-    and from 3.15 on up to 1,024. With a plain default between the two, replicas on two versions would differ.
+    A field is omitted from a record if it *is* its default. Python interns small integers: up to 256, and from 3.15 on
+    up to 1,024. With a plain default between those bounds, replicas on different Python versions would store different
+    bytes.
     """
 
     SECOND = SECOND_MS
 
 
-# The docstrings of these types are shown to users, in /openapi.json: so they tell of all fields.
+# The docstrings of these types appear in /openapi.json, so they describe every field.
 
 
 class Backoff(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
-    """Delay of a message after a nack that names none.
+    """The retry delay after a nack that does not specify one.
 
-    kind: "fixed" waits `base_ms`; "exponential" waits `base_ms` after the first attempt and twice as long after each
-    further one, `max_ms` at most. jitter_percent: so much of the wait is left to chance, drawn from the lease's token.
+    kind: "fixed" always waits `base_ms`. "exponential" waits `base_ms` after the first attempt and doubles the wait
+    after each further one, up to `max_ms`. jitter_percent: the wait is shortened by a random amount of up to this
+    percentage.
     """
 
     kind: Literal["fixed", "exponential"] = "exponential"
@@ -87,8 +94,10 @@ class Backoff(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
 
 
 class Rate(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
-    """At most `messages` deliveries in `per_ms` in the long run, and `burst` of them at once (0: as many as
-    `messages`)."""
+    """A rate limit: on average at most `messages` deliveries per `per_ms`, in bursts of up to `burst`.
+
+    A `burst` of 0 means the same as `messages`.
+    """
 
     messages: int
     per_ms: int = _Default.SECOND
@@ -96,34 +105,42 @@ class Rate(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_field
 
 
 class QueueSettings(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
-    """The settings of one queue. Times are milliseconds; 0 as a maximum is no limit.
+    """The settings of a queue. Times are in milliseconds, and a maximum of 0 means unlimited.
 
-    fifo: messages have groups; within a group they are delivered in strict order, one batch in flight. Fixed for good.
-    lease_ms: how long a received message is held for its consumer when the receive does not say.
-    attempts_max: deliveries before a message is given up: moved to the dead-letter queue, else kept here, dead.
-    dead_letter_queue: the queue that takes what is given up, of the same kind (fifo or not).
-    backoff: how long a message waits after a nack that names no delay; none: not at all.
-    body_bytes_max: the largest body a message may have.
-    retention_ms: how long a message is kept from when it is due, unless it has a `ttl_ms` of its own.
-    on_expiry: what becomes of a message whose time is over: dropped, or moved to the dead-letter queue.
-    delay_ms: how long a sent message is held back when it does not say.
-    messages_max, bytes_max, overflow: how much the queue may hold, and what gives way to a message too many: the new
-        one is refused, or the oldest ready ones are dropped, or they are moved to the dead-letter queue.
-    dedup_window_ms, dedup_max: how long, and how many at most, dedup ids are remembered, whatever became of their
-        messages. dedup_by: a message without a dedup id is new, or known by its content, or refused. dedup_scope: ids
-        are compared within the queue, or within the message's group.
-    fair: groups take turns, so that one with a large backlog does not keep the others waiting.
-    ageing_ms: a message that has waited so long counts as one priority higher; 0: priorities are strict.
-    concurrency_max, rate: how many messages may be leased at a time, and how fast they are delivered, in all;
-        group_concurrency_max, group_rate: within one group.
-    single_active: one consumer at a time receives; another takes over when it has been silent for a lease's length.
-    wait_ms: how long a receive waits for messages when it does not say.
-    dead_letters_from: the queues that may have this one as their dead-letter queue; none given: any.
-    tags: whatever people want to say about the queue. sqs: attributes of SQS that mean nothing to the rules.
-    history_ms: how long the whole history of a message is kept after it has gone; 0 keeps only what explains trouble,
-        while the message is there.
-    delete_unused_after_ms: the queue is deleted, with its messages, after so long without a send, a receive or a
-        leased or delayed message; 0: never.
+    fifo: deliver the messages of each group in strict order. Later messages of a group wait while its first message is
+    leased or delayed. If the first is redelivered, later ones from its batch may still be leased, unless
+    `group_concurrency_max` is 1. Cannot be changed.
+    lease_ms: the default time for which a received message is leased to its consumer.
+    attempts_max: the number of deliveries after which a failed message is dead-lettered. Without a dead-letter queue,
+    it stays in this queue as a dead message.
+    dead_letter_queue: the queue that receives dead-lettered messages. Both queues must be FIFO, or neither.
+    backoff: the retry delay after a nack that does not specify one. If unset, retries are immediate.
+    body_bytes_max: the maximum size of a message body.
+    retention_ms: how long a message is kept after it becomes due, unless it has its own `ttl_ms`.
+    on_expiry: whether an expired message is dropped or moved to the dead-letter queue.
+    delay_ms: the default delivery delay of a message.
+    messages_max, bytes_max, overflow: the capacity of the queue, and what happens when it is full. The new message is
+    rejected, or the oldest ready messages are dropped, or they are moved to the dead-letter queue.
+    dedup_window_ms, dedup_max: how long dedup ids are remembered, and how many at most, even after their messages are
+    removed.
+    dedup_by: whether a message without a dedup id is always accepted, deduplicated by its content, or rejected.
+    dedup_scope: whether dedup ids are compared within the whole queue or within the message's group.
+    fair: serve groups in turn, so that a group with a large backlog does not delay the others.
+    ageing_ms: each time a message has waited this long, it counts as one priority level higher. With 0, priorities are
+    strict.
+    concurrency_max, rate: the maximum number of leased messages, and the maximum delivery rate, for the whole queue.
+    group_concurrency_max, group_rate: the maximum number of leased messages, and the maximum delivery rate, for each
+    group.
+    single_active: only one consumer receives at a time. Another takes over when it has been inactive for the length of
+    a lease.
+    wait_ms: the default time for which a receive waits for messages (long polling).
+    dead_letters_from: the queues that may use this one as their dead-letter queue. If unset, any queue may.
+    tags: free-form labels for the queue.
+    sqs: SQS attributes that are stored with the queue but do not affect delivery.
+    history_ms: how long the full history of a message is kept after the message is removed. With 0, only events that
+    explain failures are recorded, and they are kept for a day after a message that ended without an ack.
+    delete_unused_after_ms: delete the queue and its messages after this long without a send, a receive, or a leased or
+    delayed message. With 0, the queue is never deleted.
     """
 
     fifo: bool = False
@@ -158,27 +175,27 @@ class QueueSettings(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unkn
 
     @property
     def groups(self) -> bool:
-        """Whether a message's group decides when it is delivered."""
+        """Whether a message's group affects when it is delivered."""
         return self.fifo or self.fair or self.group_concurrency_max > 0 or self.group_rate is not None
 
     @property
     def takes_turns(self) -> bool:
-        """Whether a group that was served goes behind all others that wait."""
+        """Whether a group that was served moves behind all other waiting groups."""
         return self.fifo or self.fair
 
     @property
     def accepts_plain_messages(self) -> bool:
-        """Whether messages without any options are just added: none is refused, and none may have been sent before."""
+        """Whether messages without options can be added without checks for a group, a dedup id or duplicates."""
         return not (self.fifo or self.dedup_window_ms or self.dedup_by == "required_id")
 
     @property
     def delivers_immediately(self) -> bool:
-        """Whether whoever waits gets a message without any options as soon as it is sent."""
+        """Whether a message without options can go to any waiting consumer as soon as it is sent."""
         return not (self.delay_ms or self.groups or self.limits_leases or self.rate is not None)
 
     @property
     def limits_leases(self) -> bool:
-        """Whether a message that is leased no longer may let another be delivered."""
+        """Whether the end of a lease can allow another message to be delivered."""
         return self.concurrency_max > 0 or self.single_active
 
 
@@ -209,49 +226,49 @@ def out_of_range(settings: QueueSettings) -> tuple[str, int, int] | None:
 
 
 def malformed(settings: QueueSettings) -> tuple[str, str, int, str] | None:
-    """Find the first setting that is no number and breaks a limit, as (name, why, limit, remedy)."""
+    """Find the first non-numeric setting that violates a limit, as (name, reason, limit, remedy)."""
     for name, members_max in LABELS_MAX.items():
         labels = getattr(settings, name)
         if len(labels) > members_max:
             why = f"it has {len(labels)} members, at most {members_max} are allowed"
-            return name, why, members_max, "Leave some out."
+            return name, why, members_max, "Remove some members."
         if "" in labels:
-            return name, "a name is empty", 1, "Give each a name."
+            return name, "a name is empty", 1, "Give every member a name."
         size = sum(len(text.encode()) for pair in labels.items() for text in pair)
         if size > LABELS_BYTES_MAX:
             why = f"it has {size} bytes, at most {LABELS_BYTES_MAX} are allowed"
-            return name, why, LABELS_BYTES_MAX, "Leave some out, or shorten their values."
+            return name, why, LABELS_BYTES_MAX, "Remove some members, or shorten their values."
     sources = settings.dead_letters_from or []
     if len(sources) > SOURCES_MAX:
         why = f"at most {SOURCES_MAX} queues are allowed"
-        return "dead_letters_from", why, SOURCES_MAX, "Leave it out: then any queue may have this one as its own."
+        return "dead_letters_from", why, SOURCES_MAX, "Omit it to let any queue use this dead-letter queue."
     if not all(map(QUEUE_NAME.fullmatch, sources)):
-        return "dead_letters_from", "one of these is no name of a queue", 80, NAME_REMEDY
+        return "dead_letters_from", "it contains an invalid queue name", 80, NAME_REMEDY
     return None
 
 
 def contradiction(queue: str, settings: QueueSettings) -> tuple[str, str, str] | None:
-    """Find the first setting of `queue` that does not go with another, as (name, why, remedy)."""
+    """Find the first setting of `queue` that conflicts with another, as (name, reason, remedy)."""
     name = settings.dead_letter_queue
     if name is not None and QUEUE_NAME.fullmatch(name) is None:
-        return "dead_letter_queue", "this is no name of a queue", NAME_REMEDY
+        return "dead_letter_queue", "it is not a valid queue name", NAME_REMEDY
     if name == queue:
-        remedy = "Name another queue, or leave it out: what is given up then stays here, dead."
+        remedy = "Name another queue, or omit it to keep dead messages in this queue."
         return "dead_letter_queue", "a queue cannot be its own dead-letter queue", remedy
     if name is None and settings.overflow == "dead_letter":
-        remedy = "Set dead_letter_queue as well, or let overflow be reject or drop_oldest."
-        return "overflow", "there is no dead_letter_queue to take what gives way", remedy
+        remedy = "Set dead_letter_queue as well, or set overflow to reject or drop_oldest."
+        return "overflow", "there is no dead_letter_queue to move the overflow to", remedy
     if name is None and settings.on_expiry == "dead_letter":
-        remedy = "Set dead_letter_queue as well, or let on_expiry be drop."
-        return "on_expiry", "there is no dead_letter_queue to take what expires", remedy
+        remedy = "Set dead_letter_queue as well, or set on_expiry to drop."
+        return "on_expiry", "there is no dead_letter_queue to move expired messages to", remedy
     if settings.overflow != "reject" and not (settings.messages_max or settings.bytes_max):
-        return "overflow", "nothing gives way without messages_max or bytes_max", "Set one of them as well."
+        return "overflow", "it has no effect without messages_max or bytes_max", "Set one of them as well."
     if settings.overflow != "reject" and settings.fifo:
-        return "overflow", "dropping the oldest would break the order of a group", "In a fifo queue it is reject."
+        return "overflow", "dropping the oldest would break the order of a group", "Use reject for a fifo queue."
     if settings.ageing_ms and settings.groups:
-        remedy = "Leave it out, or fifo, fair, group_concurrency_max and group_rate."
-        return "ageing_ms", "groups have no priorities that could age", remedy
+        remedy = "Omit ageing_ms, or do not use fifo, fair, group_concurrency_max and group_rate."
+        return "ageing_ms", "a queue that delivers by group has no priorities to age", remedy
     if settings.dedup_by != "id" and not settings.dedup_window_ms:
         remedy = "Set dedup_window_ms as well: 300000 is five minutes."
-        return "dedup_by", "what was sent before is known within dedup_window_ms, which is 0", remedy
+        return "dedup_by", "deduplication is off because dedup_window_ms is 0", remedy
     return None

@@ -1,1 +1,1 @@
-"""Everything that can be asked of the state, and every answer and refusal."""
+"""The types of all operations, queries, outcomes and refusals."""

@@ -14,7 +14,7 @@ from trimaran.storage.roles import ADMIN, ALL_QUEUES, KEY_ID, ROLES, is_pattern
 
 
 class CreateAccessKey(Command["AccessKeyCreated"], frozen=True, tag=operation_tag):
-    """Create an access key. → `AccessKeyCreated`. See `storage.records.AccessKey`."""
+    """Create an access key. See `storage.records.AccessKey`."""
 
     id: str
     sealed: bytes
@@ -38,7 +38,7 @@ class CreateAccessKey(Command["AccessKeyCreated"], frozen=True, tag=operation_ta
 
 
 class RevokeAccessKey(Command[Done], frozen=True, tag=operation_tag):
-    """Revoke an access key. → `Done`."""
+    """Revoke an access key."""
 
     id: str
 
@@ -47,14 +47,14 @@ class RevokeAccessKey(Command[Done], frozen=True, tag=operation_tag):
 
 
 class ListAccessKeys(Returns["AccessKeyList"], frozen=True, tag=operation_tag):
-    """List all access keys, by id. → `AccessKeyList`."""
+    """List all access keys, by id."""
 
 
 # --- outcomes ---------------------------------------------------------------------------------------------------------
 
 
 class AccessKeyCreated(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
-    """The access key was created. Repeated under its operation's id, it is the one that was made first."""
+    """The access key was created. A retry of the operation returns the key that was created first."""
 
     key: AccessKey
 
@@ -64,7 +64,7 @@ class AccessKeyList(msgspec.Struct, array_like=True, frozen=True, tag=outcome_ta
 
     keys: list[AccessKey]
     changed_index: int
-    """The log entry that last made or revoked a key, or set a quota; 0: none ever did."""
+    """The index of the log entry that last created or revoked a key, or set a quota; 0 if there was none."""
     quotas: list[Quota] = []
 
 

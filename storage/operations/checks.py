@@ -1,4 +1,4 @@
-"""Checks of a leader before it logs an operation: whether its messages are intact, and what it will cost."""
+"""Checks that the leader makes before logging an operation: whether its messages are intact, and what it will cost."""
 
 from __future__ import annotations
 
@@ -14,16 +14,16 @@ from trimaran.storage.operations.settle import Ack, Claim, Extend, Nack
 from trimaran.storage.operations.transactions import Transaction
 
 SPAN_COST = 4
-"""The cost of each span that scattered claims touch: its chunk may have 256 segments, and is rewritten whole."""
+"""The cost of each span that scattered claims touch. Its chunk may have 256 segments, and is rewritten in full."""
 
 SPANS_MAX = ENTRY_COST_MAX // SPAN_COST
-"""Spans that a gateway puts into one ack or extend."""
+"""Maximum spans that a gateway puts into one ack or extend."""
 
 
 def is_intact(operation: Operation, messages: memoryview) -> bool:
-    """Whether the messages that are sent are what their checksums say: one that is not could never be delivered.
+    """Whether all messages of an operation match their checksums. A corrupted message could never be delivered.
 
-    Of what is no block at all the rules take care.
+    A malformed block passes this check, because the rules refuse it.
     """
     match operation:
         case Send():
@@ -43,18 +43,18 @@ def is_intact(operation: Operation, messages: memoryview) -> bool:
 
 
 def spans_of(claims: Iterable[Claim]) -> set[int]:
-    """Number the *spans* in which claims begin: ranges of as many ids as a full chunk has."""
+    """Return the *spans* in which the claims begin. A span is an aligned range of ids the size of a full chunk."""
     return {claim.message_id // CHUNK_MESSAGES_MAX for claim in claims}
 
 
 def cost_of(
     operation: Operation, has_per_message_cost: Callable[[str], bool], spread: Callable[[str, Claim], int]
 ) -> int:
-    """Estimate how many messages, or runs of them, an operation changes one by one: each takes some 50 µs.
+    """Estimate how many messages, or runs of messages, an operation updates individually. Each takes about 50 µs.
 
-    `has_per_message_cost` says whether a queue has work with each message that is sent to it, `spread` over how many
-    records the messages of a claim lie. What receives take is bounded when they are applied, for nobody knows before
-    how it lies.
+    `has_per_message_cost` returns whether a queue does work for each message sent to it. `spread` returns how many
+    records a claim spans. Receives are limited when they are applied instead, because the layout of their messages is
+    not known in advance.
     """
     match operation:
         case Send():

@@ -1,22 +1,24 @@
-"""The entries of the log: all operations and outcomes there are, and their encoding.
+"""Log entries: the unions of all operations and outcomes, and their encoding.
 
-An *operation* is proposed by the leader and applied by every replica; a *query* reads the leader's applied state and
-writes nothing. Both are answered by an *outcome*. A rule that says no answers `Refused`; it never raises.
+An *operation* is proposed by the leader and applied by every replica. A *query* reads the leader's applied state and
+writes nothing. Both produce an *outcome*. A rule that rejects an operation returns `Refused`; it never raises.
 
-Each subject has a file in this folder, which ends with its own `Operation`, `Query` and `Outcome`; here these are put
-together.
+Each subject has a module in this package, which ends with unions of its operations, queries and outcomes. This module
+combines them. `storage.operations.tags` lists their tags.
 
-One encoding serves the wire between gateway and shard and the entry in the Raft log, so that a shard proposes what it
-received without re-encoding it:
+The connection between gateway and shard uses the same encoding as the Raft log, so a shard proposes the bytes that it
+received without re-encoding them:
 
     item  = session u64 | seq u64 | operation_bytes u32 | block_bytes u32 | operation (msgpack) | block (raw)
     entry = kind u8 | at_ms u64 | item*
 
-`kind` is the engine's: `ENTRY_KIND` for these entries, others for its own (no-ops, membership), which hold no items.
+`kind` belongs to the Raft engine. It is `ENTRY_KIND` for these entries. The engine's own entries (no-ops and membership
+changes) have other kinds and hold no items.
 
-`session` and `seq` are the operation's id: `session` names one run of one gateway, `seq` counts its operations from 1.
-Session 0 is the leader itself, whose operations (`RunTimers`, `FireSchedule`, `StepRedrive`, `StepIndexing`) are not
-remembered. `block` carries message bodies, see `storage.block`; only what adds messages has one.
+`session` and `seq` form the operation's id: `session` identifies one run of one gateway, and `seq` numbers its
+operations from 1. Session 0 is the leader itself. The outcomes of its operations (`RunTimers`, `FireSchedule`,
+`StepRedrive`, `StepIndexing`) are not stored. `block` carries message bodies (see `storage.block`), and is empty unless
+the operation adds messages.
 """
 
 from __future__ import annotations
@@ -64,7 +66,7 @@ ENTRY_KIND = 0
 
 
 class Forget(Command[Done], frozen=True, tag=operation_tag):
-    """Forget outcomes of the session: it has its answers to every operation with a `seq` below `below`. → `Done`."""
+    """Delete the session's stored outcomes with a `seq` below `below`. The gateway has received all of them."""
 
     below: int
 
@@ -79,22 +81,22 @@ Management = (
     | QuotaOperation
     | AccessKeyOperation
 )
-"""Everything but the flow of messages."""
+"""Administrative operations, as opposed to those that send, receive and settle messages."""
 
 ClientOperation = Send | Receive | SettleOperation | Publish | Transaction | Management
-"""An operation as clients ask for it, without a key around it."""
+"""An operation that a client can request, without the `Keyed` wrapper."""
 
 
 class Keyed(Command[Any], frozen=True, tag=operation_tag):
-    """Do an operation under the client's own `Idempotency-Key`: it takes effect once."""
+    """Apply an operation at most once for the client's `Idempotency-Key`. The outcome is that of `operation`."""
 
     key: bytes
-    """16 bytes."""
+    """The 16-byte digest of the idempotency key."""
     fingerprint: bytes
-    """Digest of the whole request, 16 bytes. The same key with another request is refused."""
+    """The 16-byte digest of the whole request. Reusing the key for a different request is refused."""
     operation: ClientOperation
     owner: str = ""
-    """The access key that asks, if there is one: what is remembered counts for it."""
+    """The access key that is charged for the idempotency record; empty if there is none."""
 
     @property
     def is_valid(self) -> bool:
@@ -116,7 +118,7 @@ Change = (
 )
 
 
-# --- queries: answered by the leader from what it has applied ---------------------------------------------------------
+# --- queries: answered by the leader from its applied state -----------------------------------------------------------
 
 
 Query = (
@@ -139,7 +141,7 @@ _QUERIES = frozenset(get_args(Query))
 
 
 def is_query(operation: Operation) -> TypeIs[Query]:
-    """Whether an operation only asks. An `isinstance` of so many kinds takes 3 µs, and every operation comes here."""
+    """Whether an operation is read-only. This runs for every operation, and `isinstance` on the union takes 3 µs."""
     return type(operation) in _QUERIES
 
 
@@ -193,14 +195,14 @@ _outcome_decoder: msgspec.msgpack.Decoder[Outcome] = msgspec.msgpack.Decoder(Out
 
 
 class Item(msgspec.Struct, frozen=True):
-    """An operation as it travels and as it is logged."""
+    """An operation with its id and its message block, as it is sent and logged."""
 
     session: int
     seq: int
     operation: AnyOperation
     block: memoryview
     offset: int
-    """Where its block begins in the entry."""
+    """The offset of the block in the entry."""
 
 
 def encode_item(session: int, seq: int, operation: Operation, block: bytes | memoryview = b"") -> bytes:
@@ -210,19 +212,19 @@ def encode_item(session: int, seq: int, operation: Operation, block: bytes | mem
 
 
 def decode_items(data: bytes | memoryview, offset: int = 0) -> Iterator[tuple[Item, memoryview]]:
-    """Decode the items that fill `data` from `offset` on, each with the slice it was decoded from.
+    """Decode the items in `data` from `offset` to the end, and yield each with its encoded bytes.
 
-    Raises `ValueError` when the bytes are not items.
+    Raises `ValueError` if the bytes are not valid items.
     """
     view = memoryview(data)
     while offset < len(view):
         if len(view) - offset < ITEM_HEADER.size:
-            raise ValueError("an item is cut short")
+            raise ValueError("an item is truncated")
         session, seq, operation_bytes, block_bytes = ITEM_HEADER.unpack_from(view, offset)
         start, block_start = offset, offset + ITEM_HEADER.size + operation_bytes
         offset = block_start + block_bytes
         if offset > len(view):
-            raise ValueError("an item is cut short")
+            raise ValueError("an item is truncated")
         try:
             operation = _operation_decoder.decode(view[start + ITEM_HEADER.size : block_start])
         except msgspec.MsgspecError as error:
@@ -231,18 +233,18 @@ def decode_items(data: bytes | memoryview, offset: int = 0) -> Iterator[tuple[It
 
 
 def block_of(item: bytes | memoryview) -> memoryview:
-    """The block of an encoded item, without decoding the operation."""
+    """Return the block of an encoded item, without decoding the operation."""
     _, _, operation_bytes, _ = ITEM_HEADER.unpack_from(item)
     return memoryview(item)[ITEM_HEADER.size + operation_bytes :]
 
 
 def encode_entry(at_ms: int, items: Iterable[bytes | memoryview]) -> bytes:
-    """Encode one entry: what the leader stamps and the log keeps."""
+    """Encode a log entry from the leader's timestamp and encoded items."""
     return b"".join((ENTRY_HEADER.pack(ENTRY_KIND, at_ms), *items))
 
 
 def decode_entry(entry: bytes | memoryview) -> tuple[int, Iterator[Item]]:
-    """Decode one entry into its stamp and its items; item offsets are relative to the entry."""
+    """Decode a log entry into its timestamp and its items. Item offsets are relative to the entry."""
     _, at_ms = ENTRY_HEADER.unpack_from(entry, 0)
     return at_ms, (item for item, _ in decode_items(entry, ENTRY_HEADER.size))
 
@@ -253,5 +255,5 @@ def encode_outcome(outcome: Outcome) -> bytes:
 
 
 def decode_outcome(data: bytes | memoryview) -> Outcome:
-    """Decode an outcome. Raises `ValueError` (msgspec's is one) when the bytes are none."""
+    """Decode an outcome. Raises `ValueError` (a base class of msgspec's errors) for invalid bytes."""
     return _outcome_decoder.decode(data)

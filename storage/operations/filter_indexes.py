@@ -1,4 +1,4 @@
-"""The operation that fills filter indexes, and how one is described."""
+"""The operation that fills filter indexes, and the description of an index."""
 
 from __future__ import annotations
 
@@ -12,39 +12,39 @@ from trimaran.storage.records import PartlyIndexed
 
 
 class Matched(msgspec.Struct, array_like=True, frozen=True):
-    """Which messages of a run match the filters of consumers. The run lay in one chunk when the leader looked."""
+    """The matches of consumer filters in a run of messages. The run was in one chunk when the leader matched it."""
 
     first_id: int
     count: int
     index: int
-    """The log entry since which the chunk was to be indexed; 0: only indexes that are behind were looked at."""
+    """The log index since which the chunk awaited indexing; 0 if it was matched only for backfilling indexes."""
     matches: dict[int, bytes]
-    """Bits from the first message on, by number of the filter index."""
+    """For each filter index number, a bitmap that starts at the first message."""
     given_up: dict[int, int] = {}
-    """By the same: the last message that took too long to match. It counts as not matching."""
+    """For each filter index number, the last message whose matching timed out. It counts as not matching."""
 
 
 class StepIndexing(Command[Done], frozen=True, tag=operation_tag):
-    """Write down which messages match: the leader's own. → `Done`, and nothing if it is not the queue's next `step`."""
+    """Store filter matches. Proposed by the leader, and ignored unless `step` is the queue's next indexing step."""
 
     number: int
-    """The queue's."""
+    """The queue's number."""
     step: int
     matched: list[Matched]
     behind: list[int] = []
-    """Filter indexes that have now seen all messages with ids below `upto`."""
+    """The backfilling filter indexes that have now matched all messages with ids below `upto`."""
     upto: int = 0
     partly_indexed: list[PartlyIndexed] = []
 
 
 class FilterIndexInfo(msgspec.Struct, array_like=True, frozen=True):
-    """A filter that consumers of a queue ask with."""
+    """A consumer filter that is in use on a queue."""
 
     filter: str
     filter_on: Literal["attributes", "body"]
     used_ms: int
-    """When a consumer last asked with it."""
+    """When a consumer last received with it."""
     unindexed: int
-    """The last ids, so many at most, are still to be matched. Some may be gone, or matched already."""
+    """An upper bound on the newest messages that remain to be matched. Some may be removed or matched already."""
     timed_out_id: int = 0
-    """The last message that took too long to match; 0: none did."""
+    """The id of the last message whose matching timed out; 0 if none did."""

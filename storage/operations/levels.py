@@ -12,7 +12,7 @@ LEVEL_NUMBER_MAX = 65_535
 
 
 class RaiseLevel(Command["CurrentLevel"], frozen=True, tag=operation_tag):
-    """Raise the level, from the next log entry on. A level that is already as high is kept. → `CurrentLevel`."""
+    """Raise the level, from the next log entry on. A level that is already as high is kept."""
 
     level: int
 

@@ -1,4 +1,4 @@
-"""Operations, queries and outcomes of single messages: change, cancel, browse and explain them."""
+"""Operations, queries and outcomes for editing, cancelling, browsing and inspecting individual messages."""
 
 from __future__ import annotations
 
@@ -20,16 +20,16 @@ from trimaran.storage.records import Event
 
 
 class ChangeMessage(Command[Done], frozen=True, tag=operation_tag):
-    """Change a message that is not leased. → `Done`. -1 and None leave a field as it is."""
+    """Edit a message that is not leased. -1 and None leave a field unchanged."""
 
     queue: str
     message_id: int
     delay_ms: int = -1
-    """Deliver it so long from now."""
+    """The new delivery delay, counted from now."""
     at_ms: int = -1
-    """Deliver it then, by cluster time."""
+    """The new delivery time, in cluster time."""
     ttl_ms: int = -1
-    """Keep it so long, from now or from when it is due; 0: as long as the queue says."""
+    """The new time to live, counted from now or from a later due time; 0 for the queue's retention."""
     priority: int = -1
     properties: bytes | None = None
 
@@ -47,7 +47,7 @@ class ChangeMessage(Command[Done], frozen=True, tag=operation_tag):
 
 
 class CancelMessage(Command[Done], frozen=True, tag=operation_tag):
-    """Forget one message, in whatever state. Who holds it finds its receipt stale. → `Done`."""
+    """Delete one message, in any state. If it is leased, its receipt becomes stale."""
 
     queue: str
     message_id: int
@@ -62,7 +62,7 @@ class CancelMessage(Command[Done], frozen=True, tag=operation_tag):
 
 
 class Browse(Returns["MessageList"], frozen=True, tag=operation_tag):
-    """List messages in any state, without leasing them, by id. → `MessageList`."""
+    """List messages in any state, without leasing them, by id."""
 
     queue: str
     after: int
@@ -71,14 +71,14 @@ class Browse(Returns["MessageList"], frozen=True, tag=operation_tag):
 
 
 class GetMessage(Returns["MessageList"], frozen=True, tag=operation_tag):
-    """Show one message, whatever its state. → `MessageList` of one, or `Refused`."""
+    """Get one message, in any state, as a list of one."""
 
     queue: str
     message_id: int
 
 
 class FindMessages(Returns["MessageList"], frozen=True, tag=operation_tag):
-    """List messages that have the producer's own `key`, by id. → `MessageList`."""
+    """List the messages with the producer-assigned `key`, by id."""
 
     queue: str
     key: str
@@ -88,25 +88,25 @@ class FindMessages(Returns["MessageList"], frozen=True, tag=operation_tag):
 
 
 class GetHistory(Returns["MessageHistory"], frozen=True, tag=operation_tag):
-    """Tell what happened to a message, as far as it is kept. → `MessageHistory`."""
+    """Get the recorded history of a message."""
 
     queue: str
     message_id: int
 
 
 class ExplainMessage(Returns["Reasons"], frozen=True, tag=operation_tag):
-    """Explain why a message is not delivered now. → `Reasons`."""
+    """Explain why a message is not being delivered."""
 
     queue: str
     message_id: int
 
 
 class AwaitCompletion(Returns["MessageStatus"], frozen=True, tag=operation_tag):
-    """Tell how a message is once it is done, gone or given up; else as it is after `wait_ms`. → `MessageStatus`"""
+    """Wait up to `wait_ms` until a message is removed or dead-lettered, then return its status."""
 
     queue: str
     message_id: int
-    """0: the last one that was sent with `key`."""
+    """If 0, the last message that was sent with `key`."""
     key: str = ""
     wait_ms: int = 0
 
@@ -115,7 +115,7 @@ class AwaitCompletion(Returns["MessageStatus"], frozen=True, tag=operation_tag):
 
 
 class MessageInfo(msgspec.Struct, array_like=True, frozen=True):
-    """A message as it is."""
+    """The current state of a message."""
 
     message_id: int
     state: str
@@ -123,34 +123,37 @@ class MessageInfo(msgspec.Struct, array_like=True, frozen=True):
     attempts: int
     sent_ms: int
     due_ms: int
-    """When its lease or delay ends, else 0."""
+    """When its lease or delay ends; 0 if it has neither."""
     last_ms: int = 0
     """When it was last delivered."""
     consumer: str = ""
-    """Who got it then."""
+    """The consumer of the last delivery."""
     about: MessageMetadata | None = None
 
 
 class FinalState(msgspec.Struct, array_like=True, frozen=True):
-    """The end of a message that is not in its queue any more, as far as it is known."""
+    """How a message left its queue, as far as that is recorded."""
 
     what: str
-    """It was "acked", "moved", "cancelled", "expired" or "dropped"; or "purged" with all that were there, if it had not
-    gone before; "forgotten": it was acked, or ended otherwise longer ago than is kept; "unborn": no message has had its
-    id since the queue was created."""
+    """One of "acked", "moved", "cancelled", "expired" and "dropped", or:
+
+    - "purged": the queue was purged, unless the message had already been removed by then.
+    - "forgotten": it was acked, or the record of another ending has expired.
+    - "unborn": no message has had this id since the queue was created.
+    """
     at_ms: int = 0
-    """When that was; 0: it is not known."""
+    """When it left the queue; 0 if unknown."""
     why: str = ""
     queue: str = ""
-    """If it was moved: the queue in which it is now, or was."""
+    """If it was moved, the last queue that it reached."""
     message_id: int = 0
     """Its id there."""
     state: str = ""
-    """Its state there, as in `MessageInfo`, or how it ended there; "deleted": the queue is no more."""
+    """Its state there (as in `MessageInfo`), its final state there, or "deleted" if that queue was deleted."""
 
 
 class MessageList(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
-    """Messages in order of id. Their bodies are the block beside."""
+    """Messages in order of id. Their bodies are in the accompanying block."""
 
     messages: list[MessageInfo]
 
@@ -160,29 +163,29 @@ class MessageHistory(msgspec.Struct, array_like=True, frozen=True, tag=outcome_t
 
     sent_ms: int
     here: bool
-    """Whether it still is in its queue."""
+    """Whether the message is still in its queue."""
     events: list[Event]
     forgotten: int
-    """So many older events of it and its neighbours are not kept any more."""
+    """The number of older events of its chunk that were dropped."""
     fate: FinalState | None = None
-    """The message's fate, if it is not there."""
+    """The message's final state, if it has left the queue."""
 
 
 class MessageStatus(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
-    """How a message is, or what became of it, and what its consumer has left with it."""
+    """The current or final state of a message, and its consumer's note."""
 
     message_id: int
     state: str
-    """As in `MessageInfo`; empty: it is not there any more."""
+    """As in `MessageInfo`; empty if the message has left the queue."""
     reason: str = ""
-    """Why it is dead."""
+    """Why it was dead-lettered, if it is dead."""
     note: str | None = None
     fate: FinalState | None = None
-    """The message's fate, if it is not there."""
+    """The message's final state, if it has left the queue."""
 
     @property
     def is_end(self) -> bool:
-        """Whether there is nothing to wait for."""
+        """Whether the message has left the queue or is dead, so that waiting can end."""
         return self.fate is not None or self.state == "dead"
 
 
@@ -191,13 +194,13 @@ class Reason(msgspec.Struct, array_like=True, frozen=True):
 
     code: str
     until_ms: int = 0
-    """Until when it holds; 0: unknown."""
+    """Until when the reason applies; 0 if unknown."""
     detail: str = ""
-    """Who or what holds the message back."""
+    """The consumer, group or limit that blocks the message."""
 
 
 class Reasons(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
-    """All that keeps a message from being delivered now; nothing: it is next in its turn."""
+    """Everything that currently blocks a message's delivery. If there are no reasons, it only waits for its turn."""
 
     state: str
     """As in `MessageInfo`."""

@@ -9,13 +9,13 @@ from trimaran.storage.operations.tags import operation_tag, outcome_tag
 
 
 class AdoptMigration(Command[Done], frozen=True, tag=operation_tag):
-    """Declare valid the state of the replicas that had applied `applied_index` when they were migrated. → `Done`."""
+    """Declare valid the state of the replicas that had applied `applied_index` when they were migrated."""
 
     applied_index: int
 
 
 class FindIdempotencyKey(Returns["IdempotencyKeyFound"], frozen=True, tag=operation_tag):
-    """Look up the idempotency record under the digest `key`. → `IdempotencyKeyFound`."""
+    """Look up the idempotency record under the digest `key`."""
 
     key: bytes
 

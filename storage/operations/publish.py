@@ -12,37 +12,39 @@ from trimaran.storage.records import Original, Routed
 
 
 class Target(msgspec.Struct, array_like=True, frozen=True):
-    """A subscription that wants messages of a publish. Fields without a comment are the subscription's."""
+    """A subscription that matches messages of a publish. Undocumented fields are copied from the subscription."""
 
     subscription: str
     version: int
-    """The state in which it was looked at. In another it may want something else."""
+    """The subscription's version when the leader matched it. Another version may match other messages."""
     wanted: list[tuple[int, int]]
-    """Runs of the publish's messages: the first one's position, and how many."""
+    """The matching runs of messages, as (first position, count)."""
     queue: str = ""
     enveloped: bool = False
     dead_letter_queue: str = ""
 
 
 class Publish(Command["Published"], frozen=True, tag=operation_tag):
-    """Send messages to every queue that is to have them, all or none. → `Published`. They are the item's block."""
+    """Send messages atomically to the queues of all matching subscriptions. The messages are in the item's block."""
 
     topic: str
     count: int
     routing_keys: list[str] = []
-    """One for each message; none: all are empty."""
+    """One for each message, or an empty list if no message has a routing key."""
     runs: list[Run] = []
-    """As of `Send`."""
+    """As in `Send`."""
     enveloped: bool = False
-    """The block has the messages twice: subscriptions that are enveloped get the second form."""
+    """Whether the block has each message twice, raw and then enveloped. Enveloped subscriptions get the second form."""
     targets: list[Target] | None = None
-    """For the leader to fill in. It matches patterns and filters, as it stamps the time, so that replicas need not
-    agree on how to read JSON."""
+    """Filled in by the leader. It alone matches patterns and filters, just as it alone stamps the time, so replicas
+    need not agree on how to parse JSON.
+    """
     version: int = -1
-    """The topic's, when the leader looked."""
+    """The topic's version when the leader computed `targets`."""
     external_ids: list[str] = []
-    """The id that the gateway gave each message, such as the `MessageId` of SNS; none: they have none. A fifo topic
-    returns it for repeats. Needs level 8."""
+    """The id that the gateway gave each message, such as the `MessageId` of SNS; empty if they have none. A fifo topic
+    returns it for duplicates. Requires level 8.
+    """
 
     @property
     def is_valid(self) -> bool:
@@ -54,12 +56,12 @@ class Published(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
     """The messages were published."""
 
     message_id: int
-    """The first one's id in the topic. Those that follow have the next ones."""
+    """The id of the first message in the topic. The others have consecutive ids."""
     count: int
     at_ms: int
     """When they were published, by cluster time."""
     routed: list[Routed]
-    """Where they went, in order of subscription. One that is nowhere among it went nowhere."""
+    """The destinations, in order of subscription. A message that is not listed reached no queue."""
 
 
 class Repeat(msgspec.Struct, array_like=True, frozen=True):
@@ -70,13 +72,15 @@ class Repeat(msgspec.Struct, array_like=True, frozen=True):
 
 
 class PublishedWithRepeats(Published, frozen=True, tag=outcome_tag):
-    """The same, where a fifo topic has recognised repeats. Their own ids stay unused, and `routed` lists the copies of
-    their originals as duplicates. From level 8 on."""
+    """The outcome of a publish in which a fifo topic recognised duplicates. Returned from level 8 on.
+
+    The ids of the duplicates stay unused, and `routed` lists the copies of their originals as duplicates.
+    """
 
     repeats: list[Repeat]
 
 
 def originals_of(outcome: Published) -> dict[int, Original]:
-    """The originals of the repeats in a publish, by position."""
+    """Return the original of each duplicate in a publish, by position."""
     repeats = outcome.repeats if isinstance(outcome, PublishedWithRepeats) else []
     return {repeat.position: repeat.original for repeat in repeats}

@@ -14,18 +14,18 @@ from trimaran.storage.settings import QUEUE_NAME, QueueSettings, contradiction, 
 
 
 class PutQueue(Command["QueuePut"], frozen=True, tag=operation_tag):
-    """Create a queue, or replace its settings. → `QueuePut`."""
+    """Create a queue, or replace its settings."""
 
     queue: str
     settings: QueueSettings
     only_new: bool = False
-    """Refuse if there is one."""
+    """Refuse if the queue exists."""
     instead_of: QueueSettings | None = None
-    """Refuse unless there is one, with these settings."""
+    """Compare-and-set: refuse unless the queue exists with exactly these settings."""
     pause: bool = False
-    """Refuse a new one of a name that `DeleteQueue` keeps from it."""
+    """Refuse to create the queue while its name is reserved by a `DeleteQueue` with `pause`."""
     owner: str = ""
-    """The access key that creates it, if there is one: the queue counts for it."""
+    """The access key whose quota a new queue uses; empty if there is none."""
 
     @property
     def is_valid(self) -> bool:
@@ -40,68 +40,68 @@ class PutQueue(Command["QueuePut"], frozen=True, tag=operation_tag):
 
 
 class DeleteQueue(Command[Done], frozen=True, tag=operation_tag):
-    """Forget a queue and every message in it. → `Done`."""
+    """Delete a queue and all its messages."""
 
     queue: str
     pause: bool = False
-    """For `QUEUE_PAUSE_MS`, keep its name from those who create queues with a pause, too."""
+    """Reserve the name for `QUEUE_PAUSE_MS`. The reservation affects only a `PutQueue` with `pause`."""
     last_id: int | None = None
-    """Refuse unless this is the id of the last message that came in."""
+    """Refuse unless this is the id of the last message that arrived."""
 
 
 class PurgeQueue(Command["Purged"], frozen=True, tag=operation_tag):
-    """Forget every message in a queue, leased ones too. → `Purged`."""
+    """Delete all messages of a queue, including leased ones."""
 
     queue: str
     pause: bool = False
-    """Refuse if it was done less than `QUEUE_PAUSE_MS` ago."""
+    """Refuse if the last purge was less than `QUEUE_PAUSE_MS` ago."""
     last_id: int | None = None
-    """Refuse unless this is the id of the last message that came in."""
+    """Refuse unless this is the id of the last message that arrived."""
 
 
 # --- queries ----------------------------------------------------------------------------------------------------------
 
 
 class GetQueue(Returns["QueueInfo"], frozen=True, tag=operation_tag):
-    """Show one queue's settings and counts. → `QueueInfo`."""
+    """Get a queue's settings and counts."""
 
     queue: str
 
 
 class ListQueues(Returns["QueueList"], frozen=True, tag=operation_tag):
-    """List queues by name; fewer than `limit` when much is to be read for them. → `QueueList`."""
+    """List queues by name. A page has fewer than `limit` queues if their records are large."""
 
     after: str = ""
     """Only names after this one."""
     limit: int = 1000
     patterns: list[str] = []
-    """Only names that one of them matches (`storage.roles.matches`); none: all."""
+    """Only names that match one of these (`storage.roles.matches`); if empty, all names."""
     oldest: bool = False
-    """With `oldest_ms`."""
+    """Whether to compute `QueueInfo.oldest_ms`."""
 
 
 # --- outcomes ---------------------------------------------------------------------------------------------------------
 
 
 class QueuePut(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
-    """The queue now has these settings."""
+    """The queue now has the requested settings."""
 
     created: bool
-    """It did not exist before."""
+    """Whether the queue is new."""
     changed: bool
-    """Its settings differ from those before."""
+    """Whether its settings changed."""
     dead_letter_queue_missing: bool = False
-    """There is no queue yet of the name that its dead-letter queue has."""
+    """Whether its dead-letter queue is configured but does not exist yet."""
 
 
 class Purged(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
-    """The messages were forgotten."""
+    """`count` messages were deleted."""
 
     count: int
 
 
 class QueueInfo(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
-    """A queue as it is."""
+    """The current settings and counts of a queue."""
 
     queue: str
     settings: QueueSettings
@@ -110,20 +110,20 @@ class QueueInfo(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
     leased: int
     delayed: int
     bytes: int
-    """Bodies and properties of its messages, as sent."""
+    """The total size of the bodies and properties of its messages."""
     dead: int = 0
     changed_ms: int = 0
-    """When its settings last changed; 0: never."""
+    """When its settings last changed; 0 if never."""
     active: str = ""
-    """The consumer that alone receives (single-active queues)."""
+    """The active consumer of a single-active queue."""
     oldest_ms: int = 0
-    """If it was asked for: since when the one has been ready that has waited longest, 0 for none."""
+    """When the longest-waiting ready message became ready; 0 if there is none, or if this was not requested."""
     filter_indexes: list[FilterIndexInfo] = []
-    """Filters that consumers ask with, if the queue was asked for by name."""
+    """The consumer filters in use. Only `GetQueue` fills this in."""
     counts: Counts = msgspec.field(default_factory=Counts)
-    """How many messages something has happened to so far."""
+    """Counters of message events since the queue was created."""
     last_id: int = 0
-    """The id of the last message that came in, sent or moved here. Ids count up from 1."""
+    """The id of the last message that was sent or moved here. Ids count up from 1."""
 
 
 class QueueList(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):

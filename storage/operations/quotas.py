@@ -11,7 +11,7 @@ from trimaran.storage.roles import is_pattern
 
 
 class PutQuota(Command["QuotaPut"], frozen=True, tag=operation_tag):
-    """Set a quota, or replace the one of the same pattern. → `QuotaPut`. See `storage.records.Quota`."""
+    """Set a quota, or replace the one of the same pattern. See `storage.records.Quota`."""
 
     quota: Quota
 
@@ -22,24 +22,24 @@ class PutQuota(Command["QuotaPut"], frozen=True, tag=operation_tag):
 
 
 class DeleteQuota(Command[Done], frozen=True, tag=operation_tag):
-    """Delete a quota. → `Done`."""
+    """Delete a quota."""
 
     pattern: str
 
 
 class ListQuotas(Returns["QuotaList"], frozen=True, tag=operation_tag):
-    """List all quotas by pattern, and what is used of each. → `QuotaList`."""
+    """List all quotas by pattern, with their usage."""
 
 
 class QuotaPut(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
-    """The quota holds."""
+    """The quota is set."""
 
     created: bool
-    """There was none of this pattern."""
+    """Whether no quota with this pattern existed before."""
 
 
 class QuotaList(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
-    """Quotas, and what is used of each."""
+    """Quotas, and the usage of each."""
 
     quotas: list[Quota]
     used: list[Usage]

@@ -21,33 +21,35 @@ from trimaran.storage.records import DeadLetterInfo
 
 
 class Receive(Command["Received"], frozen=True, tag=operation_tag):
-    """Lease ready messages. → `Received`, perhaps with no messages."""
+    """Lease ready messages. The outcome may have no deliveries."""
 
     queue: str
     messages_max: int
     lease_ms: int
-    """0: as the queue says."""
+    """The lease duration; 0 for the queue's default."""
     token: int
-    """63 random bits, made by the gateway. A receipt is this and the message's id."""
+    """The lease token: 63 random bits from the gateway. A receipt consists of the token and a message id."""
     wait_ms: int = 0
-    """So long the leader holds the operation back, unlogged, until something is ready. -1: as the queue says."""
+    """How long the leader may hold the operation, unlogged, until a message is ready; -1 for the queue's default."""
     consumer: str = ""
-    """Who receives."""
+    """The name of the consumer."""
     filter: str = ""
-    """JSON, see `storage.filters.filter`. Only messages that match are leased, of those already indexed. Empty: any."""
+    """A JSON filter (`storage.filters.filter`). If set, only messages that are indexed and match it are leased."""
     filter_on: Literal["attributes", "body"] = "attributes"
     filter_index: int = 0
-    """The leader puts the number of the filter's index here in place of the filter, if there is one (see
-    `storage.rules.filter_indexes`)."""
+    """The number of the filter's index. If the index exists, the leader sets this and clears `filter` (see
+    `storage.rules.filter_indexes`).
+    """
     owner: str = ""
-    """The access key that asks with a filter, if there is one: the filter index counts for it."""
+    """The access key that is charged for the filter index; empty if there is none."""
     others: list[int] = []
-    """The tokens of other receives that ask for the same: each, and the first, gets one message. Only where there is a
-    `backlog`; elsewhere the first one is served alone."""
+    """The tokens of identical receives that were merged into this one. Each receive gets one message. If the queue
+    cannot report a `Received.backlog`, only the first receive is served.
+    """
 
     @property
     def filter_id(self) -> str:
-        """Its filter with what that looks at: equal for equal filters. Empty: it has none."""
+        """A string that is equal for equal filters on the same part of a message; empty if there is no filter."""
         return f"{self.filter_on} {self.filter}" if self.filter else ""
 
     @property
@@ -72,7 +74,7 @@ class Receive(Command["Received"], frozen=True, tag=operation_tag):
 
 
 class MessageMetadata(msgspec.Struct, array_like=True, frozen=True):
-    """Options of delivered messages, as their consumers see them. See `storage.records.Extras`."""
+    """The message options that consumers see. See `storage.records.Extras`."""
 
     priority: int = 0
     group: str = ""
@@ -80,9 +82,9 @@ class MessageMetadata(msgspec.Struct, array_like=True, frozen=True):
     dedup_id: str = ""
     expires_ms: int = 0
     first_ms: int = 0
-    """When they were first delivered; 0: never."""
+    """When the messages were first delivered; 0 if never."""
     dead: DeadLetterInfo | None = None
-    """Why they were given up elsewhere before."""
+    """The dead-letter details, if they were dead-lettered."""
     topic: str = ""
     publish_id: int = 0
     schedule: str = ""
@@ -91,30 +93,30 @@ class MessageMetadata(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Delivery(msgspec.Struct, array_like=True, frozen=True):
-    """Messages of one receive that were sent together, one after another."""
+    """Consecutive messages of one receive that were sent together."""
 
     message_id: int
-    """The first one's id. Those that follow have the next ones."""
+    """The id of the first message. The others have consecutive ids."""
     count: int
     attempt: int
-    """1 for their first delivery."""
+    """The delivery attempt, counted from 1."""
     sent_ms: int
     about: MessageMetadata | None = None
-    """None if all is default."""
+    """None if all options have their defaults."""
 
 
 class Received(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
-    """Messages are leased. Their bodies are the block beside."""
+    """The leased messages. Their bodies are in the accompanying block."""
 
     token: int
     until_ms: int
     """When the lease ends, by cluster time."""
     deliveries: list[Delivery]
     indexing: bool = False
-    """There are none because not all messages have been matched yet."""
+    """Whether there are no deliveries because the filter's index is incomplete."""
     timed_out_id: int = 0
-    """If there are none: the last message that took too long to match; 0: none did."""
+    """If there are no deliveries, the last message whose matching timed out; 0 if none did."""
     tokens: list[int] = []
-    """If several receives were served (`Receive.others`): the token of each delivery, which is one message."""
+    """For a merged receive (`Receive.others`), the token of each delivery. Each delivery is then one message."""
     backlog: bool = False
-    """At least `BACKLOG_MESSAGES` more are ready, for whoever asks: receives may ask together."""
+    """Whether at least `BACKLOG_MESSAGES` more are ready for any consumer, so that gateways may merge receives."""

@@ -1,4 +1,4 @@
-"""Operations, queries and outcomes of moving dead letters."""
+"""Operations, queries and outcomes for redriving dead letters."""
 
 from __future__ import annotations
 
@@ -14,19 +14,20 @@ EVERY_LETTER = RedriveFilter()
 
 
 class StartRedrive(Command["RedriveTask"], frozen=True, tag=operation_tag):
-    """Move dead letters of a queue to others. → `RedriveTask`."""
+    """Start a task that moves dead letters of a queue to other queues."""
 
     queue: str
     to: str = ""
-    """The queue to which they go; empty: each goes to where it was given up."""
+    """The destination queue. If empty, each message returns to the queue in which it was dead-lettered."""
     filter: RedriveFilter = EVERY_LETTER
-    """Which of them are moved."""
+    """Selects the dead letters to move."""
     rate: Rate | None = None
     undo: int = 0
-    """Move back what this task has moved instead. `to` and `filter` do not count then."""
+    """If not 0, undo the moves of this task instead. `to` and `filter` are then ignored."""
     patterns: list[str] = []
-    """Without `to`: only to queues whose names one of them matches (`storage.roles.matches`); of an undo: only from
-    such. None: all."""
+    """Patterns (`storage.roles.matches`) that limit the destinations if `to` is empty, or the queues that an undo moves
+    messages back from. If empty, all queues are allowed.
+    """
     last_id: int | None = None
     """Only messages with ids up to this one."""
 
@@ -44,7 +45,7 @@ class StartRedrive(Command["RedriveTask"], frozen=True, tag=operation_tag):
 
 
 class CancelRedrive(Command["RedriveTask"], frozen=True, tag=operation_tag):
-    """Stop a task where it is; fine if it has ended. → `RedriveTask`."""
+    """Stop a task, leaving moved messages where they are. Succeeds if the task has already ended."""
 
     queue: str
     task: int
@@ -70,41 +71,41 @@ class RetryDeadLetter(Command["Retried"], frozen=True, tag=operation_tag):
 
 
 class StepRedrive(Command[Done], frozen=True, tag=operation_tag):
-    """Move messages of a task: the leader's own. → `Done`, and nothing if it is not the task's next `step`."""
+    """Move a batch of a task's messages. Proposed by the leader, and ignored unless `step` is the task's next step."""
 
     number: int
-    """The queue's."""
+    """The queue's number."""
     task: int
     step: int
     runs: list[tuple[int, int]]
-    """Ids, each with how many messages from there on are moved."""
+    """The messages to move, as (first id, count)."""
     upto: int
-    """The task has now looked at all ids up to here."""
+    """The task has now scanned all ids up to this one."""
     target: int = 0
-    """Of an undo: that was in this one of the queues that it looks through."""
+    """For an undo, the index in `Redrive.targets` of the queue that `upto` refers to."""
     looked: int = 0
-    """So many messages were looked at since the last step."""
+    """The number of messages scanned since the last step."""
     held: int = 0
-    """So many of them were wanted but leased."""
+    """How many of the scanned messages matched but were leased."""
     cause: str = ""
-    """It cannot go on, and why."""
+    """If set, the task cannot continue, and this is the refusal code."""
 
 
 class GetRedrive(Returns["RedriveTask"], frozen=True, tag=operation_tag):
-    """Show one task. → `RedriveTask`."""
+    """Get one task."""
 
     queue: str
     task: int
 
 
 class ListRedrives(Returns["RedriveTasks"], frozen=True, tag=operation_tag):
-    """List the latest tasks of a queue, the newest first. → `RedriveTasks`."""
+    """List the latest tasks of a queue, the newest first."""
 
     queue: str
 
 
 class PreviewRedrive(Returns["RedrivePreview"], frozen=True, tag=operation_tag):
-    """Count what a task would move, as far as one look goes. → `RedrivePreview`."""
+    """Count the messages that a task would move, in one bounded scan."""
 
     queue: str
     to: str = ""
@@ -115,7 +116,7 @@ class PreviewRedrive(Returns["RedrivePreview"], frozen=True, tag=operation_tag):
 
 
 class GroupDeadLetters(Returns["DeadLetterGroups"], frozen=True, tag=operation_tag):
-    """Count the dead letters by reason and origin, as far as one look goes. → `DeadLetterGroups`."""
+    """Count dead letters by reason and source queue, in one bounded scan."""
 
     queue: str
     after: int = 0
@@ -123,7 +124,7 @@ class GroupDeadLetters(Returns["DeadLetterGroups"], frozen=True, tag=operation_t
 
 
 class RedriveTask(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
-    """A task of a queue."""
+    """A redrive task, and the queue that it belongs to."""
 
     queue: str
     redrive: Redrive
@@ -146,19 +147,19 @@ class RedrivePreview(msgspec.Struct, array_like=True, frozen=True, tag=outcome_t
     """Messages that a task would move."""
 
     looked: int
-    """So many were looked at."""
+    """The number of messages scanned."""
     held: int
-    """So many of them are wanted but leased."""
+    """How many of them match but are leased."""
     destinations: dict[str, int]
-    """So many would be moved, by where they would go."""
+    """The number of messages that would be moved, by destination."""
     upto: int
-    """The look ended with this id."""
+    """The last id that was scanned."""
     complete: bool
-    """That was all."""
+    """Whether the scan reached the end of the queue."""
 
 
 class DeadLetterGroup(msgspec.Struct, array_like=True, frozen=True):
-    """Dead letters that were given up in the same queue for the same reason."""
+    """Dead letters with the same source queue and the same reason."""
 
     reason: str
     queue: str
@@ -166,9 +167,9 @@ class DeadLetterGroup(msgspec.Struct, array_like=True, frozen=True):
     first_id: int
     last_id: int
     first_ms: int
-    """When the first of them was given up."""
+    """When the first of them was dead-lettered."""
     last_ms: int
-    """When the last of them was."""
+    """When the last of them was dead-lettered."""
 
 
 class DeadLetterGroups(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
@@ -176,9 +177,9 @@ class DeadLetterGroups(msgspec.Struct, array_like=True, frozen=True, tag=outcome
 
     groups: list[DeadLetterGroup]
     upto: int
-    """The look ended with this id."""
+    """The last id that was scanned."""
     complete: bool
-    """That was all."""
+    """Whether the scan reached the end of the queue."""
 
 
 RedriveOperation = StartRedrive | CancelRedrive | RetryDeadLetter

@@ -15,14 +15,14 @@ Kind = Literal["producer", "consumer"]
 
 
 class PutRegistration(Command["RegistrationPut"], frozen=True, tag=operation_tag):
-    """Register a producer or a consumer, or change its name and type. → `RegistrationPut`."""
+    """Register a producer or a consumer, or change its name and type."""
 
     kind: Kind
     id: str
     name: str
     type_: str
     owner: str = ""
-    """The access key that registers it, if there is one: it counts for that."""
+    """The access key whose quota this registration uses; empty if there is none."""
 
     @property
     def is_valid(self) -> bool:
@@ -35,7 +35,7 @@ class PutRegistration(Command["RegistrationPut"], frozen=True, tag=operation_tag
 
 
 class DeleteRegistration(Command[Done], frozen=True, tag=operation_tag):
-    """Forget a producer or a consumer. What it has sent or holds stays. → `Done`."""
+    """Delete the registration of a producer or consumer. Its messages and leases are not affected."""
 
     kind: Kind
     id: str
@@ -47,21 +47,21 @@ class DeleteRegistration(Command[Done], frozen=True, tag=operation_tag):
 
 
 class GetRegistration(Returns["RegistrationList"], frozen=True, tag=operation_tag):
-    """Show one producer or consumer. → `RegistrationList` of one, or `Refused`."""
+    """Get one producer or consumer, as a list of one."""
 
     kind: Kind
     id: str
 
 
 class ListRegistrations(Returns["RegistrationList"], frozen=True, tag=operation_tag):
-    """List producers or consumers by id. → `RegistrationList`."""
+    """List producers or consumers by id."""
 
     kind: Kind
     after: str = ""
     """Only ids after this one."""
     limit: int = 1000
     patterns: list[str] = []
-    """Only ids that one of them matches (`storage.roles.matches`); none: all."""
+    """Only ids that match one of these (`storage.roles.matches`); if empty, all ids."""
 
 
 # --- outcomes ---------------------------------------------------------------------------------------------------------
@@ -71,9 +71,9 @@ class RegistrationPut(msgspec.Struct, array_like=True, frozen=True, tag=outcome_
     """The producer or consumer is registered."""
 
     created: bool
-    """It was not before."""
+    """Whether the registration is new."""
     changed: bool
-    """Its name or type differs from the one before."""
+    """Whether its name or type changed."""
 
 
 class RegistrationList(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
@@ -81,7 +81,7 @@ class RegistrationList(msgspec.Struct, array_like=True, frozen=True, tag=outcome
 
     parties: list[Registration]
     waiting: list[int] | None = None
-    """How many receives of each wait at the leader now; None where it was not the leader that was asked."""
+    """The number of waiting receives of each consumer; None unless the leader answered the query."""
 
 
 RegistrationOperation = PutRegistration | DeleteRegistration

@@ -13,12 +13,12 @@ from trimaran.storage.records import Schedule
 
 
 class PutSchedule(Command["SchedulePut"], frozen=True, tag=operation_tag):
-    """Create a schedule, or replace its plan. → `SchedulePut`."""
+    """Create a schedule, or replace its plan."""
 
     schedule: str
     plan: Plan
     owner: str = ""
-    """The access key that creates it, if there is one: the schedule counts for it."""
+    """The access key whose quota a new schedule uses; empty if there is none."""
 
     @property
     def is_valid(self) -> bool:
@@ -27,41 +27,40 @@ class PutSchedule(Command["SchedulePut"], frozen=True, tag=operation_tag):
 
 
 class DeleteSchedule(Command[Done], frozen=True, tag=operation_tag):
-    """Forget a schedule. What it has sent stays. → `Done`."""
+    """Delete a schedule. Messages that it has sent are not affected."""
 
     schedule: str
 
 
 class PauseSchedule(Command["SchedulePut"], frozen=True, tag=operation_tag):
-    """Pause a schedule, or let it go on. → `SchedulePut`."""
+    """Pause or resume a schedule."""
 
     schedule: str
     paused: bool
 
 
 class FireSchedule(Command["ScheduleFired"], frozen=True, tag=operation_tag):
-    """Send a schedule's message, the item's block: the leader's own, when its time has come. → `ScheduleFired`.
+    """Send a schedule's message, which is in the item's block. Proposed by the leader when a run is due.
 
-    Nothing happens unless the schedule still is in the state that `version` and `due_ms` name: so it happens once,
-    whoever leads.
+    The operation is ignored unless `version` and `due_ms` still match the schedule. Each run therefore happens once,
+    even across leader changes.
     """
 
     schedule: str
     version: int
     due_ms: int
     next_ms: int
-    """When its time comes again."""
+    """The time of the following run."""
     occurrence_ms: int = 0
-    """The time that is sent for; 0: none. Then the leader only says when the next one is, or leaves out what was
-    missed."""
+    """The scheduled time to send for. If 0, the leader only sets the next run, or skips missed runs."""
     missed: bool = False
-    """It comes late, after an outage or a pause."""
+    """Whether the run is late because of an outage or a pause."""
     trouble: str = ""
-    """Why it cannot be sent; empty: it can."""
+    """Why the message cannot be sent; empty if it can."""
     targets: list[Target] | None = None
-    """If the schedule publishes: as of `Publish`."""
+    """As `Publish.targets`, if the schedule publishes to a topic."""
     topic_version: int = -1
-    """The same."""
+    """As `Publish.version`, if the schedule publishes to a topic."""
 
     @property
     def is_valid(self) -> bool:
@@ -70,47 +69,48 @@ class FireSchedule(Command["ScheduleFired"], frozen=True, tag=operation_tag):
 
 
 class GetSchedule(Returns["ScheduleInfo"], frozen=True, tag=operation_tag):
-    """Show one schedule. → `ScheduleInfo`."""
+    """Get one schedule."""
 
     schedule: str
 
 
 class ListSchedules(Returns["ScheduleList"], frozen=True, tag=operation_tag):
-    """List schedules by name; fewer than `limit` when their messages are large. → `ScheduleList`."""
+    """List schedules by name; fewer than `limit` when their messages are large."""
 
     after: str = ""
     """Only names after this one."""
     limit: int = 1000
     patterns: list[str] = []
-    """Only names that one of them matches (`storage.roles.matches`); none: all."""
+    """Only names that match one of these (`storage.roles.matches`); if empty, all names."""
 
 
 # --- outcomes ---------------------------------------------------------------------------------------------------------
 
 
 class SchedulePut(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
-    """The schedule now has this plan."""
+    """The schedule now has the requested plan."""
 
     created: bool
-    """It did not exist before."""
+    """Whether the schedule is new."""
     changed: bool
-    """Its plan differs from the one before."""
+    """Whether its plan changed."""
     next_ms: int
     """As in `storage.records.Schedule`."""
     after_ms: int
-    """The same."""
+    """As in `storage.records.Schedule`."""
 
 
 class ScheduleFired(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
-    """A schedule's time has come."""
+    """The result of a schedule's run."""
 
     what: str
-    """Its message was "sent", "skipped" or "refused"; "passed": nothing was to be sent; "stale": the schedule was not
-    in the state that was meant."""
+    """"sent", "skipped" or "refused" for its message, "passed" if there was nothing to send, or "stale" if the schedule
+    had changed since the leader read it.
+    """
 
 
 class ScheduleInfo(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
-    """A schedule as it is."""
+    """The current state of a schedule."""
 
     schedule: Schedule
 

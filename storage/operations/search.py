@@ -1,4 +1,4 @@
-"""Queries that find messages, and the consumers that hold them."""
+"""Queries that find messages, the consumers that lease them, and stuck work."""
 
 from __future__ import annotations
 
@@ -14,41 +14,38 @@ LAST_NUMBER = 2**32 - 1
 
 
 class SearchMessages(Returns["MessagesFound"], frozen=True, tag=operation_tag):
-    """Find messages by their id, by the producer's own key, or by who holds them, some queues at a time.
-
-    → `MessagesFound`.
-    """
+    """Find messages by id, by producer-assigned key or by leasing consumer, in a limited number of queues per call."""
 
     text: str
     """A key, or the name of a consumer."""
     by: Literal["consumer", "key", "id"] = "consumer"
     message_id: int = 0
     queue: str = ""
-    """The one queue in which to look for the id; empty: all."""
+    """The queue in which to look for the id; if empty, all queues."""
     start: int = LAST_NUMBER
-    """Queues are searched by their numbers, from this one down."""
+    """The queue number at which to start. Queues are searched in descending order of number."""
     patterns: list[str] = []
-    """Only queues whose names one of them matches (`storage.roles.matches`); none: all."""
+    """Only queues whose names match one of these (`storage.roles.matches`); if empty, all queues."""
 
 
 class SearchContent(Returns["ContentFound"], frozen=True, tag=operation_tag):
-    """Find messages of a queue whose body, key or attributes contain a text, some at a time. → `ContentFound`."""
+    """Find messages of a queue whose body, key or attributes contain a text, in one bounded scan."""
 
     queue: str
     text: str
-    """A to Z match in either case."""
+    """The text to find. ASCII letters match case-insensitively."""
     after: int = 0
     """Only ids above this one."""
 
 
 class ListHolders(Returns["HolderList"], frozen=True, tag=operation_tag):
-    """List the consumers that hold leases in a queue. → `HolderList`."""
+    """List the consumers that hold leases in a queue."""
 
     queue: str
 
 
 class FoundMessage(msgspec.Struct, array_like=True, frozen=True):
-    """A message that was searched for."""
+    """A search result."""
 
     queue: str
     message_id: int
@@ -58,19 +55,19 @@ class FoundMessage(msgspec.Struct, array_like=True, frozen=True):
     by: str
     """The field that matched: "id", "key", "consumer" or "content"."""
     excerpt: str = ""
-    """Its content around the text."""
+    """The content around the matching text."""
 
 
 class MessagesFound(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
-    """Messages that were found, and how far was looked."""
+    """Search results, and where to continue."""
 
     messages: list[FoundMessage]
     next_start: int | None = None
-    """Where the next look starts; None: no queue is left."""
+    """The `start` for the next query; None if all queues have been searched."""
 
 
 class ContentFound(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
-    """Messages that contain the text, and the last id that was looked at."""
+    """Messages that contain the text, and the last id that was scanned."""
 
     messages: list[FoundMessage]
     upto: int
@@ -78,7 +75,10 @@ class ContentFound(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag
 
 
 class Holder(msgspec.Struct, array_like=True):
-    """A consumer with leases. It has held `message_id` longest, since `since_ms`; the first ends at `until_ms`."""
+    """A consumer with leases.
+
+    Its oldest lease is on `message_id`, and began at `since_ms`. Its first lease to expire ends at `until_ms`.
+    """
 
     consumer: str
     leased: int
@@ -88,7 +88,7 @@ class Holder(msgspec.Struct, array_like=True):
 
 
 class HolderList(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
-    """Consumers, first the one that has held a message longest; and how many leased messages were not counted."""
+    """Consumers with leases, oldest lease first. `more` is the number of leased messages that they do not include."""
 
     holders: list[Holder]
     more: int

@@ -10,14 +10,14 @@ from trimaran.storage.options import Run
 
 
 class Send(Command["Sent"], frozen=True, tag=operation_tag):
-    """Add messages to a queue, all or none. → `Sent`. Their bodies are the item's block."""
+    """Add messages to a queue atomically. Their bodies are in the item's block."""
 
     queue: str
     count: int
     runs: list[Run] = []
-    """Options of the messages, from the first one on; none: no message has any."""
+    """The options of the messages, in order; empty if no message has any."""
     counted: list[int] = []
-    """Bytes that each message counts towards the queue's `body_bytes_max`; none: those of its body."""
+    """The size that each message counts towards the queue's `body_bytes_max`. If empty, the body sizes count."""
 
     @property
     def is_valid(self) -> bool:
@@ -26,24 +26,24 @@ class Send(Command["Sent"], frozen=True, tag=operation_tag):
 
 
 class SentRun(msgspec.Struct, array_like=True, frozen=True):
-    """Messages of a send, one after another."""
+    """Consecutive messages of a send."""
 
     message_id: int
-    """The first one's id. Those that follow have the next ones."""
+    """The id of the first message. The others have consecutive ids."""
     count: int
     duplicate: bool
-    """They were sent before, and these are the originals' ids."""
+    """Whether they are duplicates. If so, the ids are those of the originals."""
     sent_ms: int = 0
-    """When they were sent; of duplicates, as the queue's present dedup window tells it."""
+    """When they were sent. For duplicates, this is derived from the queue's current deduplication window."""
 
 
 class Sent(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
     """The messages were sent."""
 
     message_id: int
-    """The first one's id. Those that follow have the next ones."""
+    """The id of the first new message. The others have consecutive ids."""
     count: int
     at_ms: int
     """When they were sent, by cluster time."""
     runs: list[SentRun] = []
-    """If some of them were duplicates: what became of each, in order."""
+    """The result for each message, in order. Empty unless some were duplicates."""

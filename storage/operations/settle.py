@@ -17,11 +17,11 @@ from trimaran.storage.operations.tags import operation_tag, outcome_tag
 
 
 class Claim(msgspec.Struct, array_like=True, frozen=True):
-    """Messages that are held under one lease. Receipts decode to these."""
+    """Consecutive messages under one lease. Receipts decode to claims."""
 
     token: int
     message_id: int
-    """The first one's id. Those that follow have the next ones."""
+    """The id of the first message. The others have consecutive ids."""
     count: int
 
 
@@ -34,14 +34,14 @@ def _are_notes(notes: dict[int, str]) -> bool:
 
 
 class Ack(Command["Settled"], frozen=True, tag=operation_tag):
-    """Acknowledge messages that were handled: forget those still held under their claim's token. → `Settled`."""
+    """Acknowledge processed messages: delete those that are still leased under their claim's token."""
 
     queue: str
     claims: list[Claim]
     late: bool = True
-    """Also those whose lease has ended, if nobody has received them since."""
+    """Also ack messages whose lease has expired, if they have not been delivered again."""
     notes: dict[int, str] = {}
-    """Results of the messages, by id: kept as long as their history."""
+    """Results by message id. They are kept as long as the messages' history."""
 
     @property
     def is_valid(self) -> bool:
@@ -50,20 +50,21 @@ class Ack(Command["Settled"], frozen=True, tag=operation_tag):
 
 
 class Nack(Command["Settled"], frozen=True, tag=operation_tag):
-    """Return messages that were not handled. They are ready again, or given up if that was their last attempt. →
-    `Settled`."""
+    """Return unprocessed messages to the queue, or dead-letter them if this was their last attempt."""
 
     queue: str
     claims: list[Claim]
     delay_ms: int = -1
-    """So long they wait before; -1: as long as the queue's backoff says."""
+    """The retry delay; -1 for the queue's backoff."""
     reason: str = ""
     late: bool = False
-    """It is no error if their lease has ended, as long as nobody has received them since. They stay as they are."""
+    """Do not report an expired lease as stale if the messages have not been delivered again. They are left
+    unchanged.
+    """
     unseen: bool = False
-    """Nobody has worked on them: the delivery was no attempt, and its receipts are void."""
+    """The messages never reached a handler: do not count the delivery as an attempt, and invalidate its receipts."""
     give_up: bool = False
-    """They never will be handled: they are given up now, whatever attempts are left."""
+    """Dead-letter the messages now, regardless of their remaining attempts."""
 
     @property
     def is_valid(self) -> bool:
@@ -72,16 +73,16 @@ class Nack(Command["Settled"], frozen=True, tag=operation_tag):
 
 
 class Extend(Command["Settled"], frozen=True, tag=operation_tag):
-    """Hold messages longer, or shorter. → `Settled`."""
+    """Extend or shorten the leases of messages."""
 
     queue: str
     claims: list[Claim]
     lease_ms: int
-    """From now on, instead of until their present deadline."""
+    """The new lease duration, counted from now."""
     late: bool = False
-    """Also those whose lease has ended, if nobody has received them since and the queue does not limit leases."""
+    """Also renew expired leases, if the messages have not been delivered again and the queue does not limit leases."""
     notes: dict[int, str] = {}
-    """How far they are, by id."""
+    """Progress notes by message id."""
 
     @property
     def is_valid(self) -> bool:
@@ -90,12 +91,12 @@ class Extend(Command["Settled"], frozen=True, tag=operation_tag):
 
 
 class Settled(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
-    """All claimed messages were settled, but for those that are `stale`."""
+    """All claimed messages were settled, except those in `stale`."""
 
     stale: list[int]
-    """Messages no longer held under their claim's token."""
+    """The ids of messages that were no longer leased under their claim's token."""
     stale_per_claim: list[int] = []
-    """How many of them each claim has, one after another; empty if there are none, or only one claim."""
+    """How many ids in `stale` belong to each claim, in order. Empty if none are stale or there is only one claim."""
 
 
 SettleOperation = Ack | Nack | Extend

@@ -1,4 +1,4 @@
-"""The operation by which time takes effect."""
+"""The operation that runs due timers."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from trimaran.storage.operations.tags import operation_tag, outcome_tag
 
 
 class RunTimers(Command["TimersRun"], frozen=True, tag=operation_tag):
-    """Run timers that are due: end leases and delays, expire messages, clean. → `TimersRun`."""
+    """Run the timers that are due: end leases and delays, expire messages, and delete obsolete records."""
 
     steps_max: int
-    """So many steps at most."""
+    """The maximum number of steps."""
 
 
 class TimersRun(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
-    """`steps` due steps were done."""
+    """The number of timer steps that were run."""
 
     steps: int

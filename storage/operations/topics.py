@@ -13,22 +13,22 @@ from trimaran.storage.records import Routed
 from trimaran.storage.settings import QUEUE_NAME, TOPIC_NAME
 
 SCOPE_LABEL, GROUP_SCOPE = "FifoThroughputScope", "MessageGroup"
-"""The label, and its text, with which a fifo topic compares dedup ids within each group. They are the names of SNS."""
+"""The label name and value that make a fifo topic deduplicate within each group. Both come from SNS."""
 
 # --- operations -------------------------------------------------------------------------------------------------------
 
 
 class PutTopic(Command["TopicPut"], frozen=True, tag=operation_tag):
-    """Create a topic, or change the labels of one. → `TopicPut`."""
+    """Create a topic, or change the labels of one."""
 
     topic: str
     fifo: bool = False
     labels: dict[str, str] = {}
-    """They are added to those it has, in place of those of the same name. An empty text takes one off."""
+    """Labels to add or replace. An empty value removes the label."""
     when: Literal["ever", "new", "there"] = "ever"
-    """With "new", a topic that is there is left alone; with "there", none is created."""
+    """With "new", an existing topic is left unchanged. With "there", a missing topic is not created."""
     owner: str = ""
-    """The access key that creates it, if there is one: the topic counts for it."""
+    """The access key whose quota a new topic uses; empty if there is none."""
     expected_labels: dict[str, str] = {}
     """Values that the topic's labels must currently have; an empty value stands for an absent label. Needs level 8."""
 
@@ -39,13 +39,13 @@ class PutTopic(Command["TopicPut"], frozen=True, tag=operation_tag):
 
 
 class DeleteTopic(Command[Done], frozen=True, tag=operation_tag):
-    """Forget a topic, its subscriptions, and where its messages went. What is in queues stays there. → `Done`."""
+    """Delete a topic, its subscriptions and its routing records. Messages in queues are not affected."""
 
     topic: str
 
 
 class PutSubscription(Command["TopicPut"], frozen=True, tag=operation_tag):
-    """Create a subscription, or replace it. → `TopicPut`. See `storage.records.Subscription`."""
+    """Create a subscription, or replace it. See `storage.records.Subscription`."""
 
     topic: str
     name: str
@@ -55,10 +55,10 @@ class PutSubscription(Command["TopicPut"], frozen=True, tag=operation_tag):
     filter_on: Literal["attributes", "body"] = "attributes"
     enveloped: bool = False
     instead_of: int = -1
-    """The version it must have; 0: it must not be there; -1: whatever it is now."""
+    """The expected current version; 0 if the subscription must not exist, or -1 for no condition."""
     dead_letter_queue: str = ""
     early: bool = False
-    """The queue need not be there yet."""
+    """Whether to allow a queue that does not exist yet."""
 
     @property
     def is_valid(self) -> bool:
@@ -72,7 +72,7 @@ class PutSubscription(Command["TopicPut"], frozen=True, tag=operation_tag):
 
 
 class DeleteSubscription(Command[Done], frozen=True, tag=operation_tag):
-    """Forget a subscription. What it took stays in its queue. → `Done`."""
+    """Delete a subscription. Messages that it has routed stay in its queue."""
 
     topic: str
     name: str
@@ -82,34 +82,34 @@ class DeleteSubscription(Command[Done], frozen=True, tag=operation_tag):
 
 
 class GetTopic(Returns["TopicInfo"], frozen=True, tag=operation_tag):
-    """Show one topic. → `TopicInfo`."""
+    """Get one topic."""
 
     topic: str
 
 
 class ListTopics(Returns["TopicList"], frozen=True, tag=operation_tag):
-    """List topics by name. → `TopicList`."""
+    """List topics by name."""
 
     after: str = ""
     """Only names after this one."""
     limit: int = 1000
     patterns: list[str] = []
-    """Only names that one of them matches (`storage.roles.matches`); none: all."""
+    """Only names that match one of these (`storage.roles.matches`); if empty, all names."""
 
 
 class ListSubscriptions(Returns["SubscriptionList"], frozen=True, tag=operation_tag):
-    """List a topic's subscriptions by name. → `SubscriptionList`."""
+    """List a topic's subscriptions by name."""
 
     topic: str
     after: str = ""
     """Only names after this one."""
     limit: int = 1000
     only: str = ""
-    """The one of this name, if it is there."""
+    """If set, only the subscription with this name."""
 
 
 class Sample(msgspec.Struct, array_like=True, frozen=True):
-    """A message that is not to be sent."""
+    """A message for a dry run of a publish."""
 
     routing_key: str
     body: bytes
@@ -117,14 +117,14 @@ class Sample(msgspec.Struct, array_like=True, frozen=True):
 
 
 class PreviewPublish(Returns["Verdicts"], frozen=True, tag=operation_tag):
-    """Try out which subscriptions would take messages published now, and why others would not. → `Verdicts`."""
+    """Dry-run a publish: report which subscriptions would match the messages, and why the others would not."""
 
     topic: str
     messages: list[Sample]
 
 
 class GetRoutes(Returns["MessageRoutes"], frozen=True, tag=operation_tag):
-    """Find where a message of the topic was routed to. → `MessageRoutes`."""
+    """Get the queues that a published message was routed to."""
 
     topic: str
     message_id: int
@@ -134,24 +134,24 @@ class GetRoutes(Returns["MessageRoutes"], frozen=True, tag=operation_tag):
 
 
 class TopicPut(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
-    """The topic or subscription is as it was asked for."""
+    """The topic or subscription is now in the requested state."""
 
     created: bool
-    """It did not exist before."""
+    """Whether it is new."""
     changed: bool
-    """It differs from what was there before."""
+    """Whether it changed."""
 
 
 class TopicInfo(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
-    """A topic as it is."""
+    """The current state of a topic."""
 
     topic: str
     fifo: bool
     created_ms: int
     subscriptions: int
-    """How many it has."""
+    """The number of subscriptions."""
     published: int
-    """How many messages were published to it so far."""
+    """The number of messages published so far."""
     labels: dict[str, str] = {}
 
 
@@ -162,7 +162,7 @@ class TopicList(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
 
 
 class SubscriptionInfo(msgspec.Struct, array_like=True, frozen=True):
-    """A subscription as it is. See `storage.records.Subscription`."""
+    """The current state of a subscription. See `storage.records.Subscription`."""
 
     topic: str
     name: str
@@ -173,7 +173,7 @@ class SubscriptionInfo(msgspec.Struct, array_like=True, frozen=True):
     enveloped: bool
     created_ms: int
     queue_exists: bool
-    """There is a queue of that name that may take the messages."""
+    """Whether the queue exists and is compatible with the topic."""
     version: int
     dead_letter_queue: str = ""
 
@@ -185,7 +185,7 @@ class SubscriptionList(msgspec.Struct, array_like=True, frozen=True, tag=outcome
 
 
 class Verdict(msgspec.Struct, array_like=True, frozen=True):
-    """Whether a subscription takes a message, and if not, why."""
+    """Whether a subscription would receive a message, and if not, why."""
 
     subscription: str
     queue: str
@@ -194,7 +194,7 @@ class Verdict(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Verdicts(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
-    """For each message the verdicts of all subscriptions, in order of name."""
+    """For each message, the verdicts of all subscriptions in order of name."""
 
     messages: list[list[Verdict]]
 

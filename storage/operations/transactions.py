@@ -1,4 +1,4 @@
-"""Transactions and their outcome: sends and settlements that happen together or not at all."""
+"""Transactions: sends and settlements that are applied atomically."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ def count_messages(step: Step) -> int:
 
 
 class Transaction(Command["Committed"], frozen=True, tag=operation_tag):
-    """Do all steps or nothing. → `Committed`, or the `Refused` of the first step that cannot be done.
+    """Apply all steps or none. If a step is refused, its refusal is the outcome.
 
-    A claim that is stale refuses the whole; `Refused.stale` names the messages.
+    A stale claim refuses the whole transaction, and `Refused.stale` lists its messages.
     """
 
     steps: list[Step]
     block_bytes: list[int] = []
-    """Bytes of each send's block: the item's block is these, one after another."""
+    """The size of each send's block. The item's block is their concatenation."""
 
     @property
     def is_valid(self) -> bool:
@@ -39,7 +39,7 @@ class Transaction(Command["Committed"], frozen=True, tag=operation_tag):
 
 
 class Committed(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
-    """The transaction has happened."""
+    """The transaction was committed."""
 
     outcomes: list[Sent | Settled]
-    """Of its steps, in order."""
+    """The outcomes of its steps, in order."""

@@ -1,1 +1,1 @@
-"""Reads of the state: they change nothing."""
+"""Read-only queries of the state."""

@@ -1,4 +1,4 @@
-"""Answers about access keys."""
+"""Queries about access keys."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from trimaran.storage.work import usage
 
 
 def access_changed_index(state: State) -> int:
-    """Find the log entry that last made or revoked an access key; 0: none ever was."""
+    """Return the index of the log entry that last changed an access key or a quota; 0 if there was none."""
     found = state.get(keys.ACCESS)
     return 0 if found is None else records.decode_access(found).changed_index
 
 
 def answer(state: State) -> AccessKeyList:
-    """List the access keys, and the quotas with them."""
+    """List the access keys and the quotas."""
     found = state.scan(keys.ACCESS, b"\x00")
     return AccessKeyList(
         [records.decode_access_key(record) for _, record in found],

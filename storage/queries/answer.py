@@ -1,4 +1,4 @@
-"""The door to all queries. Nothing is changed by them, and they see exactly what has been applied."""
+"""The entry point for all queries. Queries change nothing, and see exactly the applied state."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ from trimaran.storage.queries.shard import stored_fingerprint
 
 
 def answer(state: State, query: Query) -> tuple[Outcome, bytes]:
-    """Answer a query, with the block of bodies that belongs to the outcome."""
+    """Answer a query. Returns the outcome and its block of message bodies."""
     if isinstance(query, MessageQuery):
         return messages.answer(state, query)
     if isinstance(query, StuckQuery):

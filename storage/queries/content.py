@@ -1,4 +1,4 @@
-"""Finding messages of a queue by what is in them. There is no index: they are read, a few at a time."""
+"""Content search in a queue. There is no index, so each query scans a limited number of messages."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ from trimaran.storage.properties import decode_properties
 from trimaran.storage.work.deliveries import fitting
 from trimaran.storage.work.segments import message_sizes
 
-LOOK_MESSAGES, LOOK_SEGMENTS, LOOK_BYTES = 500, 100, 256 * 1024
-"""One look ends at the first of these: after a millisecond or two the replica goes on to serve."""
+SCAN_MESSAGES_MAX, SCAN_SEGMENTS_MAX, SCAN_BYTES_MAX = 500, 100, 256 * 1024
+"""A scan ends at the first of these limits, so that it blocks the replica for only a millisecond or two."""
 AROUND_BYTES = 60
-"""So much before and after the text is quoted: about a line in all."""
+"""The context before and after a match in an excerpt: about one line in total."""
 
 
 def answer(state: State, query: SearchContent) -> ContentFound | Refused:
-    """Answer with those of the next messages that contain the text."""
+    """Scan the next messages, and return those that contain the text."""
     if not (fits(query.text, KEY_BYTES_MAX) and 0 <= query.after < ID_END):
         return Refused(MALFORMED)
     queue = find_queue(state, query.queue)
@@ -30,12 +30,12 @@ def answer(state: State, query: SearchContent) -> ContentFound | Refused:
     # Most bodies are JSON, in which "Zoë" may be written "Zo\u00eb".
     spellings = sorted({text.encode().lower() for text in (query.text, json.dumps(query.text)[1:-1])})
     found: list[FoundMessage] = []
-    upto, looked, bytes_left = query.after, 0, LOOK_BYTES
+    upto, looked, bytes_left = query.after, 0, SCAN_BYTES_MAX
     for number, (chunk_id, chunk, segment) in enumerate(segments_after(state, queue, query.after)):
-        if number == LOOK_SEGMENTS or looked == LOOK_MESSAGES or bytes_left <= 0:
+        if number == SCAN_SEGMENTS_MAX or looked == SCAN_MESSAGES_MAX or bytes_left <= 0:
             return ContentFound(found, upto, False)
         first, end = max(segment.first, upto + 1 - chunk_id), segment.first + segment.count
-        sizes = message_sizes(chunk, first, min(end - first, LOOK_MESSAGES - looked))
+        sizes = message_sizes(chunk, first, min(end - first, SCAN_MESSAGES_MAX - looked))
         count, taken_bytes = fitting(sizes, bytes_left, at_least=1)
         key = "" if chunk.extras is None else chunk.extras.key
         for message_id, message in enumerate(read_messages(state, chunk, first, first + count), chunk_id + first):
@@ -48,7 +48,7 @@ def answer(state: State, query: SearchContent) -> ContentFound | Refused:
 
 
 def _content(message: StoredMessage, key: str) -> bytes:
-    """Put the body, the key and each attribute on a line of its own."""
+    """Return the searchable content: the body, the key and each attribute on separate lines."""
     lines = [bytes(message.body)]
     if key:
         lines.append(key.encode())

@@ -1,4 +1,4 @@
-"""Deliveries: the messages that a receive has leased, with their bodies out of the log."""
+"""Reads the messages that a receive has leased, with their bodies, from the log."""
 
 from __future__ import annotations
 
@@ -18,30 +18,30 @@ from trimaran.storage.records import Chunk, Queue
 from trimaran.storage.work.deliveries import delivery
 
 GARBLED = "it was damaged before it was stored"
-"""The reason for which a garbled message is given up."""
+"""The dead-letter reason for a garbled message."""
 
 _FIRST = attrgetter("first")
 
 
 class DeliveryReader:
-    """Looks up what the receives of one entry have taken, and the chunk that they share once.
+    """Reads the deliveries of the receives in one entry, decoding a chunk that they share only once.
 
-    Nothing may be applied while it is used.
+    No entry may be applied while it is in use.
     """
 
     def __init__(self, state: State) -> None:
         self._state = state
         self._queues: dict[str, Queue | None] = {}
         self._last: tuple[int, int, Chunk] | None = None
-        """The chunk that was looked at last, with its queue's number and its own."""
+        """The last chunk that was read, as (queue number, chunk id, chunk)."""
         self.garbled: list[Nack] = []
-        """Operations that give up the garbled messages which were left out."""
+        """Operations that dead-letter the garbled messages which were omitted."""
 
     def received(self, name: str, outcome: Received) -> tuple[Received, bytes]:
-        """Make a receive's deliveries with their bodies; those no longer held under its token are left out.
+        """Return a receive's deliveries and their bodies, omitting messages that are no longer leased under its token.
 
-        They all are held right after the receive: then the outcome itself comes back. A retried receive finds them as
-        they are now.
+        Immediately after the receive, all of them are leased, and `outcome` itself is returned. A retried receive gets
+        their current state.
         """
         if name not in self._queues:
             self._queues[name] = find_queue(self._state, name)
@@ -53,7 +53,7 @@ class DeliveryReader:
         runs: list[tuple[Chunk, int, int]] = []
         for token, taken in zip(outcome.tokens or repeat(outcome.token), outcome.deliveries, strict=False):
             first_id, end_id = taken.message_id, taken.message_id + taken.count
-            while first_id < end_id:  # the chunk may have been cut into pieces since
+            while first_id < end_id:  # the chunk may have been split since
                 found = self._chunk_of(queue, first_id)
                 if found is None:
                     later = self._state.first(keys.chunk_prefix(queue.number), keys.u64(first_id))
@@ -67,14 +67,14 @@ class DeliveryReader:
                     if segment.first >= end_id - chunk_id:
                         break
                     if segment.token == token and begin < end:
-                        # Under the same lease it is as it was taken. (A receive that is asked again after it was
-                        # forgotten leases anew, under the same token.)
+                        # Under the same lease, the delivery is unchanged. A receive that is retried after its outcome
+                        # was deleted leases again under the same token, so compare the attempt too.
                         is_as_taken = end - begin == taken.count and segment.attempts == taken.attempt
-                        made = taken if is_as_taken else delivery(chunk_id, chunk, segment, begin, end - begin)
-                        deliveries.append(made)
+                        current = taken if is_as_taken else delivery(chunk_id, chunk, segment, begin, end - begin)
+                        deliveries.append(current)
                         if outcome.tokens:
                             tokens.append(token)
-                        if runs and runs[-1][0] is chunk and runs[-1][2] == begin:  # neighbours are read at once
+                        if runs and runs[-1][0] is chunk and runs[-1][2] == begin:  # read adjacent runs together
                             begin = runs.pop()[1]
                         runs.append((chunk, begin, end))
                 first_id = chunk_id + chunk.count
@@ -89,19 +89,21 @@ class DeliveryReader:
         return outcome, join(chosen)
 
     def _without_garbled(self, name: str, outcome: Received, messages: list[StoredMessage]) -> Received:
-        """Name the sound ones of a receive's `messages`, to be looked up again, and have the others given up."""
-        sound, kinds, claims = Received(outcome.token, outcome.until_ms, [], tokens=[]), map(type, messages), []
+        """Return an outcome with only the intact `messages`, to be read again, and queue a nack for the garbled
+        ones.
+        """
+        intact, kinds, claims = Received(outcome.token, outcome.until_ms, [], tokens=[]), map(type, messages), []
         for token, taken in zip(outcome.tokens or repeat(outcome.token), outcome.deliveries, strict=False):
             for message_id in range(taken.message_id, taken.message_id + taken.count):
                 if next(kinds) is GarbledMessage:
                     claims.append(Claim(token, message_id, 1))
                     continue
-                # No lease has attempt 0, so the delivery is made anew from its chunk.
-                sound.deliveries.append(msgspec.structs.replace(taken, message_id=message_id, count=1, attempt=0))
+                # No lease has attempt 0, so the delivery is rebuilt from its chunk.
+                intact.deliveries.append(msgspec.structs.replace(taken, message_id=message_id, count=1, attempt=0))
                 if outcome.tokens:
-                    sound.tokens.append(token)
+                    intact.tokens.append(token)
         self.garbled.append(Nack(name, claims, reason=GARBLED, give_up=True))
-        return sound
+        return intact
 
     def _chunk_of(self, queue: Queue, message_id: int) -> tuple[int, Chunk] | None:
         if self._last is not None:

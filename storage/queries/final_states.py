@@ -1,4 +1,4 @@
-"""Fates of messages that are not in their queue any more: when and why they went, and where they are now."""
+"""Final states of messages that have left their queue: when and why they left, and where they are now."""
 
 from __future__ import annotations
 
@@ -12,29 +12,29 @@ from trimaran.storage.records import DEAD, Chunk, Event, History, Note, Queue, S
 from trimaran.storage.work import history
 
 MOVES_MAX = 16
-"""Queues through which a message is followed: dead letters that are redriven may go round."""
+"""Maximum moves through which a message is followed. Redriven dead letters can move in a cycle."""
 
 FORGOTTEN, PURGED, NEVER_SENT, DELETED = "forgotten", "purged", "unborn", "deleted"
 
 
 def not_found(state: State, queue: Queue, message_id: int) -> Refused:
-    """Refuse a query for a message that is not there, with its fate."""
-    return Refused(MESSAGE_NOT_FOUND, fate=_fate(state, queue, message_id))
+    """Build the refusal for a message that is not in its queue, including its final state."""
+    return Refused(MESSAGE_NOT_FOUND, fate=_final_state(state, queue, message_id))
 
 
 def history_of(
     state: State, queue: Queue, message_id: int, found: tuple[int, Chunk, Segment] | None
 ) -> MessageHistory | Refused:
-    """Tell a message's history; `found` is where it stands."""
+    """Return a message's history. `found` is its location if it is still in the queue."""
     kept = _find_history(state, queue, message_id)
     if kept is None:
         return not_found(state, queue, message_id) if found is None else MessageHistory(found[1].sent_ms, True, [], 0)
-    fate = _fate(state, queue, message_id) if found is None else None
+    fate = _final_state(state, queue, message_id) if found is None else None
     return MessageHistory(kept[0].sent_ms, found is not None, kept[1], kept[0].forgotten, fate)
 
 
 def status_of(state: State, query: AwaitCompletion) -> MessageStatus | Refused:
-    """Tell how a message is, or what became of it."""
+    """Return the current or final state of a message."""
     queue = find_queue(state, query.queue)
     if queue is None:
         return Refused(QUEUE_NOT_FOUND)
@@ -44,7 +44,7 @@ def status_of(state: State, query: AwaitCompletion) -> MessageStatus | Refused:
     found, note = find_message(state, queue, message_id), _find_note(state, queue, message_id)
     text = None if note is None else note.text
     if found is None:
-        fate = _fate(state, queue, message_id)
+        fate = _final_state(state, queue, message_id)
         if fate.what == NEVER_SENT:
             return Refused(MESSAGE_NOT_FOUND, fate=fate)
         return MessageStatus(message_id, "", "", text, fate)
@@ -53,7 +53,7 @@ def status_of(state: State, query: AwaitCompletion) -> MessageStatus | Refused:
 
 
 def _last_with_key(state: State, queue: Queue, key: str) -> int:
-    """The last message that was sent with a key of its producer, as far as that is known; 0: there is none."""
+    """Return the id of the last known message with a producer-assigned key, or 0."""
     ends = keys.u64(ID_END)
     prefixes = keys.key_prefix(queue.number, key), keys.gone_key_prefix(queue.number, key)
     found = [state.floor(prefix, ends) for prefix in prefixes]
@@ -65,8 +65,8 @@ def _find_note(state: State, queue: Queue, message_id: int) -> Note | None:
     return None if found is None else records.decode_note(found)
 
 
-def _fate(state: State, queue: Queue, message_id: int) -> FinalState:
-    end = _end_of(state, queue, message_id)
+def _final_state(state: State, queue: Queue, message_id: int) -> FinalState:
+    end = _final_event(state, queue, message_id)
     if end.what != history.MOVED:
         return FinalState(end.what, end.at_ms, end.why)
     there, place = end, ""
@@ -79,7 +79,7 @@ def _fate(state: State, queue: Queue, message_id: int) -> FinalState:
         if found is not None:
             place = state_of(found[2])
             break
-        later = _end_of(state, target, there.message_id)
+        later = _final_event(state, target, there.message_id)
         place = later.what
         if later.what != history.MOVED:
             break
@@ -87,7 +87,7 @@ def _fate(state: State, queue: Queue, message_id: int) -> FinalState:
     return FinalState(end.what, end.at_ms, end.why, there.who, there.message_id, place)
 
 
-def _end_of(state: State, queue: Queue, message_id: int) -> Event:
+def _final_event(state: State, queue: Queue, message_id: int) -> Event:
     """Find the event by which a message left a queue."""
     if message_id >= queue.next_id:
         return Event(0, 1, queue.created_ms, NEVER_SENT)
@@ -100,12 +100,12 @@ def _end_of(state: State, queue: Queue, message_id: int) -> Event:
         return Event(0, 1, note.acked_ms, history.ACKED)
     if message_id < queue.purged_id:
         return Event(0, 1, queue.purged_ms, PURGED)
-    is_told = 0 < queue.history_from_id <= message_id and (kept is None or not kept[0].forgotten)
-    return Event(0, 1, 0, history.ACKED if is_told else FORGOTTEN)
+    is_recorded = 0 < queue.history_from_id <= message_id and (kept is None or not kept[0].forgotten)
+    return Event(0, 1, 0, history.ACKED if is_recorded else FORGOTTEN)
 
 
 def _find_history(state: State, queue: Queue, message_id: int) -> tuple[History, list[Event]] | None:
-    """Find the history in which a message is, and its own events; None if nothing is kept of it."""
+    """Return the history that covers a message and the message's own events, or None if there is no history."""
     found = state.floor(keys.history_prefix(queue.number), keys.u64(message_id))
     if found is None:
         return None

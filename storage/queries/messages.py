@@ -1,4 +1,4 @@
-"""Answers about single messages: pages of them, where one stands, and why it is not delivered."""
+"""Queries about messages: pages of messages, the state of one message, and why it is not being delivered."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ from trimaran.storage.work.segments import message_sizes
 
 
 def answer(state: State, query: MessageQuery) -> tuple[Outcome, bytes]:
-    """Answer a query, with the block of bodies that belongs to the outcome."""
+    """Answer a query. Returns the outcome and its block of message bodies."""
     match query:
         case Browse() | FindMessages():
             if not (0 <= query.after < ID_END and 0 < query.limit <= BATCH_MESSAGES_MAX):
@@ -45,7 +45,7 @@ def answer(state: State, query: MessageQuery) -> tuple[Outcome, bytes]:
         case GetMessage() | GetHistory() | ExplainMessage():
             if not 0 <= query.message_id < ID_END:
                 return Refused(MALFORMED), b""
-            return _look_at(state, query)
+            return _inspect(state, query)
         case AwaitCompletion():
             if not 0 <= query.message_id < ID_END or len(query.key.encode()) > KEY_BYTES_MAX:
                 return Refused(MALFORMED), b""
@@ -64,7 +64,7 @@ def _browse(state: State, query: Browse | FindMessages) -> tuple[Outcome, bytes]
 def _page(
     state: State, segments: Iterable[tuple[int, Chunk, Segment]], after: int, limit: int
 ) -> tuple[Outcome, bytes]:
-    """Gather up to `limit` messages with ids above `after`, of segments in order of id."""
+    """Collect up to `limit` messages with ids above `after` from segments that are sorted by id."""
     listed: list[MessageInfo] = []
     chosen: list[StoredMessage] = []
     bytes_left = RECEIVE_BYTES_MAX
@@ -95,7 +95,7 @@ def _listed(chunk_id: int, chunk: Chunk, segment: Segment, position: int) -> Mes
 
 
 def keyed_after(state: State, queue: Queue, key: str, after: int) -> Iterator[tuple[int, Chunk, Segment]]:
-    """Yield the segments of messages with the producer's own `key` above `after`. Each is alone in its chunk."""
+    """Yield the segments of messages with the producer-assigned `key` and ids above `after`. Each has its own chunk."""
     prefix = keys.key_prefix(queue.number, key)
     for found, _ in state.scan(prefix, keys.u64(after + 1)):
         chunk_id = keys.read_u64(found[len(prefix) :])
@@ -104,7 +104,7 @@ def keyed_after(state: State, queue: Queue, key: str, after: int) -> Iterator[tu
             yield chunk_id, chunk, segment
 
 
-def _look_at(state: State, query: GetMessage | GetHistory | ExplainMessage) -> tuple[Outcome, bytes]:
+def _inspect(state: State, query: GetMessage | GetHistory | ExplainMessage) -> tuple[Outcome, bytes]:
     queue = find_queue(state, query.queue)
     if queue is None:
         return Refused(QUEUE_NOT_FOUND), b""
@@ -125,7 +125,7 @@ def _look_at(state: State, query: GetMessage | GetHistory | ExplainMessage) -> t
 def _reasons(
     state: State, queue: Queue, chunk_id: int, chunk: Chunk, segment: Segment, position: int
 ) -> Iterator[Reason]:
-    """Find what keeps a message from being delivered now."""
+    """Yield the reasons why a message cannot be delivered now."""
     if segment.token > 0:
         yield Reason("leased", segment.due_ms, segment.consumer)
         return
@@ -164,12 +164,12 @@ def _group_reasons(
         first = state.first(prefix)
         head_id = keys.read_u64(first[0][len(prefix) :]) if first is not None else chunk_id
         head = records.decode_chunk(state.get(keys.chunk_key(queue.number, head_id)) or b"")
-        living = [segment for segment in head.segments if segment.due_ms != DEAD]
-        if living and head_id + living[0].first < chunk_id + position:
+        live = [segment for segment in head.segments if segment.due_ms != DEAD]
+        if live and head_id + live[0].first < chunk_id + position:
             if group.in_flight:
                 yield Reason("group_in_flight", 0, f"{group.in_flight} messages of group {name} are leased")
-            detail = f"message {head_id + living[0].first} of group {name} comes first"
-            yield Reason("behind_in_group", max(living[0].due_ms, 0), detail)
+            detail = f"message {head_id + live[0].first} of group {name} comes first"
+            yield Reason("behind_in_group", max(live[0].due_ms, 0), detail)
     if settings.group_concurrency_max and group.in_flight >= settings.group_concurrency_max:
         detail = f"{group.in_flight} of {settings.group_concurrency_max} of group {name} are leased"
         yield Reason("group_concurrency", 0, detail)

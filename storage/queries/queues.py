@@ -1,4 +1,4 @@
-"""Answers about queues, and what a receive would find in one."""
+"""Queries about queues, and estimates of the messages that a receive would find."""
 
 from __future__ import annotations
 
@@ -29,11 +29,11 @@ from trimaran.storage.rules import filter_indexes
 from trimaran.storage.work import rates
 
 OLDEST_LOOKED_AT = 16
-"""Chunks that are looked at for the message that has waited longest: a scrape asks it of hundreds of queues."""
+"""Maximum chunks inspected to find the oldest ready message. A metrics scrape does this for hundreds of queues."""
 
 
 def answer(state: State, query: QueueQuery) -> Outcome:
-    """Answer with one queue, or with a page of them."""
+    """Return one queue, or a page of queues."""
     match query:
         case GetQueue():
             queue = find_queue(state, query.queue)
@@ -43,10 +43,10 @@ def answer(state: State, query: QueueQuery) -> Outcome:
 
 
 class Receivable(NamedTuple):
-    """Messages that a queue could deliver now.
+    """An estimate of the messages that a queue could deliver now.
 
-    About so many messages, to `consumer` alone (single-active queues; empty: to anybody). At `changes_ms` (cluster
-    time) that is another answer by time alone; 0: only by what is done to the queue.
+    If `consumer` is set, only that consumer can receive them (single-active queues). `changes_ms` is the cluster time
+    at which the estimate changes without any operation; 0 if only operations change it.
     """
 
     messages: int
@@ -55,10 +55,10 @@ class Receivable(NamedTuple):
 
 
 def receivable(state: State, name: str, now_ms: int, receive: Receive | None = None) -> Receivable:
-    """Estimate what a receive would find, with its filter if it has one; None: one without a filter.
+    """Estimate the messages that a receive would find, using the filter of `receive` if it has one.
 
-    A group counts as one message: it has one at least. A receive whose filter has no index yet, or was not used for
-    long, always finds something: it has that noted.
+    A group counts as one message, its minimum. If the filter has no index yet, or has not been used for a while, the
+    estimate is positive, so that the receive is logged and creates or refreshes the index.
     """
     queue = find_queue(state, name)
     if queue is None:
@@ -79,14 +79,14 @@ def receivable(state: State, name: str, now_ms: int, receive: Receive | None = N
     if settings.concurrency_max:
         messages = max(0, min(messages, settings.concurrency_max - queue.leased))
     if settings.single_active and (queue.leased or queue.active_until_ms > now_ms):
-        if not queue.active:  # what others have from before waits to be given back
+        if not queue.active:  # leases from before the queue became single-active must end first
             return Receivable(0)
         return Receivable(messages, queue.active, max(changes_ms, queue.active_until_ms))
     return Receivable(messages, "", changes_ms)
 
 
 def is_unindexed(state: State, receive: Receive, next_id: int) -> bool:
-    """Whether messages with ids below `next_id` are still to be put to a receive's filter."""
+    """Whether messages with ids below `next_id` remain to be matched against a receive's filter."""
     queue = find_queue(state, receive.queue) if receive.filter else None
     filter_index = None if queue is None else filter_indexes.find_filter_index(state, queue, receive)
     if queue is None or filter_index is None:
@@ -123,8 +123,8 @@ def _info_with_filter_indexes(state: State, queue: Queue) -> QueueInfo:
     return msgspec.structs.replace(_info(queue), filter_indexes=infos, oldest_ms=_oldest(state, queue)[0])
 
 
-def _shared_beginning(patterns: Sequence[str]) -> str:
-    """Find how all names begin that match any of these."""
+def _common_prefix(patterns: Sequence[str]) -> str:
+    """Return a prefix shared by all names that match any of the patterns."""
     shared, last = min(patterns, default="").partition("*")[0], max(patterns, default="")
     while not last.startswith(shared):
         shared = shared[:-1]
@@ -135,7 +135,7 @@ def _list_queues(state: State, query: ListQueues) -> QueueList:
     queues: list[QueueInfo] = []
     bytes_left = LIST_BYTES_MAX
     is_wanted = matcher(query.patterns)
-    shared = _shared_beginning(query.patterns)
+    shared = _common_prefix(query.patterns)
     for key, number in state.scan(keys.QUEUE_NAMES, max(query.after, shared).encode()):
         name = key[1:].decode()
         if not name.startswith(shared):
@@ -159,11 +159,10 @@ def _list_queues(state: State, query: ListQueues) -> QueueList:
 
 
 def _oldest(state: State, queue: Queue) -> tuple[int, int]:
-    """Since when the message has been ready that has waited longest; 0 for none.
-    And what was read for that, as `LIST_BYTES_MAX` counts it.
+    """Return when the longest-waiting ready message became ready (0 if none), and the bytes read to find it.
 
-    Marks come by rank, then in the order of sending: behind one that was ready at once no other of its rank has waited
-    longer, unless it came back more than once.
+    The bytes are counted as for `LIST_BYTES_MAX`. Marks sort by rank, then by send order. Once a chunk has been ready
+    since it was sent, no later chunk of its rank has waited longer, unless it was requeued more than once.
     """
     prefix, start = keys.ready_prefix(queue.number), b""
     # Level 7 overlooks blocked groups, so that all nodes of a cluster with mixed releases report the same age.

@@ -1,4 +1,4 @@
-"""Answers about quotas."""
+"""Queries about quotas."""
 
 from __future__ import annotations
 
@@ -8,6 +8,6 @@ from trimaran.storage.work.usage import table, used_by
 
 
 def answer(state: State) -> QuotaList:
-    """List all quotas, and what is used of each."""
+    """List all quotas with their usage."""
     quotas = list(table(state).values())
     return QuotaList(quotas, [used_by(state, quota.pattern) for quota in quotas])

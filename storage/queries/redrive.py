@@ -1,8 +1,7 @@
-"""Answers about dead letters: what a redrive would move, what its next step moves, and their groups.
+"""Queries about dead letters: redrive previews, the next step of a task, and counts by reason.
 
-Nothing here changes anything. One look goes through so many runs of messages and bytes and no more, because it is done
-in a tick of the leader. A task's next step is looked up by the leader alone and then proposed, so filters are matched
-once, on one replica.
+Each scan is limited in segments and bytes, because it runs within a tick of the leader. Only the leader computes a
+task's next step and then proposes it, so filters are matched once, on one replica.
 """
 
 from __future__ import annotations
@@ -43,7 +42,7 @@ from trimaran.storage.work.segments import message_sizes
 def answer(
     state: State, query: GetRedrive | ListRedrives | PreviewRedrive | GroupDeadLetters, budget: Budget | None = None
 ) -> Outcome:
-    """Answer a query. Its look at messages ends when the budget is spent."""
+    """Answer a query. A scan of messages ends when the budget is spent."""
     queue = find_queue(state, query.queue)
     if queue is None:
         return Refused(QUEUE_NOT_FOUND)
@@ -67,15 +66,15 @@ def answer(
 # --- filters ----------------------------------------------------------------------------------------------------------
 
 
-class Wanted:
-    """A compiled filter of dead letters. Raises `FilterError` when it cannot be compiled."""
+class DeadLetterFilter:
+    """A compiled filter for dead letters. Raises `FilterError` if it is invalid."""
 
     def __init__(self, chosen: RedriveFilter) -> None:
         self._dead = _compiled(chosen.dead)
         self._parts = [each for each in (_compiled(chosen.attributes), _compiled(chosen.body, body=True)) if each]
 
-    def may_want(self, segment: Segment, budget: Budget) -> bool:
-        """Whether why they were given up does not speak against the messages of a segment."""
+    def matches_details(self, segment: Segment, budget: Budget) -> bool:
+        """Whether the dead-letter details of a segment match."""
         if self._dead is None:
             return True
         dead = None if segment.redriven else segment.dead
@@ -85,10 +84,10 @@ class Wanted:
 
     @property
     def reads(self) -> bool:
-        """Whether it looks at the messages themselves."""
+        """Whether the filter needs to read the messages' attributes or bodies."""
         return bool(self._parts)
 
-    def wants(self, part: StoredMessage, budget: Budget) -> bool:
+    def matches_content(self, part: StoredMessage, budget: Budget) -> bool:
         """Whether attributes and body match."""
         for each in self._parts:
             verdict = each.evaluate(each.fields(part))
@@ -99,7 +98,7 @@ class Wanted:
 
 
 def dead_fields(dead: DeadLetterInfo) -> dict[str, str | int]:
-    """Make the fields that a filter sees of why messages were given up."""
+    """Return the dead-letter details as fields for a filter."""
     return {
         "queue": dead.queue,
         "reason": dead.reason,
@@ -114,18 +113,18 @@ def _compiled(text: str, *, body: bool = False) -> Filter | None:
     return compile_filter(text, "body" if body else "attributes") if text else None
 
 
-wanted_by = lru_cache(maxsize=64)(Wanted)
-"""The compiled filter: a task's is asked for at each step."""
+compiled_filter = lru_cache(maxsize=64)(DeadLetterFilter)
+"""Compiles a filter, with a cache, because every step of a task needs it."""
 
 
-# --- looking ----------------------------------------------------------------------------------------------------------
+# --- scanning ---------------------------------------------------------------------------------------------------------
 
 
-class _Look:
-    """One look at the messages of a queue with ids above `after` and below `until_id`, in order.
+class _Scan:
+    """One bounded scan of a queue's messages with ids above `after` and below `until_id`, in order.
 
-    `choose` says where the messages of a segment would go; nowhere if that is empty. `runs` and `destinations` are then
-    what is to be moved, `messages_max` at most.
+    `choose` returns the destination of a segment's messages, or an empty string to skip them. Afterwards, `runs` and
+    `destinations` describe up to `messages_max` messages to move.
     """
 
     def __init__(
@@ -134,7 +133,7 @@ class _Look:
         queue: Queue,
         after: int,
         until_id: int,
-        wanted: Wanted | None,
+        wanted: DeadLetterFilter | None,
         choose: Callable[[Segment], str],
         messages_max: int,
         budget: Budget,
@@ -144,12 +143,12 @@ class _Look:
         self.runs: list[tuple[int, int]] = []
         self.destinations: Counter[str] = Counter()
         self.upto, self.looked, self.held = after, 0, 0
-        self.complete = self._go(queue, until_id, choose)
+        self.complete = self._scan_segments(queue, until_id, choose)
         if self.complete:
             self.upto = max(after, until_id - 1)
 
-    def _go(self, queue: Queue, until_id: int, choose: Callable[[Segment], str]) -> bool:
-        """Look at one segment after another. Returns whether that was all."""
+    def _scan_segments(self, queue: Queue, until_id: int, choose: Callable[[Segment], str]) -> bool:
+        """Scan the segments in order. Returns whether the scan is complete."""
         segments_left = REDRIVE_LOOK_SEGMENTS_MAX
         for chunk_id, chunk, segment in segments_after(self._state, queue, self.upto):
             first = max(segment.first, self.upto + 1 - chunk_id)
@@ -160,22 +159,22 @@ class _Look:
                 return False
             segments_left -= 1
             name = choose(segment)
-            if not name or (self._wanted is not None and not self._wanted.may_want(segment, self._budget)):
-                self._passed(chunk_id + end - 1, end - first)
-            elif not self._look_at(chunk_id, chunk, segment, first, end, name):
+            if not name or (self._wanted is not None and not self._wanted.matches_details(segment, self._budget)):
+                self._advance(chunk_id + end - 1, end - first)
+            elif not self._inspect(chunk_id, chunk, segment, first, end, name):
                 return False
         return True
 
-    def _passed(self, upto: int, count: int) -> None:
+    def _advance(self, upto: int, count: int) -> None:
         self.upto = upto
         self.looked += count
 
-    def _look_at(self, chunk_id: int, chunk: Chunk, segment: Segment, first: int, end: int, name: str) -> bool:
-        """Look at messages that are wanted unless they themselves say otherwise. Returns whether it came to the end."""
+    def _inspect(self, chunk_id: int, chunk: Chunk, segment: Segment, first: int, end: int, name: str) -> bool:
+        """Match the attributes and bodies of a selected segment. Returns whether it was scanned to its end."""
         if self._wanted is None or not self._wanted.reads:
             taken = end - first if segment.token > 0 else min(end - first, self._left)
             self._found(chunk_id + first, taken, segment, name)
-            self._passed(chunk_id + first + taken - 1, taken)
+            self._advance(chunk_id + first + taken - 1, taken)
             return taken == end - first
         sizes = message_sizes(chunk, first, end - first)
         for position, part in enumerate(read_messages(self._state, chunk, first, end)):
@@ -183,9 +182,9 @@ class _Look:
             if not self._left or (is_enough and self.looked):
                 return False
             self._bytes_left -= sizes[position]
-            if self._wanted.wants(part, self._budget):
+            if self._wanted.matches_content(part, self._budget):
                 self._found(chunk_id + first + position, 1, segment, name)
-            self._passed(chunk_id + first + position, 1)
+            self._advance(chunk_id + first + position, 1)
         return True
 
     def _found(self, message_id: int, count: int, segment: Segment, name: str) -> None:
@@ -200,7 +199,7 @@ class _Look:
 
 
 def _chooser(queue: Queue, to: str, patterns: Sequence[str]) -> Callable[[Segment], str]:
-    """Make a function that says where the messages of a segment of `queue` would go; empty: nowhere."""
+    """Return a function that gives the destination of a segment of `queue`, or an empty string to skip it."""
 
     def choose(segment: Segment) -> str:
         name = destination(to, segment, patterns)
@@ -211,25 +210,25 @@ def _chooser(queue: Queue, to: str, patterns: Sequence[str]) -> Callable[[Segmen
 
 def _preview(state: State, queue: Queue, query: PreviewRedrive, budget: Budget) -> Outcome:
     try:
-        wanted = wanted_by(query.filter)
+        wanted = compiled_filter(query.filter)
     except FilterError:
         return Refused(REDRIVE_FILTER)
     choose = _chooser(queue, query.to, query.patterns)
-    look = _Look(state, queue, query.after, queue.next_id, wanted, choose, ID_END, budget)
-    return RedrivePreview(look.looked, look.held, dict(sorted(look.destinations.items())), look.upto, look.complete)
+    scan = _Scan(state, queue, query.after, queue.next_id, wanted, choose, ID_END, budget)
+    return RedrivePreview(scan.looked, scan.held, dict(sorted(scan.destinations.items())), scan.upto, scan.complete)
 
 
-# --- what the leader proposes -----------------------------------------------------------------------------------------
+# --- steps that the leader proposes -----------------------------------------------------------------------------------
 
 
 def next_step_ms(state: State) -> int | None:
-    """Find when the next step of a task is due (cluster time)."""
+    """Return the cluster time at which the next step of any task is due."""
     found = state.first(keys.REDRIVES_DUE)
     return None if found is None else keys.read_redrive_due(found[0])[0]
 
 
 def next_step(state: State, now_ms: int, budget: Budget) -> StepRedrive | None:
-    """Find the step that is due now. It goes as far as the budget."""
+    """Compute the step that is due now, scanning as far as the budget allows."""
     found = state.first(keys.REDRIVES_DUE)
     if found is None:
         return None
@@ -242,16 +241,16 @@ def next_step(state: State, now_ms: int, budget: Budget) -> StepRedrive | None:
     if redrive.undoes:
         return _next_undo(state, number, redrive, messages_max, budget)
     try:
-        wanted = wanted_by(redrive.filter)
-    except FilterError:  # a gateway has compiled it: here is another version
+        wanted = compiled_filter(redrive.filter)
+    except FilterError:  # a gateway accepted the filter, so it must run a different version
         return StepRedrive(number, task, redrive.step, [], redrive.after, cause=REDRIVE_FILTER)
     choose = _chooser(queue, redrive.to, redrive.patterns)
-    look = _Look(state, queue, redrive.after, redrive.until_id, wanted, choose, messages_max, budget)
-    return StepRedrive(number, task, redrive.step, look.runs, look.upto, 0, look.looked, look.held)
+    scan = _Scan(state, queue, redrive.after, redrive.until_id, wanted, choose, messages_max, budget)
+    return StepRedrive(number, task, redrive.step, scan.runs, scan.upto, 0, scan.looked, scan.held)
 
 
 def _next_undo(state: State, number: int, redrive: Redrive, messages_max: int, budget: Budget) -> StepRedrive:
-    """Look for what the task to be undone has moved, among the ids it gave in one queue after another."""
+    """Compute the next step of an undo: scan the id range that the undone task filled in each destination in turn."""
     step = StepRedrive(number, redrive.task, redrive.step, [], 0, redrive.target + 1)
     if redrive.target >= len(redrive.targets):
         return step
@@ -264,9 +263,9 @@ def _next_undo(state: State, number: int, redrive: Redrive, messages_max: int, b
     def choose(segment: Segment) -> str:
         return moved.queue if is_undoable(segment, redrive.undoes) else ""
 
-    look = _Look(state, queue, after, moved.last_id + 1, None, choose, messages_max, budget)
-    target, upto = (redrive.target + 1, 0) if look.complete else (redrive.target, look.upto)
-    return StepRedrive(number, redrive.task, redrive.step, look.runs, upto, target, look.looked)
+    scan = _Scan(state, queue, after, moved.last_id + 1, None, choose, messages_max, budget)
+    target, upto = (redrive.target + 1, 0) if scan.complete else (redrive.target, scan.upto)
+    return StepRedrive(number, redrive.task, redrive.step, scan.runs, upto, target, scan.looked)
 
 
 # --- grouped ----------------------------------------------------------------------------------------------------------
@@ -292,7 +291,7 @@ def _group(state: State, queue: Queue, after: int) -> DeadLetterGroups:
 
 
 def joined(one: DeadLetterGroup, other: DeadLetterGroup) -> DeadLetterGroup:
-    """Join two parts of a group."""
+    """Merge two partial counts of the same group."""
     return DeadLetterGroup(
         one.reason,
         one.queue,

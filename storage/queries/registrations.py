@@ -1,4 +1,4 @@
-"""Answers about producers and consumers."""
+"""Queries about registered producers and consumers."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from trimaran.storage.roles import matcher
 
 
 def answer(state: State, query: GetRegistration | ListRegistrations) -> Outcome:
-    """Answer with one producer or consumer, or with a page of them."""
+    """Return one producer or consumer, or a page of them."""
     if isinstance(query, GetRegistration):
         found = state.get(registration_key(query.kind, query.id))
         return (

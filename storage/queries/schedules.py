@@ -1,4 +1,4 @@
-"""Answers about schedules, and those that are due."""
+"""Queries about schedules, including those that are due."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from trimaran.storage.roles import matcher
 
 
 def answer(state: State, query: GetSchedule | ListSchedules) -> ScheduleInfo | ScheduleList | Refused:
-    """Answer with one schedule, or with a page of them."""
+    """Return one schedule, or a page of schedules."""
     if isinstance(query, ListSchedules):
         return _list(state, query)
     schedule = find_schedule(state, query.schedule)
@@ -28,13 +28,13 @@ def find_schedule(state: State, name: str) -> Schedule | None:
 
 
 def next_alarm_ms(state: State) -> int | None:
-    """Find when the next schedule's time comes (cluster time)."""
+    """Return the cluster time at which the next schedule is due."""
     found = state.first(keys.ALARMS)
     return None if found is None else keys.read_alarm(found[0])[0]
 
 
 def due_schedules(state: State, now_ms: int, but: Container[str] = ()) -> Iterator[Schedule]:
-    """Yield schedules whose time has come, the earliest first, `but` those with these names. Do not write meanwhile."""
+    """Yield the due schedules, earliest first, except those named in `but`. Do not write to the state meanwhile."""
     for key, _ in state.scan(keys.ALARMS):
         due_ms, name = keys.read_alarm(key)
         if due_ms > now_ms:

@@ -1,7 +1,7 @@
-"""Finding messages in all queues: by the index of keys, by id, and by the timers of leases.
+"""Message search across queues: by producer-assigned key, by id, and by consumer through the lease timers.
 
-Keys and chunks lie in the order of their queues' numbers. A seek that finds nothing in one queue lands in the next that
-has any, so queues without keys, or without messages, cost nothing. Of leases, those that end soonest are read.
+Keys and chunks are sorted by queue number. A seek that finds nothing in one queue lands in the next queue that has any,
+so queues without keys or messages cost nothing. A search by consumer reads the leases that expire soonest.
 """
 
 from __future__ import annotations
@@ -32,23 +32,23 @@ from trimaran.storage.queries.messages import keyed_after
 from trimaran.storage.roles import matcher
 
 QUEUES_LOOKED_AT = 200
-"""Queues in one look: about a millisecond, and the replica goes on to serve."""
+"""Maximum queues in one query. It blocks the replica for about a millisecond."""
 TIMERS_LOOKED_AT = 500
-"""Leases, and delays among them, that are looked through for a consumer: those that end soonest."""
+"""Maximum lease and delay timers that a search by consumer reads, soonest first."""
 TURNS_LOOKED_AT = 1000
-"""Lanes in which those are looked for: the lanes whose turns come soonest."""
+"""Maximum lanes from which those timers are read, in the order of their turns."""
 HELD_BYTES_LOOKED_AT = 4 * 1024 * 1024
-"""Bytes of their records that are read for that: one with hundreds of leases is large."""
+"""Maximum bytes of records that a search by consumer reads. A chunk with hundreds of leases is large."""
 MATCH_COST = 4
-"""A record that is read for a match counts as so many queues that are looked at."""
+"""The cost of reading a record for a match, in units of one queue searched."""
 HELD_MAX = 100
-"""Messages that are told of those that a consumer holds: it may hold a hundred thousand."""
+"""Maximum messages returned for a consumer, which may have leased a hundred thousand."""
 KEYED_MAX = 20
-"""Messages of one queue that have the key."""
+"""Maximum messages with the key that are returned from one queue."""
 HOLDER_TIMERS, HOLDER_SEGMENTS = 5000, 1000
-"""Timers and segments that are looked through for the holders of a queue: some milliseconds."""
+"""Maximum timers and segments that are read to list a queue's lease holders: a few milliseconds."""
 HOLDERS_MAX = 100
-"""Holders that are told: a page of them."""
+"""Maximum lease holders returned: one page."""
 
 
 def answer(state: State, query: SearchQuery) -> SearchOutcome | Refused:
@@ -77,7 +77,7 @@ def _search(state: State, query: SearchMessages) -> MessagesFound | Refused:
         if cost >= QUEUES_LOOKED_AT:
             return MessagesFound(found, number)
         cost += 1
-        if may_match and (record := state.get(keys.queue_key(number))):  # none: purged or deleted, and cleaned later
+        if may_match and (record := state.get(keys.queue_key(number))):  # missing if the queue was purged or deleted
             more = list(_found_in(state, records.decode_queue(record), query))
             found += more
             cost += MATCH_COST * (1 + len(more))
@@ -92,22 +92,22 @@ def _by_key(state: State, query: SearchMessages) -> Iterator[tuple[int, bool]]:
 
 
 def _by_id(state: State, query: SearchMessages) -> Iterator[tuple[int, bool]]:
-    """Yield the numbers of queues that have any messages, and whether a chunk of theirs spans the id."""
+    """Yield the numbers of queues that have any messages, and whether one of their chunks spans the id."""
     for number, rest, record in _floors(state, keys.CHUNKS, query.start, keys.u64(query.message_id)):
         position = query.message_id - int.from_bytes(rest)
         yield number, 0 <= position < CHUNK_MESSAGES_MAX and position < records.decode_chunk(record).count
 
 
 def _floors(state: State, prefix: bytes, number: int, end: bytes) -> Iterator[tuple[int, bytes, bytes]]:
-    """Seek the last key up to `end` in each queue, from `number` down: two seeks at most for one that has any.
+    """Seek the last key up to `end` in each queue, from `number` downwards. A queue with keys takes at most two seeks.
 
-    Yields where each seek lands: the queue's number, the rest of the key, and the record.
+    Yields the result of each seek: the queue number, the rest of the key, and the record.
     """
     while number >= 0 and (found := state.floor(prefix, number.to_bytes(4) + end)):
         key, record = found
         number, rest = int.from_bytes(key[1:5]), key[5:]
         yield number, rest, record
-        if rest <= end:  # else it has come from another queue, and landed behind the place
+        if rest <= end:  # otherwise the seek fell into a lower queue, past `end`: seek that queue again
             number -= 1
 
 
@@ -123,7 +123,7 @@ def _found_in(state: State, queue: records.Queue, query: SearchMessages) -> Iter
 
 
 def _chunk_timers(state: State, lanes: Iterable[bytes], timers_max: int) -> Iterator[bytes]:
-    """Yield the subjects of the chunk timers in these lanes and of level 7, the soonest first."""
+    """Yield the subjects of the chunk timers in these lanes and in the level-7 lane, soonest first."""
     scans = [
         (keys.read_timer(key) for key, _ in islice(state.scan(keys.lane_prefix(lane)), timers_max))
         for lane in (keys.OLD_LANE, *lanes)
@@ -132,7 +132,7 @@ def _chunk_timers(state: State, lanes: Iterable[bytes], timers_max: int) -> Iter
 
 
 def _held_by(state: State, query: SearchMessages) -> Iterator[FoundMessage]:
-    """Messages that a consumer of this name works on."""
+    """Yield the messages that are leased to the consumer named in the query."""
     soonest = (keys.read_turn(key)[1] for key, _ in islice(state.scan(keys.TURNS), TURNS_LOOKED_AT))
     timers = _chunk_timers(state, [lane for lane in soonest if lane.startswith(keys.TIMER_CHUNK)], TIMERS_LOOKED_AT)
     subjects = dict.fromkeys(islice(timers, TIMERS_LOOKED_AT))  # each chunk once
@@ -140,7 +140,7 @@ def _held_by(state: State, query: SearchMessages) -> Iterator[FoundMessage]:
     for number, chunk_id in map(keys.read_chunk_subject, subjects):
         record, queue = state.get(keys.chunk_key(number, chunk_id)), state.get(keys.queue_key(number))
         if record is None or queue is None:
-            continue  # purged or deleted: what is left of it is cleaned later
+            continue  # the queue was purged or deleted, and its records await cleanup
         bytes_left -= len(record) + len(queue)
         if bytes_left < 0:
             return
@@ -166,9 +166,9 @@ def _holders(state: State, queue: records.Queue) -> HolderList:
                 holder.message_id, holder.since_ms = found.message_id, found.since_ms
             left -= segment.count
             if not left:
-                break  # behind the last lease lies a timer of each queue that has messages
-    told = sorted(holders.values(), key=lambda holder: holder.since_ms)[:HOLDERS_MAX]
-    return HolderList(told, queue.leased - sum(holder.leased for holder in told))
+                break  # all leases are counted, so skip the timers that follow
+    listed = sorted(holders.values(), key=lambda holder: holder.since_ms)[:HOLDERS_MAX]
+    return HolderList(listed, queue.leased - sum(holder.leased for holder in listed))
 
 
 def _timed_segments(state: State, queue: records.Queue) -> Iterator[tuple[int, records.Segment]]:

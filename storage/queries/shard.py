@@ -1,4 +1,4 @@
-"""Answers about a shard as a whole: its clock, its counts, and which operations it remembers."""
+"""Queries about a whole shard: its clock, its counters and its stored outcomes."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def clock_ms(state: State) -> int:
 
 
 def dead_lettered_count(state: State) -> int:
-    """Count the messages given up so far, in all queues there were."""
+    """Count the messages ever dead-lettered, including those of deleted queues."""
     found = state.get(keys.SHARD_KEY)
     return 0 if found is None else records.decode_shard(found).given_up
 
@@ -36,7 +36,7 @@ def queue_count(state: State) -> int:
 
 
 def digest_of(state: State) -> str:
-    """Digest the whole state: equal on all replicas at the same applied index."""
+    """Return a digest of the whole state. It is equal on all replicas at the same applied index."""
     hashed = hashlib.blake2b(digest_size=16)
     for key, value in state.scan(b""):
         hashed.update(keys.u32(len(key)) + key + keys.u32(len(value)) + value)
@@ -44,7 +44,7 @@ def digest_of(state: State) -> str:
 
 
 def is_remembered(state: State, session: int, seq: int) -> bool:
-    """Whether an operation of a session took effect and is remembered."""
+    """Whether the outcome of a session's operation is stored."""
     found = state.get(keys.session_key(session))
     if found is None or seq > records.decode_session(found).top:
         return False
@@ -53,7 +53,7 @@ def is_remembered(state: State, session: int, seq: int) -> bool:
 
 
 def is_key_remembered(state: State, key: bytes) -> bool:
-    """Whether an operation under this idempotency key took effect and is remembered."""
+    """Whether an outcome is stored under this idempotency key."""
     return state.get(keys.idempotency_record_key(key)) is not None
 
 

@@ -1,4 +1,4 @@
-"""Answers about topics and subscriptions."""
+"""Queries about topics and subscriptions."""
 
 from __future__ import annotations
 
@@ -94,7 +94,7 @@ def _subscriptions(state: State, topic: Topic, query: ListSubscriptions) -> Subs
                 subscription.filter_on,
                 subscription.enveloped,
                 subscription.created_ms,
-                not _what_is_wrong(state, topic, subscription.queue),
+                not _queue_problem(state, topic, subscription.queue),
                 subscription.version,
                 subscription.dead_letter_queue,
             )
@@ -102,8 +102,8 @@ def _subscriptions(state: State, topic: Topic, query: ListSubscriptions) -> Subs
     return SubscriptionList(found)
 
 
-def _what_is_wrong(state: State, topic: Topic, queue: str) -> str:
-    """Say why nothing comes into a queue; empty: something does."""
+def _queue_problem(state: State, topic: Topic, queue: str) -> str:
+    """Return why a queue cannot receive the topic's messages, or an empty string if it can."""
     number = state.get(keys.name_key(queue))
     if number is None:
         return f"there is no queue {queue}"
@@ -113,28 +113,30 @@ def _what_is_wrong(state: State, topic: Topic, queue: str) -> str:
 
 
 def preview_publish(state: State, query: PreviewPublish, budget: Budget) -> Resumable[Outcome]:
-    """Find out in pieces which subscriptions would take messages."""
+    """Compute incrementally which subscriptions would receive the messages."""
     topic = find_topic(state, query.topic)
     if topic is None:
         return Refused(TOPIC_NOT_FOUND)
     table = yield from compile_subscriptions(state, topic, budget)
-    wrong = {
-        subscription: _what_is_wrong(state, topic, known.queue) for subscription, known in table.subscriptions.items()
+    problems = {
+        subscription: _queue_problem(state, topic, known.queue) for subscription, known in table.subscriptions.items()
     }
     messages = []
     for sample in query.messages:
         part = StoredMessage(memoryview(sample.body + sample.properties), len(sample.body))
         taken: set[str] = set()
         verdicts = yield from table.verdicts(sample.routing_key, part, budget)
-        messages.append([_settled(verdict, wrong, taken) for verdict in verdicts])
+        messages.append([_adjusted(verdict, problems, taken) for verdict in verdicts])
     return Verdicts(messages)
 
 
-def _settled(verdict: Verdict, wrong: dict[str, str], taken: set[str]) -> Verdict:
-    """Correct a filter's verdict: the queue may be missing, or have the message by another subscription."""
+def _adjusted(verdict: Verdict, problems: dict[str, str], taken: set[str]) -> Verdict:
+    """Adjust a filter's verdict: the queue may be missing, or may already receive the message by another
+    subscription.
+    """
     if not verdict.takes:
         return verdict
-    why = wrong[verdict.subscription]
+    why = problems[verdict.subscription]
     if not why and verdict.queue in taken:
         why = f"queue {verdict.queue} gets it by another subscription"
     taken.add(verdict.queue)
@@ -142,7 +144,7 @@ def _settled(verdict: Verdict, wrong: dict[str, str], taken: set[str]) -> Verdic
 
 
 def _routes(state: State, topic: Topic, message_id: int) -> Outcome:
-    """Find where one message went: of each run that has it, its own part."""
+    """Return the routes of one message, extracted from the routing record of its publish."""
     if not 0 <= message_id < ID_END:
         return Refused(MALFORMED)
     found = state.floor(keys.routes_prefix(topic.number), keys.u64(message_id))

@@ -1,118 +1,121 @@
-"""The map of a shard's state: every key, and the record under it. Keys are big-endian, so that order is meaning.
+"""The key map of a shard's state: every key, and the record under it. Numbers are big-endian, so keys sort by value.
 
-The records are in the files beside, and all of them are imported from here. Names of fields are free to change; their
-order and types are not: a store of an older release is read with them.
+The records are defined in the modules of this package and re-exported here. Field names may change. Field order and
+types may not, because stores of older releases are decoded with them.
 
-    m                    Shard      what belongs to no queue: the clock, the next queue number, counts
-    q NAME               number     the name of a queue → its number (u32)
-    Q NAME               u64        the name of a deleted queue → until when it is kept from some who create queues
+    m                    Shard      shard-wide state: the clock, the next queue number, counts
+    q NAME               number     queue name → queue number (u32)
+    Q NAME               u64        name of a deleted queue → until when it is reserved (see `PutQueue.pause`)
     n NUMBER             Queue      a queue: settings, counts, the next message id
-    X NAME               Activity   until when a queue with `delete_unused_after_ms` was in use
-    c NUMBER CHUNK       Chunk      messages of one queue that came in one log entry, and their states
-    B NUMBER CHUNK       Lifetime   the time to live of a chunk's messages, and from when their retention counts
-    r NUMBER RANK (PLACE) CHUNK  -  what may be received; the first such key is received next (below)
-    g NUMBER GROUP CHUNK -          chunks of a group, in order (below)
-    h NUMBER GROUP       Group      a group that has messages: how many are in flight, where its mark is
-    i NUMBER KEY ID      -          the producer's own key → a message
-    u NUMBER DEDUP       Dedup      a dedup id → the message that had it
-    v NUMBER DUE ID DEDUP -         the same in order of age
+    X NAME               Activity   the last use of a queue that has `delete_unused_after_ms`
+    c NUMBER CHUNK       Chunk      messages of one queue that arrived in one log entry, and their states
+    B NUMBER CHUNK       Lifetime   the time to live of a chunk's messages, and the start of their retention
+    r NUMBER RANK (PLACE) CHUNK  -  a ready mark: the chunk with the first such key is received next (see below)
+    g NUMBER GROUP CHUNK -          the chunks of a group, in order (see below)
+    h NUMBER GROUP       Group      a group that has messages: how many are in flight, and where its mark is
+    i NUMBER KEY ID      -          producer-assigned key → message
+    u NUMBER DEDUP       Dedup      dedup id → the message that was sent with it
+    v NUMBER DUE ID DEDUP -         the dedup ids in order of expiry
     G NUMBER TOKEN ID    Forward    where messages were dead-lettered to while their receipts were valid
-    y NUMBER CHUNK       History    what happened to messages of a chunk
-    Y NUMBER GONE CHUNK  -          such a history whose messages have all gone, by when the last of them went
-    I NUMBER KEY ID      -          the producer's own key → a message that has gone, and has a history
-    N NUMBER ID          Note       what a consumer has left with a message, as long as it has a history
-    j NAME               Schedule   a schedule: its plan, and what came of it
-    a DUE NAME           -          an alarm: at DUE (cluster milliseconds) the leader has a schedule's time come
+    y NUMBER CHUNK       History    the events of a chunk's messages
+    Y NUMBER GONE CHUNK  -          a history whose messages have all been removed, by the time of the last removal
+    I NUMBER KEY ID      -          producer-assigned key → a removed message that has a history
+    N NUMBER ID          Note       a consumer's note on a message, kept as long as the message's history
+    j NAME               Schedule   a schedule: its plan and the results of its runs
+    a DUE NAME           -          an alarm: the leader fires the schedule at DUE (cluster milliseconds)
     z NUMBER TASK        Redrive    a task that moves dead letters of a queue
-    Z DUE NUMBER TASK    -          such a task may take its next step at DUE: the leader proposes it, no timer does
-    t NAME               Topic      a topic: its number, counts, the next id of a message published to it
+    Z DUE NUMBER TASK    -          the task's next step is due at DUE; the leader proposes it, not a timer
+    t NAME               Topic      a topic: its number, counts, the id of the next published message
     b NUMBER NAME        Subscription   which of a topic's messages go to which queue
-    l NUMBER ID          Routes     where the messages of one publish, from ID on, were routed to
-    P NUMBER DEDUP       Original   a dedup id of a fifo topic → the message that had it
-    R NUMBER TIME DEDUP  -          the same in order of age
-    p KIND ID            Party      a registered producer (KIND p) or consumer (KIND c)
-    w NUMBER DIGEST      u32        the digest of a filter that consumers of a queue have asked with → its filter index
-    x NUMBER FILTER      ConsumerFilter  that filter
-    f NUMBER FILTER RANK (PLACE) CHUNK -  what may be received through the filter index; the first such key comes next
-    F NUMBER CHUNK       u64        the chunk is to be indexed, since this log entry; CHUNK 0: a filter index is behind
-    T LANE DUE SUBJECT   -          a timer: at DUE (cluster milliseconds) something is done (below); LANE: KIND NUMBER
+    l NUMBER ID          Routes     where the messages of the publish that starts at ID were routed
+    P NUMBER DEDUP       Original   dedup id of a fifo topic → the message that was published with it
+    R NUMBER TIME DEDUP  -          the topic's dedup ids in order of age
+    p KIND ID            Registration   a registered producer (KIND p) or consumer (KIND c)
+    w NUMBER DIGEST      u32        digest of a consumer filter → the number of its filter index
+    x NUMBER FILTER      ConsumerFilter  the filter of a filter index
+    f NUMBER FILTER RANK (PLACE) CHUNK -  a ready mark of a filter index: the first such key is received next
+    F NUMBER CHUNK       u64        the chunk awaits indexing since this log index; CHUNK 0: a filter index is behind
+    T LANE DUE SUBJECT   -          a timer, due at DUE (cluster milliseconds; see below); LANE is KIND NUMBER
     D DUE INDEX STEP LANE  -        the next turn of a lane of timers (`storage.work.lanes`)
-    H LANE               key        a lane → its `D`
+    H LANE               key        lane → its `D` key
     d DUE KIND SUBJECT   -          a timer that was set at level 7
-    e INDEX NUMBER CHUNK seal       the chunk has its bodies in the log entry INDEX, the one with this seal
-    s SESSION            Session    a gateway's run: up to where it has its answers, when it was last heard
-    o SESSION SEQ        [bytes]    outcomes of the session's operations SEQ, SEQ + 1, …
-    k KEY                KeyMemory  the outcome of the operation a client named KEY
-    K INDEX OWNER        [KEY u32]  keys under which the access key OWNER did something in log entry INDEX; their bytes
-    O OWNER              u64        bytes of what is remembered under keys for the access key OWNER
-    A                    Access     the access keys as a whole: how many, and when that last changed
-    A ID                 AccessKey  an access key, by its id
-    L                    [Quota]    the quotas, by pattern
-    U HOLDER             Usage      what counts for an access key, or for the pattern of a quota
-    M                    -          the members of the cluster: the engine's, not the rules' (`cluster.raft.membership`)
+    e INDEX NUMBER CHUNK fingerprint   the chunk's bodies are in the log entry at INDEX, which has this fingerprint
+    s SESSION            Session    one run of a gateway: which outcomes it has received, and when it was last seen
+    o SESSION SEQ        [bytes]    the outcomes of the session's operations SEQ, SEQ + 1, …
+    k KEY                IdempotencyRecord  the outcome of the operation with the idempotency key KEY
+    K INDEX OWNER        [KEY u32]  the idempotency keys that access key OWNER used in log entry INDEX, with their sizes
+    O OWNER              u64        the total size of the idempotency records of access key OWNER
+    A                    AccessSummary  the number of access keys, and the log index of their last change
+    A ID                 AccessKey  an access key, by id
+    L                    [Quota]    the quotas, sorted by pattern
+    U HOLDER             Usage      the usage of an access key or a quota pattern
+    U 0xff HOLDER        u32        the overhead that the quota counts for each message; absent if set at level 7
+    M                    -          the cluster membership, owned by the Raft engine (`cluster.raft.membership`)
     V                    u32        the level of the rules (`storage.levels`); absent at level 7
     Vt                   u64        when an existing cluster was raised to level 8 (cluster milliseconds)
-    W                    Migration  only in a state that was migrated from store format 2
+    W                    Migration  present only in a state that was migrated from store format 2
     S                    SigningKey the key that signs SNS notifications
 
-A *chunk* is named by the id of its first message: message `id` lies in the chunk with the greatest name ≤ `id`, at
-position `id - name`. Its *segments* say in which state its messages are; a position in no segment is gone (acked or
-expired).
-Messages of a chunk share their `extras`: group, priority, key and so on; most have none. `blocks` name runs of messages
-in blocks of the log, so that a moved message, or one that went to many queues, is not written again.
+A *chunk* is identified by the id of its first message. Message `id` belongs to the chunk with the greatest chunk id ≤
+`id`, at position `id - chunk id`. The chunk's *segments* give the state of its messages. A position that is in no
+segment has been removed (acked or expired, for example).
+The messages of a chunk share their `extras`: group, priority, key and so on. Most chunks have none. `blocks` refer to
+runs of messages in the log, so a message that is moved, or published to many queues, is not written again.
 
-RANK is what comes first: 9 - priority, or a time if priorities age (`storage.work.ranks`), or a group's turn
-(`storage.work.groups`). A chunk of its own has a mark of its own while it has ready messages. Of a group at most one
-chunk is marked: its first, while the group may be served. In a fifo queue `g` has every chunk with messages that are
-not dead, else those with ready ones.
+RANK determines the delivery order. It is 9 - priority, or a time if priorities age (`storage.work.ranks`), or a group's
+turn (`storage.work.groups`). An ungrouped chunk has a *ready mark* while it has ready messages. At most one chunk of a
+group is marked: its first, while the group may be served. In a fifo queue, `g` lists every chunk with messages that are
+not dead. In other queues, it lists the chunks with ready messages.
 
-A *filter index* says which messages of a queue match a filter that consumers ask with. The leader finds that out and
-has it written into the chunks (`storage.rules.filter_indexes`): they are *indexed*.
+A *filter index* records which messages of a queue match a consumer filter. The leader computes the matches and proposes
+them, and the rules store them in the chunks (`storage.rules.filter_indexes`). Such chunks are *indexed*.
 
-Queues, topics and filter indexes are numbered by one count (`storage.work.numbers`). A queue's number changes when it
-is purged, so that purging is instant; what the old number held is cleaned by timers.
+Queues, topics and filter indexes are numbered from one counter (`storage.work.numbers`). A purge gives the queue a new
+number, which makes purging instant. Timers delete the records under the old number.
 
 Timers by kind:
-    B NUMBER         remove what is left of a deleted topic
-    C NUMBER CHUNK   leases or delays end in this chunk
-    D NUMBER         forget dedup ids that are out of their window
-    E NUMBER CHUNK   messages expire whose retention counts from later than their send
-    F NUMBER GROUP   the group's rate lets it be served again
-    G NUMBER         remove what is left of a purged or deleted queue
-    H NUMBER CHUNK   forget the history of messages that have gone (of older releases; now it is Y)
-    J NUMBER TOKEN ID  forget a forward
-    K KEY            forget an idempotency key (set by releases that had a timer for each)
-    L INDEX OWNER    forget idempotency keys
-    M NUMBER GROUP   look at every group from GROUP on: the queue's settings have changed
-    O NUMBER         move chunks to other ranks: the settings that these follow have changed
-    N NAME           the name of a deleted queue is free
-    P NUMBER         forget a topic's dedup ids that are out of their window
+
+    B NUMBER         delete the remaining records of a deleted topic
+    C NUMBER CHUNK   end leases or delays in this chunk
+    D NUMBER         delete dedup ids whose window has ended
+    E NUMBER CHUNK   expire messages whose retention started after they were sent
+    F NUMBER GROUP   mark a group whose rate limit allows deliveries again
+    G NUMBER         delete the remaining records of a purged or deleted queue
+    H NUMBER CHUNK   delete the history of removed messages (set by older releases; replaced by Y)
+    J NUMBER TOKEN ID  delete a forward
+    K KEY            delete an idempotency record (set by older releases, which had a timer for each)
+    L INDEX OWNER    delete a batch of idempotency records
+    M NUMBER GROUP   update the marks of every group from GROUP on, after a change of the queue's settings
+    O NUMBER         recompute the ranks of chunks, after a change of the settings that determine them
+    N NAME           release the name of a deleted queue
+    P NUMBER         delete a topic's dedup ids whose window has ended
     Q NAME           delete the queue if it is unused
-    R NAME           drop what was kept longer than the queue's retention
-    S SESSION        forget a gateway that has been silent
-    T NAME           forget where a topic's messages were routed to long ago
-    U SESSION        forget more of the outcomes that a gateway has received
-    W NUMBER FILTER  forget a filter index that nobody has asked with for long, and its marks
-    X NUMBER CHUNK   the chunk's messages expire
-    Y NUMBER         forget histories of messages that went long ago
+    R NAME           expire messages that are older than the queue's retention
+    S SESSION        delete an idle gateway session
+    T NAME           delete a topic's old routing records
+    U SESSION        continue deleting the outcomes that a gateway has received
+    W NUMBER FILTER  delete an unused filter index and its marks
+    X NUMBER CHUNK   expire the chunk's messages
+    Y NUMBER         delete old histories of removed messages
 
 Invariants, checked by the model test after every step:
-    `r` exists for a chunk without a group ⇔ one of its segments is ready
+
+    `r` exists for an ungrouped chunk ⇔ one of its segments is ready
     `r` exists for a group ⇔ it may be served and its first chunk is ready
-    a timer C exists for exactly the `due_ms` of its segments
-    a lane with a `T` has one `D`, which is due by its first timer or due already;  `H` names exactly the `D`
+    a chunk has a timer C for exactly the `due_ms` values of its segments
+    a lane with a `T` has one `D`, which is due by its first timer or due already;  `H` refers to exactly the `D` keys
     a queue's ready + leased + delayed + dead = the messages in its chunks' segments;  bytes = the sum of their sizes
-    `Z` exists for exactly the `due_ms` of the tasks that run, at most one of a queue
+    `Z` exists for exactly the `due_ms` of the running tasks, of which a queue has at most one
     a group's in_flight = its leased messages;  a queue's marks = its marked groups
     `f` exists for a filter index and a chunk ⇔ a ready message of the chunk matches
-    a queue's unindexed = its `F` with a chunk, all of which exist;  `F NUMBER 0` exists ⇔ a filter index is behind
-    a filter index has the matches of exactly the messages that match, of those that are indexed
-    `a DUE NAME` exists for exactly the `next_ms` of schedules that are not paused and not at their end
-    `A` = the number of access keys, and of those that are an admin's
-    a queue's histories = its `Y`, each of which has its `y`;  a timer for them exists if there are any
-    every `N` has the `y` of its chunk;  a queue's notes_bytes = the bytes of its `N`
+    a queue's unindexed = its `F` keys with a chunk, all of which exist;  `F NUMBER 0` exists ⇔ a filter index is behind
+    among indexed messages, a filter index contains exactly those that match its filter
+    `a DUE NAME` exists for exactly the `next_ms` of schedules that are neither paused nor finished
+    `A` = the number of access keys, and the number of admin keys
+    a queue's histories = its `Y` keys, each of which has its `y`;  a timer for them exists if there are any
+    every `N` has the `y` of its chunk;  a queue's notes_bytes = the total size of its `N` records
     every `B` has its chunk;  a timer `E` exists for exactly their `check_ms`
-    `e` exists for exactly the chunks, under their `index`;  a chunk without segments does not exist
+    `e` exists for exactly the chunks, under their `index`;  every chunk has at least one segment
 """
 
 from __future__ import annotations
@@ -273,22 +276,22 @@ __all__ = [
 
 
 class Shard(msgspec.Struct, array_like=True):
-    """The clock and the counts of a shard, which belong to no queue."""
+    """The clock and the shard-wide counters."""
 
     clock_ms: int = 0
-    """Cluster time, which never runs back."""
+    """Cluster time, which never decreases."""
     next_number: int = 1
     """See `storage.work.numbers`."""
     queues: int = 0
     keys: int = 0
-    """Idempotency keys that are remembered."""
+    """The number of idempotency records."""
     schedules: int = 0
     redrives: int = 0
-    """Redrives that were started so far."""
+    """The number of redrives ever started."""
     topics: int = 0
     parties: int = 0
     given_up: int = 0
-    """Messages that were given up so far, in all queues there were."""
+    """The number of messages ever dead-lettered, including those of deleted queues."""
     quotas: int = 0
 
 

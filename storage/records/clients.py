@@ -1,4 +1,4 @@
-"""Those who ask: gateways and what they are remembered for, access keys, quotas, producers and consumers."""
+"""Records about clients: gateway sessions, idempotency keys, access keys, quotas, producers and consumers."""
 
 from __future__ import annotations
 
@@ -6,14 +6,14 @@ import msgspec
 
 
 class Session(msgspec.Struct, array_like=True):
-    """A gateway's run."""
+    """One run of a gateway process."""
 
     below: int = 0
-    """It has its answers to every `seq` below this."""
+    """The gateway has received the outcome of every `seq` below this."""
     last_seen_ms: int = 0
-    """When it last proposed something."""
+    """When an operation of the session was last applied."""
     top: int = 0
-    """The greatest `seq` whose outcome was remembered."""
+    """The greatest `seq` whose outcome was stored."""
 
 
 class IdempotencyRecord(msgspec.Struct, array_like=True):
@@ -24,13 +24,13 @@ class IdempotencyRecord(msgspec.Struct, array_like=True):
 
 
 class AccessSummary(msgspec.Struct, array_like=True, frozen=True):
-    """The access keys as a whole."""
+    """Counters for all access keys."""
 
     keys: int = 0
     admins: int = 0
-    """Those of them that are an admin's."""
+    """The number of admin keys."""
     changed_index: int = 0
-    """The log entry that last made or revoked one."""
+    """The index of the log entry that last created or revoked a key, or changed a quota."""
 
 
 class AccessKey(msgspec.Struct, array_like=True, frozen=True):
@@ -38,16 +38,16 @@ class AccessKey(msgspec.Struct, array_like=True, frozen=True):
 
     id: str
     sealed: bytes
-    """Its secret, sealed by a key that only gateways have."""
+    """The secret, sealed with a key that only gateways have."""
     roles: list[str]
     queues: list[str]
-    """Patterns for names of queues."""
+    """Patterns for the queue names that the key may access."""
     note: str = ""
     created_ms: int = 0
 
 
 class Quota(msgspec.Struct, array_like=True, frozen=True):
-    """A limit for those whose names `pattern` is for, or for the access key whose id it is. 0: no limit."""
+    """Limits for the names that match `pattern`, or for the access key with that id. 0 means unlimited."""
 
     pattern: str
     queues: int = 0
@@ -59,14 +59,14 @@ class Quota(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Usage(msgspec.Struct, array_like=True):
-    """A count of what an access key has, or of what there is of a quota."""
+    """The resources that an access key owns, or that a quota's pattern matches."""
 
     queues: int = 0
     topics: int = 0
     schedules: int = 0
     parties: int = 0
     stored_bytes: int = 0
-    """Only where a quota limits them."""
+    """Counted only if a quota limits stored bytes."""
 
 
 class Registration(msgspec.Struct, array_like=True):
@@ -77,7 +77,7 @@ class Registration(msgspec.Struct, array_like=True):
     type: str
     created_ms: int
     seen_ms: int = 0
-    """When it last sent, or was delivered something, to the minute; 0: never."""
+    """When it last sent or received a message, to the minute; 0 if never."""
     owner: str = ""
     """The access key that registered it."""
 

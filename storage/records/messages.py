@@ -1,4 +1,4 @@
-"""Messages: chunks, what state their messages are in, and what happened to them."""
+"""Records about messages: chunks, message states and histories."""
 
 from __future__ import annotations
 
@@ -8,75 +8,78 @@ RANK_DEFAULT = 9
 """The rank of priority 0."""
 
 DEAD = -1
-"""The `due_ms` of a segment whose messages were given up and had nowhere to go."""
+"""The `due_ms` of a segment whose messages were dead-lettered but could not move to a dead-letter queue."""
 
 
 class DeadLetterInfo(msgspec.Struct, array_like=True, frozen=True):
-    """The reason why messages were given up, and what they had come to by then."""
+    """Why messages were dead-lettered, and their delivery history up to then."""
 
     queue: str
-    """Where that was."""
+    """The queue in which they were dead-lettered."""
     message_id: int
-    """The message at position `p` of the chunk had the id `message_id + p` there."""
+    """The message at position `p` of the chunk had the id `message_id + p` in that queue."""
     reason: str
     attempts: int
-    """Deliveries: between `first_ms` and `last_ms` (0: never), the last time to `consumer`."""
+    """The number of deliveries: the first at `first_ms`, and the last at `last_ms` to `consumer`. Times are 0 if
+    none.
+    """
     consumer: str
     sent_ms: int
     first_ms: int
     last_ms: int
     at_ms: int
-    """When they were given up."""
+    """When they were dead-lettered."""
     expired: int = 0
-    """Moves in a row because their time was over, received by nobody."""
+    """The number of consecutive moves on expiry without a delivery in between."""
 
     def behind(self, position: int) -> DeadLetterInfo:
-        """The same for the messages from `position` of the chunk on, in a chunk of their own."""
+        """Return the record for a new chunk that starts at `position` of this one."""
         return msgspec.structs.replace(self, message_id=self.message_id + position)
 
 
 class Segment(msgspec.Struct, array_like=True):
     """`count` messages from position `first` on that are in the same state.
 
-    leased: token > 0, until due_ms · else ready: due_ms 0 · delayed: until due_ms · dead: due_ms `DEAD`
+    If `token` > 0, they are leased until `due_ms`. Otherwise they are ready if `due_ms` is 0, dead if it is `DEAD`, and
+    delayed until `due_ms` in all other cases.
     """
 
     first: int
     count: int
     attempts: int = 0
-    """Deliveries: the first at `first_ms`, the last at `last_ms`, to `consumer`."""
+    """The number of deliveries: the first at `first_ms`, and the last at `last_ms` to `consumer`."""
     token: int = 0
-    """Below 0: of the last lease, which has ended. Its receipt is good until the messages are delivered again."""
+    """The lease token. It is negated when the lease ends, because the receipt stays valid until the next delivery."""
     due_ms: int = 0
     first_ms: int = 0
     last_ms: int = 0
     consumer: str = ""
     dead: DeadLetterInfo | None = None
-    """Why they were given up: here, or before they came here."""
+    """Why the messages were dead-lettered, in this queue or in an earlier one."""
     redriven: int = 0
-    """The task that gave them another chance since; 0: none did."""
+    """The task that has redriven them since; 0 if none has."""
     ready_ms: int = 0
-    """Since when they are ready; 0: since they were sent."""
+    """When they became ready; 0 if they have been ready since they were sent."""
 
 
 class Extras(msgspec.Struct, array_like=True, frozen=True):
-    """All that messages of a chunk have beyond body, properties and place, if it is not default."""
+    """The options that the messages of a chunk share. Stored only if one of them differs from its default."""
 
     group: str = ""
     grouped: bool = False
-    """Whether their group decides when they are delivered. Set when they come: settings may change later."""
+    """Whether the group affects their delivery. Fixed on arrival, because the queue's settings may change later."""
     priority: int = 0
     key: str = ""
     dedup_id: str = ""
     expires_ms: int = 0
-    """When their own time to live ends; 0: the queue's retention applies. See `storage.work.lifetimes`."""
+    """When their own time to live ends; 0 if the queue's retention applies. See `storage.work.lifetimes`."""
     properties: bytes | None = None
-    """Of a single message that was changed: they take the place of those in the log."""
+    """The edited properties of a single message, which replace those in the log."""
     topic: str = ""
-    """The topic that they came by. The message at position `p` of the chunk has the id `publish_id + p` there."""
+    """The topic that they were published to. The message at position `p` has the id `publish_id + p` there."""
     publish_id: int = 0
     schedule: str = ""
-    """The schedule that sent them, for its time `occurrence_ms`."""
+    """The schedule that sent them, for its run at `occurrence_ms`."""
     occurrence_ms: int = 0
     producer: str = ""
 
@@ -92,30 +95,30 @@ class BlockSlice(msgspec.Struct, array_like=True, frozen=True):
     first: int
     count: int
     place: int
-    """Where in the entry the first of them begins, so that the sizes of others need not be read."""
+    """The offset of the first message's data in the entry, so that the sizes of earlier messages need not be read."""
     size: int
-    """Bytes of all of them."""
+    """The total size of the messages."""
 
 
 class Chunk(msgspec.Struct, array_like=True):
     """Messages of one queue from one log entry."""
 
     index: int
-    """The log entry."""
+    """The index of the log entry."""
     sent_ms: int
     blocks: list[BlockSlice]
-    """Where their bodies lie in it."""
+    """The locations of the bodies in that entry."""
     sizes: bytes
-    """Bytes of each (little-endian u32), so that settling a message reads nothing of the log."""
+    """The size of each message (little-endian u32), so that settling a message does not read the log."""
     segments: list[Segment]
-    """The states they are in, by position. A position in no segment is gone."""
+    """The states of the messages, by position. A position that is in no segment has been removed."""
     rank: int = RANK_DEFAULT
     """The rank of the chunk's ready mark."""
     extras: Extras | None = None
     matches: dict[int, bytes] | None = None
-    """Positions that match (bits, little-endian), by filter index; only indexes with any."""
+    """For each filter index with matches here, a little-endian bitmap of the matching positions."""
     place: int = 0
-    """If not 0: the chunk's marks sort as if this was its id (`storage.work.splits`)."""
+    """If not 0, the chunk's marks sort as if this were its id (`storage.work.splits`)."""
 
     @property
     def count(self) -> int:
@@ -132,14 +135,14 @@ class RetentionStart(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Lifetime(msgspec.Struct, array_like=True):
-    """The facts about the expiry of a chunk's messages that the chunk does not hold. From level 8 on."""
+    """Expiry data of a chunk's messages that the chunk record does not hold. Written from level 8 on."""
 
     ttl_ms: int = 0
-    """The length of their own time to live; 0: they have none. It is suspended while `Extras.expires_ms` is 0."""
+    """The length of their own time to live; 0 if they have none. It is suspended while `Extras.expires_ms` is 0."""
     starts: list[RetentionStart] = []
-    """By position. The retention of all other messages counts from `Chunk.sent_ms`."""
+    """Retention starts, sorted by position. The retention of all other messages counts from `Chunk.sent_ms`."""
     check_ms: int = 0
-    """When the chunk's lifetime timer is due; 0: none is set."""
+    """When the chunk's lifetime timer is due; 0 if none is set."""
 
 
 class Forward(msgspec.Struct, array_like=True, frozen=True):
@@ -152,7 +155,7 @@ class Forward(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Event(msgspec.Struct, array_like=True, frozen=True):
-    """Something that happened to `count` messages of a chunk from position `first` on. See `storage.work.history`."""
+    """An event of `count` messages of a chunk, from position `first` on. See `storage.work.history`."""
 
     first: int
     count: int
@@ -161,10 +164,10 @@ class Event(msgspec.Struct, array_like=True, frozen=True):
     who: str = ""
     why: str = ""
     message_id: int = 0
-    """Of moved ones: the id that the first of them has, or had, in the queue `who`."""
+    """For a move, the id of the first message in the other queue, which `who` names."""
 
     def of(self, position: int) -> Event:
-        """The same for the message at `position` alone."""
+        """Return this event for only the message at `position`."""
         there = self.message_id + position - self.first if self.message_id else 0
         return msgspec.structs.replace(self, first=position, count=1, message_id=there)
 
@@ -173,21 +176,21 @@ class History(msgspec.Struct, array_like=True):
     """The events of a chunk's messages."""
 
     count: int
-    """Messages that the chunk had when it was sent."""
+    """The number of messages that the chunk had when it was sent."""
     sent_ms: int
     events: list[Event]
     forgotten: int = 0
-    """Older events that were dropped."""
+    """The number of older events that were dropped."""
     key: str = ""
-    """The producer's own key of the only message."""
+    """The producer-assigned key. A chunk with a key has only one message."""
 
 
 class Note(msgspec.Struct, array_like=True, frozen=True):
-    """The last thing that a consumer has left with a message: how far it is, or what came of it."""
+    """The latest note that a consumer attached to a message: its progress or its result."""
 
     text: str
     acked_ms: int = 0
-    """When the message was acked with it; 0: it was left while the message was held."""
+    """When the message was acked with this note; 0 if the note was attached during a lease."""
 
 
 decode_chunk = msgspec.msgpack.Decoder(Chunk).decode

@@ -6,7 +6,7 @@ import msgspec
 
 
 class Migration(msgspec.Struct, array_like=True, frozen=True):
-    """Where this state comes from, and which migrated state the cluster has adopted (`cluster.replica.migration`)."""
+    """The origin of this state, and the migrated state that the cluster has adopted (`cluster.replica.migration`)."""
 
     applied_index: int
     """The last entry that was applied by the rules of format 2."""

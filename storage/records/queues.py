@@ -10,71 +10,71 @@ from trimaran.storage.settings import QueueSettings
 
 
 class FilterIndex(msgspec.Struct, array_like=True):
-    """Which messages of a queue match one filter of consumers. The matches are in the chunks (`Chunk.matches`)."""
+    """The index of a queue's messages that match one consumer filter. The matches are stored in `Chunk.matches`."""
 
     number: int
     used_ms: int
-    """When a consumer last asked with the filter."""
+    """When a consumer last received with the filter."""
     indexed_id: int
-    """Messages from before the index, which have ids below `until_id`, were matched up to here."""
+    """Backfill progress: messages that predate the index (ids below `until_id`) have been matched up to this id."""
     until_id: int
     timed_out_id: int = 0
-    """The last message that took too long to match; 0: none did."""
+    """The id of the last message whose matching timed out; 0 if none did."""
     owner: str = ""
-    """The access key it was made for."""
+    """The access key that the index was created for."""
 
     @property
     def is_behind(self) -> bool:
-        """Whether messages from before it are still to be matched."""
+        """Whether messages that predate the index remain to be matched."""
         return self.indexed_id < self.until_id
 
 
 class ConsumerFilter(msgspec.Struct, array_like=True, frozen=True):
-    """A filter that consumers of a queue ask with (JSON, see `storage.filters.filter`), and what it looks at."""
+    """A consumer filter (JSON, see `storage.filters.filter`), and the part of a message that it applies to."""
 
     filter: str
     filter_on: Literal["attributes", "body"]
 
 
 class PartlyIndexed(msgspec.Struct, array_like=True, frozen=True):
-    """A note of how far a leader has matched a chunk that takes long, for the leader after it."""
+    """The leader's progress in matching a slow chunk, so that the next leader can resume."""
 
     chunk_id: int
     index: int
-    """The log entry since which the chunk is to be indexed; 0: only indexes that are behind look at it."""
+    """The log index since which the chunk awaits indexing; 0 if only backfilling indexes need it."""
     filter_indexes: list[int]
     position: int
-    """Messages before this position were matched for all of `filter_indexes`."""
+    """Messages before this position have been matched for all of `filter_indexes`."""
     matches: dict[int, bytes]
     given_up: dict[int, int]
-    """By filter index: the last message that took too long to match."""
+    """For each filter index, the id of the last message whose matching timed out."""
 
 
 class Counts(msgspec.Struct, array_like=True):
-    """Counters of what has happened to a queue's messages since it was created."""
+    """Counters of message events since the queue was created."""
 
     sent: int = 0
-    """Here. Those that were moved here do not count."""
+    """Messages sent to this queue. Messages that were moved here are not counted."""
     delivered: int = 0
     acked: int = 0
     nacked: int = 0
     lease_ended: int = 0
-    """While a consumer had them."""
+    """Messages whose lease expired before they were settled."""
     expired: int = 0
     given_up: int = 0
-    """Moved to the dead-letter queue, for whatever reason, or dead here."""
+    """Messages dead-lettered for any reason: moved to the dead-letter queue, or kept here as dead."""
     cancelled: int = 0
     dropped: int = 0
-    """To make room for others."""
+    """Messages dropped because the queue was full."""
     purged: int = 0
 
 
 class Queue(msgspec.Struct, array_like=True):
-    """A queue: its settings, how many messages are in which state, and what is due."""
+    """A queue: its settings, its message counts by state, and the due times of its timers."""
 
     name: str
     number: int
-    """Its name in keys. It changes when the queue is purged."""
+    """The number that identifies the queue in keys. A purge changes it."""
     settings: QueueSettings
     created_ms: int
     next_id: int = 1
@@ -83,54 +83,56 @@ class Queue(msgspec.Struct, array_like=True):
     leased: int = 0
     delayed: int = 0
     bytes: int = 0
-    """Of all its messages: bodies and properties."""
+    """The total size of the bodies and properties of its messages."""
     retention_due_ms: int = 0
-    """When the retention timer is due; 0: none is set."""
+    """When the retention timer is due; 0 if none is set."""
     swept_id: int = 0
-    """Chunks below this id have been through retention. What these still hold goes when its lease or delay ends."""
+    """The retention sweep has passed the chunks below this id. Their other messages expire when a lease or delay
+    ends.
+    """
     dead: int = 0
     changed_ms: int = 0
-    """When its settings last changed; 0: never."""
+    """When its settings last changed; 0 if never."""
     grouped_ready: int = 0
-    """Ready messages that are in groups."""
+    """The number of ready messages that are in groups."""
     marks: int = 0
-    """Groups that may be served."""
+    """The number of groups that may be served."""
     round: int = 0
-    """Where groups take turns: the rank of the last turn."""
+    """The rank of the last turn, if groups take turns."""
     served_us: int = 0
-    """The theoretical arrival time of its rate (`storage.work.rates`)."""
+    """The theoretical arrival time of its rate limit (`storage.work.rates`)."""
     active: str = ""
-    """The one consumer of a single-active queue, until `active_until_ms`."""
+    """The active consumer of a single-active queue, until `active_until_ms`."""
     active_until_ms: int = 0
     dedups: int = 0
-    """Dedup ids that are remembered."""
+    """The number of deduplication records."""
     dedup_due_ms: int = 0
-    """When the oldest of them is forgotten, for which a timer is set; 0: there are none."""
+    """When the timer for the oldest deduplication record is due; 0 if there are no records."""
     filter_indexes: list[FilterIndex] = []
     indexing_step: int = 0
-    """Steps of indexing that were taken."""
+    """The number of indexing steps applied."""
     unindexed: int = 0
-    """Chunks that are to be indexed."""
+    """The number of chunks that await indexing."""
     partly_indexed: list[PartlyIndexed] = []
     counts: Counts = msgspec.field(default_factory=Counts)
     histories: int = 0
-    """Histories that are kept of chunks whose messages have gone."""
+    """The number of histories kept for chunks whose messages have all been removed."""
     history_due_ms: int = 0
-    """When the oldest of them is forgotten, for which a timer is set; 0: there are none."""
+    """When the timer for the oldest such history is due; 0 if there are none."""
     history_from_id: int = 0
-    """Of messages with ids from here on everything is known that ended otherwise than by an ack; 0: of none."""
+    """From this id on, every message that ended without an ack still has its history; 0 if that holds for no id."""
     purged_id: int = 0
-    """Messages with ids below this had been sent by the last purge."""
+    """Messages with ids below this were sent before the last purge."""
     purged_ms: int = 0
-    """When that was; 0: never."""
+    """The time of the last purge; 0 if there was none."""
     ungrouped_round: int = 0
-    """Where groups take turns: the rank of the next turn of messages without a group."""
+    """The rank of the next turn of ungrouped messages, if groups take turns."""
     old_ranks_id: int = 0
-    """Chunks with ids below this have ranks of earlier settings, and a timer is set for them; 0: none have."""
+    """Chunks below this id have ranks from earlier settings, and a timer will update them; 0 if there are none."""
     owner: str = ""
     """The access key that created it."""
     notes_bytes: int = 0
-    """Bytes of what consumers have left with its messages."""
+    """The total size of the consumer notes on its messages."""
 
     @property
     def messages(self) -> int:
@@ -160,33 +162,33 @@ RESET_BY_PURGE = (
 
 
 class Activity(msgspec.Struct, array_like=True):
-    """The use of a queue that has `delete_unused_after_ms`. See `storage.work.activity`."""
+    """The last use of a queue that has `delete_unused_after_ms`. See `storage.work.activity`."""
 
     used_ms: int
-    """Until when it counts as used. For a receive that waits, this lies ahead."""
+    """Until when the queue counts as used. A waiting receive sets this to a future time."""
     check_ms: int
     """When its timer is due."""
     is_in_grace: bool = False
-    """Whether the timer will delete it."""
+    """Whether the queue is in its grace period, so that the timer will delete it."""
 
 
 class Group(msgspec.Struct, array_like=True):
     """A group of messages."""
 
     in_flight: int = 0
-    """Leased messages."""
+    """The number of leased messages."""
     rank: int = 0
     """The rank of its mark."""
     marked: int = 0
-    """The chunk that is marked; 0: none is."""
+    """The id of the marked chunk; 0 if none is marked."""
     served_us: int = 0
-    """The theoretical arrival time of its rate (`storage.work.rates`)."""
+    """The theoretical arrival time of its rate limit (`storage.work.rates`)."""
     rate_due_ms: int = 0
-    """When its rate lets it be served again, for which a timer is set; 0: it does."""
+    """When the timer is due at which its rate limit allows deliveries again; 0 if it is not throttled."""
 
 
 class Dedup(msgspec.Struct, array_like=True, frozen=True):
-    """The message that had a dedup id, and until when that is remembered."""
+    """The message that was sent with a dedup id, and the end of the deduplication window."""
 
     message_id: int
     until_ms: int

@@ -1,4 +1,4 @@
-"""Work that goes on by itself: schedules, and redrives of dead letters."""
+"""Records of background work: schedules and redrive tasks."""
 
 from __future__ import annotations
 
@@ -8,55 +8,57 @@ from trimaran.storage.options import Plan
 from trimaran.storage.settings import Rate
 
 NEVER = -1
-"""The `next_ms` of a schedule that has come to its end."""
+"""The `next_ms` of a schedule that has no further runs."""
 
 
 class Schedule(msgspec.Struct, array_like=True):
-    """A schedule: its plan, and what came of it."""
+    """A schedule: its plan and the results of its runs."""
 
     name: str
     plan: Plan
     created_ms: int
     changed_ms: int
     version: int = 1
-    """Counts its plans."""
+    """Incremented whenever the plan changes."""
     next_ms: int = 0
-    """When it sends next; 0: the leader finds that out, from `after_ms` on; `NEVER`: not again."""
+    """The time of the next run; `NEVER` if there is none. If 0, the leader computes the first run after `after_ms`."""
     after_ms: int = 0
     resumed_ms: int = 0
-    """Times up to this were missed, because it was paused."""
+    """When the schedule was last resumed. Runs up to then count as missed."""
     caught_up: int = 0
-    """Missed times that were caught up with, one after another."""
+    """The number of missed runs that have been sent in a row."""
     sent: int = 0
     skipped: int = 0
-    """Times that were left out because the message before was still there, the last at `skipped_ms`."""
+    """The number of runs skipped because the previous message was still in the queue, the last at `skipped_ms`."""
     skipped_ms: int = 0
     last_ms: int = 0
-    """The time that the last message was for. It was sent at `last_sent_ms`."""
+    """The scheduled time of the last message. It was sent at `last_sent_ms`."""
     last_sent_ms: int = 0
     last_id: int = 0
-    """Its id in the queue with the number `last_number`."""
+    """The id of the last message, in the queue with the number `last_number`."""
     last_number: int = 0
     missed_ms: int = 0
-    """From here on times were left out, the last time that some were."""
+    """The first scheduled time of the most recent series of omitted runs."""
     trouble: str = ""
-    """Why the last time came to nothing, at `trouble_ms`; empty: it went well."""
+    """Why the last run failed, at `trouble_ms`; empty if it succeeded."""
     trouble_ms: int = 0
     owner: str = ""
     """The access key that created it."""
 
 
 class RedriveFilter(msgspec.Struct, array_like=True, frozen=True):
-    """Which dead letters are wanted: filters in JSON (see `storage.filters.filter`). All must match; empty: all do."""
+    """JSON filters that select dead letters (`storage.filters.filter`). All must match; an empty one matches
+    anything.
+    """
 
     dead: str = ""
-    """Of why they were given up."""
+    """A filter on the dead-letter details, such as the reason and the source queue."""
     attributes: str = ""
     body: str = ""
 
 
 class Moved(msgspec.Struct, array_like=True):
-    """`count` messages that a task has moved to a queue. They are among its ids `first_id` … `last_id`."""
+    """`count` messages that a task has moved to a queue. Their ids there are within `first_id` … `last_id`."""
 
     queue: str
     number: int
@@ -66,41 +68,41 @@ class Moved(msgspec.Struct, array_like=True):
 
 
 class Redrive(msgspec.Struct, array_like=True):
-    """A task that moves dead letters of a queue, or moves back those that another has moved."""
+    """A task that moves dead letters of a queue, or that undoes the moves of another task."""
 
     task: int
     to: str
     filter: RedriveFilter
     rate: Rate | None
     undoes: int
-    """The task whose messages it moves back; 0: none."""
+    """The task that this one undoes; 0 if it is not an undo."""
     started_ms: int
     messages: int
-    """Messages that were there when it began, with ids below `until_id`."""
+    """The number of messages when the task started. Their ids are below `until_id`."""
     until_id: int
     state: str = "running"
-    """Or "done", "cancelled", or "stopped" because of `cause` (a refusal's code) at the queue `detail`."""
+    """"running", "done", "cancelled", or "stopped" because of `cause` (a refusal code) at the queue `detail`."""
     cause: str = ""
     detail: str = ""
     ended_ms: int = 0
     step: int = 0
-    """Steps that were taken."""
+    """The number of steps applied."""
     target: int = 0
-    """Of an undo: which of `targets` it is at."""
+    """For an undo, the index of the current element of `targets`."""
     after: int = 0
-    """It has looked at messages with ids up to this."""
+    """The task has scanned the messages with ids up to this one."""
     looked: int = 0
     moved: int = 0
     held: int = 0
-    """Messages that were wanted, but leased."""
+    """The number of matching messages that were skipped because they were leased."""
     targets: list[Moved] = []
-    """Messages that it has moved, by queue; of an undo, those that it moves back."""
+    """The moved messages, by destination queue. For an undo, the messages to move back."""
     due_ms: int = 0
-    """When it takes its next step; 0: never."""
+    """When the next step is due; 0 if there is none."""
     served_us: int = 0
-    """The theoretical arrival time of its rate (`storage.work.rates`)."""
+    """The theoretical arrival time of its rate limit (`storage.work.rates`)."""
     patterns: list[str] = []
-    """For which queues whoever began it may do so."""
+    """Patterns for the queues that the task's creator may move messages to."""
 
 
 decode_schedule = msgspec.msgpack.Decoder(Schedule).decode

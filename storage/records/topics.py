@@ -1,4 +1,4 @@
-"""Topics, their subscriptions, and where messages went."""
+"""Records of topics, subscriptions and the routing of published messages."""
 
 from __future__ import annotations
 
@@ -12,28 +12,27 @@ class Topic(msgspec.Struct, array_like=True):
 
     name: str
     number: int
-    """Its name in keys."""
+    """The number that identifies the topic in keys."""
     fifo: bool
     """Whether its messages have groups, and keep their order in fifo queues."""
     created_ms: int
     next_id: int = 1
     """The id of the next message that is published to it."""
     version: int = 0
-    """A number that was never given before, whenever its subscriptions change."""
+    """Set to a new, unique number whenever the subscriptions change."""
     subscriptions: int = 0
     routes: int = 0
-    """Publishes that are remembered."""
+    """The number of routing records."""
     routes_due_ms: int = 0
-    """When the oldest of them is forgotten, for which a timer is set; 0: there are none."""
+    """When the timer for the oldest routing record is due; 0 if there are no records."""
     labels: dict[str, str] = {}
-    """For clients. The rules look only at `storage.operations.topics.SCOPE_LABEL`."""
+    """Labels for clients. The rules read only `storage.operations.topics.SCOPE_LABEL`."""
     owner: str = ""
     """The access key that created it."""
 
 
 class Subscription(msgspec.Struct, array_like=True, frozen=True):
-    """Messages of `topic` whose routing key fits `pattern`, and which `filter` (JSON; empty: all) matches, go to
-    `queue`."""
+    """Routes the messages of `topic` that match `pattern` and `filter` to `queue`. An empty filter matches all."""
 
     topic: str
     name: str
@@ -42,12 +41,12 @@ class Subscription(msgspec.Struct, array_like=True, frozen=True):
     filter: str
     filter_on: Literal["attributes", "body"]
     enveloped: bool
-    """Whether its messages come in their second form, see `storage.operations.publish.Publish`."""
+    """Whether it receives the enveloped form of messages. See `storage.operations.publish.Publish`."""
     created_ms: int
     version: int
-    """The topic's when this was put: it names this state of the subscription."""
+    """The topic's version when the subscription last changed. It identifies this state of the subscription."""
     dead_letter_queue: str = ""
-    """Gets what the queue does not take; empty: nothing does."""
+    """The queue for messages that `queue` cannot accept; empty if there is none."""
 
 
 class Placed(msgspec.Struct, array_like=True, frozen=True):
@@ -57,11 +56,11 @@ class Placed(msgspec.Struct, array_like=True, frozen=True):
     count: int
     message_id: int
     duplicate: bool = False
-    """Whether they were sent there before: these are the originals' ids."""
+    """Whether the queue recognised them as duplicates. If so, the ids are those of the originals."""
 
 
 class Routed(msgspec.Struct, array_like=True, frozen=True):
-    """The messages of one publish that came into a queue by a subscription."""
+    """The messages of one publish that a subscription routed to a queue."""
 
     subscription: str
     queue: str

@@ -1,1 +1,1 @@
-"""The rules: a file for each thing that can be done. `storage.machine` is the door to them."""
+"""The queue rules, with a module for each kind of operation. `storage.machine` dispatches to them."""

@@ -1,7 +1,7 @@
-"""Access keys: who may ask the cluster for what. Kept here, so that every replica knows the same; enforced by gateways.
+"""Access keys. They are part of the replicated state, so every replica has the same ones. Gateways enforce them.
 
-A key's secret is kept sealed, by a key that no store has; only gateways open it. Its roles say what may be done with
-it, its patterns with which queues: a `*` stands for any characters, also none.
+A key's secret is sealed with a key that is not in any store, and only gateways unseal it. A key's roles determine the
+allowed actions, and its patterns the allowed queues. A `*` matches zero or more characters.
 """
 
 from __future__ import annotations
@@ -45,9 +45,9 @@ def apply(work: UnitOfWork, operation: AccessKeyOperation) -> Outcome:
 
 
 def create_access_key(work: UnitOfWork, operation: CreateAccessKey) -> Outcome:
-    """Make a key. The first is an admin's: somebody must be able to make the others."""
+    """Create a key. The first must be an admin key, so that further keys can be created."""
     if level_of(operation) > work.level:
-        return Refused(MALFORMED)  # as releases of that level answer
+        return Refused(MALFORMED)  # the same outcome as in releases of that level
     access = _access(work)
     if work.state.get(keys.access_key(operation.id)) is not None:
         return Refused(ACCESS_KEY_EXISTS)
@@ -65,7 +65,7 @@ def create_access_key(work: UnitOfWork, operation: CreateAccessKey) -> Outcome:
 
 
 def revoke_access_key(work: UnitOfWork, operation: RevokeAccessKey) -> Outcome:
-    """Revoke a key. The last admin's goes last: nobody could make or revoke any others."""
+    """Revoke a key. The last admin key must be revoked last, or the remaining keys could not be managed."""
     access, found = _access(work), work.state.get(keys.access_key(operation.id))
     if found is None:
         return Refused(ACCESS_KEY_NOT_FOUND)
@@ -78,7 +78,7 @@ def revoke_access_key(work: UnitOfWork, operation: RevokeAccessKey) -> Outcome:
 
 
 def touch(work: UnitOfWork) -> None:
-    """Have gateways ask again for the access keys, and for the quotas that come with them."""
+    """Make gateways refetch the access keys, and the quotas that are returned with them."""
     _put(work, msgspec.structs.replace(_access(work), changed_index=work.index))
 
 

@@ -1,4 +1,4 @@
-"""Messages on their way into queues: where their bodies lie in the log entry, and what their options are."""
+"""Incoming messages of a send or publish: the location of their bodies in the log entry, and their options."""
 
 from __future__ import annotations
 
@@ -21,21 +21,21 @@ class EntryBlock(msgspec.Struct, frozen=True):
 
 
 class ParsedBlock(msgspec.Struct, frozen=True):
-    """A block and the lengths of its messages, read once for all queues that get some of them."""
+    """A block and the lengths of its messages, parsed once for all destination queues."""
 
     bodies: EntryBlock
     body_bytes: tuple[int, ...]
-    """Bytes of each body, or what counts instead of that."""
+    """The size of each body, or the size from `Send.counted`."""
     sizes: list[int]
-    """Bytes of each message: body and properties."""
+    """The size of each message, including its properties."""
     places: list[int]
-    """Where each message begins in the log entry, and last where they end."""
+    """The offset of each message in the log entry, followed by the end offset of the last."""
     largest: int
     """The greatest of `body_bytes`."""
 
 
 class Batch(msgspec.Struct, frozen=True):
-    """Messages of a block from position `first` on, and their options."""
+    """Consecutive messages of a block that share their options."""
 
     first: int
     count: int
@@ -43,29 +43,29 @@ class Batch(msgspec.Struct, frozen=True):
 
 
 class Source(NamedTuple):
-    """The topic that messages come by."""
+    """The topic that messages were published to."""
 
     topic: str
     message_id: int
-    """The id there of the first message of the block."""
+    """The topic's id for the first message of the block."""
     dedup_window_ms: int = 0
-    """How long dedup ids are known in a queue that has no window of its own. Only at level 7."""
+    """The deduplication window for a queue that has none. Used only at level 7."""
 
 
 class BatchPart(msgspec.Struct, frozen=True):
-    """Messages of a block from position `first` on that share their options and are new, or were sent before."""
+    """Consecutive messages of a batch that are all new, or a single duplicate."""
 
     first: int
     count: int
     options: Options
     dedup: bytes = b""
     message_id: int = 0
-    """Of a message that was sent before: the original's id. 0: new; below 0: -1 - the original's position."""
+    """0 if new. For a duplicate, the original's id, or -1 minus its position if it is in the same block."""
     sent_ms: int = 0
 
 
 def read_block(bodies: EntryBlock, total: int) -> ParsedBlock | None:
-    """Read a block of `total` messages; None if it is not exactly that."""
+    """Parse a block, or return None unless it has exactly `total` messages."""
     found = lengths(bodies.block, total)
     if found is None:
         return None
@@ -75,6 +75,6 @@ def read_block(bodies: EntryBlock, total: int) -> ParsedBlock | None:
 
 
 def batches_of(runs: list[Run]) -> list[Batch]:
-    """Lay the runs of a send over its block, one after another."""
+    """Convert the runs of a send into batches with their positions in the block."""
     ends = accumulate(run.count for run in runs)
     return [Batch(end - run.count, run.count, run.options) for run, end in zip(runs, ends, strict=True)]

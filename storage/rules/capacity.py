@@ -1,4 +1,4 @@
-"""Room for messages in queues that are limited: they are refused, or the oldest ones give way."""
+"""Queue capacity: when a queue is full, new messages are refused or the oldest ready ones are evicted."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from trimaran.storage.work.unit_of_work import UnitOfWork
 
 
 def ensure_capacity(work: UnitOfWork, queue: Queue, parts: list[BatchPart], sizes: list[int]) -> Refused | None:
-    """Make room for the new messages among `parts`, or refuse them."""
+    """Check quotas and capacity for the new messages in `parts`, and evict if allowed. Returns a refusal on failure."""
     settings = queue.settings
     if not (work.shard.quotas or settings.messages_max or settings.bytes_max):
         return None
@@ -46,15 +46,15 @@ def ensure_capacity(work: UnitOfWork, queue: Queue, parts: list[BatchPart], size
 
 
 def _choose_evictions(work: UnitOfWork, queue: Queue, count: int, size: int) -> list[tuple[OpenChunk, int, int]] | None:
-    """The oldest ready messages that must go for so much more, as (chunk, first, end); None if they are not enough."""
+    """Choose the oldest ready messages to evict, as (chunk, first, end). Returns None if not enough can be evicted."""
     settings = queue.settings
     excess = queue.messages + count - settings.messages_max if settings.messages_max else 0
     excess_bytes = queue.bytes + size - settings.bytes_max if settings.bytes_max else 0
     evictions: list[tuple[OpenChunk, int, int]] = []
     left, left_bytes, start = 0, 0, 0
     steps = 1 if settings.overflow == "drop_oldest" else DEAD_LETTER_STEPS
-    for looked_at in range(EVICTION_OWN_CHUNKS + work.eviction_steps_left // steps):
-        if looked_at >= EVICTION_OWN_CHUNKS:
+    for scanned in range(EVICTION_OWN_CHUNKS + work.eviction_steps_left // steps):
+        if scanned >= EVICTION_OWN_CHUNKS:
             work.eviction_steps_left -= steps
         found = work.state.first(keys.chunk_prefix(queue.number), keys.u64(start))
         if found is None:
@@ -70,17 +70,17 @@ def _choose_evictions(work: UnitOfWork, queue: Queue, count: int, size: int) -> 
             if taken:
                 evictions.append((chunk, segment.first, segment.first + taken))
         if left >= excess and left_bytes >= excess_bytes:
-            can = (
+            is_possible = (
                 settings.overflow == "drop_oldest"
                 or available_dead_letter_queue(work, queue, left, left_bytes) is not None
             )
-            return evictions if can else None
+            return evictions if is_possible else None
         start = chunk.id + 1
     return None
 
 
 def _evict(chunk: OpenChunk, first: int, end: int) -> None:
-    """Drop messages, or move them to the dead-letter queue, to make room."""
+    """Drop messages or move them to the dead-letter queue, according to the setting `overflow`."""
     with chunk:
         for segment in isolate(chunk.segments, first, end):
             if chunk.queue.settings.overflow == "drop_oldest":
@@ -89,4 +89,4 @@ def _evict(chunk: OpenChunk, first: int, end: int) -> None:
                 chunk.drop(segment)
             else:
                 moved = move_to_dead_letters(chunk, segment, OVERFLOW)
-                assert moved, "the dead-letter queue was asked before"
+                assert moved, "the dead-letter queue's capacity was checked"

@@ -1,7 +1,7 @@
-"""Messages that come back, are given up, or whose time is over. Everything here is called while their chunk is open.
+"""Releasing, dead-lettering and expiring messages. All functions here require the messages' chunk to be open.
 
-Nothing given up is ever lost: what the dead-letter queue cannot take, because it is missing, full or of the other kind,
-stays where it is, dead, until it is revived or its retention ends (`storage.work.lifetimes`).
+A dead-lettered message is never lost. If the dead-letter queue is missing, full or of the other kind, the message stays
+in its queue as dead, until it is redriven or its retention ends (`storage.work.lifetimes`).
 """
 
 from __future__ import annotations
@@ -18,10 +18,13 @@ from trimaran.storage.work.segments import message_sizes, slice_blocks
 LEASE_ENDED = "the lease ended"
 EXPIRED = "the time to live was over"
 OVERFLOW = "the queue was full"
+"""These reasons are stored with dead letters, so their wording is part of the replicated rules."""
 
 
 def backoff_ms(settings: QueueSettings, attempts: int, token: int, message_id: int) -> int:
-    """The wait after the `attempts`th delivery has failed. Its share of chance is in the lease's token."""
+    """Return the retry delay after delivery number `attempts` has failed. The jitter is derived from the lease
+    token.
+    """
     backoff = settings.backoff
     if backoff is None:
         return 0
@@ -34,9 +37,9 @@ def backoff_ms(settings: QueueSettings, attempts: int, token: int, message_id: i
 
 
 def release(chunk: OpenChunk, segment: Segment, delay_ms: int, why: str, *, is_last: bool = False) -> None:
-    """Take messages back from a lease: they are ready, delayed, given up, or gone if their time is over.
+    """Release messages from a lease. They become ready or delayed, are dead-lettered, or expire.
 
-    is_last: this was their last attempt, whatever the queue says.
+    With `is_last`, they are dead-lettered regardless of the queue's `attempts_max`.
     """
     now_ms, attempts_max = chunk.work.now_ms, chunk.queue.settings.attempts_max
     segment.ready_ms = min(segment.due_ms, now_ms)
@@ -54,7 +57,9 @@ def release(chunk: OpenChunk, segment: Segment, delay_ms: int, why: str, *, is_l
 
 
 def _dead_letter(chunk: OpenChunk, segment: Segment, why: str, *, is_final: bool) -> None:
-    """Move messages to the dead-letter queue; else keep them here, dead. Level 7 drops those that are too old."""
+    """Move messages to the dead-letter queue, or else keep them here as dead. Level 7 drops them if they have
+    expired.
+    """
     if move_to_dead_letters(chunk, segment, why, is_final=is_final):
         return
     if chunk.work.level < 8 and lifetimes.may_be_over(chunk):
@@ -73,9 +78,9 @@ def _keep_dead(chunk: OpenChunk, segment: Segment, why: str) -> None:
 
 
 def expire(chunk: OpenChunk, segment: Segment) -> None:
-    """Remove messages that nobody holds and whose time is over, or move them to the dead-letter queue.
+    """Remove expired messages that are not leased, or move them to the dead-letter queue.
 
-    From level 8 on, messages that the dead-letter queue should take but cannot stay here, dead, for one more retention.
+    From level 8 on, if that move fails, they stay here as dead for one more retention period.
     """
     queue = chunk.queue
     queue.counts.expired += segment.count
@@ -90,9 +95,9 @@ def expire(chunk: OpenChunk, segment: Segment) -> None:
 
 
 def move_to_dead_letters(chunk: OpenChunk, segment: Segment, why: str, *, is_final: bool = False) -> bool:
-    """Move messages to the queue's dead-letter queue. False: there is none that can take them.
+    """Move messages to the queue's dead-letter queue. Returns False if there is none that can accept them.
 
-    is_final: their consumer has asked for it, so its receipts cannot ack them there.
+    `is_final` means that their consumer requested the move, so its receipts cannot ack them there.
     """
     size = sum(message_sizes(chunk.record, segment.first, segment.count))
     target, extras = available_dead_letter_queue(chunk.work, chunk.queue, segment.count, size), chunk.record.extras
@@ -112,7 +117,7 @@ def _count(chunk: OpenChunk, segment: Segment) -> None:
 
 
 def available_dead_letter_queue(work: Work, queue: Queue, count: int, size: int) -> Queue | None:
-    """The queue's dead-letter queue, if there is one that can take so many messages and bytes."""
+    """Return the queue's dead-letter queue if it exists, is of the same kind, and has capacity for the messages."""
     name = queue.settings.dead_letter_queue
     target = None if name is None else work.queue(name)
     if target is None or target is queue or target.settings.fifo != queue.settings.fifo:
@@ -131,11 +136,10 @@ def move(
     what: str = history.ARRIVED,
     why: str = "",
 ) -> int:
-    """Move messages to another queue, where they are new but for their `dead`. Their bodies stay where they are in the
-    log. Returns their first id there.
+    """Move messages to another queue, and return their first id there. Their bodies stay in place in the log.
 
-    `what` and `why` say in their history how they came there. Their own time to live starts again if they are
-    `redriven`, and is suspended otherwise; level 7 forgets it.
+    They start as new messages, apart from `dead`. `what` and `why` describe the arrival in their history. Their own
+    time to live restarts if they are `redriven`, and is suspended otherwise. Level 7 discards it.
     """
     work, queue, record = chunk.work, chunk.queue, chunk.record
     first, count = segment.first, segment.count
@@ -194,5 +198,5 @@ def _dead(chunk: OpenChunk, segment: Segment, message_id: int, why: str) -> Dead
 
 
 def _expired_before(segment: Segment) -> int:
-    """The number of times in a row that messages moved because their time was over, received by nobody since."""
+    """Return how many times in a row the messages were moved on expiry without a delivery in between."""
     return 0 if segment.dead is None or segment.redriven or segment.attempts else segment.dead.expired

@@ -1,5 +1,8 @@
-"""Messages that were sent before are not sent again: their dedup ids are remembered for a while, and a unique one is
-compared with those that have its key and are still to be done."""
+"""Deduplication in queues.
+
+A message is a duplicate if its dedup id was seen within the queue's window. A *unique* message is also a duplicate if a
+message with the same key is ready, delayed or leased.
+"""
 
 from __future__ import annotations
 
@@ -17,18 +20,18 @@ from trimaran.storage.work.unit_of_work import UnitOfWork
 
 
 def window_ms(queue: Queue, source: Source | None) -> int:
-    """The time for which a dedup id is known."""
+    """Return the deduplication window that applies."""
     return queue.settings.dedup_window_ms or (0 if source is None else source.dedup_window_ms)
 
 
 def parts_of(
     work: UnitOfWork, queue: Queue, batches: list[Batch], block: ParsedBlock, known_ms: int
 ) -> Iterable[BatchPart]:
-    """Split lots into new messages and those that were sent before. One with a dedup id is a part of its own."""
+    """Split batches into new messages and duplicates. A message with a dedup id or a key is a separate part."""
     settings = queue.settings
     fresh: dict[bytes, int] = {}
     keyed: dict[str, int] = {}
-    """The last new message with a key, by its position."""
+    """For each key, the position of the last new message that has it."""
     for batch in batches:
         first, end, options = batch.first, batch.first + batch.count, batch.options
         by_content = settings.dedup_by == "content" and not options.dedup_id
@@ -60,7 +63,7 @@ def parts_of(
 
 
 def _find(work: UnitOfWork, queue: Queue, dedup: bytes, known_ms: int) -> tuple[int, int] | None:
-    """The message that had a dedup id, and when it was sent, while that is remembered."""
+    """Return the id and send time of the message with this dedup id, if it is within the window."""
     found = work.state.get(keys.dedup_key(queue.number, dedup))
     known = None if found is None else records.decode_dedup(found)
     if known is None or known.until_ms <= work.now_ms:
@@ -69,7 +72,7 @@ def _find(work: UnitOfWork, queue: Queue, dedup: bytes, known_ms: int) -> tuple[
 
 
 def _find_live(work: UnitOfWork, queue: Queue, key: str) -> tuple[int, int] | None:
-    """The newest message with a key that waits or is worked on, and when it was sent."""
+    """Return the id and send time of the newest message with this key that is not dead."""
     prefix, last = keys.key_prefix(queue.number, key), ID_END
     for _ in range(UNIQUE_CHECKS_MAX):
         found = work.state.floor(prefix, keys.u64(last))
@@ -84,12 +87,15 @@ def _find_live(work: UnitOfWork, queue: Queue, key: str) -> tuple[int, int] | No
 
 
 def _dedup_id(queue: Queue, options: Options, block: ParsedBlock, position: int) -> bytes:
-    """A digest of a message's dedup id. The id of a content is its SHA-256 in hexadecimal, as with SQS: who gives that
-    as an id names the same message."""
+    """Return the digest of a message's dedup id.
+
+    As in SQS, a content-based id is the hexadecimal SHA-256 of the body, so passing that as an explicit id identifies
+    the same message.
+    """
     scope = options.group.encode() if queue.settings.dedup_scope == "group" else b""
     dedup_id = options.dedup_id
     if not dedup_id:
-        # An error here would end every replica, at every start.
+        # Do not verify the checksum: an exception here would crash every replica, on every start.
         dedup_id = sha256(unchecked_body(block.bodies.block, len(block.sizes), position)).hexdigest()
     return blake2b(bytes((len(scope), 1)) + scope + dedup_id.encode(), digest_size=16).digest()
 
@@ -101,7 +107,7 @@ def _has_format_2_records(work: UnitOfWork) -> bool:
 
 
 def _format_2_content_id(queue: Queue, options: Options, block: ParsedBlock, position: int) -> bytes:
-    """The digest under which store format 2 recorded a message's content. Explicit dedup ids did not change."""
+    """Return the digest under which store format 2 recorded a message's content. Explicit dedup ids did not change."""
     scope = options.group.encode() if queue.settings.dedup_scope == "group" else b""
     hashed = blake2b(bytes((len(scope), 0)) + scope, digest_size=16)
     hashed.update(unchecked_body(block.bodies.block, len(block.sizes), position))
@@ -109,15 +115,15 @@ def _format_2_content_id(queue: Queue, options: Options, block: ParsedBlock, pos
 
 
 def remember(work: UnitOfWork, queue: Queue, dedup: bytes, message_id: int, known_ms: int) -> None:
-    """Remember a dedup id; beyond `dedup_max` the oldest are forgotten."""
+    """Store a dedup id, and evict the oldest ones beyond `dedup_max`."""
     until_ms = work.now_ms + known_ms
     key = keys.dedup_key(queue.number, dedup)
     found = work.state.get(key)
-    if found is not None:  # out of its window, but not yet forgotten
+    if found is not None:  # expired, but not yet deleted
         _forget(work, queue, records.decode_dedup(found), dedup)
     for _ in range(min(queue.dedups - queue.settings.dedup_max + 1, DEDUP_FORGET_MAX)):
         oldest = work.state.first(keys.dedup_age_prefix(queue.number))
-        assert oldest is not None, "what is counted is there"
+        assert oldest is not None, "the count implies that a record exists"
         _forget(work, queue, *keys.read_dedup_age(oldest[0]))
     known = Dedup(message_id, until_ms)
     work.state.put(key, records.encode(known))
@@ -135,7 +141,7 @@ def _forget(work: UnitOfWork, queue: Queue, known: Dedup, dedup: bytes) -> None:
 
 
 def dedups_due(work: UnitOfWork, number: int, steps_max: int) -> int:
-    """Forget dedup ids that are out of their window. Returns the steps done."""
+    """Delete dedup ids whose window has ended. Returns the steps done."""
     queue = work.queue_by_number(number)
     if queue is None:
         return 0

@@ -1,12 +1,13 @@
-"""Receiving through filters, at a cost that does not grow with what they skip.
+"""Filtered receives, at a cost that does not depend on the number of skipped messages.
 
-A queue keeps a *filter index* for each filter that consumers ask with. The leader matches every message once
-(`storage.filters.indexer`) and proposes what it found. The rules write that into the chunk, and mark the chunk in the
-index while a ready message of it matches: a receive with the filter begins with the first mark, as any other does with
-the first ready mark. No rule reads JSON, and a new leader goes on where the last one stopped.
+A queue keeps a *filter index* for each consumer filter in use. The leader matches every message once
+(`storage.filters.indexer`) and proposes the result. The rules store it in the chunk, and mark the chunk in the index
+while one of its ready messages matches. A filtered receive starts at the first mark of the index, just as other
+receives start at the first ready mark. The rules never parse JSON, and a new leader resumes where the previous one
+stopped.
 
-Order is that of all messages. So a receive stops at the first message that is not indexed yet, for that might come
-first.
+Filtered receives preserve the queue's delivery order. They therefore stop at the first message that is not indexed yet,
+because it might match and would then come first.
 """
 
 from __future__ import annotations
@@ -33,12 +34,12 @@ from trimaran.storage.work.unit_of_work import UnitOfWork
 
 
 def digest(receive: Receive) -> bytes:
-    """The digest under which a receive's filter is kept."""
+    """Return the digest that identifies a receive's filter."""
     return blake2b(receive.filter_id.encode(), digest_size=16).digest()
 
 
 def find_filter_index(state: State, queue: Queue, receive: Receive) -> FilterIndex | None:
-    """The filter index of a receive's filter, if it is known."""
+    """Return the index of a receive's filter, or None if it has none."""
     if not queue.filter_indexes:
         return None
     number = receive.filter_index
@@ -49,24 +50,24 @@ def find_filter_index(state: State, queue: Queue, receive: Receive) -> FilterInd
 
 
 def end_of_indexed(state: State, queue: Queue, filter_index: FilterIndex) -> int:
-    """The first chunk that a filter index lacks; `ID_END` for none."""
+    """Return the id of the first chunk that a filter index has not matched, or `ID_END` if it is complete."""
     end = filter_index.indexed_id if filter_index.is_behind else ID_END
     if queue.unindexed:
         found = state.first(keys.unindexed_prefix(queue.number), keys.u64(1))
-        assert found is not None, "what is counted is there"
+        assert found is not None, "the count implies that a record exists"
         end = min(end, keys.read_u64(found[0][5:]))
     return end
 
 
 def count_pending_indexes(state: State, queue: Queue, chunk_id: int) -> int:
-    """The number of filter indexes that lack a chunk."""
+    """Count the filter indexes that have not matched a chunk yet."""
     if queue.unindexed and state.get(keys.unindexed_key(queue.number, chunk_id)) is not None:
         return len(queue.filter_indexes)
     return sum(each.indexed_id <= chunk_id < each.until_id for each in queue.filter_indexes)
 
 
 def count_ready(state: State, queue: Queue, filter_index: FilterIndex) -> int:
-    """The number of messages that a receive would find, in the first `RECEIVABLE_CHUNKS_MAX` chunks."""
+    """Count the messages that a filtered receive would find in the first `RECEIVABLE_CHUNKS_MAX` chunks."""
     end, messages = end_of_indexed(state, queue, filter_index), 0
     marks = state.scan(keys.filter_ready_prefix(queue.number, filter_index.number))
     for key, _ in islice(marks, RECEIVABLE_CHUNKS_MAX):
@@ -74,13 +75,16 @@ def count_ready(state: State, queue: Queue, filter_index: FilterIndex) -> int:
         if chunk_id >= end:
             break
         chunk = records.decode_chunk(state.get(keys.chunk_key(queue.number, chunk_id)) or b"")
-        assert chunk.matches is not None, "what is marked matches"
+        assert chunk.matches is not None, "a marked chunk has matches"
         messages += (ready_bits(chunk) & bits_of(chunk.matches[filter_index.number])).bit_count()
     return messages
 
 
 def filter_index_of(work: UnitOfWork, queue: Queue, receive: Receive) -> FilterIndex | Refused | None:
-    """The index of a receive's filter, made if need be. None: the one that its leader named is no more."""
+    """Return the index of a receive's filter, creating it if necessary.
+
+    Returns None if the leader replaced the filter by the number of an index that has since been deleted.
+    """
     if queue.settings.groups:
         return Refused(FILTER_NOT_ALLOWED)
     filter_index = find_filter_index(work.state, queue, receive)
@@ -102,7 +106,7 @@ def _add(work: UnitOfWork, queue: Queue, receive: Receive) -> FilterIndex | Refu
     indexed_id = until_id if found is None else keys.read_u64(found[0][5:])
     filter_index = FilterIndex(number, work.now_ms, indexed_id, until_id, owner=receive.owner)
     queue.filter_indexes.append(filter_index)
-    work.tails.pop(queue.number, None)  # what comes after it lies in no chunk of what was there before
+    work.tails.pop(queue.number, None)  # later messages must not share a chunk with those that predate the index
     work.state.put(keys.filter_digest_key(queue.number, digest(receive)), keys.u32(number))
     known = ConsumerFilter(receive.filter, receive.filter_on)
     work.state.put(keys.filter_key(queue.number, number), records.encode(known))
@@ -114,8 +118,10 @@ def _add(work: UnitOfWork, queue: Queue, receive: Receive) -> FilterIndex | Refu
 
 
 def _choose_victim(queue: Queue, owner: str) -> FilterIndex | None:
-    """The index that gives way to one more of an access key: the least lately used of the access key that has most.
-    None if that has hardly more than this one: they would only take turns."""
+    """Choose an index to evict for `owner`: the least recently used one of the access key that has the most.
+
+    Returns None unless that key has at least two more than `owner`. Otherwise the two would keep evicting each other.
+    """
     counts = Counter(each.owner for each in queue.filter_indexes)
     highest = max(counts.values())
     if highest < counts[owner] + 2:
@@ -124,7 +130,7 @@ def _choose_victim(queue: Queue, owner: str) -> FilterIndex | None:
 
 
 def drop_filter_indexes(work: UnitOfWork, queue: Queue) -> None:
-    """Drop all filter indexes: the queue's settings do not go with them any more. Timers clean what they leave."""
+    """Drop all filter indexes, because the queue's new settings do not allow them. Timers delete their marks."""
     for filter_index in list(queue.filter_indexes):
         _drop(work, queue, filter_index)
 
@@ -152,9 +158,9 @@ def _update_backlog(work: UnitOfWork, queue: Queue) -> None:
 
 
 def filter_index_due(work: UnitOfWork, timer: bytes, number: int, filter_number: int, steps_max: int) -> int:
-    """Drop a filter index that was not used for long, with its marks. Returns the steps done."""
+    """Delete a filter index that has been unused for its window, and its marks. Returns the steps done."""
     queue = work.queue_by_number(number)
-    if queue is None:  # purged meanwhile
+    if queue is None:  # the queue was purged or deleted
         work.state.delete(timer)
         return 0
     filter_index = next((each for each in queue.filter_indexes if each.number == filter_number), None)
@@ -183,8 +189,10 @@ def filter_index_due(work: UnitOfWork, timer: bytes, number: int, filter_number:
 
 
 def step_indexing(work: UnitOfWork, operation: StepIndexing) -> Outcome:
-    """Take a step: write down what the leader has found out. A message that was edited meanwhile is left for another
-    step, and so is a filter index that was made meanwhile."""
+    """Store the matches that the leader computed.
+
+    Messages that were edited since then, and filter indexes that were created since then, are left for a later step.
+    """
     queue = work.queue_by_number(operation.number)
     if queue is None or queue.indexing_step != operation.step:
         return Done()
@@ -203,7 +211,7 @@ def step_indexing(work: UnitOfWork, operation: StepIndexing) -> Outcome:
 
 
 def _add_matches(work: UnitOfWork, queue: Queue, matched: Matched) -> None:
-    """Write down matches. Their chunk may have been cut into pieces since it was looked at, some of them edited."""
+    """Store the matches of one run. Its chunk may have been split since it was matched, and some pieces edited."""
     live = {filter_index.number for filter_index in queue.filter_indexes}
     for chunk, _, _ in work.chunks_between(queue, matched.first_id, matched.count):
         if chunk is None or chunk.unindexed_since != matched.index:

@@ -1,9 +1,9 @@
-"""Idempotency keys: what a client did under one is remembered, so that a repetition does not do it again.
+"""Idempotency keys: the outcome of an operation is stored under the client's key, so a retry is not applied again.
 
-What one access key did so in one entry is forgotten together, by one timer: after ten minutes, or after five if very
-much is remembered for it. So nobody's keys take anything from another's, and none is refused at any rate that can be
-served. Time in which nobody could have repeated anything does not count: whoever was cut short by an outage, or by a
-clock put right, finds what it did when the cluster is back.
+The records that one access key creates in one entry expire together, with one timer. They last ten minutes, or five if
+the access key has very many. One client's keys therefore never displace another's, and no key is refused at a rate that
+the cluster can serve. Time in which clients could not retry does not count: after an outage or a clock correction, an
+interrupted client still finds its outcome.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from trimaran.storage.work.sessions import OpenIdempotencyKeys
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
 _USED = struct.Struct(">16sI")
-"""A key, and how many bytes are remembered for it."""
+"""An idempotency key and the size of its record."""
 
 
 def _keys_of(work: UnitOfWork, owner: str) -> OpenIdempotencyKeys:
@@ -39,7 +39,9 @@ def _keys_of(work: UnitOfWork, owner: str) -> OpenIdempotencyKeys:
 
 
 def find_outcome(work: UnitOfWork, operation: Keyed) -> Outcome | None:
-    """The outcome under the operation's key, if it was done before, or a refusal. None: it is to be done."""
+    """Return the stored outcome for the operation's key, or a refusal. None means that the operation must be
+    applied.
+    """
     found = work.state.get(keys.idempotency_record_key(operation.key))
     if found is not None:
         memory = records.decode_idempotency_record(found)
@@ -52,7 +54,9 @@ def find_outcome(work: UnitOfWork, operation: Keyed) -> Outcome | None:
 
 
 def remember(work: UnitOfWork, operation: Keyed, outcome: Outcome) -> None:
-    """Keep an operation's outcome under its key. What has settled nothing would do so again: it is not kept."""
+    """Store an operation's outcome under its key. A settlement of only stale claims is safe to repeat, and is
+    skipped.
+    """
     if isinstance(outcome, Settled) and outcome.stale and _claimed(operation) == len(outcome.stale):
         return
     encoded = encode_outcome(outcome)
@@ -70,7 +74,7 @@ def _claimed(operation: Keyed) -> int:
 
 
 def finish(work: UnitOfWork) -> None:
-    """Write what the entry has changed, and when to forget what was done in it."""
+    """Write the entry's idempotency accounting, and set the timers that expire its records."""
     for owner, memory in work.keys.items():
         if memory.used:
             window_ms = KEY_WINDOW_MS if memory.total_bytes <= KEYS_BYTES_SOFT_MAX else KEY_WINDOW_MIN_MS
@@ -84,13 +88,13 @@ def finish(work: UnitOfWork) -> None:
 
 
 def keys_due(work: UnitOfWork, timer: bytes, due_ms: int, subject: bytes, steps_max: int) -> int:
-    """Forget up to `steps_max` keys of an entry, and leave the rest for later. Returns how many those were."""
+    """Delete up to `steps_max` idempotency records of one entry, and return how many. The timer stays for the rest."""
     if work.now_ms - due_ms >= KEY_LATE_MS:
         work.state.delete(timer)
         work.set_timer(work.now_ms + KEY_WINDOW_MIN_MS, keys.TIMER_KEYS, subject)
         return 0
     used = work.state.get(keys.idempotency_batch_key(subject))
-    assert used is not None, "a timer for keys belongs to keys"
+    assert used is not None, "an idempotency timer has a list of keys"
     ended, rest = used[: steps_max * _USED.size], used[steps_max * _USED.size :]
     memory = _keys_of(work, subject[8:].decode())
     for key, size in _USED.iter_unpack(ended):

@@ -1,4 +1,4 @@
-"""One message, by its id, is changed or forgotten, in whatever state it is."""
+"""Editing and cancelling a single message by its id."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def apply(work: UnitOfWork, operation: MessageOperation) -> Outcome:
 
 
 def find_message(work: UnitOfWork, queue: Queue, message_id: int) -> tuple[OpenChunk, Segment] | None:
-    """The chunk and the segment of a message, or None if it is gone."""
+    """Return the chunk and the segment of a message, or None if it does not exist."""
     ((chunk, _, _),) = work.chunks_between(queue, message_id, 1)
     if chunk is not None:
         for segment in chunk.segments:
@@ -47,7 +47,7 @@ def find_message(work: UnitOfWork, queue: Queue, message_id: int) -> tuple[OpenC
 
 
 def cancel_message(work: UnitOfWork, operation: CancelMessage) -> Outcome:
-    """Forget one message."""
+    """Delete one message."""
     queue = work.queue(operation.queue)
     if queue is None:
         return Refused(QUEUE_NOT_FOUND)
@@ -65,7 +65,9 @@ def cancel_message(work: UnitOfWork, operation: CancelMessage) -> Outcome:
 
 
 def change_message(work: UnitOfWork, operation: ChangeMessage) -> Outcome:
-    """Change what a message that nobody holds waits for, and what it carries. It gets a chunk of its own."""
+    """Change the due time, time to live, priority or properties of an unleased message. It moves to a separate
+    chunk.
+    """
     queue, message_id = work.queue(operation.queue), operation.message_id
     if queue is None:
         return Refused(QUEUE_NOT_FOUND)
@@ -93,7 +95,7 @@ def change_message(work: UnitOfWork, operation: ChangeMessage) -> Outcome:
 
 
 def _change(work: UnitOfWork, queue: Queue, operation: ChangeMessage, chunk: Chunk) -> None:
-    """Change the only message of a chunk that is in no queue at the moment."""
+    """Edit the only message of a chunk that has been split off and not yet added to its queue."""
     (segment,) = chunk.segments
     extras = chunk.extras or NO_EXTRAS
     is_moved_in_time = operation.at_ms >= 0 or operation.delay_ms >= 0
@@ -118,7 +120,7 @@ def _change(work: UnitOfWork, queue: Queue, operation: ChangeMessage, chunk: Chu
 
 
 def _change_lifetime(work: UnitOfWork, queue: Queue, operation: ChangeMessage, chunk: Chunk, ttl_ms: int) -> None:
-    """Start the lifetime again if the due time or the time to live was changed. `ttl_ms` is the one before."""
+    """Restart the lifetime if the due time or the time to live was changed. `ttl_ms` is the previous time to live."""
     if max(operation.at_ms, operation.delay_ms, operation.ttl_ms) < 0:
         return
     extras, start_ms = chunk.extras or NO_EXTRAS, max(chunk.segments[0].due_ms, work.now_ms)
@@ -134,10 +136,10 @@ def _change_lifetime(work: UnitOfWork, queue: Queue, operation: ChangeMessage, c
 
 
 def _body_bytes(work: UnitOfWork, chunk: Chunk) -> int:
-    """Bytes of the body of a chunk of one message, as it lies in the log."""
+    """Read the body size of a single-message chunk from the log."""
     (block,) = chunk.blocks
     row = work.state.read(chunk.index, block.offset + ROW_BYTES * block.first, ROW_BYTES)
     body_bytes, properties_bytes, _ = table(row, 1)
-    if body_bytes + properties_bytes != block.size:  # else this replica's state would differ from the others'
+    if body_bytes + properties_bytes != block.size:  # continuing would make this replica diverge from the others
         raise DamageError(f"the size of a message in log entry {chunk.index} is damaged", [chunk.index])
     return body_bytes

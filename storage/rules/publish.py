@@ -1,11 +1,13 @@
-"""Publishing: a message goes to the queues of all subscriptions of a topic that want it, in one entry.
+"""Publishing: one entry sends a message to the queues of all matching subscriptions of a topic.
 
-The bodies lie in the log once, whatever the number of queues. A queue gets a message once, even if several of its
-subscriptions want it. Either all queues get theirs, or, when one refuses, none does. A subscription whose queue is
-missing, or is fifo when the topic is not, takes nothing. What a subscription's queue refuses or misses goes to its
-dead-letter queue, if it has one. Which messages a subscription wants was found out by the leader
-(`storage.filters.subscriptions`). Should one of them have been changed since, the publish is refused, and the leader
-looks again. A fifo topic holds back repeats (`storage.rules.topic_dedup`).
+The bodies are stored in the log once, whatever the number of queues. A queue receives a message once, even if several
+of its subscriptions match. A publish is atomic: if one queue refuses, no queue receives anything. A subscription
+receives nothing if its queue is missing, or is fifo when the topic is not. If the subscription has a dead-letter queue,
+messages that its queue refuses or cannot receive go there instead.
+
+The leader determines which messages each subscription matches (`storage.filters.subscriptions`). If one of those
+subscriptions has changed since, the publish is refused and the leader routes it again. A fifo topic discards duplicates
+(`storage.rules.topic_dedup`).
 """
 
 from __future__ import annotations
@@ -48,7 +50,7 @@ from trimaran.storage.work.unit_of_work import UnitOfWork
 
 @dataclass(frozen=True, slots=True)
 class _Delivery:
-    """Messages of the publish, a bit for each in `wanted`, for a queue. What it refuses goes to `fallback`, if any."""
+    """The messages of a publish for one queue, as the bitmap `wanted`. If it refuses them, they go to `fallback`."""
 
     target: Target
     queue: str
@@ -57,7 +59,7 @@ class _Delivery:
 
 
 def publish(work: UnitOfWork, operation: Publish, bodies: EntryBlock) -> Published | Refused:
-    """Send messages to every queue that is to have them."""
+    """Send messages to the queues of all matching subscriptions."""
     topic, count = work.topic(operation.topic), operation.count
     if topic is None:
         return Refused(TOPIC_NOT_FOUND)
@@ -108,13 +110,13 @@ def publish(work: UnitOfWork, operation: Publish, bodies: EntryBlock) -> Publish
 
 
 def target_of(subscription: Subscription, wanted: list[tuple[int, int]]) -> Target:
-    """Make a target of a subscription that wants these runs of a publish's messages."""
+    """Build the target for a subscription that matches these runs of a publish's messages."""
     name, version, queue = subscription.name, subscription.version, subscription.queue
     return Target(name, version, wanted, queue, subscription.enveloped, subscription.dead_letter_queue)
 
 
 def current_targets(work: UnitOfWork, operation: Publish) -> list[Target] | None:
-    """The targets of a publish whose subscriptions are still there. None: one has changed since the leader looked."""
+    """Return the targets whose subscriptions still exist, or None if one has changed since the leader matched it."""
     topic, targets = work.topic(operation.topic), operation.targets or []
     if topic is None or topic.version == operation.version:
         return targets
@@ -129,7 +131,7 @@ def current_targets(work: UnitOfWork, operation: Publish) -> list[Target] | None
 
 
 def _is_consistent(operation: Publish) -> bool:
-    """Whether runs, routing keys and targets of a publish are for as many messages as it has."""
+    """Whether the runs, routing keys, external ids and targets of a publish agree with its message count."""
     count = operation.count
     return (
         sum(run.count for run in operation.runs) in (0, count)
@@ -140,7 +142,7 @@ def _is_consistent(operation: Publish) -> bool:
 
 
 def _is_within(target: Target, count: int) -> bool:
-    """Whether a target wants messages there are, each once."""
+    """Whether a target's runs are within the publish and do not overlap."""
     bounds = [(first, first + length) for first, length in target.wanted]
     return (
         all(0 <= first < end <= count for first, end in bounds)
@@ -149,19 +151,19 @@ def _is_within(target: Target, count: int) -> bool:
 
 
 class _Forms(NamedTuple):
-    """The block of a publish. The second forms of its messages, if it has them, lie `envelope_offset` the first."""
+    """The block of a publish. The enveloped form of each message, if any, is `envelope_offset` positions later."""
 
     block: ParsedBlock
     envelope_offset: int
     known: dict[tuple[int, int], int]
-    """Messages that are too large, by limit and shift: many queues have the same."""
+    """A cache for `too_large`, by limit and shift, because many queues have the same limit."""
 
     def shift(self, target: Target) -> int:
-        """The distance from the first forms to those that a subscription gets."""
+        """Return the position in the block at which the form that a subscription receives starts."""
         return self.envelope_offset if target.enveloped else 0
 
     def too_large(self, target: Target, queue: Queue) -> int:
-        """The messages that are too large for a queue, a bit for each."""
+        """Return the bitmap of the messages that are too large for a queue."""
         limit, shift = queue.settings.body_bytes_max, self.shift(target)
         if self.block.largest <= limit:
             return 0
@@ -172,8 +174,10 @@ class _Forms(NamedTuple):
 
 
 def _deliveries(work: UnitOfWork, topic: Topic, targets: list[Target], forms: _Forms, repeated: int) -> list[_Delivery]:
-    """List what goes where, without the `repeated` messages (a bit for each). A queue that several subscriptions lead
-    to gets each message once, by the first."""
+    """List the deliveries of a publish, without the messages in the bitmap `repeated`.
+
+    If several subscriptions route a message to the same queue, only the first one delivers it.
+    """
     deliveries: list[_Delivery] = []
     taken: dict[str, int] = {}
     for target in targets:
@@ -193,13 +197,13 @@ def _deliveries(work: UnitOfWork, topic: Topic, targets: list[Target], forms: _F
 
 
 def _eligible_queue(work: UnitOfWork, topic: Topic, name: str) -> Queue | None:
-    """The queue of this name, if it may take the topic's messages."""
+    """Return the queue with this name if it is compatible with the topic."""
     queue = work.queue(name) if name else None
     return queue if queue is not None and is_compatible(topic, queue) else None
 
 
 def _runs(batches: list[Batch], wanted: int) -> Iterator[Batch]:
-    """The runs of wanted messages, lot by lot."""
+    """Yield the runs of messages in the bitmap `wanted`, split at the boundaries of batches."""
     position = 0
     while wanted:
         skipped = (wanted & -wanted).bit_length() - 1
@@ -213,8 +217,10 @@ def _runs(batches: list[Batch], wanted: int) -> Iterator[Batch]:
 
 
 def _options(topic: Topic, queue: Queue, options: Options) -> Options:
-    """The options of messages in a queue. Where groups decide the order, priorities do not count; a queue that is not
-    fifo gets no groups of a topic that is."""
+    """Adapt message options to a destination queue.
+
+    A queue that delivers by group ignores priorities. A plain queue does not get the groups of a fifo topic.
+    """
     if options.priority and queue.settings.groups:
         options = msgspec.structs.replace(options, priority=0)
     if topic.fifo and not queue.settings.fifo:
@@ -225,9 +231,9 @@ def _options(topic: Topic, queue: Queue, options: Options) -> Options:
 def _place(
     work: UnitOfWork, topic: Topic, delivery: _Delivery, name: str, batches: list[Batch], forms: _Forms
 ) -> list[Placed] | Refused:
-    """Put a delivery into the queue of this name."""
+    """Add the messages of a delivery to the queue with this name."""
     queue, shift = work.queue(name), forms.shift(delivery.target)
-    assert queue is not None, "it was there a moment ago"
+    assert queue is not None, "the queue was found earlier in this publish"
     runs = _runs(batches, delivery.wanted)
     shifted = [Batch(run.first + shift, run.count, _options(topic, queue, run.options)) for run in runs]
     window_ms = TOPIC_DEDUP_MS if work.level < 8 and topic.fifo and not queue.settings.fifo else 0
@@ -250,13 +256,13 @@ def _is_continuation(last: Placed, current: Placed) -> bool:
     return follows and last.duplicate == current.duplicate
 
 
-# --- where messages went ----------------------------------------------------------------------------------------------
+# --- routing records --------------------------------------------------------------------------------------------------
 
 
 def _remember(work: UnitOfWork, topic: Topic, published: Published) -> None:
     if topic.routes >= ROUTES_MAX:
         oldest = work.state.first(keys.routes_prefix(topic.number))
-        assert oldest is not None, "what is counted is there"
+        assert oldest is not None, "the count implies that a record exists"
         work.state.delete(oldest[0])
         topic.routes -= 1
     routes = Routes(published.count, published.at_ms, published.routed)
@@ -267,9 +273,9 @@ def _remember(work: UnitOfWork, topic: Topic, published: Published) -> None:
 
 
 def routes_due(work: UnitOfWork, name: str, steps_max: int) -> int:
-    """Forget where messages went that were published long ago. Returns the steps done."""
+    """Delete a topic's expired routing records. Returns the steps done."""
     topic = work.topic(name)
-    assert topic is not None, "the timer goes with the topic"
+    assert topic is not None, "the timer is cancelled when its topic is deleted"
     topic.routes_due_ms = 0
     steps = 0
     while (oldest := work.state.first(keys.routes_prefix(topic.number))) is not None:

@@ -1,4 +1,4 @@
-"""Queues come, change and go."""
+"""Creating, changing, purging and deleting queues."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def apply(work: UnitOfWork, operation: QueueOperation) -> Outcome:
 def put_queue(work: UnitOfWork, operation: PutQueue) -> Outcome:
     """Create a queue, or replace its settings."""
     if level_of(operation) > work.level:
-        return Refused(MALFORMED)  # as releases of that level answer
+        return Refused(MALFORMED)  # the same outcome as in releases of that level
     name, settings = operation.queue, operation.settings
     queue = work.queue(name)
     if operation.only_new and queue is not None:
@@ -91,7 +91,7 @@ def put_queue(work: UnitOfWork, operation: PutQueue) -> Outcome:
     queue.swept_id = 0
     work.schedule_retention(queue)
     if settings.rate is None:
-        queue.served_us = 0  # a rate that was taken away is forgotten
+        queue.served_us = 0  # reset the state of a rate limit that was removed
     if not settings.single_active:
         queue.active, queue.active_until_ms = "", 0
     if settings.groups:
@@ -103,19 +103,19 @@ def put_queue(work: UnitOfWork, operation: PutQueue) -> Outcome:
 
 
 def _name_reserved_ms(work: UnitOfWork, name: str) -> int:
-    """For how long the name of a deleted queue is kept from others; not above 0: it is free."""
+    """Return for how much longer the name of a deleted queue is reserved; 0 or less if it is free."""
     until = work.state.get(keys.reserved_name_key(name))
     return 0 if until is None else keys.read_u64(until) - work.now_ms
 
 
 def free_name(work: UnitOfWork, name: str) -> None:
-    """The name of a deleted queue is free, unless another that had it was deleted since."""
+    """Release the name of a deleted queue, unless a later deletion has reserved it again."""
     if _name_reserved_ms(work, name) <= 0:
         work.state.delete(keys.reserved_name_key(name))
 
 
 def delete_queue(work: UnitOfWork, operation: DeleteQueue) -> Outcome:
-    """Forget a queue with its messages."""
+    """Delete a queue and its messages."""
     name = operation.queue
     queue = work.queue(name)
     if queue is None:
@@ -140,13 +140,13 @@ def delete_queue(work: UnitOfWork, operation: DeleteQueue) -> Outcome:
 def delete_if_unused(work: UnitOfWork, name: str) -> None:
     """Run the timer of a queue that has `delete_unused_after_ms`."""
     queue = work.queue(name)
-    assert queue is not None, "the timer goes with its queue"
+    assert queue is not None, "the timer is cancelled when its queue is deleted"
     if activity.check(work, queue):
         delete_queue(work, DeleteQueue(name))
 
 
 def purge_queue(work: UnitOfWork, operation: PurgeQueue) -> Outcome:
-    """Forget a queue's messages, and what was remembered of them."""
+    """Delete a queue's messages, with their histories and deduplication records."""
     name = operation.queue
     queue = work.queue(name)
     if queue is None:

@@ -1,6 +1,6 @@
-"""Quotas: how much of the cluster those may have whose names a pattern is for, or a single access key.
+"""Quotas: limits on the resources whose names match a pattern, or on those of one access key.
 
-What is used of them is counted in `storage.work.usage`.
+`storage.work.usage` tracks their usage.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _NAMED: dict[Kind, tuple[bytes, int]] = {
     "schedules": (keys.SCHEDULES, 1),
     "parties": (b"p", 2),
 }
-"""The beginning of the keys of each kind, and the position of the name in them."""
+"""The key prefix of each kind of resource, and the offset of the name in its keys."""
 
 
 def apply(work: UnitOfWork, operation: QuotaOperation) -> Outcome:
@@ -39,7 +39,7 @@ def apply(work: UnitOfWork, operation: QuotaOperation) -> Outcome:
 
 
 def put_quota(work: UnitOfWork, operation: PutQuota) -> Outcome:
-    """Set a quota, and count what is used of it."""
+    """Set a quota, and compute its current usage."""
     quota, quotas = operation.quota, dict(table(work.state))
     is_new = quota.pattern not in quotas
     if is_new and len(quotas) >= QUOTAS_MAX:
@@ -66,14 +66,14 @@ def delete_quota(work: UnitOfWork, pattern: str) -> Outcome:
 
 def _put_table(work: UnitOfWork, quotas: dict[str, Quota]) -> None:
     work.write_back()
-    work.savepoint()  # bytes are counted from here on
+    work.savepoint()  # reload the queues, so that their growth is counted from this point
     work.state.put(keys.QUOTAS, records.encode([quotas[pattern] for pattern in sorted(quotas)]))
     work.shard.quotas = len(quotas)
     touch(work)
 
 
 def count(state: State, quota: Quota) -> Usage:
-    """Count what is used of a quota. Reads every name, and perhaps every queue: some 0.1 s where all is full."""
+    """Compute a quota's usage. This reads every name and possibly every queue: about 0.1 s at the cluster's limits."""
     usage, holder = Usage(), quota.pattern
     if is_for_key(holder):
         usage = msgspec.structs.replace(used_by(state, holder), stored_bytes=0)

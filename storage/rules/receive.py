@@ -21,7 +21,7 @@ from trimaran.storage.work.unit_of_work import UnitOfWork
 
 
 class _Progress(msgspec.Struct):
-    """The messages that a receive has taken, and how many more it may take."""
+    """The messages that a receive has leased so far, and its remaining allowance."""
 
     operation: Receive
     until_ms: int
@@ -93,7 +93,7 @@ def _lease(work: UnitOfWork, queue: Queue, operation: Receive) -> Received | Ref
 
 
 def _allowance(work: UnitOfWork, queue: Queue) -> int:
-    """The number of messages that the queue's rate and concurrency allow now."""
+    """Return the number of deliveries that the queue's rate and concurrency limits allow now."""
     settings = queue.settings
     allowed = rates.allowed(settings.rate, queue.served_us, work.now_ms)
     if settings.concurrency_max:
@@ -102,7 +102,7 @@ def _allowance(work: UnitOfWork, queue: Queue) -> int:
 
 
 def _is_active(work: UnitOfWork, queue: Queue, consumer: str, until_ms: int) -> bool:
-    """Whether this is the consumer that alone receives; it becomes so when no other one is."""
+    """Whether `consumer` is the active consumer. It becomes active if no other consumer is."""
     if queue.active != consumer and (queue.leased or queue.active_until_ms > work.now_ms):
         return False
     queue.active, queue.active_until_ms = consumer, max(queue.active_until_ms, until_ms)
@@ -110,7 +110,9 @@ def _is_active(work: UnitOfWork, queue: Queue, consumer: str, until_ms: int) -> 
 
 
 def _next_fair_mark(work: UnitOfWork, queue: Queue, first: tuple[bytes, bytes], prefix: bytes) -> tuple[bytes, bytes]:
-    """The mark that is next in a fair queue: the first one is a group's, unless there are messages without a group."""
+    """Choose the next mark in a fair queue. If `first` is ungrouped, the first group's mark may have an earlier
+    turn.
+    """
     if keys.read_ready(first[0])[0] > records.RANK_DEFAULT:
         return first
     other = work.state.first(prefix, keys.u64(records.RANK_DEFAULT + 1))
@@ -118,7 +120,7 @@ def _next_fair_mark(work: UnitOfWork, queue: Queue, first: tuple[bytes, bytes], 
 
 
 def _take_ungrouped(work: UnitOfWork, chunk: OpenChunk, progress: _Progress) -> None:
-    """Serve messages without a group their turn among the groups of a fair queue, chunk after chunk."""
+    """Serve the turn of the ungrouped messages in a fair queue, chunk by chunk."""
     queue = chunk.queue
     share = min(progress.messages_left, groups.FAIR_QUANTUM)
     while share > 0 and progress.bytes_left > 0:
@@ -133,7 +135,7 @@ def _take_ungrouped(work: UnitOfWork, chunk: OpenChunk, progress: _Progress) -> 
 
 
 def _take_group(work: UnitOfWork, chunk: OpenChunk, progress: _Progress) -> None:
-    """Serve a group its turn, chunk after chunk; of a fifo queue only while they are in order."""
+    """Serve a group's turn, chunk by chunk. A fifo queue stops at the first message that is not ready."""
     assert chunk.record.extras is not None
     queue, settings = chunk.queue, chunk.queue.settings
     group = work.group(queue, chunk.record.extras.group)
@@ -146,7 +148,7 @@ def _take_group(work: UnitOfWork, chunk: OpenChunk, progress: _Progress) -> None
         group.record.served_us = rates.served(settings.group_rate, group.record.served_us, work.now_ms, taken)
         share -= taken
         if settings.fifo and chunk.tally.live > taken:
-            break  # what is left of the chunk has to come first: ready, delayed or held
+            break  # the rest of this chunk must be delivered first, whether it is ready, delayed or leased
         next_id = group.first_chunk(chunk.id)
         if not next_id:
             break
@@ -189,7 +191,7 @@ def _take(work: UnitOfWork, chunk: OpenChunk, progress: _Progress, count_max: in
 
 
 def _ready_runs(chunk: OpenChunk, filter_index: FilterIndex | None) -> list[tuple[int, int]]:
-    """The runs of messages that may be taken from a chunk, as (first position, count)."""
+    """Return the runs of messages that may be leased from a chunk, as (first position, count)."""
     if filter_index is not None:
         return list(bitmaps.ready_runs(chunk.record, filter_index.number))
     runs: list[tuple[int, int]] = []
@@ -197,5 +199,5 @@ def _ready_runs(chunk: OpenChunk, filter_index: FilterIndex | None) -> list[tupl
         if not segment.due_ms:
             runs.append((segment.first, segment.count))
         elif chunk.queue.settings.fifo and segment.due_ms != records.DEAD:
-            break  # what comes after it has to wait
+            break  # later messages must wait for this segment
     return runs

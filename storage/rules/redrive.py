@@ -1,10 +1,10 @@
-"""Redrive: tasks that give dead letters another chance, or take it back.
+"""Redrive: tasks that move dead letters back into queues, or that undo such a move.
 
-A task is a record, and every step of it an operation of the leader's that says what is to be moved
-(`storage.queries.redrive`): filters are matched there, once, and the rules do not depend on how a body is parsed. A
-step counts only if it is the task's next one, so whoever leads, each is taken once. What a step names and has gone or
-is leased by then is left alone. What a destination cannot take stops the task; all that was not moved stays where it
-was.
+A task is a record. Each step is an operation in which the leader lists the messages to move
+(`storage.queries.redrive`). Filters are matched there, once, so the rules do not depend on how a body is parsed. A step
+is applied only if it is the task's next one, so each step happens once, even across leader changes. Listed messages
+that have been removed or leased in the meantime are skipped. If a destination cannot accept a message, the task stops,
+and the remaining messages stay where they are.
 """
 
 from __future__ import annotations
@@ -74,7 +74,7 @@ def apply(work: UnitOfWork, operation: RedriveOperation) -> Outcome:
 
 
 def start_redrive(work: UnitOfWork, operation: StartRedrive) -> Outcome:
-    """Begin a task. A queue has one at a time; the oldest that have ended are forgotten."""
+    """Start a task. A queue runs one at a time, and its oldest finished tasks are deleted."""
     queue = work.queue(operation.queue)
     if queue is None:
         return Refused(QUEUE_NOT_FOUND)
@@ -118,7 +118,7 @@ def start_redrive(work: UnitOfWork, operation: StartRedrive) -> Outcome:
 
 
 def cancel_redrive(work: UnitOfWork, operation: CancelRedrive) -> Outcome:
-    """Stop a task where it is."""
+    """Stop a task, leaving moved messages where they are."""
     queue = work.queue(operation.queue)
     if queue is None:
         return Refused(QUEUE_NOT_FOUND)
@@ -161,7 +161,7 @@ def retry_dead_letter(work: UnitOfWork, operation: RetryDeadLetter) -> Outcome:
 
 
 def queue_emptied(work: UnitOfWork, number: int, next_number: int | None) -> None:
-    """A queue was purged and has another number now, or was deleted. Tasks go with it, and have nothing left to do."""
+    """Delete the tasks of a deleted queue. After a purge, move them to `next_number` and stop the running one."""
     for redrive in _tasks(work, number):
         _unset_due(work, number, redrive)
         work.state.delete(keys.redrive_key(number, redrive.task))
@@ -175,12 +175,12 @@ def queue_emptied(work: UnitOfWork, number: int, next_number: int | None) -> Non
 
 
 def _tasks(work: UnitOfWork, number: int) -> list[Redrive]:
-    """A queue's tasks, the oldest first."""
+    """Return a queue's tasks, oldest first."""
     return [records.decode_redrive(value) for _, value in work.state.scan(keys.redrive_prefix(number))]
 
 
 def _schedule_step(work: UnitOfWork, number: int, redrive: Redrive, due_ms: int) -> None:
-    """The task's next step is due then."""
+    """Store a task, with its next step due at `due_ms`."""
     _unset_due(work, number, redrive)
     redrive.due_ms = due_ms
     work.state.put(keys.redrive_due_key(due_ms, number, redrive.task), PRESENT)
@@ -203,14 +203,14 @@ def _unset_due(work: UnitOfWork, number: int, redrive: Redrive) -> None:
 
 
 def step_redrive(work: UnitOfWork, operation: StepRedrive) -> Outcome:
-    """Take a task's next step."""
+    """Apply a task's next step."""
     number = operation.number
     found = work.state.get(keys.redrive_key(number, operation.task))
     redrive = None if found is None else records.decode_redrive(found)
     if redrive is None or redrive.state != RUNNING or redrive.step != operation.step:
-        return Done()  # it was taken, cancelled or forgotten meanwhile
+        return Done()  # the step was already applied, or the task was cancelled or deleted
     queue = work.queue_by_number(number)
-    assert queue is not None, "tasks go with their queue"
+    assert queue is not None, "tasks are deleted with their queue"
     activity.touch(work, queue)
     step = _Step(work, queue, redrive)
     before = redrive.moved
@@ -236,7 +236,7 @@ def step_redrive(work: UnitOfWork, operation: StepRedrive) -> Outcome:
 
 
 def _next_ms(rate: Rate | None, served_us: int, now_ms: int) -> int:
-    """The time of the next step: now, or when what a rate allows in `REDRIVE_STEP_MS` has gathered."""
+    """Return when the next step is due: now, or once the rate limit allows `REDRIVE_STEP_MS` worth of messages."""
     if rate is None:
         return now_ms
     gathered = max(1, min(rate.messages * REDRIVE_STEP_MS // rate.per_ms, rate.burst or rate.messages))
@@ -244,15 +244,15 @@ def _next_ms(rate: Rate | None, served_us: int, now_ms: int) -> int:
 
 
 class _Step:
-    """One step of a task of `queue`. It stops when the task has a cause to."""
+    """One step of a task of `queue`. It stops as soon as the task's `cause` is set."""
 
     def __init__(self, work: UnitOfWork, queue: Queue, redrive: Redrive) -> None:
         self._work, self._queue, self._redrive = work, queue, redrive
         self._revived: dict[Run, int] = {}
-        """Messages of the open chunk that were redriven in place and have their own time to live, with its length."""
+        """The time to live of each run of the open chunk that has one and was redriven in place."""
 
     def take(self, operation: StepRedrive) -> None:
-        """Move all that the operation names."""
+        """Move the messages that the operation lists."""
         source: Queue | None = self._queue
         if self._redrive.undoes and operation.runs:
             source = self._work.queue(self._redrive.targets[self._redrive.target].queue)
@@ -281,8 +281,10 @@ class _Step:
                 return
 
     def _restart_ttl(self, chunk: OpenChunk) -> None:
-        """Let the time to live of the revived messages count from now. An expiry belongs to a chunk, so each run of
-        them gets its own."""
+        """Restart the time to live of messages that were redriven in place.
+
+        An expiry time belongs to a chunk, so each run of them moves to a separate chunk.
+        """
         work, number, revived = self._work, chunk.queue.number, self._revived
         self._revived = {}
 
@@ -299,7 +301,7 @@ class _Step:
         work, queue, redrive = self._work, self._queue, self._redrive
         name = destination(redrive.to, segment, redrive.patterns)
         if name == queue.name and segment.due_ms != DEAD:
-            return  # it is there
+            return  # they are already in the destination queue
         target = self._target(name) if name else None
         if target is None:
             return
@@ -353,7 +355,9 @@ class _Step:
         redrive.moved += count
 
     def _target(self, name: str) -> Queue | None:
-        """The queue that messages are to be moved to; None, with a cause to stop, if it cannot take any."""
+        """Return the destination queue. If it is missing or of the other kind, set the task's `cause` and return
+        None.
+        """
         target = self._work.queue(name)
         if target is not None and target.settings.fifo == self._queue.settings.fifo:
             return target
@@ -362,7 +366,7 @@ class _Step:
         return None
 
     def _fitting(self, target: Queue, chunk: OpenChunk, segment: Segment) -> Segment | None:
-        """The part of a segment for which there is room in `target`; with less than all of it, a cause to stop."""
+        """Return the part of a segment that fits into `target`. If not all of it fits, set the task's `cause`."""
         sizes = list(accumulate(message_sizes(chunk.record, segment.first, segment.count)))
         count = segment.count
         while count and not target.has_room(count, sizes[count - 1]):
@@ -374,7 +378,7 @@ class _Step:
 
 
 def destination(to: str, segment: Segment, patterns: Sequence[str]) -> str:
-    """The queue that a dead letter goes to: `to`, or else where it was given up. Empty: unknown or not allowed."""
+    """Return a dead letter's destination: `to`, or else its source queue. Empty if that is unknown or not allowed."""
     if to:
         return to
     if segment.dead is None or segment.redriven or not _is_for(patterns, segment.dead.queue):
@@ -394,5 +398,5 @@ def is_dead_letter(queue: Queue, segment: Segment) -> bool:
 
 
 def is_undoable(segment: Segment, task: int) -> bool:
-    """Whether messages moved by a task are as they were when they came: waiting, and never received since."""
+    """Whether messages were moved by `task` and are still waiting, without having been received since."""
     return segment.redriven == task and not (segment.token or segment.attempts or segment.due_ms == DEAD)

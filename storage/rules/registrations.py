@@ -1,7 +1,7 @@
-"""Producers and consumers: who is registered, and when each was last seen.
+"""Registered producers and consumers, and when each was last seen.
 
-Anybody may send and receive without being registered. Of those who are, it is noted when they last sent or were
-delivered something, in the entry in which that happens: to the minute, so that it costs next to nothing.
+Clients can send and receive without registering. For a registered client, the entry in which it sends or receives
+messages also updates its last-seen time. That is done at most once a minute, so it costs almost nothing.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ def put_registration(work: UnitOfWork, operation: PutRegistration) -> Outcome:
 
 
 def delete_registration(work: UnitOfWork, kind: Kind, registration_id: str) -> Outcome:
-    """Forget a producer or a consumer."""
+    """Delete the registration of a producer or consumer."""
     key = registration_key(kind, registration_id)
     found = work.state.get(key)
     if found is None:
@@ -68,7 +68,7 @@ def delete_registration(work: UnitOfWork, kind: Kind, registration_id: str) -> O
 
 
 def record_seen(work: UnitOfWork, kind: Kind, registration_id: str) -> None:
-    """It has sent, or was delivered something. Nothing is noted of who is not registered."""
+    """Update the last-seen time of a producer or consumer. Does nothing if it is not registered."""
     key = registration_key(kind, registration_id)
     found = work.state.get(key)
     if found is None:

@@ -8,8 +8,10 @@ from trimaran.storage.work.unit_of_work import UnitOfWork
 
 
 def ranks_due(work: UnitOfWork, number: int, steps_max: int) -> int:
-    """Move chunks to their new ranks, the youngest first: none that comes meanwhile is touched. Returns the steps
-    done."""
+    """Move chunks to their new ranks. Returns the steps done.
+
+    The newest chunk comes first, so chunks that arrive in the meantime are never visited.
+    """
     queue = work.queue_by_number(number)
     if queue is None:
         return 0
@@ -31,7 +33,7 @@ def ranks_due(work: UnitOfWork, number: int, steps_max: int) -> int:
 
 
 def rate_due(work: UnitOfWork, number: int, name: str) -> None:
-    """Mark a group again whose rate may let more through."""
+    """Update the mark of a group whose rate limit may allow deliveries again."""
     queue = work.queue_by_number(number)
     if queue is not None:
         group = work.group(queue, name)
@@ -40,8 +42,9 @@ def rate_due(work: UnitOfWork, number: int, name: str) -> None:
 
 
 def mark_all(work: UnitOfWork, number: int, start: str, steps_max: int) -> int:
-    """Mark every group from `start` on anew, so many at a time: the queue's settings have changed. Returns the steps
-    done."""
+    """Update the marks of up to `steps_max` groups from `start` on, after a change of settings. Returns the steps
+    done.
+    """
     queue = work.queue_by_number(number)
     if queue is None:
         return 0

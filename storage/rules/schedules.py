@@ -1,10 +1,9 @@
-"""Schedules: messages sent at times that the leader computes.
+"""Schedules: messages that are sent at times which the leader computes.
 
-Replicas need not agree on calendars and time zones. A schedule's record says when it is due next; the leader, when that
-time has come, proposes `FireSchedule` with the time after it.
-Only if the record still is in the state that was meant, the
-message is sent and the next time noted, in the same entry. So each time is sent for once, whoever leads, and however
-often that is proposed.
+Replicas need not agree on calendars and time zones. A schedule's record holds its next due time. At that time, the
+leader proposes `FireSchedule` with the following due time. If the record is unchanged since the leader read it, one
+entry both sends the message and stores the new due time. Each run is therefore sent once, however often it is proposed
+and by whichever leader.
 """
 
 from __future__ import annotations
@@ -66,7 +65,7 @@ def put_schedule(work: UnitOfWork, operation: PutSchedule) -> Outcome:
 
 
 def pause_schedule(work: UnitOfWork, operation: PauseSchedule) -> Outcome:
-    """Pause a schedule, or have it go on."""
+    """Pause or resume a schedule."""
     schedule = _find(work, operation.schedule)
     if schedule is None:
         return Refused(SCHEDULE_NOT_FOUND)
@@ -83,7 +82,9 @@ def _change(work: UnitOfWork, schedule: Schedule, plan: Plan) -> SchedulePut:
 
 
 def _replan(schedule: Schedule, plan: Plan, now_ms: int) -> None:
-    """Other times begin now. The same times go on, and what a pause has held up was missed."""
+    """Replace the plan. A new timing starts now. An unchanged one continues, and runs during a pause count as
+    missed.
+    """
     old, schedule.plan = schedule.plan, plan
     schedule.version += 1
     schedule.changed_ms = now_ms
@@ -96,7 +97,7 @@ def _replan(schedule: Schedule, plan: Plan, now_ms: int) -> None:
 
 
 def delete_schedule(work: UnitOfWork, name: str) -> Outcome:
-    """Forget a schedule."""
+    """Delete a schedule."""
     schedule = _find(work, name)
     if schedule is None:
         return Refused(SCHEDULE_NOT_FOUND)
@@ -108,12 +109,12 @@ def delete_schedule(work: UnitOfWork, name: str) -> Outcome:
 
 
 def fire_schedule(work: UnitOfWork, operation: FireSchedule, bodies: EntryBlock) -> Outcome:
-    """A schedule's time has come."""
+    """Apply one run of a schedule."""
     schedule = _find(work, operation.schedule)
     if schedule is None or (schedule.version, schedule.next_ms) != (operation.version, operation.due_ms):
         return ScheduleFired("stale")
     if operation.targets and current_targets(work, _published(schedule, operation)) is None:
-        return ScheduleFired("stale")  # the leader looks again where it goes
+        return ScheduleFired("stale")  # the leader routes the message again
     _cancel_alarm(work, schedule)
     schedule.next_ms = operation.next_ms
     schedule.caught_up = schedule.caught_up + 1 if operation.missed else 0
@@ -125,7 +126,7 @@ def fire_schedule(work: UnitOfWork, operation: FireSchedule, bodies: EntryBlock)
 
 
 def _send(work: UnitOfWork, schedule: Schedule, operation: FireSchedule, bodies: EntryBlock) -> str:
-    """Send for a time, if there is one. Returns what came of it."""
+    """Send the run's message, if it has one. Returns the value for `ScheduleFired.what`."""
     if operation.trouble:
         schedule.trouble, schedule.trouble_ms = operation.trouble, work.now_ms
         return "refused"
@@ -149,7 +150,7 @@ def _send(work: UnitOfWork, schedule: Schedule, operation: FireSchedule, bodies:
 def _sent(
     work: UnitOfWork, schedule: Schedule, operation: FireSchedule, bodies: EntryBlock
 ) -> tuple[int, int] | Refused:
-    """Send the message. Returns its id, and the number of its queue; 0 for a topic."""
+    """Send the message. Returns its id and its queue's number, which is 0 for a topic."""
     plan = schedule.plan
     if plan.topic:
         published = publish(work, _published(schedule, operation), bodies)
@@ -166,24 +167,24 @@ def _sent(
 
 
 def publish_of(schedule: Schedule, occurrence_ms: int) -> Publish:
-    """The publish of a schedule for one of its times."""
+    """Build the publish for one run of a schedule."""
     plan, runs = schedule.plan, [Run(1, options_at(schedule, occurrence_ms))]
     return Publish(plan.topic, 1, [plan.routing_key], runs)
 
 
 def _published(schedule: Schedule, operation: FireSchedule) -> Publish:
-    """The same, with the targets that the leader has found."""
+    """Build the publish for a run, with the targets that the leader computed."""
     publish = publish_of(schedule, operation.occurrence_ms)
     return msgspec.structs.replace(publish, targets=operation.targets, version=operation.topic_version)
 
 
 def options_at(schedule: Schedule, occurrence_ms: int) -> Options:
-    """The options of the message that is sent for one of the schedule's times."""
+    """Return the message options for one run of a schedule."""
     return msgspec.structs.replace(schedule.plan.options, schedule=schedule.name, occurrence_ms=occurrence_ms)
 
 
 def _is_previous_pending(work: UnitOfWork, schedule: Schedule) -> bool:
-    """Whether the message sent last still waits, or is being handled."""
+    """Whether the previous run's message is still ready, delayed or leased."""
     queue = work.queue(schedule.plan.queue)
     if queue is None or queue.number != schedule.last_number:
         return False
@@ -200,18 +201,18 @@ def _find(work: UnitOfWork, name: str) -> Schedule | None:
 
 
 def _write(work: UnitOfWork, schedule: Schedule) -> None:
-    """Write a schedule, with the alarm that belongs to it."""
+    """Write a schedule and its alarm."""
     work.state.put(keys.schedule_key(schedule.name), records.encode(schedule))
     if has_alarm(schedule):
         work.state.put(keys.alarm_key(schedule.next_ms, schedule.name), PRESENT)
 
 
 def _cancel_alarm(work: UnitOfWork, schedule: Schedule) -> None:
-    """Take back a schedule's alarm. Call this before a change, and `_write` after it."""
+    """Cancel a schedule's alarm. Call this before a change, and `_write` after it."""
     if has_alarm(schedule):
         work.state.delete(keys.alarm_key(schedule.next_ms, schedule.name))
 
 
 def has_alarm(schedule: Schedule) -> bool:
-    """Whether the leader is to have the schedule's time come."""
+    """Whether the schedule has a next run for the leader to fire."""
     return not schedule.plan.paused and schedule.next_ms != NEVER

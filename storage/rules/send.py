@@ -1,4 +1,4 @@
-"""Sending: messages come into a queue, with all that they are given, or not at all."""
+"""Sending: adds messages and their options to a queue atomically."""
 
 from __future__ import annotations
 
@@ -38,8 +38,10 @@ from trimaran.storage.work.unit_of_work import UnitOfWork
 
 
 class PlacedRun(msgspec.Struct, frozen=True):
-    """Messages of a block from position `first` on have ids from `message_id` on, or had them already (`duplicate`)
-    since `sent_ms`."""
+    """Messages of a block from position `first` on, and their ids from `message_id` on.
+
+    For duplicates, the ids and `sent_ms` are those of the originals.
+    """
 
     first: int
     count: int
@@ -49,14 +51,14 @@ class PlacedRun(msgspec.Struct, frozen=True):
 
 
 class Placement(msgspec.Struct, frozen=True):
-    """The ids of messages put into a queue: new ones have them from `message_id` on."""
+    """The ids of messages that were added to a queue. The new ones start at `message_id`."""
 
     message_id: int
     runs: list[PlacedRun]
 
 
 def send(work: UnitOfWork, operation: Send, bodies: EntryBlock) -> Sent | Refused:
-    """Add messages."""
+    """Add messages to a queue."""
     queue, count = work.queue(operation.queue), operation.count
     if queue is None:
         return Refused(QUEUE_NOT_FOUND)
@@ -83,7 +85,7 @@ def send(work: UnitOfWork, operation: Send, bodies: EntryBlock) -> Sent | Refuse
 def place(
     work: UnitOfWork, queue: Queue, batches: list[Batch], block: ParsedBlock, source: Source | None = None
 ) -> Placement | Refused:
-    """Put lots of a block into a queue: all of them, or none."""
+    """Add batches of a block to a queue, either all or none."""
     settings = queue.settings
     if block.largest > settings.body_bytes_max:
         for batch in batches:
@@ -128,7 +130,7 @@ def _add(
     for part in parts:
         first, count, message_id = part.first, part.count, part.message_id
         duplicate = message_id != 0
-        if message_id < 0:  # of the same send
+        if message_id < 0:  # the original is in the same send
             message_id = ids[-1 - message_id]
         elif not message_id:
             message_id = queue.next_id
@@ -143,7 +145,7 @@ def _add(
 
 
 def _add_chunk(work: UnitOfWork, queue: Queue, batch: Batch, block: ParsedBlock, source: Source | None) -> None:
-    """Add a few messages: as a chunk of their own, or to the last one of this entry."""
+    """Add up to a chunk's worth of messages, as a new chunk or appended to this entry's last one."""
     message_id, first, count = queue.next_id, batch.first, batch.count
     queue.next_id += count
     queue.counts.sent += count
@@ -175,7 +177,7 @@ def _add_chunk(work: UnitOfWork, queue: Queue, batch: Batch, block: ParsedBlock,
 
 
 def _extend(segments: list[Segment], first: int, count: int) -> None:
-    """Add ready messages behind a chunk's last ones, in the same segment if those are as new."""
+    """Append ready messages to a chunk. They join the last segment if that is adjacent and was never delivered."""
     last = segments[-1]
     if last == Segment(first - last.count, last.count):
         last.count += count
@@ -184,7 +186,7 @@ def _extend(segments: list[Segment], first: int, count: int) -> None:
 
 
 def _due_ms(queue: Queue, options: Options, now_ms: int) -> int:
-    """The time before which a message is not delivered; 0: now."""
+    """Return the earliest delivery time of a message, or 0 if it is ready now."""
     if options.at_ms:
         return options.at_ms if options.at_ms > now_ms else 0
     delay_ms = queue.settings.delay_ms if options.delay_ms < 0 else options.delay_ms
@@ -192,7 +194,7 @@ def _due_ms(queue: Queue, options: Options, now_ms: int) -> int:
 
 
 def _extras(work: UnitOfWork, queue: Queue, batch: Batch, due_ms: int, source: Source | None) -> Extras | None:
-    """The extras of a lot. Level 7 fixes the expiry of a delayed message by the retention at the time of the send."""
+    """Build the extras of a batch. Level 7 derives a delayed message's expiry from the retention at send time."""
     options = batch.options
     if options is PLAIN and not due_ms and source is None:
         return None

@@ -12,7 +12,7 @@ from trimaran.storage.work.unit_of_work import UnitOfWork
 
 
 def outcomes_due(work: UnitOfWork, session: int, steps_max: int) -> int:
-    """Go on dropping outcomes that their gateway has received. Returns the steps done."""
+    """Continue deleting outcomes that their gateway has received. Returns the steps done."""
     record = _find(work, session)
     dropped = 0 if record is None else drop_runs(work.state, keys.outcomes_prefix(session), record.below, steps_max)
     if dropped == steps_max:
@@ -21,7 +21,7 @@ def outcomes_due(work: UnitOfWork, session: int, steps_max: int) -> int:
 
 
 def session_due(work: UnitOfWork, timer: bytes, session: int) -> int:
-    """Forget a session that was silent for its window; look again later at one that was not. Returns the steps done."""
+    """Delete a session that was idle for its whole window, or set its timer again. Returns the steps done."""
     record = _find(work, session)
     assert record is not None, "a session's timer belongs to a session"
     if record.last_seen_ms + SESSION_WINDOW_MS > work.now_ms:
@@ -29,14 +29,14 @@ def session_due(work: UnitOfWork, timer: bytes, session: int) -> int:
         work.set_timer(record.last_seen_ms + SESSION_WINDOW_MS, keys.TIMER_SESSION, keys.u64(session))
         return 0
     if drop_runs(work.state, keys.outcomes_prefix(session), inf, FORGET_RUNS_MAX) == FORGET_RUNS_MAX:
-        return FORGET_RUNS_MAX  # the timer stays for the others
+        return FORGET_RUNS_MAX  # the timer stays, to delete the remaining runs
     work.state.delete(timer)
     work.state.delete(keys.session_key(session))
     return 0
 
 
 def _find(work: UnitOfWork, session: int) -> Session | None:
-    """The record of a session. Unlike `UnitOfWork.session`, this does not count as hearing of it."""
+    """Read a session's record. Unlike `UnitOfWork.session`, this does not update its last-seen time."""
     if session in work.sessions:
         return work.sessions[session].record
     found = work.state.get(keys.session_key(session))

@@ -1,8 +1,8 @@
-"""Ack, nack and extend: alike in what they may touch, messages that nobody else has received since the claim's lease.
+"""Ack, nack and extend. They affect only messages that have not been delivered again since the claim's lease.
 
-A lease that has ended leaves its token behind, below 0, until the message is delivered again (`storage.records`). So a
-job that took longer than its lease is done when it says so, unless somebody else has it by then. That holds for
-the last attempt too (`storage.work.forwards`).
+When a lease ends, its token is kept, negated, until the next delivery (`storage.records`). A consumer that outlasts its
+lease can therefore still ack, unless another consumer has received the message by then. This also holds for the last
+attempt (`storage.work.forwards`).
 """
 
 from __future__ import annotations
@@ -24,14 +24,14 @@ NACKED = "it was nacked"
 
 
 def settle(work: UnitOfWork, operation: Ack | Nack | Extend) -> Outcome:
-    """Settle what is held under the claims; the rest is named as stale."""
+    """Settle the messages that the claims still cover, and report the others as stale."""
     queue = work.queue(operation.queue)
     if queue is None:
         return Refused(QUEUE_NOT_FOUND)
     activity.touch(work, queue)
     stale: list[int] = []
     ends: list[int] = []
-    # Acks that came together are mostly of one chunk: it is looked up once, and its books are kept once.
+    # Batched acks mostly refer to one chunk, so look it up once and reconcile it once.
     acked: dict[OpenChunk, None] = {}
     last: OpenChunk | None = None
     for claim in operation.claims:
@@ -66,7 +66,7 @@ def _chunks_of(
 
 
 def _settle_chunk(chunk: OpenChunk, operation: Ack | Nack | Extend, claim: Claim, first: int, end: int) -> list[int]:
-    """Settle messages `first` … `end - 1` of one chunk. Returns those not held under the claim's token."""
+    """Settle messages `first` … `end - 1` of one chunk. Returns the ids that are stale."""
     held = _held(chunk.queue, operation, claim, isolate(chunk.segments, first - chunk.id, end - chunk.id))
     if not held:
         return list(range(first, end))
@@ -81,7 +81,7 @@ def _settle_chunk(chunk: OpenChunk, operation: Ack | Nack | Extend, claim: Claim
 
 
 def _held(queue: Queue, operation: Ack | Nack | Extend, claim: Claim, inside: list[Segment]) -> list[Segment]:
-    """Those of `inside` that the claim may settle."""
+    """Return the segments of `inside` that the claim may settle."""
     if claim.token <= 0:
         return []
     held = [segment for segment in inside if segment.token == claim.token]
@@ -108,7 +108,7 @@ def _settle_segment(chunk: OpenChunk, operation: Ack | Nack | Extend, segment: S
             chunk.drop(segment)
         case Nack():
             if segment.token < 0:
-                return  # they are back already
+                return  # the lease has already ended
             if operation.unseen:
                 _forget_attempt(segment)
             else:
@@ -128,7 +128,7 @@ def _settle_segment(chunk: OpenChunk, operation: Ack | Nack | Extend, segment: S
 
 
 def _forget_attempt(segment: Segment) -> None:
-    """The last delivery reached nobody. (When the one before was is not known any more.)"""
+    """Undo a delivery that never reached a handler. The time of the delivery before it cannot be restored."""
     segment.attempts -= 1
     segment.token = 0
     if not segment.attempts:

@@ -24,7 +24,7 @@ from trimaran.storage.work.unit_of_work import UnitOfWork
 
 
 def run_timers(work: UnitOfWork, steps_max: int) -> Outcome:
-    """Do up to `steps_max` steps of what is due."""
+    """Run up to `steps_max` steps of the due timers."""
     return TimersRun(_take_turns(work, steps_max) if work.level >= 8 else _run_lane(work, keys.OLD_LANE, steps_max))
 
 
@@ -54,7 +54,7 @@ def _run_lane(work: UnitOfWork, lane: bytes, steps_max: int) -> int:
 
 
 def _step(work: UnitOfWork, timer: bytes, due_ms: int, kind: bytes, subject: bytes, steps_max: int) -> int:
-    """Do what a timer says. Returns how many more steps than one that was."""
+    """Run one timer. Returns the number of steps beyond the first that it took."""
     if kind == keys.TIMER_CHUNK:
         return _end_holds(work, due_ms, *keys.read_chunk_subject(subject), steps_max)
     if kind == keys.TIMER_LIFETIME:
@@ -106,9 +106,9 @@ def _step(work: UnitOfWork, timer: bytes, due_ms: int, kind: bytes, subject: byt
 
 
 def _end_holds(work: UnitOfWork, due_ms: int, number: int, chunk_id: int, steps_max: int) -> int:
-    """End leases and delays of a chunk, so many at most: the timer stays for the others."""
+    """End up to `steps_max` leases and delays of a chunk. The timer stays for the rest."""
     queue = work.queue_by_number(number)
-    if queue is None:  # purged meanwhile: another timer cleans what it has left
+    if queue is None:  # the queue was purged or deleted, and another timer deletes its chunks
         work.cancel_timer(due_ms, keys.TIMER_CHUNK, keys.chunk_subject(number, chunk_id))
         return 0
     activity.touch(work, queue)
@@ -128,7 +128,7 @@ def _end_holds(work: UnitOfWork, due_ms: int, number: int, chunk_id: int, steps_
 
 
 def _expire(work: UnitOfWork, due_ms: int, number: int, chunk_id: int, steps_max: int) -> int:
-    """Expire what nobody holds of a chunk whose own time is over. The rest expires when it comes back."""
+    """Expire the ready and dead messages of a chunk whose time to live is over. The rest expire when released."""
     queue = work.queue_by_number(number)
     chunk = None if queue is None else work.find_chunk(queue, chunk_id)
     if chunk is None or not lifetimes.may_be_over(chunk):
@@ -152,8 +152,10 @@ def _check_lifetime(work: UnitOfWork, timer: bytes, number: int, chunk_id: int, 
 
 
 def _expire_free(chunk: OpenChunk, steps_max: int) -> tuple[int, bool]:
-    """Expire the ready and dead messages of a chunk whose lifetime is over. Returns the steps done, one at least, and
-    whether that was all."""
+    """Expire the ready and dead messages of a chunk whose lifetime is over.
+
+    Returns the steps done, at least one, and whether no such messages remain.
+    """
     with chunk:
         free, _ = lifetimes.split_by_expiry(chunk, [segment for segment in chunk.segments if segment.due_ms <= 0])
         for segment in free[:steps_max]:
@@ -162,7 +164,7 @@ def _expire_free(chunk: OpenChunk, steps_max: int) -> tuple[int, bool]:
 
 
 def _sweep_retention(work: UnitOfWork, name: str, due_ms: int, steps_max: int) -> int:
-    """Let what nobody holds in chunks older than the queue's retention expire, oldest first."""
+    """Expire the ready and dead messages in chunks that are older than the queue's retention, oldest first."""
     queue = work.queue(name)
     assert queue is not None, "a retention timer belongs to a queue"
     assert queue.retention_due_ms == due_ms, "a queue has one retention timer"
@@ -174,7 +176,7 @@ def _sweep_retention(work: UnitOfWork, name: str, due_ms: int, steps_max: int) -
         chunk = work.chunk(queue, keys.read_u64(found[0][5:]))
         if chunk.record.sent_ms + queue.settings.retention_ms > work.now_ms:
             break
-        if lifetimes.may_be_over(chunk):  # else its time is its own, and has a timer
+        if lifetimes.may_be_over(chunk):  # otherwise it has its own expiry time and timer
             done, is_done = _expire_free(chunk, steps_max - steps)
             steps += done
             if not is_done:
@@ -182,12 +184,12 @@ def _sweep_retention(work: UnitOfWork, name: str, due_ms: int, steps_max: int) -
         else:
             steps += 1
         queue.swept_id = chunk.id + 1
-    work.schedule_retention(queue, work.now_ms)  # the rest waits behind all that is due by now
+    work.schedule_retention(queue, work.now_ms)  # continue after all timers that are already due
     return steps
 
 
 def _clean(work: UnitOfWork, timer: bytes, kind: bytes, number: int, steps_max: int) -> int:
-    """Remove what a purged or deleted queue, or a deleted topic, has left."""
+    """Delete the remaining records of a purged or deleted queue, or of a deleted topic."""
     steps, is_queue = 0, kind == keys.TIMER_QUEUE
     while is_queue and steps < steps_max:
         found = work.state.first(keys.chunk_prefix(number))
@@ -204,9 +206,9 @@ def _clean(work: UnitOfWork, timer: bytes, kind: bytes, number: int, steps_max: 
             work.state.delete(found[0])
             steps += 1
     work.state.delete(timer)
-    if steps >= steps_max:  # the rest waits behind all that is due by now
+    if steps >= steps_max:  # continue after all timers that are already due
         work.set_timer(work.now_ms, kind, keys.u32(number))
-    elif is_queue and work.level >= 8:  # the turns of cancelled delays and lifetimes may lie years ahead
+    elif is_queue and work.level >= 8:  # the turns of cancelled delays and lifetimes may be years away
         for cancelled in (keys.TIMER_CHUNK, keys.TIMER_EXPIRY, keys.TIMER_LIFETIME):
             lanes.renew_turn(work, keys.lane_of(cancelled, keys.u32(number)), steps)
     return steps

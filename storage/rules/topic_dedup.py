@@ -1,7 +1,7 @@
 """Deduplication by fifo topics, from level 8 on.
 
-A fifo topic remembers each dedup id for `TOPIC_DEDUP_MS`: within the topic, or within the message's group if the
-topic's label `SCOPE_LABEL` says so. A message with a remembered id is a *repeat*. It reaches no queue, and the
+A fifo topic stores each dedup id for `TOPIC_DEDUP_MS`. Ids are compared within the topic, or within the message's group
+if the label `SCOPE_LABEL` selects that. A message with a stored id is a *repeat*. It reaches no queue, and the
 publisher gets the original's id.
 """
 
@@ -53,7 +53,7 @@ def _remembered(work: UnitOfWork, number: int, digest: bytes) -> Original | None
 
 
 def remember(work: UnitOfWork, topic: Topic, new: dict[bytes, Original]) -> None:
-    """Remember the dedup ids of messages that were published. A topic has one timer while it remembers any."""
+    """Store the dedup ids of published messages. A topic has one timer as long as it stores any."""
     number = topic.number
     if new and work.state.first(keys.topic_dedup_age_prefix(number)) is None:
         work.set_timer(work.now_ms + TOPIC_DEDUP_MS, keys.TIMER_TOPIC_DEDUP, keys.u32(number))
@@ -65,7 +65,7 @@ def remember(work: UnitOfWork, topic: Topic, new: dict[bytes, Original]) -> None
 
 
 def topic_dedups_due(work: UnitOfWork, number: int, steps_max: int) -> int:
-    """Forget the dedup ids whose window has ended, also those of a deleted topic. Returns the steps done."""
+    """Delete the dedup ids whose window has ended, even if the topic was deleted. Returns the steps done."""
     steps = 0
     while (oldest := work.state.first(keys.topic_dedup_age_prefix(number))) is not None:
         at_ms, digest = keys.read_topic_dedup_age(oldest[0])
@@ -79,9 +79,9 @@ def topic_dedups_due(work: UnitOfWork, number: int, steps_max: int) -> int:
 
 
 def routes_of_originals(work: UnitOfWork, topic: Topic, repeats: list[Repeat], current: Routes) -> list[Routed]:
-    """List for each repeat the queues that took its original. `current` has the routes of this publish's new messages.
+    """List for each repeat the queues that received its original. `current` has the routes of this publish.
 
-    This is for the publisher's information, so its cost is bounded: repeats beyond `PUBLISH_COPIES_MAX` steps get none.
+    The result is only informational, so its cost is bounded: repeats beyond `PUBLISH_COPIES_MAX` steps get no routes.
     """
     routed: list[Routed] = []
     steps = 0

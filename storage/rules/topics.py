@@ -1,4 +1,4 @@
-"""Topics and their subscriptions come, change and go."""
+"""Creating, changing and deleting topics and subscriptions."""
 
 from __future__ import annotations
 
@@ -85,7 +85,7 @@ def put_topic(work: UnitOfWork, operation: PutTopic) -> Outcome:
 
 
 def delete_topic(work: UnitOfWork, name: str) -> Outcome:
-    """Forget a topic with its subscriptions."""
+    """Delete a topic and its subscriptions."""
     topic = work.topic(name)
     if topic is None:
         return Refused(TOPIC_NOT_FOUND)
@@ -135,7 +135,7 @@ def put_subscription(work: UnitOfWork, operation: PutSubscription) -> Outcome:
 
 
 def delete_subscription(work: UnitOfWork, operation: DeleteSubscription) -> Outcome:
-    """Forget a subscription."""
+    """Delete a subscription."""
     topic = work.topic(operation.topic)
     if topic is None:
         return Refused(TOPIC_NOT_FOUND)
@@ -149,11 +149,13 @@ def delete_subscription(work: UnitOfWork, operation: DeleteSubscription) -> Outc
 
 
 def find_subscription(work: UnitOfWork, topic: Topic, name: str) -> Subscription | None:
-    """The subscription called `name` of a topic, or None."""
+    """Return a topic's subscription called `name`, or None."""
     found = work.state.get(keys.subscription_key(topic.number, name))
     return None if found is None else records.decode_subscription(found)
 
 
 def is_compatible(topic: Topic, queue: Queue) -> bool:
-    """Whether a queue may take a topic's messages: a fifo queue needs their groups."""
+    """Whether a queue can receive a topic's messages. A fifo queue needs the groups that only a fifo topic
+    guarantees.
+    """
     return topic.fifo or not queue.settings.fifo

@@ -1,4 +1,4 @@
-"""Transactions: all steps in one entry, or none of them."""
+"""Transactions: one entry applies either all steps or none."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ Step = Send | Ack | Nack | Extend
 
 
 class UndoLog:
-    """A state that remembers what was overwritten, so that it can be taken back."""
+    """A wrapper of a `State` that records overwritten values, so that its writes can be rolled back."""
 
     def __init__(self, state: State) -> None:
         self._state = state
         self._old: list[tuple[bytes, bytes | None]] = []
 
     def get(self, key: bytes) -> bytes | None:
-        """The value of `key`, or None."""
+        """Return the value of `key`, or None."""
         return self._state.get(key)
 
     def put(self, key: bytes, value: bytes) -> None:
@@ -37,7 +37,7 @@ class UndoLog:
         self._state.put(key, value)
 
     def delete(self, key: bytes) -> None:
-        """Forget `key`."""
+        """Delete `key`."""
         self._old.append((key, self._state.get(key)))
         self._state.delete(key)
 
@@ -66,7 +66,7 @@ class UndoLog:
         return self._state.fingerprint(index)
 
     def roll_back(self) -> None:
-        """Put back all that was overwritten."""
+        """Restore all overwritten values."""
         for key, value in reversed(self._old):
             if value is None:
                 self._state.delete(key)
@@ -75,7 +75,7 @@ class UndoLog:
 
 
 def all_or_nothing(work: UnitOfWork, do: Callable[[], T | Refused]) -> T | Refused:
-    """Do something of many steps. If it is refused, all of them are taken back."""
+    """Call `do`, and roll back all its changes if it returns a refusal."""
     work.write_back()
     state, savepoint = work.state, work.savepoint()
     undo = work.state = UndoLog(state)
@@ -86,7 +86,7 @@ def all_or_nothing(work: UnitOfWork, do: Callable[[], T | Refused]) -> T | Refus
         work.restore(savepoint)
         return outcome
     work.write_back()
-    work.forget_decoded()  # else all of it is written once more
+    work.forget_decoded()  # otherwise every cached record would be written again
     work.state = state
     return outcome
 
@@ -94,7 +94,7 @@ def all_or_nothing(work: UnitOfWork, do: Callable[[], T | Refused]) -> T | Refus
 def transact(
     work: UnitOfWork, operation: Transaction, bodies: EntryBlock, do: Callable[[UnitOfWork, Step, EntryBlock], Outcome]
 ) -> Outcome:
-    """Do all steps, or nothing. `do` does one."""
+    """Apply all steps or none. `do` applies one step."""
     sends = [step for step in operation.steps if isinstance(step, Send)]
     if len(operation.block_bytes) != len(sends) or sum(operation.block_bytes) != len(bodies.block):
         return Refused(MALFORMED)

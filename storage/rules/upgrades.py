@@ -28,7 +28,7 @@ def raise_level(work: UnitOfWork, operation: RaiseLevel) -> CurrentLevel:
 
 
 def adopt_migration(work: UnitOfWork, operation: AdoptMigration) -> Done:
-    """Record which migrated state is valid. A state without a migration record is not that one."""
+    """Record which migrated state is valid. A state without a migration record is never the valid one."""
     own = find_migration(work.state) or Migration(applied_index=-1)
     adopted = msgspec.structs.replace(own, adopted_index=operation.applied_index, adopted_ms=work.now_ms)
     work.state.put(keys.MIGRATION_KEY, records.encode(adopted))

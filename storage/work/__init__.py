@@ -1,16 +1,18 @@
-"""The unit of work of one log entry: what the rules share. It knows none of them.
+"""The unit of work of one log entry: the code and caches that the rules share. It does not import the rules.
 
 unit_of_work    the records that the entry touches, decoded once and written once
-chunks          messages: whoever changes them leaves the counts, marks and timers right
-splits          messages that get a chunk of their own
-lifetimes       when messages expire
+interfaces      protocols through which the other modules use the unit of work, chunks and groups
+chunks          changes to messages, which keep counts, marks and timers consistent
+splits          moving messages into separate chunks
+lifetimes       message expiry
 forwards        late acks of dead letters
-activity        until when a queue was in use
-groups, ranks   what is delivered next
-rates           how fast
-sessions        outcomes that are remembered
-history, notes  what happened to messages, and what their consumers say of it
-usage           what counts for quotas
-numbers         short names in keys
-segments, bitmaps, deliveries   arithmetic on records
+activity        the last use of a queue
+groups, ranks   delivery order
+rates           rate limits
+lanes           fair scheduling of timers
+sessions        stored outcomes for retries
+history, notes  message events and consumer notes
+usage           quota accounting
+numbers         the numbers that identify queues, topics and filter indexes in keys
+segments, bitmaps, deliveries   pure functions on records
 """

@@ -1,11 +1,11 @@
-"""Activity: until when a queue with `delete_unused_after_ms` was in use. Other queues have no such record.
+"""Activity: the last use of a queue with `delete_unused_after_ms`. Other queues have no such record.
 
-Operations that use a queue call `touch`. A receive that finds nothing is normally not in the log, so the leader
-proposes it if it would wait beyond `Activity.used_ms` (`cluster.leader.receives`). That receive counts as use until its
-wait ends and for a tenth of the setting longer, so that polls cost about ten log entries in each period.
+Operations that use a queue call `touch`. An empty receive is normally not logged, so the leader proposes it if it would
+wait beyond `Activity.used_ms` (`cluster.leader.receives`). That receive counts as use until its wait ends, plus a tenth
+of the setting. Polling therefore costs about ten log entries in each period.
 
-When the period is over, the timer first waits for a grace time. After an outage, in which no client could use the
-queue, the timer is late and the grace time is longer, so that clients can reconnect.
+When the period is over, the timer first waits for a grace period. After an outage, in which no client could use the
+queue, the timer is late and the grace period is longer, so that clients can reconnect.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ def read(state: State, name: str) -> Activity:
 
 
 def touch(work: Work, queue: Queue, for_ms: int = 0) -> None:
-    """Note that a queue is in use now, and for `for_ms` more."""
+    """Record that a queue is in use from now until `for_ms` later."""
     if queue.settings.delete_unused_after_ms:
         activity = read(work.state, queue.name)
         activity.used_ms, activity.is_in_grace = max(activity.used_ms, work.now_ms + for_ms), False
@@ -33,20 +33,20 @@ def touch(work: Work, queue: Queue, for_ms: int = 0) -> None:
 
 
 def touch_by_poll(work: Work, queue: Queue, wait_ms: int) -> None:
-    """Note a receive that found nothing and waits for `wait_ms`; -1: as long as the queue says."""
+    """Record an empty receive that waits for `wait_ms`, or for the queue's default if that is -1."""
     wait_ms = queue.settings.wait_ms if wait_ms < 0 else min(wait_ms, WAIT_MS_MAX)
     touch(work, queue, wait_ms + queue.settings.delete_unused_after_ms // 10)
 
 
 def start(work: Work, queue: Queue, *, is_new: bool) -> None:
-    """Begin the period of a queue that was created or changed. An existing one may have receives that wait unlogged."""
+    """Start the idle period of a created or changed queue. An existing queue may have unlogged waiting receives."""
     if queue.settings.delete_unused_after_ms:
         used_ms = work.now_ms + (0 if is_new else WAIT_MS_MAX)
         _check_at(work, queue, Activity(used_ms, used_ms + queue.settings.delete_unused_after_ms))
 
 
 def stop(work: Work, queue: Queue) -> None:
-    """Forget the activity of a queue that is about to be changed or deleted."""
+    """Delete the activity record and timer of a queue that is about to be changed or deleted."""
     if queue.settings.delete_unused_after_ms:
         work.cancel_timer(read(work.state, queue.name).check_ms, keys.TIMER_UNUSED, queue.name.encode())
         work.state.delete(keys.activity_key(queue.name))

@@ -1,4 +1,4 @@
-"""Which messages of a chunk match the filters of consumers: a bit for each position, little-endian."""
+"""Bitmaps of the messages in a chunk that match a consumer filter: one bit per position, little-endian."""
 
 from __future__ import annotations
 
@@ -8,17 +8,17 @@ from trimaran.storage.records import Chunk
 
 
 def bits_of(encoded: bytes) -> int:
-    """The bits as a number."""
+    """Decode a bitmap into an integer."""
     return int.from_bytes(encoded, "little")
 
 
 def bytes_of(bits: int) -> bytes:
-    """The bits as they are kept."""
+    """Encode a bitmap for storage."""
     return bits.to_bytes((bits.bit_length() + 7) // 8, "little")
 
 
 def ready_bits(chunk: Chunk) -> int:
-    """The positions that are ready."""
+    """Return the bitmap of the ready positions."""
     bits = 0
     for segment in chunk.segments:
         if not segment.due_ms:
@@ -27,7 +27,7 @@ def ready_bits(chunk: Chunk) -> int:
 
 
 def cut(matches: dict[int, bytes] | None, first: int, count: int) -> dict[int, bytes] | None:
-    """The matches among `count` messages from position `first` on."""
+    """Return the matches of the `count` messages from position `first` on."""
     if matches is None:
         return None
     inside = (1 << count) - 1
@@ -36,7 +36,7 @@ def cut(matches: dict[int, bytes] | None, first: int, count: int) -> dict[int, b
 
 
 def marked(chunk: Chunk) -> frozenset[int]:
-    """The filter indexes that a ready message of the chunk matches."""
+    """Return the filter indexes that match a ready message of the chunk."""
     if chunk.matches is None:
         return frozenset()
     ready = ready_bits(chunk)
@@ -44,8 +44,8 @@ def marked(chunk: Chunk) -> frozenset[int]:
 
 
 def ready_runs(chunk: Chunk, filter_number: int) -> Iterator[tuple[int, int]]:
-    """The runs of ready messages that match a filter, as (first position, count)."""
-    assert chunk.matches is not None, "what is marked matches"
+    """Yield the runs of ready messages that match a filter, as (first position, count)."""
+    assert chunk.matches is not None, "a marked chunk has matches"
     bits = ready_bits(chunk) & bits_of(chunk.matches[filter_number])
     first = 0
     while bits:

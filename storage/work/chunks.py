@@ -1,10 +1,10 @@
-"""Chunks as an entry works on them. Each knows where it is, and keeps the books of its queue:
+"""Open chunks: chunks that an entry is modifying. Each keeps its queue's derived state consistent:
 
     with work.chunk(queue, chunk_id) as chunk:
         …  # change chunk.segments
 
-On the way out the queue's counts, the ready marks, the timers and the chunk's group follow its segments. Messages that
-came back again get a chunk of their own (`storage.work.splits`), and a chunk without messages is removed.
+On exit, the queue's counts, the ready marks, the timers and the chunk's group are updated to match the segments.
+Repeatedly requeued messages move to a separate chunk (`storage.work.splits`), and an empty chunk is removed.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ _NO_MARKS: frozenset[int] = frozenset()
 
 
 class OpenChunk:
-    """A chunk of a queue that is there. See the module."""
+    """A decoded chunk of an existing queue. See the module docstring."""
 
     __slots__ = ("_marked", "id", "is_changed", "queue", "record", "returned", "segments", "tally", "work")
 
@@ -28,13 +28,13 @@ class OpenChunk:
         self.work, self.queue, self.id, self.record = work, queue, chunk_id, record
         self.segments = record.segments
         self.tally = counted
-        """The chunk's messages as they are in the queue's counts, marks and timers."""
+        """The chunk's messages as the queue's counts, marks and timers currently reflect them."""
         self._marked = _NO_MARKS
-        """The filter indexes in which it is marked."""
+        """The filter indexes in which the chunk has a ready mark."""
         self.is_changed = False
-        """Whether the record is to be written at the end of the entry."""
+        """Whether the record must be written at the end of the entry."""
         self.returned: list[Segment] = []
-        """Segments that came back from a lease, until the way out."""
+        """Segments that were released from a lease since the last `reconcile`."""
 
     def __enter__(self) -> OpenChunk:
         return self
@@ -44,16 +44,16 @@ class OpenChunk:
             self.reconcile()
 
     def reconcile(self) -> None:
-        """Have all follow the changes to the segments, as on the way out."""
+        """Requeue released messages and update the derived state, as leaving the `with` block does."""
         if self.returned:
             splits.requeue_returned(self)
         else:
             self.update()
 
     def update(self, *, keeps_history: bool = False) -> None:
-        """Bring the queue's counts, the marks and the timers in line with the segments. Removes an empty chunk.
+        """Update the queue's counts, the marks and the timers to match the segments. Remove the chunk if it is empty.
 
-        The only place where these are kept.
+        No other code maintains this derived state.
         """
         work, queue, record, before = self.work, self.queue, self.record, self.tally
         after = self.tally = tally(self.segments)
@@ -91,23 +91,23 @@ class OpenChunk:
             work.forget_chunk(queue.number, self.id, record)
 
     def drop(self, segment: Segment) -> None:
-        """Remove messages."""
+        """Remove the messages of a segment."""
         self.queue.bytes -= sum(message_sizes(self.record, segment.first, segment.count))
         self.work.record_ended(self.queue, self.id + segment.first, segment.count)
         self.segments.remove(segment)
 
     @property
     def is_grouped(self) -> bool:
-        """Whether a group decides when the messages are delivered."""
+        """Whether a group controls the delivery of the messages."""
         return self.record.extras is not None and self.record.extras.grouped
 
     def remove_for_split(self) -> None:
-        """Remove the chunk, whose messages come back in others. Its history stays."""
+        """Remove the chunk so that its messages can be added again as several chunks. Its history is kept."""
         self.segments.clear()
         self.update(keeps_history=True)
 
     def set_rank(self, rank: int) -> None:
-        """Move the chunk's marks to another rank. (Those of a group's chunk are the group's.)"""
+        """Move the chunk's marks to another rank. The ready mark of a grouped chunk belongs to its group, and stays."""
         record, state, number = self.record, self.work.state, self.queue.number
         if record.matches is not None:
             self._mark_matches()
@@ -126,23 +126,23 @@ class OpenChunk:
 
     @property
     def unindexed_since(self) -> int:
-        """The log entry since which the chunk is to be indexed; 0: it is indexed."""
+        """The log index since which the chunk awaits indexing; 0 if it is indexed."""
         queue = self.queue
         found = self.work.state.get(keys.unindexed_key(queue.number, self.id)) if queue.unindexed else None
         return 0 if found is None else keys.read_u64(found)
 
     def set_indexed(self) -> None:
-        """Note that all filter indexes have the chunk's matches, or need none any more."""
+        """Record that the chunk no longer awaits indexing."""
         if self.unindexed_since:
             self.work.state.delete(keys.unindexed_key(self.queue.number, self.id))
             self.queue.unindexed -= 1
 
     def load_marks(self) -> None:
-        """Find out in which filter indexes the chunk is marked."""
+        """Compute the filter indexes in which the chunk is marked."""
         self._marked = bitmaps.marked(self.record)
 
     def _mark_matches(self) -> None:
-        """Mark the chunk in the filter indexes that a ready message of it matches, and in no others."""
+        """Mark the chunk in exactly the filter indexes that match one of its ready messages."""
         record, live = self.record, {filter_index.number for filter_index in self.queue.filter_indexes}
         if record.matches is not None and not live.issuperset(record.matches):
             record.matches = {number: bitmap for number, bitmap in record.matches.items() if number in live} or None

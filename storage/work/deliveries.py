@@ -1,4 +1,4 @@
-"""Messages as their consumers see them, in the answer of a receive or while browsing."""
+"""Builds the consumer's view of messages, for the outcome of a receive or for browsing."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ _NOTHING = MessageMetadata()
 
 
 def fitting(sizes: tuple[int, ...], bytes_max: int, at_least: int) -> tuple[int, int]:
-    """Count the first messages that fit into `bytes_max`, and their bytes. `at_least` so many are taken anyway."""
+    """Return the count and total size of the leading messages that fit into `bytes_max`, but `at_least` that many."""
     total = sum(sizes)
     if total <= bytes_max:
         return len(sizes), total
@@ -22,7 +22,7 @@ def fitting(sizes: tuple[int, ...], bytes_max: int, at_least: int) -> tuple[int,
 
 
 def delivery(chunk_id: int, chunk: Chunk, segment: Segment, first: int, count: int) -> Delivery:
-    """Messages `first` … `first + count - 1` of a segment, as their consumer sees them."""
+    """Build the delivery of messages `first` … `first + count - 1` of a segment."""
     about = (
         None
         if chunk.extras is None and segment.attempts == 1 and segment.dead is None
@@ -32,7 +32,7 @@ def delivery(chunk_id: int, chunk: Chunk, segment: Segment, first: int, count: i
 
 
 def metadata_of(chunk: Chunk, segment: Segment, first: int) -> MessageMetadata | None:
-    """All that messages of a segment have beyond body and properties, from position `first` on; None for nothing."""
+    """Return the metadata of a segment's messages from position `first` on, or None if all of it is default."""
     extras, dead = chunk.extras or NO_EXTRAS, None
     if segment.dead is not None and not segment.redriven:
         dead = segment.dead.behind(first)

@@ -1,7 +1,7 @@
 """Forwards: late acks follow a message into its dead-letter queue, from level 8 on.
 
 A receipt stays valid after its lease until the message is delivered again. If the message moves to the dead-letter
-queue meanwhile, a forward under the receipt's token says where it went, for `LATE_ACK_MS`.
+queue meanwhile, a forward under the receipt's token records its new location for `LATE_ACK_MS`.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from trimaran.storage.work.unit_of_work import UnitOfWork
 
 
 def remember(chunk: OpenChunk, segment: Segment, target: Queue, message_id: int) -> None:
-    """Note that messages have moved to `target`, with ids from `message_id` on, if a receipt for them is valid."""
+    """Record that messages have moved to `target`, with ids from `message_id` on, if they have a valid receipt."""
     work = chunk.work
     if work.level >= 8 and segment.token < 0:
         subject = keys.forward_subject(chunk.queue.number, -segment.token, chunk.id + segment.first)

@@ -1,15 +1,16 @@
-"""Groups: which of them may be served, and where each has its one ready mark.
+"""Message groups: which groups may be served, and where each has its single ready mark.
 
-A fifo queue serves a group from its first message on, and only while that is ready. So a message is never delivered
-before all earlier ones of its group are gone, or came before it in the same answer. While the first one is held or
-delayed, nobody gets any of the group. If it comes back it is delivered again at once, though later ones of its batch
-may still be held by whoever had them all; those that come back wait for it.
+A fifo queue serves a group from its first message on, and only while that message is ready. A message is therefore
+delivered only if each earlier one of its group has been removed, or precedes it in the same response. While the first
+message is leased or delayed, no consumer receives from the group. If it is released, it is redelivered immediately,
+although later messages of its batch may still be leased to the previous consumer. Later messages that are released wait
+for it.
 
-Any other queue serves a group as its limits allow.
+Other queues serve a group whenever its limits allow.
 
-In fifo and fair queues groups take turns: a group that was served, that comes back or that is new is marked behind all
-that wait. In a fair queue a turn is of `FAIR_QUANTUM` messages, so that a message at the head of its group waits for at
-most so many of every other group that has ready ones. What has no group takes turns with them as one group would.
+In fifo and fair queues, groups take turns: a group that was served, becomes ready again or is new is marked behind all
+waiting groups. In a fair queue, a turn is `FAIR_QUANTUM` messages. A message at the head of its group thus waits for at
+most that many messages of each other ready group. Ungrouped messages take turns as if they were one group.
 """
 
 from __future__ import annotations
@@ -26,11 +27,11 @@ from trimaran.storage.work.ranks import next_round
 from trimaran.storage.work.segments import Tally
 
 FAIR_QUANTUM = 8
-"""Messages a group of a fair queue is served in one turn: more would cost less and keep the others waiting longer."""
+"""Messages per turn in a fair queue. A larger quantum would be cheaper, but would keep other groups waiting longer."""
 
 
 class OpenGroup:
-    """A group of a queue, as an entry works on it. It keeps its mark where it belongs."""
+    """A group that an entry is modifying. It keeps its ready mark up to date."""
 
     __slots__ = ("name", "queue", "record", "work")
 
@@ -51,12 +52,12 @@ class OpenGroup:
         self.mark()
 
     def mark(self) -> None:
-        """Have the group's mark where it belongs, or none. Forgets a group of which nothing is left."""
+        """Set, move or remove the group's ready mark. Deletes the group if it is empty."""
         work, queue, record = self.work, self.queue, self.record
         if work.serving is self:
             return
         if queue.settings.group_rate is None:
-            record.served_us = 0  # a rate that was taken away is forgotten
+            record.served_us = 0  # reset the state of a rate limit that was removed
         head = self._head()
         rank = records.RANK_DEFAULT
         if queue.settings.takes_turns:
@@ -76,7 +77,7 @@ class OpenGroup:
             self._forget_idle()
 
     def served(self, count: int) -> None:
-        """End the group's turn, in which it was served `count` messages: its mark comes again behind the others."""
+        """End the group's turn, in which it delivered `count` messages, and mark it again behind the other groups."""
         self.work.serving = None
         if count:
             self._unmark()
@@ -85,7 +86,7 @@ class OpenGroup:
         self.mark()
 
     def first_chunk(self, after: int = 0) -> int:
-        """The group's first chunk with an id above `after`, or 0."""
+        """Return the id of the group's first chunk above `after`, or 0."""
         prefix = keys.group_chunk_prefix(self.queue.number, self.name)
         found = self.work.state.first(prefix, keys.u64(after + 1))
         return 0 if found is None else keys.read_u64(found[0][len(prefix) :])
@@ -105,7 +106,7 @@ class OpenGroup:
         self.record.marked = 0
 
     def _head(self) -> int:
-        """The chunk at which the group may be served now, or 0."""
+        """Return the id of the chunk from which the group may be served now, or 0."""
         head, rate, served_us = self.first_chunk(), self.queue.settings.group_rate, self.record.served_us
         if not head or (self.queue.settings.fifo and not is_next_ready(self.work.chunk(self.queue, head))):
             return 0
@@ -127,7 +128,7 @@ class OpenGroup:
             self.work.cancel_timer(self.record.rate_due_ms, keys.TIMER_RATE, subject)
 
     def _forget_idle(self) -> None:
-        """Forget the group, unless it has messages or its rate remembers what it was served."""
+        """Delete the group, unless it has messages or its rate limit still accounts for recent deliveries."""
         if self.record.in_flight or self.first_chunk():
             return
         served_us = self.record.served_us
@@ -140,7 +141,7 @@ class OpenGroup:
 
 @contextmanager
 def keeping_place(chunk: ChunkHandle) -> Iterator[None]:
-    """While a chunk is taken out and comes back in others, its group keeps its place among the groups."""
+    """Keep a group's position among the groups while one of its chunks is being split."""
     work, extras = chunk.work, chunk.record.extras
     if extras is None or not extras.grouped:
         yield
@@ -152,7 +153,7 @@ def keeping_place(chunk: ChunkHandle) -> Iterator[None]:
 
 
 def is_next_ready(chunk: ChunkHandle) -> bool:
-    """Whether the first message of a chunk that is not dead is ready."""
+    """Whether the chunk's first message, ignoring dead ones, is ready."""
     for segment in chunk.segments:
         if segment.due_ms != records.DEAD:
             return not segment.due_ms

@@ -1,14 +1,13 @@
-"""The history of messages, as far as it is kept.
+"""Message histories.
 
-By default that is what explains trouble, while a message of the chunk is there; and for a day after the last one has
-gone, if any ended otherwise than by an ack. So nothing is written for messages that go well, and of one that has gone
-without a word it is known that it was acked. With `history_ms` everything is kept, for so long.
+By default, only events that explain failures are recorded. They are kept while the chunk has messages, and for another
+day if any message ended without an ack. Nothing is written for messages that succeed, so a message that was removed
+without a recorded event is known to have been acked. With `history_ms`, all events are recorded and kept for that time.
 
-What consumers leave with messages, notes, is kept as long as the history of their chunk, which there is for their sake,
-too (`storage.work.notes`).
+Consumer notes are kept as long as the history of their chunk, and create one if necessary (`storage.work.notes`).
 
-Bounded: of more than `EVENTS_MAX` events of a chunk, and of the histories of more than `HISTORIES_MAX` chunks that have
-gone, the oldest are forgotten; which is remembered, so that nothing is said that is not known.
+Histories are bounded. The oldest events beyond `EVENTS_MAX` in a chunk are dropped, and so are the oldest histories
+beyond `HISTORIES_MAX` of removed chunks. Both losses are recorded, so queries never infer an ack from missing data.
 """
 
 from __future__ import annotations
@@ -49,22 +48,22 @@ EVENTS = (
     REDRIVEN,
     UNDONE,
 )
-"""All that can happen to a message after it was sent."""
+"""Every kind of event that can follow the send of a message."""
 
 QUEUE_EVENTS = frozenset({MOVED, ARRIVED, REDRIVEN, UNDONE})
-"""Events whose `who` is a queue: where it moved to, or came from."""
+"""Events whose `who` is a queue: the destination or the source of a move."""
 
 FINAL_EVENTS = frozenset({ACKED, MOVED, CANCELLED, EXPIRED, DROPPED})
-"""After these a message is not in its queue any more."""
+"""Events that remove a message from its queue."""
 
 _ROUTINE_EVENTS = frozenset({LEASED, ACKED})
-"""Events of every message that goes well."""
+"""Events that every successful message has."""
 
 
 def note(
     chunk: ChunkHandle, first: int, count: int, what: str, who: str = "", why: str = "", message_id: int = 0
 ) -> None:
-    """Remember that something happened to messages of a chunk, if it is to be remembered."""
+    """Record an event for messages of a chunk. Routine events are recorded only if the queue has `history_ms`."""
     work, queue = chunk.work, chunk.queue
     if what in _ROUTINE_EVENTS and not queue.settings.history_ms:
         return
@@ -77,12 +76,12 @@ def note(
 
 
 def store_notes(chunk: ChunkHandle, segment: Segment, texts: dict[int, str], *, is_acked: bool) -> None:
-    """Keep what a consumer leaves with messages of a segment, by their ids, if there is room for it."""
+    """Store a consumer's notes on the messages of a segment, as far as space allows. `texts` is keyed by message id."""
     work, queue = chunk.work, chunk.queue
     start = chunk.id + segment.first
     left = [message_id for message_id in range(start, start + segment.count) if message_id in texts]
     if left:
-        _open(chunk)  # notes are kept as long as a history, so there must be one
+        _open(chunk)  # notes are deleted with the history, so one must exist
     for message_id in left:
         while queue.notes_bytes >= NOTES_BYTES_MAX and work.forgets_left > 0:
             oldest = work.state.first(keys.gone_prefix(queue.number))
@@ -95,12 +94,12 @@ def store_notes(chunk: ChunkHandle, segment: Segment, texts: dict[int, str], *, 
 
 
 def _open(chunk: ChunkHandle) -> History:
-    """Open the history of a chunk that is there, or begin one. The unit of work writes it."""
+    """Open or create the history of an existing chunk. The unit of work writes it back."""
     work, record, key = chunk.work, chunk.record, keys.history_key(chunk.queue.number, chunk.id)
     history = _read(work, key)
     if history is None:
         history = History(record.count, record.sent_ms, [], key="" if record.extras is None else record.extras.key)
-    history.count = record.count  # it may have grown in this very entry
+    history.count = record.count  # the chunk may have grown in this entry
     work.histories[key] = history
     return history
 
@@ -113,14 +112,16 @@ def _read(work: Work, key: bytes) -> History | None:
 
 
 def delete(work: Work, key: bytes) -> None:
-    """Delete a history, whether it was written or not."""
+    """Delete a history from both the cache and the state."""
     work.histories.pop(key, None)
     work.state.delete(key)
 
 
 def cut(work: Work, queue: Queue, chunk_id: int, pieces: list[tuple[int, int]], live: set[int]) -> None:
-    """Cut the history of a chunk that was cut into `pieces`: where they began, and how many messages they had. `live`
-    are those that still have messages."""
+    """Split the history of a chunk that was split into `pieces`, given as (first position, count).
+
+    `live` has the first positions of the pieces that still have messages.
+    """
     key = keys.history_key(queue.number, chunk_id)
     history = _read(work, key)
     if history is None:
@@ -139,7 +140,7 @@ def cut(work: Work, queue: Queue, chunk_id: int, pieces: list[tuple[int, int]], 
 
 
 def chunk_gone(work: Work, queue: Queue, chunk_id: int) -> None:
-    """Keep the history of a chunk whose last message has gone, if it is worth it."""
+    """Retain or delete the history of a chunk whose last message was removed."""
     key = keys.history_key(queue.number, chunk_id)
     history = _read(work, key)
     if history is None:
@@ -157,12 +158,12 @@ def chunk_gone(work: Work, queue: Queue, chunk_id: int) -> None:
         _set_timer(work, queue, work.now_ms)
     if not keeps_all and queue.histories > HISTORIES_MAX:
         oldest = work.state.first(keys.gone_prefix(queue.number))
-        assert oldest is not None, "what is counted is there"
+        assert oldest is not None, "the count implies that a record exists"
         _forget(work, queue, oldest[0])
 
 
 def due(work: Work, number: int, steps_max: int) -> int:
-    """Forget histories of messages that went long ago. Returns the steps done."""
+    """Delete expired histories of removed messages. Returns the steps done."""
     queue = work.queue_by_number(number)
     if queue is None:
         return 0
@@ -177,7 +178,7 @@ def due(work: Work, number: int, steps_max: int) -> int:
 
 
 def kept_ms(queue: Queue) -> int:
-    """The time for which a history is kept after its messages have gone."""
+    """Return how long a history is kept after its messages were removed."""
     return queue.settings.history_ms or HISTORY_MS
 
 
@@ -187,11 +188,11 @@ def _set_timer(work: Work, queue: Queue, gone_ms: int) -> None:
 
 
 def _forget(work: Work, queue: Queue, gone_key: bytes) -> int:
-    """Forget a history with its notes. Returns how many steps that was."""
+    """Delete a history and its notes. Returns the steps done."""
     _, chunk_id = keys.read_gone(gone_key)
     key = keys.history_key(queue.number, chunk_id)
     history = _read(work, key)
-    assert history is not None, "what has gone with a history has one"
+    assert history is not None, "an indexed history exists"
     if queue.history_from_id:
         queue.history_from_id = max(queue.history_from_id, chunk_id + history.count)
     if history.key:

@@ -4,11 +4,11 @@ A *lane* holds the timers of one kind for one queue, in the order of their due t
 its number have one lane each. The timers that were set at level 7 stay under their old keys and form `OLD_LANE`.
 
 Every lane with timers has one *turn*: a key that is due no later than the lane's first timer, or that is due already.
-`storage.rules.timers` serves the turns in order. A lane that has more to do after its turn goes behind all lanes that
-are due.
+`storage.rules.timers` serves the turns in order. A lane that still has due timers after its turn moves behind all lanes
+that are due.
 
-Cancelling a timer leaves the turn as it is, and a timer that is later than the turn does not move it. So receives and
-acks on a busy queue write no turns, and a turn may find nothing to do. Turns that lie ahead are rounded down to whole
+Cancelling a timer leaves the turn unchanged, and so does setting a timer that is later than the turn. Receives and acks
+on a busy queue therefore write no turns, and a turn may find nothing to do. Future turns are rounded down to whole
 seconds, so that the idle turns of thousands of queues share one log entry per second.
 """
 

@@ -1,4 +1,4 @@
-"""Lifetimes: when messages expire. `docs/use/message-lifetime.md` has the rules as users see them.
+"""Message expiry. `docs/use/message-lifetime.md` has the rules as users see them.
 
 From level 8 on, a message has one of two lifetimes:
 
@@ -56,7 +56,7 @@ def forget(work: Work, number: int, chunk_id: int) -> None:
 
 
 def piece(lifetime: Lifetime, first: int, count: int) -> Lifetime:
-    """The lifetime record for a part of a chunk that becomes a chunk of its own."""
+    """Return the lifetime record for a part of a chunk that is split off."""
     starts = _clipped(lifetime.starts, first, first + count)
     return Lifetime(
         lifetime.ttl_ms, [RetentionStart(each.first - first, each.end - first, each.at_ms) for each in starts]
@@ -72,7 +72,7 @@ def _clipped(starts: Iterable[RetentionStart], first: int, end: int) -> list[Ret
 
 
 def restart(chunk: ChunkHandle, segments: list[Segment], at_ms: int) -> None:
-    """Let the retention of these messages count from `at_ms`. Does nothing at level 7."""
+    """Restart the retention of these messages at `at_ms`. Does nothing at level 7."""
     work, number = chunk.work, chunk.queue.number
     if work.level < 8 or not segments:
         return
@@ -91,13 +91,16 @@ def restart(chunk: ChunkHandle, segments: list[Segment], at_ms: int) -> None:
 
 
 def own_ttl_ms(chunk: ChunkHandle, segment: Segment) -> int:
-    """The length of the messages' own time to live, whether it runs or is suspended; 0: they have none."""
+    """Return the length of the messages' own time to live, whether running or suspended; 0 if they have none."""
     return _own_ttl_ms(chunk, segment, read(chunk.work, chunk.queue.number, chunk.id))
 
 
 def _own_ttl_ms(chunk: ChunkHandle, segment: Segment, lifetime: Lifetime) -> int:
-    """An expiry from level 7 is a time to live only if it cannot be a retention: the message was never delayed, or the
-    time is shorter than any retention that the queue may have had."""
+    """Implement `own_ttl_ms` for a lifetime record that is already loaded.
+
+    An expiry from level 7 is a time to live only if it cannot be a retention: the message was never delayed, or the
+    time is shorter than any retention that the queue may have had.
+    """
     record, queue = chunk.record, chunk.queue
     expires_ms = (record.extras or NO_EXTRAS).expires_ms
     if lifetime.ttl_ms or not expires_ms:
@@ -110,7 +113,7 @@ def _own_ttl_ms(chunk: ChunkHandle, segment: Segment, lifetime: Lifetime) -> int
 
 
 def may_be_over(chunk: ChunkHandle) -> bool:
-    """Whether a message of the chunk may have reached the end of its lifetime. At level 7 then all of them have."""
+    """Whether a message of the chunk may have expired. At level 7, this means that all of them have."""
     record, work = chunk.record, chunk.work
     if record.extras is not None and record.extras.expires_ms:
         if record.extras.expires_ms <= work.now_ms:
@@ -121,7 +124,7 @@ def may_be_over(chunk: ChunkHandle) -> bool:
 
 
 def split_by_expiry(chunk: ChunkHandle, segments: list[Segment]) -> tuple[list[Segment], list[Segment]]:
-    """Sort ready or dead messages into (those whose lifetime is over, the others), splitting segments as needed."""
+    """Partition ready or dead messages into (expired, unexpired) segments, splitting segments as needed."""
     if not may_be_over(chunk):
         return [], segments
     work = chunk.work
@@ -136,7 +139,7 @@ def split_by_expiry(chunk: ChunkHandle, segments: list[Segment]) -> tuple[list[S
 
 
 def _expiries(chunk: ChunkHandle, segment: Segment, lifetime: Lifetime) -> Iterator[tuple[int, int, int]]:
-    """Cover a ready or dead segment by (first position, end, when these messages expire)."""
+    """Yield (first position, end, expiry time) for each part of a ready or dead segment."""
     position, end = segment.first, segment.first + segment.count
     expires_ms, started_ms = (chunk.record.extras or NO_EXTRAS).expires_ms, chunk.record.sent_ms
     if segment.due_ms == DEAD:

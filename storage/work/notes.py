@@ -1,6 +1,7 @@
-"""Notes that consumers leave with messages: how far they are, and in the end what came of them.
+"""Notes that consumers attach to messages: their progress, and finally their result.
 
-Each is a record of its own, so that one costs what it is long. The history of their chunk says how long they are kept.
+Each note is a separate record, so writing one costs only its own size. Notes are deleted with the history of their
+chunk.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from trimaran.storage.work.interfaces import Work
 
 
 def put(work: Work, queue: Queue, message_id: int, note: Note) -> None:
-    """Keep a note, in the place of the message's last one."""
+    """Store a note, replacing the message's previous one."""
     key, encoded = keys.note_key(queue.number, message_id), records.encode(note)
     queue.notes_bytes += len(encoded) - len(work.state.get(key) or b"")
     work.state.put(key, encoded)
@@ -24,7 +25,7 @@ def exist(work: Work, queue: Queue, first_id: int, count: int) -> bool:
 
 
 def forget(work: Work, queue: Queue, first_id: int, count: int) -> int:
-    """Forget the notes of these messages. Returns how many there were."""
+    """Delete the notes of these messages. Returns how many there were."""
     forgotten = 0
     while queue.notes_bytes and (found := _first(work.state, queue, first_id, count)) is not None:
         work.state.delete(found[0])

@@ -1,4 +1,4 @@
-"""Ranks: the order of ready marks, and so of what is received. The smallest comes first."""
+"""Ranks: the sort order of ready marks, and therefore the delivery order. The smallest rank is delivered first."""
 
 from __future__ import annotations
 
@@ -9,21 +9,21 @@ from trimaran.storage.work.interfaces import Work
 
 
 def rank_of(settings: QueueSettings, priority: int, sent_ms: int) -> int:
-    """The rank by priority, or by the time at which the message is urgent."""
+    """Return the rank for a priority. If priorities age, it is the time at which the message reaches top priority."""
     level = RANK_DEFAULT - priority
     return sent_ms + level * settings.ageing_ms if settings.ageing_ms else level
 
 
 def next_round(queue: Queue) -> int:
-    """The rank of a turn behind all that wait: behind those, too, from before the queue's groups took turns."""
+    """Return a rank behind all waiting groups, including those that were marked before the queue used turns."""
     return max(queue.round, RANK_DEFAULT) + 1
 
 
-# --- other settings ---------------------------------------------------------------------------------------------------
+# --- changed settings -------------------------------------------------------------------------------------------------
 
 
 def start_reranking(work: Work, queue: Queue) -> None:
-    """Have timers move all that is there now to other ranks: the setting that ranks follow has changed."""
+    """Set a timer to recompute the ranks of all existing chunks, after `ageing_ms` has changed."""
     if not queue.old_ranks_id:
         work.set_timer(work.now_ms, keys.TIMER_RANKS, keys.u32(queue.number))
     queue.old_ranks_id = queue.next_id

@@ -1,4 +1,4 @@
-"""Arithmetic on the segments and blocks of a chunk. Pure functions on short lists, kept in order."""
+"""Pure functions on the segments and blocks of a chunk, which are short, sorted lists."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import msgspec
 from trimaran.storage.records import DEAD, BlockSlice, Chunk, Segment
 
 _FIRST = attrgetter("first")
-_NONE_MS = -2  # no segment is due then
+_NONE_MS = -2  # a `due_ms` that no segment has
 
 
 class Tally(msgspec.Struct, frozen=True):
@@ -33,9 +33,10 @@ NO_MESSAGES = Tally(0, 0, 0, set())
 
 
 def tally(segments: list[Segment]) -> Tally:
-    """Count a chunk's messages by state, and merge equal neighbours.
+    """Count a chunk's messages by state, and merge equal adjacent segments.
 
-    This runs after every change, so it looks at each segment once, and compares whole ones only if they may be equal.
+    This runs after every change, so it visits each segment once, and compares all fields only if neighbours may be
+    equal.
     """
     ready = leased = delayed = dead = 0
     dues: set[int] = set()
@@ -106,7 +107,7 @@ def isolate(segments: list[Segment], first: int, end: int) -> list[Segment]:
 
 
 def isolate_each(segments: list[Segment], first: int, end: int) -> list[Segment]:
-    """Give each message from `first` to before `end` a segment of its own. Returns these, in order."""
+    """Split the messages at positions `first` … `end - 1` into one segment each. Returns these segments, in order."""
     inside, replace = isolate(segments, first, end), msgspec.structs.replace
     singles = [replace(each, first=each.first + at, count=1) for each in inside for at in range(each.count)]
     position = bisect_left(segments, first, key=_FIRST)
@@ -115,12 +116,12 @@ def isolate_each(segments: list[Segment], first: int, end: int) -> list[Segment]
 
 
 def slice_blocks(chunk: Chunk, first: int, count: int) -> list[BlockSlice]:
-    """The part of a chunk's blocks that holds the `count` messages from position `first` on."""
+    """Return the slices of a chunk's blocks that hold the `count` messages from position `first` on."""
     found: list[BlockSlice] = []
     base, end = 0, first + count
     for block in chunk.blocks:
         begin, stop = max(first - base, 0), min(end - base, block.count)
-        if (begin, stop) == (0, block.count):  # its size is not the sum of `sizes` where a message was changed
+        if (begin, stop) == (0, block.count):  # if a message was edited, the block's size is not the sum of `sizes`
             found.append(block)
         elif begin < stop:
             place = block.place + sum(message_sizes(chunk, base, begin))
@@ -131,5 +132,5 @@ def slice_blocks(chunk: Chunk, first: int, count: int) -> list[BlockSlice]:
 
 
 def message_sizes(chunk: Chunk, first: int, count: int) -> tuple[int, ...]:
-    """Bytes of the `count` messages from position `first` on: body and properties of each."""
+    """Return the size of each of the `count` messages from position `first` on, including its properties."""
     return struct.unpack_from(f"<{count}I", chunk.sizes, 4 * first)

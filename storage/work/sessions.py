@@ -1,7 +1,7 @@
-"""Outcomes that are remembered, so that an operation that is asked again is not done again.
+"""Stored outcomes, which keep a retried operation from being applied twice.
 
-Those of a gateway's run are its session's. They are kept in runs: the outcomes of operations that follow one another,
-under the `seq` of the first. What is remembered under Idempotency-Keys is in `storage.rules.idempotency`.
+Each run of a gateway process is a session. Its outcomes are stored in runs: the outcomes of consecutive operations
+share one record, under the `seq` of the first. For clients' idempotency keys, see `storage.rules.idempotency`.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from trimaran.storage.records import Session
 
 
 class OpenSession:
-    """A session, as an entry works on it."""
+    """A session that an entry is modifying."""
 
     def __init__(self, state: State, session: int, record: Session) -> None:
         self._state = state
@@ -25,7 +25,7 @@ class OpenSession:
         self._run: list[bytes] = []
 
     def remembered(self, seq: int) -> bytes:
-        """The encoded outcome of operation `seq`, or empty."""
+        """Return the encoded outcome of operation `seq`, or empty bytes if none is stored."""
         if seq > self.record.top:
             return b""
         position = seq - self._first
@@ -39,7 +39,7 @@ class OpenSession:
         return run[position] if position < len(run) else b""
 
     def remember(self, seq: int, encoded: bytes) -> None:
-        """Keep the outcome of operation `seq`."""
+        """Store the outcome of operation `seq`."""
         if self._run and seq != self._first + len(self._run):
             self._write_run()
         if not self._run:
@@ -48,7 +48,7 @@ class OpenSession:
         self.record.top = max(self.record.top, seq)
 
     def forget(self, below: int) -> bool:
-        """Drop outcomes the gateway has received. Returns whether some may be left for `outcomes_due`."""
+        """Delete outcomes that the gateway has received. Returns whether a timer must delete more."""
         if below <= self.record.below:
             return False
         self.record.below = below
@@ -60,22 +60,22 @@ class OpenSession:
             self._run = []
 
     def finish(self, key: bytes) -> None:
-        """Write what is left."""
+        """Write the pending outcomes and the session record."""
         self._write_run()
         self._state.put(key, records.encode(self.record))
 
 
 class OpenIdempotencyKeys:
-    """The memory of one access key's Idempotency-Keys, as an entry works on it."""
+    """The idempotency records of one access key, while an entry is modifying them."""
 
     def __init__(self, total_bytes: int) -> None:
         self.total_bytes = total_bytes
         self.used: list[bytes] = []
-        """Keys that the entry has used, with the bytes remembered for each."""
+        """The keys that the entry has used, each packed with the size of its record."""
 
 
 def drop_runs(state: State, prefix: bytes, below: float, runs_max: int) -> int:
-    """Delete runs of outcomes that lie wholly below a `seq`, so many at most. Returns how many."""
+    """Delete up to `runs_max` runs of outcomes that are entirely below the `seq` `below`. Returns how many."""
     obsolete = []
     for key, value in islice(state.scan(prefix), runs_max):
         if keys.read_u64(key[9:]) + len(records.decode_outcomes(value)) > below:

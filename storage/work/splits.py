@@ -1,7 +1,7 @@
-"""Messages that go another way than those they came with get a chunk of their own.
+"""Chunk splits: messages that diverge from the rest of their chunk move to a separate one.
 
-They are changed, or they come back again and let others go first, or they are given up and stay, with a reason of their
-own. So what is known of one message is not written again with each of its neighbours.
+This happens when a message is edited, when it is requeued behind others after repeated failures, or when it stays in
+the queue as dead, with its own reason. Data about one message is then not rewritten whenever a neighbour changes.
 """
 
 from __future__ import annotations
@@ -20,14 +20,14 @@ from trimaran.storage.work.interfaces import ChunkHandle
 from trimaran.storage.work.segments import isolate, slice_blocks
 
 Run = tuple[int, int]
-"""Messages of a chunk: the position of the first, and how many."""
+"""Consecutive messages of a chunk, as (first position, count)."""
 
 
 def split_out(chunk: ChunkHandle, runs: list[Run], change: Callable[[int, Chunk], bool]) -> None:
-    """Cut a chunk so that each of `runs` is a chunk of its own.
+    """Split a chunk so that each of `runs` becomes a separate chunk.
 
-    `change` is given each of these, with its id, before it is in the queue again. It returns whether the messages
-    themselves have changed: then they are indexed anew.
+    `change` is called with the id and the record of each such chunk before it is added to the queue. It returns whether
+    the message content changed, in which case the chunk is indexed again.
     """
     work, queue, record = chunk.work, chunk.queue, chunk.record
     parts = _parts(record, runs)
@@ -49,13 +49,13 @@ def split_out(chunk: ChunkHandle, runs: list[Run], change: Callable[[int, Chunk]
 
 
 def _parts(record: Chunk, runs: list[Run]) -> list[Run]:
-    """The parts of a chunk when each of `runs` is one."""
+    """Partition a chunk's positions so that each of `runs` is one part."""
     bounds = {0, record.count, *(edge for first, count in runs for edge in (first, first + count))}
     return [(first, end - first) for first, end in pairwise(sorted(bounds))]
 
 
 def _piece(record: Chunk, first: int, count: int) -> Chunk:
-    """A part of a chunk as a chunk of its own."""
+    """Build a chunk from a part of another."""
     segments = [
         msgspec.structs.replace(segment, first=segment.first - first, dead=segment.dead and segment.dead.behind(first))
         for segment in isolate(record.segments, first, first + count)
@@ -76,11 +76,11 @@ def _piece(record: Chunk, first: int, count: int) -> Chunk:
     )
 
 
-# --- what comes back --------------------------------------------------------------------------------------------------
+# --- requeueing -------------------------------------------------------------------------------------------------------
 
 
 def requeue_returned(chunk: ChunkHandle) -> None:
-    """Update a chunk after some of its messages, `returned`, came back from a lease."""
+    """Update a chunk after the segments in `returned` were released from a lease."""
     work, record, segments = chunk.work, chunk.record, chunk.segments
     returned, chunk.returned = chunk.returned, []
     runs = _runs_to_split(segments, {id(segment) for segment in returned if _needs_split(record, segment)})
@@ -100,13 +100,13 @@ def requeue_returned(chunk: ChunkHandle) -> None:
 
 
 def _needs_split(record: Chunk, segment: Segment) -> bool:
-    """Whether returned messages were given up, or came back before and no group says when they are delivered."""
+    """Whether released messages need a separate chunk: they are dead, or they are ungrouped and have failed before."""
     is_grouped = record.extras is not None and record.extras.grouped
     return segment.due_ms == DEAD or (segment.attempts > 1 and not is_grouped)
 
 
 def _runs_to_split(segments: list[Segment], apart: set[int]) -> list[Run]:
-    """The runs of segments that go apart (by identity), without others in between."""
+    """Join the segments whose `id()` is in `apart` into runs that contain no other segments."""
     runs: list[Run] = []
     is_adjacent = False
     for segment in segments if apart else []:
@@ -124,10 +124,12 @@ def _end(segment: Segment) -> int:
 
 
 def _requeue(chunk: ChunkHandle, chunk_id: int, record: Chunk) -> None:
-    """Messages that came back again let the first that waits go first, and more of them each time: about 2, 4, 8, …
+    """Move repeatedly failed messages behind the head of the queue: by about 2, 4, 8, … messages on successive
+    failures.
 
-    None of those that are sent later, unless only such ones wait that came back as well. Where priorities age, the
-    others are given seconds instead. `record` is of `chunk`, or of a piece of it, and has no ready mark at the moment.
+    They never fall behind messages that are sent later, unless all waiting messages were requeued too. If priorities
+    age, they move back by that many seconds instead. `record` is that of `chunk` or of a piece of it, and has no ready
+    mark at this point.
     """
     attempts = max((segment.attempts for segment in record.segments if segment.due_ms != DEAD), default=0)
     if attempts < 2 or (record.extras is not None and record.extras.grouped):

@@ -1,7 +1,7 @@
 """The unit of work of one log entry: the records that its operations share, decoded once and written once.
 
-Keys that decide what exists and what comes next (chunks, marks, timers) are written at once, so that every look at the
-state is true. Only the contents of records that are touched again and again wait for the end: those of queues, chunks,
+Keys that determine existence and order (chunks, marks and timers) are written immediately, so scans of the state are
+always accurate. Only the contents of frequently updated records are written back at the end: those of queues, chunks,
 histories, groups and sessions.
 """
 
@@ -36,7 +36,7 @@ from trimaran.storage.work.sessions import OpenIdempotencyKeys, OpenSession
 
 
 class Savepoint(NamedTuple):
-    """A copy of what a unit of work knows beyond the state."""
+    """A copy of the parts of a unit of work that are not in the state."""
 
     shard: Shard
     tails: dict[int, int]
@@ -45,7 +45,7 @@ class Savepoint(NamedTuple):
 
 
 class UnitOfWork:
-    """Everything one entry touches. Made for the entry, then thrown away."""
+    """The caches, budgets and effects of one log entry. It is discarded after the entry is applied."""
 
     def __init__(self, state: State, index: int, at_ms: int) -> None:
         self.state = state
@@ -54,43 +54,43 @@ class UnitOfWork:
         self.shard = records.decode_shard(found) if found is not None else Shard()
         self.now_ms = self.shard.clock_ms = max(self.shard.clock_ms, at_ms)
         self.tails: dict[int, int] = {}
-        """Queue number → the chunk this entry's sends are gathered in."""
+        """For each queue number, the chunk that this entry's plain sends are appended to."""
         self.receive_bytes_left = ENTRY_RECEIVE_BYTES_MAX
-        """Bytes that the entry's further receives may return."""
+        """The bytes that the entry's remaining receives may return."""
         self.takes_left = ENTRY_TAKES_MAX
-        """Runs of messages that they may take."""
+        """The runs of messages that the entry's remaining receives may lease."""
         self.pieces_left = PIECES_MAX
-        """Pieces that the entry's further operations may cut out of chunks, but for those that are changed."""
+        """The chunks that the entry's remaining operations may split off. Splits for edits do not count."""
         self.eviction_steps_left = EVICTION_STEPS_MAX
-        """Steps that the entry's further sends may take to make room in full queues."""
+        """The steps that the entry's remaining sends may spend on evicting messages from full queues."""
         self.forgets_left = NOTES_FORGET_MAX
-        """Histories that may go for the entry's further notes."""
+        """The histories that the entry may still delete to free space for notes."""
         self.serving: GroupHandle | None = None
-        """The group that is being served, or one of whose chunks is replaced: its mark waits until that is done."""
+        """The group that is being served, or whose chunk is being split. Its mark is updated afterwards."""
         self.more_ready: set[str] = set()
-        """Queues in which messages became ready, or a place for them among the leased ones."""
+        """The queues in which messages became ready, or in which a lease limit may now allow a delivery."""
         self.ended: dict[str, list[range]] = {}
-        """Ids of messages that have gone, or were given up, by queue. What is taken back is there again."""
+        """The ids of removed or dead-lettered messages, by queue. After a rollback, some of them may exist again."""
         self.deleted: list[str] = []
         """Queues that were deleted."""
         self.timer_ms = inf
-        """Time at which the first of the timers is due that the entry has set."""
+        """The earliest due time of the timers that the entry has set."""
         self.turns: dict[bytes, bytes] = {}
         """The keys of the lanes' turns that the entry has read or written."""
         self.is_upgrade = False
         """Whether the entry has changed the level or the migration record."""
         self.sessions: dict[int, OpenSession] = {}
         self.keys: dict[str, OpenIdempotencyKeys] = {}
-        """The memory of Idempotency-Keys, by access key."""
+        """The idempotency records that the entry has touched, by access key."""
         self.histories: dict[bytes, History] = {}
-        """Histories that have changed and are not written yet, by their keys."""
+        """Modified histories that have not been written yet, by key."""
         self._queues: dict[str, Queue] = {}
         self._counted_sizes: dict[str, tuple[int, int]] = {}
         """The bytes and messages of each loaded queue that quota usage already includes. Empty without quotas."""
         self._chunks: dict[tuple[int, int], OpenChunk] = {}
         self._groups: dict[tuple[int, str], OpenGroup] = {}
-        self._seal = b""
-        """The seal of the entry, once it is needed."""
+        self._fingerprint = b""
+        """The entry's fingerprint, computed on first use."""
 
     @cached_property
     def level(self) -> int:
@@ -98,15 +98,15 @@ class UnitOfWork:
         return read_level(self.state)
 
     def finish(self) -> None:
-        """Write what waited."""
+        """Write back all cached records at the end of the entry."""
         for session, known in self.sessions.items():
             known.finish(keys.session_key(session))
         self.write_back()
-        self._chunks.clear()  # they know the unit of work: as a circle, all would wait for the garbage collector
+        self._chunks.clear()  # break the reference cycles, so that memory is freed without the garbage collector
         self._groups.clear()
 
     def write_back(self) -> None:
-        """Write what waited of queues, groups, chunks, histories and the shard."""
+        """Write the cached queues, groups, chunks and histories, and the shard record."""
         self._write_histories()
         if self.shard.quotas:
             self._count_bytes()
@@ -126,23 +126,23 @@ class UnitOfWork:
         self.histories.clear()
 
     def record_ended(self, queue: Queue, first_id: int, count: int) -> None:
-        """Tell those who wait for it that these messages have come to an end."""
+        """Record that these messages have reached a final state, so that the leader can wake completion waiters."""
         self.ended.setdefault(queue.name, []).append(range(first_id, first_id + count))
 
     def savepoint(self) -> Savepoint:
-        """Copy what it knows beyond the state. Call it after `write_back`; from here on records are read again."""
+        """Create a savepoint and clear the caches. Call `write_back` first."""
         self.forget_decoded()
         return Savepoint(
             msgspec.structs.replace(self.shard), dict(self.tails), self.receive_bytes_left, set(self.more_ready)
         )
 
     def restore(self, savepoint: Savepoint) -> None:
-        """Go back to a savepoint. The state was taken back to where it was then."""
+        """Return to a savepoint. The caller has already rolled the state back to it."""
         self.forget_decoded()
         self.shard, self.tails, self.receive_bytes_left, self.more_ready = savepoint
 
     def forget_decoded(self) -> None:
-        """Read records again from here on. Call it after `write_back`."""
+        """Clear the caches, so that records are read from the state again. Call `write_back` first."""
         self._queues.clear()
         self._counted_sizes.clear()
         self.turns.clear()
@@ -153,7 +153,7 @@ class UnitOfWork:
     # --- sessions and timers ---
 
     def session(self, session: int) -> OpenSession:
-        """The session, made known if it is new."""
+        """Open a session, creating it if it is new, and update its last-seen time."""
         known = self.sessions.get(session)
         if known is None:
             found = self.state.get(keys.session_key(session))
@@ -165,7 +165,7 @@ class UnitOfWork:
         return known
 
     def set_timer(self, due_ms: int, kind: bytes, subject: bytes) -> None:
-        """Have something done at `due_ms`. See `storage.rules.timers`."""
+        """Set a timer for `due_ms`. See `storage.rules.timers`."""
         if self.level >= 8:
             lane = keys.lane_of(kind, subject)
             self.state.put(keys.lane_timer_key(lane, due_ms, subject), PRESENT)
@@ -175,7 +175,7 @@ class UnitOfWork:
             self.timer_ms = min(self.timer_ms, due_ms)
 
     def cancel_timer(self, due_ms: int, kind: bytes, subject: bytes) -> None:
-        """Take a timer back, at whichever level it was set."""
+        """Cancel a timer, at whichever level it was set."""
         if self.level >= 8:
             self.state.delete(keys.lane_timer_key(keys.lane_of(kind, subject), due_ms, subject))
             if not self._has_old_timers:
@@ -190,7 +190,7 @@ class UnitOfWork:
     # --- queues ---
 
     def queue(self, name: str) -> Queue | None:
-        """The queue called `name`, or None."""
+        """Return the queue called `name`, or None."""
         queue = self._queues.get(name)
         if queue is None:
             number = self.state.get(keys.name_key(name))
@@ -202,7 +202,7 @@ class UnitOfWork:
         return queue
 
     def queue_by_number(self, number: int) -> Queue | None:
-        """The queue that has this number now, or None if it was purged or deleted."""
+        """Return the queue with this number, or None if it was purged or deleted."""
         record = self.state.get(keys.queue_key(number))
         if record is None:
             return None
@@ -216,14 +216,14 @@ class UnitOfWork:
         return queue
 
     def add_queue(self, queue: Queue) -> None:
-        """Make a queue known under its name and number."""
+        """Store a queue under its name and number."""
         self.state.put(keys.name_key(queue.name), keys.u32(queue.number))
         self.state.put(keys.queue_key(queue.number), records.encode(queue))
         self._cache(queue)
 
     def remove_queue(self, queue: Queue) -> None:
-        """Take a queue's number from its name. Timers clean what the number holds."""
-        self._write_histories()  # they may do so in this very entry
+        """Retire a queue's number. A timer deletes the records under that number."""
+        self._write_histories()  # that timer may run in this same entry
         self.state.delete(keys.queue_key(queue.number))
         self.tails.pop(queue.number, None)
         self.record_ended(queue, 0, queue.next_id)
@@ -248,7 +248,7 @@ class UnitOfWork:
                 usage.count_bytes(self, name, queue.owner, size, messages)
 
     def schedule_retention(self, queue: Queue, earliest_ms: int = 0) -> None:
-        """Set the timer for the oldest chunk not yet swept; none is needed while there is none."""
+        """Set the retention timer for the oldest chunk that has not been swept, if there is one."""
         self.cancel_retention(queue)
         found = self.state.first(keys.chunk_prefix(queue.number), keys.u64(queue.swept_id))
         if found is not None:
@@ -257,20 +257,20 @@ class UnitOfWork:
             self.set_timer(queue.retention_due_ms, keys.TIMER_RETENTION, queue.name.encode())
 
     def cancel_retention(self, queue: Queue) -> None:
-        """Take the queue's retention timer back."""
+        """Cancel the queue's retention timer."""
         if queue.retention_due_ms:
             self.cancel_timer(queue.retention_due_ms, keys.TIMER_RETENTION, queue.name.encode())
             queue.retention_due_ms = 0
 
     def next_count(self) -> int:
-        """A number never given before. See `storage.work.numbers`."""
+        """Return the next value of the shard's counter. See `storage.work.numbers`."""
         self.shard.next_number += 1
         return self.shard.next_number - 1
 
     # --- groups ---
 
     def group(self, queue: Queue, name: str) -> OpenGroup:
-        """The group called `name` of a queue, made known if it is new."""
+        """Open a queue's group, creating it if it is new."""
         group = self._groups.get((queue.number, name))
         if group is None:
             found = self.state.get(keys.group_key(queue.number, name))
@@ -285,14 +285,14 @@ class UnitOfWork:
         return self.state.first(b"h" + keys.u32(number)) is not None
 
     def forget_group(self, number: int, name: str) -> None:
-        """Forget a group of which nothing is left."""
+        """Delete an empty group."""
         self._groups.pop((number, name), None)
         self.state.delete(keys.group_key(number, name))
 
     # --- topics ---
 
     def topic(self, name: str) -> Topic | None:
-        """The topic called `name`, or None. Whoever changes it puts it back."""
+        """Return the topic called `name`, or None. Topics are not cached: call `put_topic` after a change."""
         found = self.state.get(keys.topic_key(name))
         return None if found is None else records.decode_topic(found)
 
@@ -303,7 +303,7 @@ class UnitOfWork:
     # --- chunks ---
 
     def find_chunk(self, queue: Queue, chunk_id: int) -> OpenChunk | None:
-        """The chunk, or None if it is gone."""
+        """Open a chunk, or return None if it does not exist."""
         chunk = self._chunks.get((queue.number, chunk_id))
         if chunk is None:
             found = self.state.get(keys.chunk_key(queue.number, chunk_id))
@@ -312,13 +312,13 @@ class UnitOfWork:
         return chunk
 
     def chunk(self, queue: Queue, chunk_id: int) -> OpenChunk:
-        """A chunk that a mark or a timer names: it is there."""
+        """Open a chunk that must exist, because a mark or a timer refers to it."""
         chunk = self.find_chunk(queue, chunk_id)
         assert chunk is not None, f"chunk {chunk_id} of queue {queue.number} is marked but missing"
         return chunk
 
     def peek_chunk(self, queue: Queue, chunk_id: int) -> Chunk:
-        """The record of a chunk that is there, not to be changed: that costs a fraction of opening it."""
+        """Return the record of an existing chunk for reading only. This is much cheaper than opening it."""
         chunk = self._chunks.get((queue.number, chunk_id))
         if chunk is not None:
             return chunk.record
@@ -334,7 +334,7 @@ class UnitOfWork:
         return chunk
 
     def chunks_between(self, queue: Queue, message_id: int, count: int) -> Iterator[tuple[OpenChunk | None, int, int]]:
-        """Cover the ids `message_id` … `message_id + count - 1` by (chunk or None for a gap, first, end)."""
+        """Partition the ids `message_id` … `message_id + count - 1` into (chunk, first, end), with None for a gap."""
         prefix, position, end = keys.chunk_prefix(queue.number), message_id, message_id + count
         while position < end:
             found = self.state.floor(prefix, keys.u64(position))
@@ -352,9 +352,10 @@ class UnitOfWork:
             position = gap_end
 
     def add_chunk(self, queue: Queue, chunk_id: int, record: Chunk, unindexed: int | None = None) -> OpenChunk:
-        """Add a chunk to a queue. What is sent next does not follow on the messages before it.
+        """Add a chunk to a queue. Later sends are not appended to any earlier chunk.
 
-        If the queue has filter indexes it is to be indexed: since this entry, or since `unindexed`; 0: it is indexed.
+        If the queue has filter indexes, the chunk awaits indexing since the log index `unindexed`, which defaults to
+        this entry. 0 means that it is already indexed.
         """
         self.tails.pop(queue.number, None)
         chunk = self._chunks[queue.number, chunk_id] = OpenChunk(self, queue, chunk_id, record, NO_MESSAGES)
@@ -370,8 +371,8 @@ class UnitOfWork:
             queue.unindexed += 1
         chunk.update()
         self.state.put(keys.chunk_key(queue.number, chunk_id), records.encode(record))
-        chunk.is_changed = False  # until then
-        self.state.put(keys.entry_key(record.index, queue.number, chunk_id), self._seal_of(record.index))
+        chunk.is_changed = False  # it was just written
+        self.state.put(keys.entry_key(record.index, queue.number, chunk_id), self._fingerprint_of(record.index))
         return chunk
 
     def remove_dead_chunk(self, number: int, chunk_id: int) -> None:
@@ -383,7 +384,7 @@ class UnitOfWork:
         self.forget_chunk(number, chunk_id, record)
 
     def forget_chunk(self, number: int, chunk_id: int, record: Chunk) -> None:
-        """Delete a chunk that has no messages any more, or no queue."""
+        """Delete a chunk that is empty or whose queue no longer exists."""
         self.state.delete(keys.chunk_key(number, chunk_id))
         self._chunks.pop((number, chunk_id), None)
         extras = record.extras
@@ -396,8 +397,8 @@ class UnitOfWork:
             lifetimes.forget(self, number, chunk_id)
         self.state.delete(keys.entry_key(record.index, number, chunk_id))
 
-    def _seal_of(self, index: int) -> bytes:
+    def _fingerprint_of(self, index: int) -> bytes:
         if index != self.index:
             return self.state.fingerprint(index)
-        self._seal = self._seal or self.state.fingerprint(index)
-        return self._seal
+        self._fingerprint = self._fingerprint or self.state.fingerprint(index)
+        return self._fingerprint

@@ -1,10 +1,10 @@
-"""Counts what access keys have, and what there is of each quota, and refuses what goes beyond.
+"""Quota accounting: tracks the usage of access keys and quota patterns, and refuses operations that exceed a quota.
 
-It is counted where it changes: what there is when it comes and goes, stored bytes once an entry for each queue that it
-touches, and only if there are quotas at all. Requests a second are counted by gateways (`api.access.request_rates`).
+Resources are counted when they are created and deleted. Stored bytes are counted once per entry for each queue that it
+touches, and only if any quota exists. Gateways enforce requests per second (`api.access.request_rates`).
 
-Without any quota, an access key may not make more queues than are left for all others; nor topics, schedules,
-registered producers and consumers. An admin's may.
+Even without a quota, an access key cannot create a queue once it owns as many as remain available to all other keys.
+The same applies to topics, schedules and registrations. Admin keys are exempt.
 """
 
 from __future__ import annotations
@@ -28,18 +28,18 @@ def _read(record: bytes) -> dict[str, Quota]:
 
 
 def table(state: State) -> dict[str, Quota]:
-    """The quotas by pattern. Not to be changed."""
+    """Return the quotas by pattern. Do not modify the result: it is cached."""
     found = state.get(keys.QUOTAS)
     return {} if found is None else _read(found)
 
 
 def is_for_key(pattern: str) -> bool:
-    """Whether a quota is an access key's, and not one for names."""
+    """Whether a quota's pattern is an access key id rather than a name pattern."""
     return KEY_ID.fullmatch(pattern) is not None
 
 
 def _holders(work: Work, name: str, owner: str) -> list[str]:
-    """List for whom something counts: the access key that made it, and the quotas whose patterns fit its name."""
+    """List the holders that a resource is charged to: its owner, and the quotas whose patterns match its name."""
     holders = [owner] if owner else []
     if work.shard.quotas:
         holders += [each for each in table(work.state) if not is_for_key(each) and matches(each, name)]
@@ -47,24 +47,26 @@ def _holders(work: Work, name: str, owner: str) -> list[str]:
 
 
 def used_by(state: State, holder: str) -> Usage:
-    """Read what counts for an access key or a pattern."""
+    """Read the usage of an access key or a pattern."""
     found = state.get(keys.usage_key(holder))
     return Usage() if found is None else records.decode_usage(found)
 
 
 def put_usage(work: Work, holder: str, usage: Usage) -> None:
-    """Write what counts for an access key or a pattern."""
+    """Write the usage of an access key or a pattern."""
     if usage == Usage():
         work.state.delete(keys.usage_key(holder))
     else:
         work.state.put(keys.usage_key(holder), records.encode(usage))
 
 
-# --- what there is ----------------------------------------------------------------------------------------------------
+# --- resources --------------------------------------------------------------------------------------------------------
 
 
 def take(work: Work, kind: Kind, name: str, owner: str, left: int) -> Refused | None:
-    """Count something that comes, or refuse it. There may be `left` more of its kind in all."""
+    """Charge a new resource to its holders, or return a refusal. The cluster has capacity for `left` more of its
+    kind.
+    """
     holders = _holders(work, name, owner)
     if not holders:
         return None
@@ -82,7 +84,7 @@ def take(work: Work, kind: Kind, name: str, owner: str, left: int) -> Refused | 
 
 
 def give_back(work: Work, kind: Kind, name: str, owner: str) -> None:
-    """Count something that has gone."""
+    """Release the usage of a deleted resource."""
     for holder in _holders(work, name, owner):
         usage = used_by(work.state, holder)
         setattr(usage, kind, getattr(usage, kind) - 1)

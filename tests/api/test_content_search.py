@@ -41,7 +41,12 @@ async def test_bodies_keys_and_attributes_are_searched_and_nothing_is_touched(no
 
 @pytest.mark.parametrize(
     ("module", "limit"),
-    [(content, "LOOK_MESSAGES"), (content, "LOOK_SEGMENTS"), (content, "LOOK_BYTES"), (search, "FOUND_MAX")],
+    [
+        (content, "SCAN_MESSAGES_MAX"),
+        (content, "SCAN_SEGMENTS_MAX"),
+        (content, "SCAN_BYTES_MAX"),
+        (search, "FOUND_MAX"),
+    ],
 )
 async def test_a_search_stops_at_each_limit_and_goes_on_without_a_miss(
     node: Gateway, monkeypatch: pytest.MonkeyPatch, module: object, limit: str

@@ -75,9 +75,9 @@ async def test_no_answer_names_the_software_underneath(node: Gateway) -> None:
     [
         ({"lease_ms": 999}, "Give milliseconds, from 1000 (1 second) to 43200000 (12 hours)."),
         ({"attempts_max": -1}, "Give a number from 0 to 1000."),
-        ({"on_expiry": "dead_letter"}, "Set dead_letter_queue as well, or let on_expiry be drop."),
-        ({"dead_letter_queue": "jobs"}, "Name another queue, or leave it out: what is given up then stays here, dead."),
-        ({"tags": {"": "x"}}, "Give each a name."),
+        ({"on_expiry": "dead_letter"}, "Set dead_letter_queue as well, or set on_expiry to drop."),
+        ({"dead_letter_queue": "jobs"}, "Name another queue, or omit it to keep dead messages in this queue."),
+        ({"tags": {"": "x"}}, "Give every member a name."),
     ],
 )
 async def test_a_remedy_says_what_to_do(node: Gateway, settings: dict[str, Any], remedy: str) -> None:

@@ -56,12 +56,12 @@ async def test_a_dead_letter_queue_is_told_shown_and_taken_back(sqs: Caller, mon
         (
             {"fifo": True},
             {"ContentBasedDeduplication": "true"},
-            "dedup_by does not allow it: what was sent before is known within dedup_window_ms, which is 0",
+            "dedup_by does not allow it: deduplication is off because dedup_window_ms is 0",
         ),
         (
             {"fifo": True, "dead_letter_queue": "dead.fifo", "attempts_max": 3, "on_expiry": "dead_letter"},
             {"RedrivePolicy": ""},
-            "on_expiry does not allow it: there is no dead_letter_queue to take what expires",
+            "on_expiry does not allow it: there is no dead_letter_queue to move expired messages to",
         ),
     ],
     ids=["dedup_by", "on_expiry"],
