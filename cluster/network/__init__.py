@@ -1,1 +1,1 @@
-"""Connections between nodes: the wire protocol, TLS, and who is let in."""
+"""Connections between nodes: the wire protocol, TLS, and admission checks."""

@@ -1,14 +1,14 @@
-"""Admission: decides by its hello whether a replica or a gateway is let in at a shard's port.
+"""Admission: decides from its hello whether a replica or gateway may connect to a shard's port.
 
-A replica is *blank* while it belongs to no cluster: it holds nothing and has promised nothing. A cluster lets a blank
-one in if it expects it, under the name and at the address that the members know. A blank replica lets in those that it
-is configured with, and others of their cluster, which may have come later. It takes the identity of the one that it
-first follows or elects (`cluster.replica.identity`). All other replicas belong to one cluster for good, and are
-strangers to every other, which tells them no more than that. A name that was removed is told so.
+A replica is *blank* while it belongs to no cluster: it has no entries and has never voted. A cluster accepts a blank
+replica only under a member's name and address. A blank replica accepts the nodes in its configuration, and other nodes
+of their cluster, which may have joined later. It adopts the cluster ID of the first node that it follows or votes for
+(`cluster.replica.identity`). Every other replica belongs to one cluster permanently. Other clusters refuse it without
+revealing their ID. A node whose name was removed is refused with that reason.
 
-Only members are let in, as replicas and as gateways. There is one exception: a replica that knows no leader may have
-been away while all others were replaced. So it also hears names that are new to it, if they know the cluster's
-identity, which no stranger is told. One of them may be a later leader.
+Only members are accepted, as replicas or as gateways, with one exception. A replica without a leader may have been down
+while all other members were replaced. It therefore also accepts unknown names that present the right cluster ID,
+because one of them may be the current leader.
 """
 
 from __future__ import annotations
@@ -22,19 +22,21 @@ from trimaran.storage.levels import LEVEL_MAX, LEVEL_MIN
 
 
 class Refusal(NamedTuple):
-    """The reason why somebody is not let in. `removed`: its name was removed, and will never be a member again."""
+    """The reason why a peer is refused. `removed`: its name was removed from the cluster, so the refusal is
+    permanent.
+    """
 
     detail: str
     removed: bool = False
 
 
 class LocalView(NamedTuple):
-    """The knowledge by which a replica judges a hello.
+    """The local replica's state, against which a hello is checked.
 
-    membership: in force. removed: names whose removal is committed. configured: the nodes in the configuration.
-    is_led: it knows of a leader, so that its membership is that of the cluster, or will be in a moment.
-    clusters: of those in the configuration that have said hello and are not blank.
-    level: the level that it has applied. level_max: the highest that it supports.
+    membership: the one in effect. removed: names whose removal is committed. configured: the configured nodes.
+    has_leader: whether a leader is known, so that this membership is the cluster's, or soon will be.
+    clusters: the cluster IDs of the configured nodes that have sent a hello and are not blank.
+    level: the level that this replica has applied. level_max: the highest level that it supports.
     """
 
     node: str
@@ -49,38 +51,38 @@ class LocalView(NamedTuple):
     level_max: int = LEVEL_MAX
 
 
-def refuse(hello: Hello, here: LocalView) -> Refusal | None:
-    """Return why whoever says `hello` is not let in, or None."""
+def refuse(hello: Hello, local: LocalView) -> Refusal | None:
+    """Return the reason to refuse the sender of `hello`, or None to accept it."""
     if hello.version != VERSION:
         return Refusal(
-            f"{here.node} and {hello.name} are of different releases (protocol {VERSION} and {hello.version}): stop "
+            f"{local.node} and {hello.name} run incompatible releases (protocol {VERSION} and {hello.version}): stop "
             "all nodes, and start them with the same release"
         )
-    if hello.level_max < here.level:
-        return _too_old(hello.name, hello.level_max, here.level)
-    if here.level_max < hello.level:
-        return _too_old(here.node, here.level_max, hello.level)
+    if hello.level_max < local.level:
+        return _too_old(hello.name, hello.level_max, local.level)
+    if local.level_max < hello.level:
+        return _too_old(local.node, local.level_max, hello.level)
     if hello.role not in ("replica", "gateway"):
         return Refusal(f"the role {hello.role!r} is unknown")
-    if hello.shard != here.shard:
-        return Refusal(f"this is shard {here.shard}, not {hello.shard}")
-    if hello.role == "replica" and hello.name == here.node:
-        return Refusal(f"{hello.name} is the name of this node itself")
-    is_same = hello.cluster == here.membership.cluster
-    if hello.name in here.removed and (is_same or hello.blank):
+    if hello.shard != local.shard:
+        return Refusal(f"this is shard {local.shard}, not {hello.shard}")
+    if hello.role == "replica" and hello.name == local.node:
+        return Refusal(f"{hello.name} is this node's own name: give each node a unique name")
+    is_same = hello.cluster == local.membership.cluster
+    if hello.name in local.removed and (is_same or hello.blank):
         return Refusal(
-            f"{hello.name} was removed from this cluster, and its name is never used again: stop it; to bring its "
-            "machine back, give it another name and an empty data directory, and add that",
+            f"{hello.name} was removed from this cluster, and its name cannot be reused: stop the node; to reuse its "
+            "machine, add it under a new name with an empty data directory",
             removed=True,
         )
     if hello.role == "replica":
-        if hello.blank and not here.is_blank:
-            return _refuse_blank(hello, here)
-        if here.is_blank and not hello.blank and (hello.name in here.configured or hello.cluster in here.clusters):
+        if hello.blank and not local.is_blank:
+            return _refuse_blank(hello, local)
+        if local.is_blank and not hello.blank and (hello.name in local.configured or hello.cluster in local.clusters):
             return None
     if not is_same:
-        return _stranger(hello, here)
-    if here.has_leader and hello.name not in here.membership.members:
+        return _refuse_other_cluster(hello, local)
+    if local.has_leader and hello.name not in local.membership.members:
         return Refusal(f"{hello.name} is not a member of this cluster")
     return None
 
@@ -92,42 +94,42 @@ def _too_old(name: str, level_max: int, level: int) -> Refusal:
     )
 
 
-def _refuse_blank(hello: Hello, here: LocalView) -> Refusal | None:
-    """Refuse a blank replica that the members do not expect, or expect at another address."""
-    expected = here.membership.members.get(hello.name)
+def _refuse_blank(hello: Hello, local: LocalView) -> Refusal | None:
+    """Refuse a blank replica unless it has a member's name and address."""
+    expected = local.membership.members.get(hello.name)
     if expected is None:
-        members = ", ".join(sorted(here.membership.members))
+        members = ", ".join(sorted(local.membership.members))
         return Refusal(
             f"{hello.name} is not a member of this cluster ({members}): add it with trimaran cluster add {hello.name} "
             f"{hello.address}"
         )
     if hello.address not in ("", expected):
         return Refusal(
-            f"{hello.name} is expected at {expected}, but this one is empty and says it is at {hello.address}: if it "
-            f"has moved, tell the cluster with trimaran cluster move {hello.name} {hello.address}"
+            f"{hello.name} is expected at {expected}, but an empty node with that name is at {hello.address}: if it "
+            f"has moved, run trimaran cluster move {hello.name} {hello.address}"
         )
     return None
 
 
-def _stranger(hello: Hello, here: LocalView) -> Refusal:
+def _refuse_other_cluster(hello: Hello, local: LocalView) -> Refusal:
     if hello.role == "gateway":
-        if here.is_blank:
-            return Refusal(f"{here.node} is empty, and belongs to no cluster before it finds a leader")
+        if local.is_blank:
+            return Refusal(f"{local.node} is empty, and has not found a leader to join yet")
         return Refusal(
-            f"{hello.name} is empty and has found no leader yet, or belongs to another cluster than {here.node}"
+            f"{hello.name} is empty and has found no leader yet, or is in a different cluster from {local.node}"
         )
-    if hello.name in here.removed:
+    if hello.name in local.removed:
         return Refusal(
-            f"{hello.name} belongs to another cluster than {here.node}; if that is what was left behind when this one "
-            "was recovered by force, it cannot come back: empty its data directory, give it another name, and add it"
+            f"{hello.name} is in a different cluster from {local.node}; if it was left behind when this cluster "
+            "was recovered by force, it cannot rejoin: empty its data directory, and add it under a new name"
         )
-    if hello.blank and here.is_blank:
+    if hello.blank and local.is_blank:
         return Refusal(
-            f"{hello.name} and {here.node} are both new, but were started with different --peers: stop them, empty "
-            "their data directories, and start them with the same"
+            f"{hello.name} and {local.node} are both new, but were started with different --peers: stop them, empty "
+            "their data directories, and restart them with the same --peers"
         )
     return Refusal(
-        f"{hello.name} and {here.node} belong to different clusters, so one of them has the data of an earlier life or "
-        "of elsewhere: stop that one, and start it with its own data again, or with an empty data directory, which the "
-        "others fill"
+        f"{hello.name} and {local.node} belong to different clusters, so one of them has the wrong data directory: "
+        "restart that node with its data from this cluster, or with an empty data directory to copy the data from the "
+        "other nodes"
     )

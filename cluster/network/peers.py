@@ -1,8 +1,9 @@
-"""Peers: the connections between the replicas of a shard.
+"""The connections between the replicas of a shard.
 
-Each replica dials every other and sends only on the connection it dialled. A lost connection is reported at once, and
-so is a silent one: a machine that vanishes does not say goodbye. Members come and go (`follow`). A member that this
-replica has not heard of yet is dialled for as long as it keeps its own connection here.
+Each replica dials every other one, and sends only on the connections that it dialled. A lost connection is reported
+immediately. A silent one is closed after a timeout, because a machine that loses power does not close its connections.
+`Peers.follow` updates the set of members. A member that this replica does not know yet is dialled for as long as its
+own inbound connection stays open.
 """
 
 from __future__ import annotations
@@ -33,18 +34,19 @@ from trimaran.cluster.runtime.aligned_timers import sleep_until_aligned
 from trimaran.cluster.runtime.process import forever
 
 PING_S = 0.125
-"""A connection on which nothing was sent for so long gets a sign of life, so that silence means something. Heartbeats
-come a little more often, so only followers ping each other."""
+"""Interval after which an idle connection is sent a ping, so that silence indicates a failure. Heartbeats are slightly
+more frequent, so only followers ping each other.
+"""
 SILENCE_S = 0.5
-"""A replica not heard for so long does not count as reachable."""
+"""A replica that has been silent for this long counts as unreachable."""
 DISCONNECT_AFTER_S = 3.0
-"""A connection to a replica silent for so long is closed and dialled again: it may lead to nowhere."""
+"""A connection that has been silent for this long is assumed dead, and is closed and redialled."""
 
 _log = structlog.get_logger()
 
 
 class Peers:
-    """Keeps this replica's connections to the others."""
+    """Maintains this replica's connections to the other replicas."""
 
     def __init__(
         self,
@@ -56,53 +58,53 @@ class Peers:
         disconnected: Callable[[str], None],
         tls: Tls | None = None,
     ) -> None:
-        """Begin without any.
+        """Start without any connections.
 
-        hello() returns what this replica says of itself. welcome(hello) returns why a replica that answers is refused,
-        or "". removed(words) is called when a member says that this replica was removed; connected(hello) and
-        disconnected(name) when a replica can be sent to, and when it cannot any more.
+        `hello()` returns this replica's hello. `welcome(hello)` returns the reason to refuse a dialled replica, or "".
+        `removed(reason)` is called when a member reports that this replica was removed. `connected(hello)` and
+        `disconnected(name)` are called when sending to a replica becomes possible and impossible.
         """
         self._hello, self._welcome, self._removed = hello, welcome, removed
         self._connected, self._disconnected, self._tls = connected, disconnected, tls
         self._addresses: dict[str, tuple[str, ...]] = {}
-        self._guests: set[str] = set()
+        self._unknown_members: set[str] = set()
         self._dialled: dict[str, Connection] = {}
         self._inbound: dict[str, Connection] = {}
         self._heard_s: dict[str, float] = {}
-        self._spoken_to: set[str] = set()
-        """Replicas that were sent a message since the last pings."""
+        self._sent_to: set[str] = set()
+        """Replicas that were sent a message since the last round of pings."""
         self._used: dict[str, str] = {}
         self._redial: dict[str, asyncio.Event] = {}
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._is_closed = False
 
     def start(self) -> None:
-        """Begin to dial whom `follow` names."""
+        """Start sending pings. `follow` starts the dialling."""
         self._tasks[""] = forever(self._ping())
 
     def follow(self, addresses: Mapping[str, tuple[str, ...]]) -> None:
-        """Keep connections to these members, and to no others. Each has places where it may be, the likeliest first."""
-        self._guests = {name for name in self._guests - addresses.keys() if name in self._inbound}
-        for name in [name for name in self._addresses if name not in addresses and name not in self._guests]:
-            self._leave(name)
-        for name, places in addresses.items():
-            self._dial_to(name, places)
+        """Keep connections to exactly these members. Each has a list of possible addresses, the most likely first."""
+        self._unknown_members = {name for name in self._unknown_members - addresses.keys() if name in self._inbound}
+        for name in [name for name in self._addresses if name not in addresses and name not in self._unknown_members]:
+            self._drop(name)
+        for name, candidates in addresses.items():
+            self._dial_to(name, candidates)
 
-    def _dial_to(self, name: str, places: tuple[str, ...]) -> None:
+    def _dial_to(self, name: str, candidates: tuple[str, ...]) -> None:
         is_new = name not in self._addresses
-        self._addresses[name] = places
+        self._addresses[name] = candidates
         if is_new:
             self._redial[name] = asyncio.Event()
             self._tasks[name] = forever(self._dial_on(name))
 
-    def _leave(self, name: str) -> None:
+    def _drop(self, name: str) -> None:
         del self._addresses[name], self._redial[name]
         self._tasks.pop(name).cancel()
         if name in self._inbound:
             self._inbound[name].close()
 
     async def close(self) -> None:
-        """Close every connection, and call nothing back any more."""
+        """Close all connections. No further callbacks are made."""
         self._is_closed = True
         for task in self._tasks.values():
             task.cancel()
@@ -111,14 +113,14 @@ class Peers:
             connection.close()
 
     def reset(self) -> None:
-        """Close every connection, to dial anew: this replica is not the one that the others were talking to."""
+        """Close and redial all connections, because this replica was replaced and must introduce itself again."""
         for connection in [*self._dialled.values(), *self._inbound.values()]:
             connection.close()
 
-    def refuse(self, node: str, words: str) -> None:
-        """Close the connections to `node`, and tell it why."""
+    def refuse(self, node: str, reason: str) -> None:
+        """Send `node` the reason why it is refused, and close the connections to it."""
         if node in self._inbound:
-            self._inbound[node].refuse(words)
+            self._inbound[node].refuse(reason)
         if node in self._dialled:
             self._dialled[node].close()
 
@@ -129,7 +131,7 @@ class Peers:
                 connection.close()
 
     def announce(self, hello: Hello) -> None:
-        """Tell all others that this replica belongs to a cluster now, and leave those of another one."""
+        """Send a new hello after adopting a cluster ID, and disconnect from replicas of other clusters."""
         for connection in [*self._dialled.values(), *self._inbound.values()]:
             if connection.peer is not None and not connection.peer.blank and connection.peer.cluster != hello.cluster:
                 connection.close()
@@ -137,18 +139,18 @@ class Peers:
             connection.send(HELLO, msgspec.json.encode(hello))
 
     def send(self, node: str, message: Message) -> None:
-        """Send to `node`; nothing happens when it is not connected."""
+        """Send a message to `node`, or drop it if `node` is not connected."""
         connection = self._dialled.get(node)
         if connection is not None:
             connection.send(RAFT, encode_message(message))
-            self._spoken_to.add(node)
+            self._sent_to.add(node)
 
     def reachable(self, node: str) -> bool:
-        """Whether `node` is connected and was heard lately."""
+        """Return whether `node` is connected and has sent something recently."""
         return node in self._dialled and time.monotonic() - self._heard_s.get(node, -SILENCE_S) < SILENCE_S
 
     def reached(self) -> list[str]:
-        """The replicas that are connected and were heard lately."""
+        """Return the names of all reachable replicas."""
         return [name for name in self._dialled if self.reachable(name)]
 
     def address(self, node: str) -> str | None:
@@ -156,48 +158,48 @@ class Peers:
         return self._used.get(node)
 
     def has_other_data(self, hello: Hello) -> bool:
-        """Whether somebody else is connected under this name, with other data, and alive."""
+        """Return whether a reachable replica with a different store is already connected under this name."""
         connection = self._inbound.get(hello.name)
         peer = connection.peer if connection is not None else None
         return peer is not None and peer.data != hello.data and self.reachable(hello.name)
 
     def present(self) -> list[Hello]:
-        """The hellos of the replicas that this one can send to now."""
+        """Return the hellos of the replicas with an outbound connection."""
         return [connection.peer for connection in self._dialled.values() if connection.peer]
 
     def data(self) -> dict[str, str]:
-        """Which data each of the replicas speaks for that this one can send to now."""
+        """Return the store ID of each replica with an outbound connection."""
         return {name: connection.peer.data for name, connection in self._dialled.items() if connection.peer}
 
     def heard(self, node: str) -> None:
-        """Note that something has arrived from `node`."""
+        """Record that data has arrived from `node`."""
         self._heard_s[node] = time.monotonic()
 
     def accepted(self, node: str, connection: Connection) -> None:
-        """Take the connection that `node` has dialled. An older one is closed and no longer heard."""
+        """Register an inbound connection from `node`. Any older one is closed and ignored from now on."""
         older = self._inbound.get(node)
         self._inbound[node] = connection
         if older is not None:
             older.close()
         self.heard(node)
         if node not in self._addresses and connection.peer is not None and connection.peer.address:
-            self._guests.add(node)
+            self._unknown_members.add(node)
             self._dial_to(node, (connection.peer.address,))
         if node in self._redial:
             self._redial[node].set()
 
     def lost(self, node: str, connection: Connection) -> None:
-        """Forget a connection that `node` had dialled. `node` is most likely gone, so this end hangs up as well."""
+        """Forget an inbound connection. `node` is probably down, so close the outbound connection too."""
         if self._inbound.get(node) is connection:
             del self._inbound[node]
             if node in self._dialled:
                 self._dialled[node].close()
-            if node in self._guests:
-                self._guests.discard(node)
-                self._leave(node)
+            if node in self._unknown_members:
+                self._unknown_members.discard(node)
+                self._drop(node)
 
     def is_current(self, node: str, connection: Connection) -> bool:
-        """Whether this is the newest connection that `node` has dialled."""
+        """Return whether this is the newest inbound connection from `node`."""
         return self._inbound.get(node) is connection
 
     async def _dial_on(self, name: str) -> None:
@@ -207,25 +209,25 @@ class Peers:
         await keep_dialling(lambda: self._addresses[name], partial(self._dial, name), failed, self._redial[name])
 
     async def _dial(self, name: str, address: str) -> str:
-        """Keep one connection from dialling to its loss. Returns why it did not come about, or an empty string."""
-        greeted: asyncio.Future[str] = asyncio.get_running_loop().create_future()
+        """Connect, and wait until the connection is lost. Return the reason if connecting failed, otherwise ""."""
+        handshake: asyncio.Future[str] = asyncio.get_running_loop().create_future()
         lost = asyncio.Event()
 
         def on_frame(connection: Connection, kind: int, payload: memoryview) -> None:
-            if greeted.done():
+            if handshake.done():
                 return
             if kind == HELLO:
                 peer = hello_decoder.decode(payload)
                 connection.introduce(peer)
-                greeted.set_result(self._welcome(peer) if peer.name == name else f"it is {peer.name}")
+                handshake.set_result(self._welcome(peer) if peer.name == name else f"the peer is {peer.name}")
             elif kind in (REFUSED, REMOVED):
-                greeted.set_result(bytes(payload).decode(errors="replace"))
+                handshake.set_result(bytes(payload).decode(errors="replace"))
                 if kind == REMOVED:
-                    self._removed(greeted.result())
+                    self._removed(handshake.result())
 
         def on_lost(connection: Connection) -> None:
-            if not greeted.done():
-                greeted.set_result(connection.cause or "it closed the connection; its log may say why")
+            if not handshake.done():
+                handshake.set_result(connection.cause or "the peer closed the connection; check its log")
             lost.set()
 
         connection = Connection(on_frame, on_lost)
@@ -233,11 +235,11 @@ class Peers:
             await dial(connection, address, name, self._tls)
         except ConnectionError as error:
             return str(error)
-        cause = "no answer"
+        cause = "timed out waiting for the peer's hello"
         try:
             connection.send(HELLO, msgspec.json.encode(self._hello()))
             async with asyncio.timeout(HELLO_TIMEOUT_S):
-                cause = await greeted
+                cause = await handshake
         except TimeoutError:
             pass
         finally:
@@ -261,11 +263,11 @@ class Peers:
     async def _ping(self) -> None:
         while True:
             await sleep_until_aligned(PING_S)
-            now_s, spoken_to, self._spoken_to = time.monotonic(), self._spoken_to, set()
+            now_s, sent_to, self._sent_to = time.monotonic(), self._sent_to, set()
             for name, connection in list(self._dialled.items()):
-                if name not in spoken_to:
+                if name not in sent_to:
                     connection.send(PING)
                 if now_s - self._heard_s.get(name, now_s) > DISCONNECT_AFTER_S:
-                    _log.warning("replica is silent", peer=name, silent_s=DISCONNECT_AFTER_S)
+                    _log.warning("replica timed out; reconnecting", peer=name, silent_s=DISCONNECT_AFTER_S)
                     self._heard_s[name] = now_s
                     connection.close()

@@ -1,8 +1,9 @@
-"""Sockets: dials and accepts connections, with TLS where the node has certificates.
+"""Dialling and accepting connections, with TLS if the node has certificates.
 
-A *stranger* is a connection that has not said yet who it is. It costs little. Handshake and hello have one deadline
-together, and the number of strangers is limited: one more ends the one that has waited longest, for an honest node is a
-stranger only for a moment. Nothing that a stranger does reaches further than this file and the hello.
+A connection is *unidentified* until its hello arrives, and may use few resources until then. The TLS handshake and the
+hello share one deadline. The number of unidentified connections is limited, and a new one evicts the oldest, because a
+legitimate node identifies itself almost immediately. Input from an unidentified peer reaches only this module and the
+code that checks the hello.
 """
 
 from __future__ import annotations
@@ -22,30 +23,31 @@ from trimaran.cluster.network.wire import HELLO_TIMEOUT_S, Connection
 from trimaran.cluster.runtime.process import RateLimitedWarning, forever
 
 UNIDENTIFIED_MAX = 64
-"""Strangers at a time: about as many as gateways and replicas dial at once after a start. Each may come to cost the
-buffer of 256 KiB that uvloop reads TLS into, so all together cost 20 MiB at worst."""
+"""Maximum number of unidentified connections: about as many as gateways and replicas open at once after a restart. Each
+may use the 256 KiB buffer that uvloop allocates for TLS, so together they use at most 20 MiB.
+"""
 BACKLOG = 1024
-"""Connections that the kernel keeps until they are accepted."""
-GOODBYE_S = 1.0
-"""Time that the other end may take to close an encrypted connection properly."""
-PAUSE_S = 0.1
-"""Pause when the system has no room for another connection."""
+"""Length of the kernel's accept queue."""
+TLS_SHUTDOWN_TIMEOUT_S = 1.0
+"""Timeout for the peer to shut down a TLS connection cleanly."""
+ACCEPT_RETRY_S = 0.1
+"""Delay after `accept` fails, for example because there are no file descriptors left."""
 REDIAL_S = (0.05, 1.0)
-"""Pause before dialling again, from the first time to the last: it doubles while dialling fails."""
+"""Initial and maximum delay before redialling. It doubles with each failure."""
 
 _log = structlog.get_logger()
 
 
 def split_address(address: str) -> tuple[str, int]:
-    """Host and port of "HOST:PORT"."""
+    """Split "HOST:PORT" into host and port."""
     host, _, port = address.rpartition(":")
     return host.strip("[]"), int(port)
 
 
 async def dial(connection: Connection, address: str, name: str, tls: Tls | None) -> None:
-    """Connect to the node `name` at `address`: "HOST:PORT", or "unix:PATH" for the own one, which is never encrypted.
+    """Connect to the node `name` at "HOST:PORT", or to this node at "unix:PATH", which is never encrypted.
 
-    Raises `ConnectionError`, whose text says why, when it does not come about within `HELLO_TIMEOUT_S`.
+    Raises `ConnectionError` with the reason if connecting fails or takes longer than `HELLO_TIMEOUT_S`.
     """
     loop = asyncio.get_running_loop()
     try:
@@ -62,7 +64,7 @@ async def dial(connection: Connection, address: str, name: str, tls: Tls | None)
                     ssl=tls.client_context(),
                     server_hostname=name,
                     ssl_handshake_timeout=HELLO_TIMEOUT_S,
-                    ssl_shutdown_timeout=GOODBYE_S,
+                    ssl_shutdown_timeout=TLS_SHUTDOWN_TIMEOUT_S,
                 )
     except (OSError, TimeoutError, UnicodeError) as error:
         connection.close()
@@ -75,19 +77,20 @@ async def keep_dialling(
     failed: Callable[[str, str], None],
     sooner: asyncio.Event | None = None,
 ) -> None:
-    """Keep a connection to a node that is at one of `places`: dial it again whenever there is none.
+    """Maintain a connection to a node at one of the addresses from `places()`, redialling with backoff.
 
-    dial(address) returns when the connection is lost, or the reason why there was none; then the next place is tried.
-    failed(address, cause) is called for each new reason. Setting `sooner` ends a pause.
+    `dial(address)` returns "" when an established connection is lost. If it cannot connect, it returns the reason, and
+    the next address is tried. `failed(address, cause)` is called whenever an address fails for a new reason. Setting
+    `sooner` cuts the current delay short.
     """
-    pause_s, known, turn, sooner = REDIAL_S[0], dict[str, str](), 0, sooner or asyncio.Event()
+    pause_s, last_causes, turn, sooner = REDIAL_S[0], dict[str, str](), 0, sooner or asyncio.Event()
     while True:
         addresses = places()
         address = addresses[turn % len(addresses)]
         cause = await dial(address)
-        if cause and cause != known.get(address):
+        if cause and cause != last_causes.get(address):
             failed(address, cause)
-        known[address] = cause
+        last_causes[address] = cause
         turn += bool(cause)
         pause_s = min(2 * pause_s, REDIAL_S[1]) if cause else REDIAL_S[0]
         sooner.clear()
@@ -97,23 +100,23 @@ async def keep_dialling(
 
 
 class Listener(ABC):
-    """Accepts connections until closed. There are `strangers_max` at most whom it has not met yet."""
+    """Accepts connections until it is closed, and allows at most `unidentified_max` unidentified ones at a time."""
 
-    def __init__(self, strangers_max: int) -> None:
-        self._strangers_max = strangers_max
+    def __init__(self, unidentified_max: int) -> None:
+        self._unidentified_max = unidentified_max
         self._sockets: list[socket.socket] = []
         self._tasks: list[asyncio.Task[None]] = []
-        self._strangers: dict[asyncio.Task[None], None] = {}
+        self._unidentified: dict[asyncio.Task[None], None] = {}
         self._closed = False
 
     @abstractmethod
     async def _identify(self, accepted: socket.socket, address: str) -> None:
-        """Wait until the other end is no stranger any more, or is gone. Raises nothing."""
+        """Wait until the peer has identified itself or disconnected. Must not raise."""
 
     async def listen(self, host: str, port: int, *, shared: bool = False) -> int:
-        """Listen on every address of `host`; `shared`: others may, too. Returns the port.
+        """Listen on every address of `host`, and return the port. `shared`: let other processes listen on it too.
 
-        Raises `OSError` when one cannot be had.
+        Raises `OSError` if an address cannot be bound.
         """
         found = await asyncio.get_running_loop().getaddrinfo(
             host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
@@ -135,15 +138,15 @@ class Listener(ABC):
         listening.listen(BACKLOG)
         self._tasks.append(forever(self._accept_on(listening)))
 
-    async def close(self, patience_s: float = 0.0) -> None:
-        """Accept no more, and leave those who are strangers still after `patience_s`."""
+    async def close(self, timeout_s: float = 0.0) -> None:
+        """Stop accepting, and drop the connections that are still unidentified after `timeout_s`."""
         self._closed = True
-        await _end(self._tasks)
+        await _cancel(self._tasks)
         for listening in self._sockets:
             listening.close()
-        if self._strangers and patience_s:
-            await asyncio.wait(self._strangers, timeout=patience_s)
-        await _end(list(self._strangers))
+        if self._unidentified and timeout_s:
+            await asyncio.wait(self._unidentified, timeout=timeout_s)
+        await _cancel(list(self._unidentified))
 
     async def _accept_on(self, listening: socket.socket) -> None:
         loop = asyncio.get_running_loop()
@@ -151,28 +154,28 @@ class Listener(ABC):
             try:
                 accepted, address = await loop.sock_accept(listening)
             except ConnectionError:
-                continue  # it went before it was let in
+                continue  # the peer disconnected before it was accepted
             except OSError as error:
                 _log.error("cannot accept a connection", cause=error.strerror)
-                await asyncio.sleep(PAUSE_S)
+                await asyncio.sleep(ACCEPT_RETRY_S)
                 continue
-            if len(self._strangers) >= self._strangers_max:
-                longest = next(iter(self._strangers))
-                del self._strangers[longest]
-                longest.cancel("too many do not say who they are")
-            stranger = asyncio.create_task(self._identify(accepted, str(address[0]) if address else "local"))
-            self._strangers[stranger] = None
-            stranger.add_done_callback(lambda task: self._strangers.pop(task, None))
+            if len(self._unidentified) >= self._unidentified_max:
+                oldest = next(iter(self._unidentified))
+                del self._unidentified[oldest]
+                oldest.cancel("too many connections have not sent a hello")
+            task = asyncio.create_task(self._identify(accepted, str(address[0]) if address else "local"))
+            self._unidentified[task] = None
+            task.add_done_callback(lambda task: self._unidentified.pop(task, None))
 
 
-async def _end(tasks: Sequence[asyncio.Task[None]]) -> None:
+async def _cancel(tasks: Sequence[asyncio.Task[None]]) -> None:
     for task in tasks:
         task.cancel()
     await asyncio.gather(*tasks, return_exceptions=True)
 
 
 class ShardListener(Listener):
-    """The port of a shard: every connection is made by `make`, and met when it has said who it is."""
+    """A shard's listener. `make` creates each connection, which is unidentified until its hello is accepted."""
 
     def __init__(self, make: Callable[[], Connection], tls: Tls | None = None) -> None:
         super().__init__(UNIDENTIFIED_MAX)
@@ -180,11 +183,12 @@ class ShardListener(Listener):
         self._refusals = RateLimitedWarning("connections refused")
 
     def listen_unix(self, path: str) -> None:
-        """Listen on a Unix socket, for this user alone, in the place of whatever is there. Raises `OSError`."""
+        """Listen on a Unix socket that only this user can access, replacing any file at `path`. Raises `OSError`."""
         with suppress(FileNotFoundError):
             os.unlink(path)
         self._sockets.append(listening := socket.socket(socket.AF_UNIX, socket.SOCK_STREAM))
-        umask = os.umask(0o177)  # a socket has no mode of its own before it is bound, and is open from then on
+        # the socket file appears with `bind` and is usable immediately, so chmod would be too late
+        umask = os.umask(0o177)
         try:
             self._serve(listening, path)
         finally:
@@ -192,23 +196,23 @@ class ShardListener(Listener):
 
     @property
     def refused(self) -> int:
-        """Number of connections that were turned away since the process began."""
+        """Number of connections refused since the process started."""
         return self._refusals.total
 
     async def _identify(self, accepted: socket.socket, address: str) -> None:
-        """Wait until the other end has said who it is, or is gone."""
+        """Wait until the peer's hello is accepted or the connection ends."""
         connection, cause = self._make(), ""
         loop, options = asyncio.get_running_loop(), dict[str, Any]()
         if self._tls is not None:
             connection.needs_certificate = True
             options = {"ssl": self._tls.server_context(), "ssl_handshake_timeout": HELLO_TIMEOUT_S}
-            options["ssl_shutdown_timeout"] = GOODBYE_S
+            options["ssl_shutdown_timeout"] = TLS_SHUTDOWN_TIMEOUT_S
         try:
             async with asyncio.timeout(HELLO_TIMEOUT_S):
                 await loop.connect_accepted_socket(lambda: connection, accepted, **options)
                 await connection.decided.wait()
         except TimeoutError:
-            cause = f"it did not say who it is within {HELLO_TIMEOUT_S} s"
+            cause = f"the peer sent no hello within {HELLO_TIMEOUT_S} s"
         except OSError as error:
             cause = describe_error(error)
         except asyncio.CancelledError as error:
@@ -218,5 +222,5 @@ class ShardListener(Listener):
             if connection.peer is None:
                 connection.close()
                 if not self._closed:
-                    cause = connection.cause or cause or "it said nothing that makes sense"
+                    cause = connection.cause or cause or "the peer sent no valid hello"
                     self._refusals.warn(last=address, cause=cause)

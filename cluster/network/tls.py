@@ -1,9 +1,9 @@
-"""TLS between nodes: their certificates, how they are checked, and how changed files are taken up.
+"""Mutual TLS between nodes: loading, checking and reloading certificates.
 
-Both ends of a connection show a certificate that an authority in `ca` has signed. A certificate speaks for the one node
-that is its subject's common name, letter by letter; other names in it mean nothing here. The files are looked at when a
-connection is made and every now and then, so that they can be replaced without a restart: connections that exist go on,
-and new ones use the new files. New files that do not work are reported in the log, and the old ones stay in use.
+Both ends of a connection present a certificate signed by an authority in `ca`. A certificate identifies the node whose
+name exactly equals its subject's common name. Other names in it are ignored. The files are checked for changes on every
+new connection and periodically, so they can be replaced without a restart. Existing connections continue, and new ones
+use the new files. If the new files are unusable, an error is logged and the old ones stay in use.
 """
 
 from __future__ import annotations
@@ -21,25 +21,25 @@ import msgspec
 import structlog
 
 EXPIRES_SOON_S = 30 * 86400.0
-"""Time before a certificate's end at which warnings begin: it leaves a month's round of maintenance."""
+"""How long before a certificate expires the warnings start. It allows for a monthly maintenance cycle."""
 REMIND_S = 86400.0
-"""Between two reminders of it."""
+"""Interval between warnings about an expiring certificate."""
 REFRESH_S = 5.0
-"""Pause between two looks at the files when nobody connects."""
-UNKNOWN_AUTHORITY = "have both nodes the same authority, or else seal key?"
-"""Ends the reason why a connection failed, if the peer's certificate is from an authority that is not trusted."""
-_FLIGHTS = 4
-"""A handshake is over after so many turns of both sides, or never."""
+"""Interval at which the files are checked for changes."""
+UNKNOWN_AUTHORITY = "check that both nodes use the same certificate authority or the same seal key"
+"""Hint appended to a connection error if the peer's certificate is from an untrusted authority."""
+_ROUND_TRIPS_MAX = 4
+"""Upper bound on the number of round trips in a handshake."""
 
 _log = structlog.get_logger()
 
 
 class TlsError(Exception):
-    """A node's certificates cannot be used. The message says which and why, for the operator."""
+    """A node's certificates cannot be used. The message tells the operator which file is wrong and why."""
 
 
 class TlsFiles(msgspec.Struct, frozen=True):
-    """Paths of PEM files: the authorities that are believed, this node's certificate (and its chain), and its key."""
+    """Paths of the PEM files: the trusted authorities, this node's certificate with its chain, and its key."""
 
     ca: str
     cert: str
@@ -53,13 +53,13 @@ class _Loaded(NamedTuple):
 
 
 class WatchedCertificates(ABC):
-    """Certificate files in use by one process, read again when they change. What does not work is not taken up."""
+    """Certificate files that are reloaded when they change. Unusable replacements are ignored."""
 
     expired = ""
     """The consequence of an expired certificate, for the warning."""
 
     def __init__(self, paths: Sequence[str], remedy: str, wall_s: Callable[[], float]) -> None:
-        """The first of `paths` is the certificate, the second its key; `remedy` is how to get others."""
+        """`paths` starts with the certificate and its key. `remedy` tells the operator how to renew them."""
         self._paths, self.remedy, self._wall_s = paths, remedy, wall_s
         self._reminded_s: float | None = None
         self._cause = ""
@@ -69,13 +69,13 @@ class WatchedCertificates(ABC):
 
     @abstractmethod
     def _load(self) -> float:
-        """Take up what the files hold, or nothing. Returns when the certificate ends. Raises `TlsError`."""
+        """Load all files or none, and return the certificate's expiry time. Raises `TlsError`."""
 
     def refresh(self) -> None:
-        """Take up the files if they have changed, and say so; remind of the certificate's end when it is near."""
+        """Reload the files if they have changed, and log the result. Warn if the certificate expires soon."""
         seen = self._state()
         if seen != self._seen:
-            # Whoever replaces files does so one after the other: what does not fit yet is tried at the next change.
+            # Files are replaced one at a time, so a mismatch may be temporary. The next change triggers a retry.
             self._seen = seen
             try:
                 self._expires_s = self._load()
@@ -84,18 +84,18 @@ class WatchedCertificates(ABC):
                 _log.error("new certificates cannot be used, the old ones stay in use", cause=self._cause)
             else:
                 self._reminded_s, self._cause = None, ""
-                _log.info("certificates read again", cert=self._paths[0], expires=_date(self._expires_s))
+                _log.info("certificates reloaded", cert=self._paths[0], expires=_date(self._expires_s))
                 self._check_key()
         self._remind()
 
     async def watch(self) -> None:
-        """Look at the files every now and then: whoever has replaced them wants to read that it worked."""
+        """Refresh periodically, so that the log confirms a replacement even if no connection is made."""
         while True:
             self.refresh()
             await asyncio.sleep(REFRESH_S)
 
     def warnings(self) -> list[str]:
-        """Return warnings about the files and the certificate's end, in sentences; none while all is well."""
+        """Return warnings about unusable files and about the certificate's expiry, if there are any."""
         found = [f"new certificates cannot be used, the old ones stay in use: {self._cause}"] if self._cause else []
         left_s, when = self._expires_s - self._wall_s(), _date(self._expires_s)
         if left_s <= 0:
@@ -106,7 +106,7 @@ class WatchedCertificates(ABC):
 
     @property
     def is_expired(self) -> bool:
-        """Whether the certificate in use is good no more."""
+        """Whether the certificate in use has expired."""
         return self._expires_s <= self._wall_s()
 
     def _check_key(self) -> None:
@@ -121,7 +121,7 @@ class WatchedCertificates(ABC):
             _log.warning(self.warnings()[-1], remedy=self.remedy)
 
     def _state(self) -> tuple[object, ...]:
-        """Return a value that differs once a file was replaced or changed."""
+        """Return a value that changes whenever one of the files is replaced or modified."""
 
         def one(path: str) -> object:
             try:
@@ -134,9 +134,9 @@ class WatchedCertificates(ABC):
 
 
 class Tls(WatchedCertificates):
-    """One node's certificates, in use by one process. Raises `TlsError` when they cannot be used from the start."""
+    """One node's TLS contexts. The constructor raises `TlsError` if the files are unusable."""
 
-    expired = "this node can make no new connections to others"
+    expired = "this node cannot open new connections to other nodes"
 
     def __init__(self, files: TlsFiles, node: str, wall_s: Callable[[], float] = time.time) -> None:
         self._files, self._node = files, node
@@ -147,54 +147,54 @@ class Tls(WatchedCertificates):
         return self._loaded.expires_s
 
     def server_context(self) -> ssl.SSLContext:
-        """Return the context for a connection that another node has dialled."""
+        """Return the context for an inbound connection."""
         self.refresh()
         return self._loaded.server_context
 
     def client_context(self) -> ssl.SSLContext:
-        """Return the context for a connection that this node dials."""
+        """Return the context for an outbound connection."""
         self.refresh()
         return self._loaded.client_context
 
 
 def warn_if_world_readable(key: str) -> None:
-    """Warn if everybody may read a key that should be secret."""
+    """Log a warning if a secret key file is world-readable."""
     with suppress(OSError):
         if os.stat(key).st_mode & 0o004:
-            _log.warning("everybody on this machine may read the node's key", key=key, remedy=f"chmod 600 {key}")
+            _log.warning("the node's key file is world-readable", key=key, remedy=f"chmod 600 {key}")
 
 
 def certified_name(certificate: Mapping[str, Any]) -> str:
-    """The node that a verified certificate (as `ssl` decodes it) speaks for; empty if that is not clear."""
+    """Return the node name in a verified certificate, as decoded by `ssl`, or "" if it is missing or ambiguous."""
     names = [value for part in certificate.get("subject", ()) for key, value in part if key == "commonName"]
     return names[0] if len(names) == 1 else ""
 
 
 def describe_error(error: BaseException) -> str:
-    """Return the reason why a connection failed, in words for an operator."""
+    """Describe a connection error for an operator."""
     if isinstance(error, ssl.SSLCertVerificationError):
         hint = f"; {UNKNOWN_AUTHORITY}" if error.verify_code in (19, 20) else ""
         return f"its certificate is not accepted: {error.verify_message}{hint}"
     if isinstance(error, ssl.SSLError):
         return f"TLS failed: {(error.reason or str(error)).replace('_', ' ').lower()}"
-    return str(error) or ("it closed the connection" if isinstance(error, ConnectionError) else "no answer")
+    return str(error) or ("the peer closed the connection" if isinstance(error, ConnectionError) else "timed out")
 
 
 def _load(files: TlsFiles, node: str) -> _Loaded:
     server_context, client_context = _context(ssl.PROTOCOL_TLS_SERVER, files), _context(ssl.PROTOCOL_TLS_CLIENT, files)
-    # Whoever comes back with a ticket would not be asked for a certificate again, and might have lost it meanwhile.
+    # Disable session tickets: a resumed session skips the check of a certificate that may no longer be valid.
     server_context.num_tickets = 0
-    shown = _rehearse(server_context, client_context, files)
-    name = certified_name(shown)
+    certificate = _self_test(server_context, client_context, files)
+    name = certified_name(certificate)
     if name != node:
-        raise TlsError(f"{files.cert} is the certificate of {name or 'nobody'}, but this is node {node}")
-    return _Loaded(server_context, client_context, ssl.cert_time_to_seconds(shown["notAfter"]))
+        raise TlsError(f"{files.cert} is the certificate of {name or 'no node'}, but this is node {node}")
+    return _Loaded(server_context, client_context, ssl.cert_time_to_seconds(certificate["notAfter"]))
 
 
 def _context(protocol: int, files: TlsFiles) -> ssl.SSLContext:
     context = ssl.SSLContext(protocol)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
-    context.check_hostname = False  # nodes have names wherever they are: see `certified_name`
+    context.check_hostname = False  # nodes are identified by name, not by address: see `certified_name`
     context.verify_mode = ssl.CERT_REQUIRED
     try:
         context.load_verify_locations(files.ca)
@@ -207,7 +207,7 @@ def _context(protocol: int, files: TlsFiles) -> ssl.SSLContext:
 
 
 def load_certificate(context: ssl.SSLContext, cert: str, key: str) -> None:
-    """Have `context` show the certificate in these files. Raises `TlsError`."""
+    """Load a certificate and its key into `context`. Raises `TlsError`."""
     for path in (cert, key):
         try:
             open(path, "rb").close()
@@ -215,7 +215,7 @@ def load_certificate(context: ssl.SSLContext, cert: str, key: str) -> None:
             raise TlsError(f"{path} cannot be read: {error.strerror}") from error
 
     def locked() -> NoReturn:
-        raise TlsError(f"{key} is locked with a password: a node has nobody to ask for it")
+        raise TlsError(f"{key} is protected by a password, which a node cannot prompt for: remove the password")
 
     try:
         context.load_cert_chain(cert, key, password=locked)
@@ -225,24 +225,24 @@ def load_certificate(context: ssl.SSLContext, cert: str, key: str) -> None:
         raise TlsError(f"{cert} or {key} is not in PEM form") from error
 
 
-def _rehearse(server_context: ssl.SSLContext, client_context: ssl.SSLContext, files: TlsFiles) -> dict[str, Any]:
-    """Have the files shake hands with themselves, so that what is wrong shows here and not at the other nodes.
+def _self_test(server_context: ssl.SSLContext, client_context: ssl.SSLContext, files: TlsFiles) -> dict[str, Any]:
+    """Run an in-memory handshake with these files on both sides, so that errors surface here and not on other nodes.
 
-    Returns the certificate as `ssl` decodes it.
+    Return the certificate as decoded by `ssl`.
     """
-    there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
-    server = server_context.wrap_bio(there, back, server_side=True)
-    client = client_context.wrap_bio(back, there)
+    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
+    server = server_context.wrap_bio(to_server, to_client, server_side=True)
+    client = client_context.wrap_bio(to_client, to_server)
     try:
-        for side in (client, server) * _FLIGHTS:
+        for side in (client, server) * _ROUND_TRIPS_MAX:
             with suppress(ssl.SSLWantReadError):
                 side.do_handshake()
-        shown = server.getpeercert()
+        certificate = server.getpeercert()
     except ssl.SSLCertVerificationError as error:
         raise TlsError(f"{files.cert} is not accepted with {files.ca}: {error.verify_message}") from error
     except (ssl.SSLError, ValueError) as error:
         raise TlsError(f"{files.cert} cannot be used: {error}") from error
-    return shown or {}
+    return certificate or {}
 
 
 def _date(at_s: float) -> str:

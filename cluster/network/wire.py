@@ -1,13 +1,15 @@
-"""The protocol on a shard's port, between replicas, and between gateways and replicas.
+"""The protocol on a shard's port, used between replicas, and between gateways and replicas.
 
-    frame = bytes u32 | kind u8 | payload        `bytes` counts kind and payload, at most `FRAME_BYTES_MAX`
+    frame = length u32 | kind u8 | payload        the length covers kind and payload, at most `FRAME_BYTES_MAX`
 
-The dialling side opens with HELLO, the other answers with HELLO or REFUSED and closes. Until then nothing but a small
-HELLO is accepted; what else arrives closes the connection unread. Replicas dial one another and use the connection they
-dialled only to send, so messages from one replica to another have one connection, one order, and one beginning. A
-replica that comes to belong to a cluster says HELLO again, before anything that follows from it. That is not answered.
+The dialling side starts with HELLO. The other side responds with HELLO, or with REFUSED and closes the connection.
+Until then only a small HELLO is accepted, and any other frame closes the connection without being read.
 
-Over TLS (`cluster.network.tls`), the name in a HELLO must be the one that the certificate speaks for.
+Replicas dial each other, and each sends only on the connection that it dialled. All messages from one replica to
+another therefore share one connection, and arrive in order from a known starting point. A replica that adopts a cluster
+ID sends HELLO again, before any message that depends on it. That HELLO gets no response.
+
+Over TLS (`cluster.network.tls`), the name in a HELLO must match the name in the certificate.
 """
 
 from __future__ import annotations
@@ -28,16 +30,18 @@ from trimaran.storage.limits import OPERATION_BYTES_MAX
 from trimaran.storage.operations.entry import OutcomeT_co, Query
 
 VERSION = 7
-"""The version in a hello. It never changes: releases differ by their levels (`storage.levels`). Hellos, reports and
-Raft messages may gain trailing fields with defaults at any time; any other change needs a new level."""
+"""The protocol version in a hello. It never changes, because releases are distinguished by levels (`storage.levels`).
+Hellos, reports and Raft messages may gain trailing fields with defaults at any time. Any other change needs a new
+level.
+"""
 FIRST_RELEASE = "0.1.0"
-"""The release of a peer that does not name its own."""
+"""The release assumed for a peer that does not report one."""
 FRAME_BYTES_MAX = 2 * OPERATION_BYTES_MAX
-"""A frame carries at least one whole operation, and may be filled up with others to twice that."""
+"""Maximum frame size. A frame always fits one operation of the maximum size, and may batch others up to twice that."""
 HELLO_BYTES_MAX = 4096
-"""Before it is known who speaks, nobody gets more of the memory than this."""
+"""Maximum frame size until the peer is identified, which limits the memory that an unknown peer can use."""
 HELLO_TIMEOUT_S = 2.0
-"""Time that a new connection may take to say who it is."""
+"""Timeout for a new connection to send its hello."""
 
 HELLO, REFUSED, RAFT, PING, OPERATIONS, CANCEL, OUTCOMES, REPORT, CONTROL_REQUEST, CONTROL_RESPONSE, REMOVED = range(
     1, 12
@@ -48,10 +52,10 @@ CANCEL_PAYLOAD = struct.Struct("<QQ")
 
 
 class Hello(msgspec.Struct, frozen=True, tag="trimaran"):
-    """Introduces the sender. `role` is "replica" or "gateway", `cluster` the identity of its cluster.
+    """Identifies the sender. `role` is "replica" or "gateway", and `cluster` is its cluster ID.
 
-    A replica also says whether it is born (`cluster.raft.trust`) and whether it is blank (`cluster.network.admission`),
-    where the others reach it, and which data it speaks for: a number made with its data directory.
+    A replica also reports whether it is `initialized` (`cluster.raft.trust`) and `blank` (`cluster.network.admission`),
+    the `address` at which peers can reach it, and in `data` the random ID of its store.
 
     level: the level that a replica has applied. level_max: the highest level that the sender supports. migrated_index:
     the entry at which a replica's state was migrated (`cluster.replica.migration`), if it was.
@@ -72,7 +76,7 @@ class Hello(msgspec.Struct, frozen=True, tag="trimaran"):
 
 
 class MemberReport(msgspec.Struct, array_like=True, frozen=True):
-    """A member as a replica sees it. Only a leader knows up to where it holds the log, and how much of a copy."""
+    """A member as seen by one replica. Only a leader reports its match index and its snapshot progress."""
 
     name: str
     address: str
@@ -82,10 +86,10 @@ class MemberReport(msgspec.Struct, array_like=True, frozen=True):
 
 
 class ScrubReport(msgspec.Struct, frozen=True):
-    """The results of the scrub at one replica since its process began. Times in cluster milliseconds, 0 for never.
+    """One replica's scrub results since its process started. Times are in cluster milliseconds, or 0 for never.
 
-    bytes: read again. began_ms, ended_ms: of the last whole pass. disagreement: that replicas differ and no majority
-    agrees. ailing: the replicas known to be damaged, and why.
+    `bytes` counts the bytes verified. `began_ms` and `ended_ms` refer to the last complete pass. `disagreement` is set
+    if the replicas' states differ and no majority agrees. `ailing` maps each replica known to be damaged to the cause.
     """
 
     bytes: int = 0
@@ -99,7 +103,7 @@ class ScrubReport(msgspec.Struct, frozen=True):
 
 
 class Notice(msgspec.Struct, array_like=True, frozen=True):
-    """A problem that one node has found, and all nodes show. See `cluster.client.problems.Finding`."""
+    """A problem found by one node and displayed by all nodes. See `cluster.client.problems.Finding`."""
 
     code: str
     severity: Literal["critical", "warning", "note"]
@@ -109,7 +113,7 @@ class Notice(msgspec.Struct, array_like=True, frozen=True):
 
 
 class SelfChecks(msgspec.Struct, array_like=True, frozen=True):
-    """The results of a node's checks of its own files. Its first gateway publishes them through the replica's reports.
+    """The results of a node's checks of its own files, published by its first gateway through the replica's reports.
 
     seal_fingerprint: identifies its seal key; empty if it has none. trouble: why the node is not ready, or None.
     """
@@ -120,16 +124,17 @@ class SelfChecks(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Report(msgspec.Struct, array_like=True, frozen=True):
-    """The state of a shard's replica, as gateways are told when it changes, and every now and then.
+    """A replica's status, which it sends to gateways on every change and periodically.
 
-    serving: this replica leads and can take operations. has_quorum: it hears a majority of the replicas.
-    trouble: why this replica is not fit to serve, in one sentence, or None. members: those in force here;
-    `members_version` counts how often that has changed. is_removed: this replica is none, and never will be again.
-    access_index: the log entry that last made or revoked an access key, as far as this replica has applied.
-    shortage: why this replica, though fit to serve, should not be sent messages, or None.
-    level: the level that it has applied; level_max: the highest that its `release` supports.
-    has_old_idempotency_keys: idempotency records from before a store migration may still exist.
-    checks: None until the node has published any; release 0.1.0 never does.
+    serving: whether it is the leader and accepts operations. has_quorum: whether it is in contact with a majority.
+    trouble: why it is not ready, in one sentence, or None.
+    members: the membership in effect here. members_version: a counter that increases when that changes.
+    is_removed: whether it has been permanently removed from the cluster.
+    access_index: the last applied entry that created or revoked an access key.
+    shortage: why it should not be sent new messages although it is ready (its disk is full), or None.
+    level: the level that it has applied. level_max: the highest level that its `release` supports.
+    has_old_idempotency_keys: whether idempotency records from before a store migration may still exist.
+    checks: None until the node has published any. Release 0.1.0 never does.
     """
 
     node: str
@@ -155,24 +160,23 @@ class Report(msgspec.Struct, array_like=True, frozen=True):
 
 
 class DigestRequest(msgspec.Struct, array_like=True, frozen=True, tag=1):
-    """A gateway asks this very replica, leading or not, for the digest of its state. → `DigestResponse`."""
+    """Requests the digest of this replica's state, whether or not it is the leader. Response: `DigestResponse`."""
 
     number: int
 
 
 class LocalReadRequest(msgspec.Struct, array_like=True, frozen=True, tag=2):
-    """A gateway asks this very replica what it has applied, however stale that is. → `LocalReadResponse`."""
+    """Runs a query on this replica's applied state, however stale that is. Response: `LocalReadResponse`."""
 
     number: int
     query: Query
 
 
 class LocalReadResponse(msgspec.Struct, Generic[OutcomeT_co], array_like=True, frozen=True, tag=2):
-    """The answer to the question of this `number`, from the state as of `applied_index`. See
-    `cluster.replica.staleness`.
+    """The result of a local read, from the state as of `applied_index` (`cluster.replica.staleness`).
 
-    `block` holds the bodies that belong to a `Page`. staleness_ms: None if this replica has not been told what is
-    committed since it started.
+    `block` holds the bodies that belong to a `Page`. `staleness_ms` is None if this replica has not learned the commit
+    index since it started.
     """
 
     number: int
@@ -183,8 +187,7 @@ class LocalReadResponse(msgspec.Struct, Generic[OutcomeT_co], array_like=True, f
 
 
 class MemberChangeRequest(msgspec.Struct, array_like=True, frozen=True, tag=3):
-    """A gateway asks the leader for another membership. → `MemberChangeResponse`, once it is committed; silence
-    elsewhere."""
+    """Requests a membership change. The leader sends a `MemberChangeResponse`, and other replicas ignore it."""
 
     number: int
     verb: Literal["add", "remove", "move"]
@@ -193,7 +196,7 @@ class MemberChangeRequest(msgspec.Struct, array_like=True, frozen=True, tag=3):
 
 
 class MemberChangeResponse(msgspec.Struct, array_like=True, frozen=True, tag=3):
-    """Says that the change is committed, or else why it was refused (`ChangeRefusedError`)."""
+    """Confirms that a membership change is committed, or gives the reason for refusing it (`ChangeRefusedError`)."""
 
     number: int
     code: str = ""
@@ -201,7 +204,7 @@ class MemberChangeResponse(msgspec.Struct, array_like=True, frozen=True, tag=3):
 
 
 class DigestResponse(msgspec.Struct, array_like=True, frozen=True, tag=1):
-    """The answer to the question of this `number`: the state's digest as of `applied_index`, or the `trouble`."""
+    """The digest of the state as of `applied_index`. If it could not be computed, `trouble` has the reason."""
 
     number: int
     applied_index: int
@@ -211,13 +214,13 @@ class DigestResponse(msgspec.Struct, array_like=True, frozen=True, tag=1):
 
 
 class ScrubRequest(msgspec.Struct, array_like=True, frozen=True, tag=4):
-    """A gateway asks the leader for a pass of the scrub, as soon as the one under way has ended. → `ScrubResponse`."""
+    """Asks the leader to start a scrub pass as soon as any current one has ended. Response: `ScrubResponse`."""
 
     number: int
 
 
 class ScrubResponse(msgspec.Struct, array_like=True, frozen=True, tag=4):
-    """The answer to the question of this `number`: a pass begins after `asked_ms`, unless there is `trouble`."""
+    """Confirms that a scrub pass will start after `asked_ms`, unless `trouble` gives a reason why it cannot."""
 
     number: int
     trouble: str | None
@@ -225,7 +228,7 @@ class ScrubResponse(msgspec.Struct, array_like=True, frozen=True, tag=4):
 
 
 class MetricsRequest(msgspec.Struct, array_like=True, frozen=True, tag=5):
-    """The gateway `name` hands in its own numbers, and asks for those of this very replica. → `MetricsResponse`."""
+    """Submits the metrics of the gateway `name`, and requests this replica's. Response: `MetricsResponse`."""
 
     number: int
     name: str
@@ -233,7 +236,7 @@ class MetricsRequest(msgspec.Struct, array_like=True, frozen=True, tag=5):
 
 
 class MetricsResponse(msgspec.Struct, array_like=True, frozen=True, tag=5):
-    """The replica's numbers, and what the node's gateways that are connected last handed in, by name."""
+    """The replica's metrics, and the latest metrics of each connected gateway of this node, by name."""
 
     number: int
     shard: ShardMetrics
@@ -241,7 +244,7 @@ class MetricsResponse(msgspec.Struct, array_like=True, frozen=True, tag=5):
 
 
 class AuditRequest(msgspec.Struct, array_like=True, frozen=True, tag=6):
-    """A gateway hands in what it was asked to change, and asks for the node's latest records. → `AuditResponse`."""
+    """Submits a gateway's audit records, and requests the node's latest ones. Response: `AuditResponse`."""
 
     number: int
     records: list[ChangeRecord]
@@ -249,16 +252,16 @@ class AuditRequest(msgspec.Struct, array_like=True, frozen=True, tag=6):
 
 
 class AuditResponse(msgspec.Struct, array_like=True, frozen=True, tag=6):
-    """The latest records of a node's audit log, the newest first."""
+    """The latest records of a node's audit log, newest first."""
 
     number: int
     records: list[ChangeRecord]
 
 
 class ResyncRequest(msgspec.Struct, array_like=True, frozen=True, tag=7):
-    """A gateway asks this replica to replace its state with a snapshot from `source`. → `ResyncResponse`.
+    """Asks this replica to replace its state with a snapshot from `source`. Response: `ResyncResponse`.
 
-    Only for a replica whose `level_max` is at least `RESYNC_LEVEL`; the cluster's level does not matter.
+    Only for a replica whose `level_max` is at least `RESYNC_LEVEL`. The cluster's level does not matter.
     """
 
     number: int
@@ -272,7 +275,7 @@ class ResyncResponse(msgspec.Struct, array_like=True, frozen=True, tag=7):
 
 
 class PublishChecks(msgspec.Struct, array_like=True, frozen=True, tag=130):
-    """A gateway hands its node's checks to its own replica, which runs the same release. There is no answer."""
+    """Passes a node's checks from a gateway to its own replica, which runs the same release. There is no response."""
 
     number: int
     checks: SelfChecks
@@ -311,10 +314,10 @@ def frame(kind: int, *payload: bytes | memoryview) -> bytes:
 
 
 class Connection(asyncio.Protocol):
-    """One connection, cut into frames.
+    """A connection that is split into frames.
 
-    `on_frame(connection, kind, payload)` takes them, until another one is put in its place. When it raises
-    `ValueError` the connection is closed.
+    Each frame is passed to `on_frame(connection, kind, payload)`, which may be replaced at any time. If it raises
+    `ValueError`, the connection is closed.
     """
 
     def __init__(
@@ -325,44 +328,44 @@ class Connection(asyncio.Protocol):
         self._closing = False
         self.transport: asyncio.Transport | None = None
         self.needs_certificate = False
-        """Set before the connection is made: without a certificate of a node it ends there."""
+        """Whether the peer must present a node's certificate. Set this before connecting."""
         self.expects: str | None = None
-        """The node that was dialled: a certificate of another one ends the connection."""
+        """The name of the dialled node. A certificate with a different name closes the connection."""
         self.certified: str | None = None
-        """The node that the other end's certificate speaks for; None on a connection without TLS."""
+        """The node name in the peer's certificate, or None without TLS."""
         self.peer: Hello | None = None
-        """The hello of the other end, once it has come."""
+        """The peer's hello, once it has been accepted."""
         self.heard_s = time.monotonic()
-        """Monotonic time at which bytes last arrived; in the beginning, that of now."""
+        """Monotonic time at which data last arrived, initially the time of creation."""
         self.decided = asyncio.Event()
-        """Set when `peer` is known, or when the connection is gone."""
+        """Set once `peer` is known or the connection is closed."""
         self.cause = ""
-        """The reason why this end closed the connection, or why it was lost, if there is one."""
+        """The reason why the connection was closed or lost, if known."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Part of `asyncio.Protocol`. Over TLS, the handshake is done."""
-        self.transport = cast(asyncio.Transport, transport)  # uvloop's is one without saying so
+        """Check the peer's certificate if one is required. With TLS, the handshake is complete at this point."""
+        self.transport = cast(asyncio.Transport, transport)  # uvloop's transports do not subclass it
         if self.needs_certificate:
             self.certified = certified_name(transport.get_extra_info("peercert") or {})
             if not self.certified:
-                self._give_up("its certificate names no node")
+                self._abort("its certificate names no node")
             elif self.expects not in (None, self.certified):
-                self._give_up(f"its certificate is of {self.certified}")
+                self._abort(f"its certificate was issued to {self.certified}")
 
     def introduce(self, peer: Hello) -> None:
-        """Remember who is at the other end."""
+        """Record the peer's hello."""
         self.peer = peer
         self.decided.set()
 
     def refuse(self, cause: str, kind: int = REFUSED) -> None:
-        """Tell the other end why it is refused (`REMOVED`: for good), and close."""
+        """Send the reason for a refusal and close the connection. The kind `REMOVED` marks a permanent refusal."""
         self.send(kind, cause.encode())
         self.cause, self._closing = cause, True
         if self.transport is not None:
             self.transport.close()
 
     def data_received(self, data: bytes) -> None:
-        """Part of `asyncio.Protocol`."""
+        """Dispatch all complete frames, and buffer the rest."""
         self.heard_s = time.monotonic()
         if self._closing:
             return
@@ -376,10 +379,10 @@ class Connection(asyncio.Protocol):
         while len(view) - position >= HEADER.size:
             size, kind = HEADER.unpack_from(view, position)
             if self.peer is None and kind not in (HELLO, REFUSED, REMOVED):
-                self._give_up("it did not begin with a hello")
+                self._abort("the peer's first frame was not a hello")
                 return
             if not 1 <= size <= (FRAME_BYTES_MAX if self.peer is not None else HELLO_BYTES_MAX):
-                self._give_up(f"it sent a frame of {size} bytes")
+                self._abort(f"the peer sent a frame with an invalid size of {size} bytes")
                 return
             end = position + HEADER.size - 1 + size
             if end > len(view):
@@ -387,7 +390,7 @@ class Connection(asyncio.Protocol):
             try:
                 self.on_frame(self, kind, view[position + HEADER.size : end])
             except ValueError as error:
-                self._give_up(str(error))
+                self._abort(str(error))
                 return
             if self.transport is None or self._closing:
                 return
@@ -402,7 +405,7 @@ class Connection(asyncio.Protocol):
         return HEADER.size - 1 + min(int(size), limit + 1)
 
     def connection_lost(self, error: Exception | None) -> None:
-        """Part of `asyncio.Protocol`."""
+        """Record the cause, and notify the owner."""
         self.transport = None
         self._buffer.clear()
         self.cause = self.cause or (describe_error(error) if error is not None else "")
@@ -410,16 +413,16 @@ class Connection(asyncio.Protocol):
         self._on_lost(self)
 
     def send(self, kind: int, *payload: bytes | memoryview) -> None:
-        """Send one frame; nothing happens when the connection is gone."""
+        """Send one frame, or drop it if the connection is closed."""
         if self.transport is not None:
             self.transport.write(frame(kind, *payload))
 
     def close(self) -> None:
-        """Close at once."""
+        """Close the connection immediately, discarding unsent data."""
         self._closing = True
         if self.transport is not None:
             self.transport.abort()
 
-    def _give_up(self, cause: str) -> None:
+    def _abort(self, cause: str) -> None:
         self.cause = cause
         self.close()

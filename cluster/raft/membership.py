@@ -75,7 +75,7 @@ class Membership(msgspec.Struct, array_like=True, frozen=True):
             raise ChangeRefusedError("name_in_use", f"{name} is a member already, at {members[name]}")
         if name in self.removed:
             raise ChangeRefusedError(
-                "name_removed", f"{name} was removed from this cluster, and a name is never used again: choose another"
+                "name_removed", f"{name} was removed from this cluster, and its name cannot be reused: choose another"
             )
         self._check_address(address)
         if len(members) >= MEMBERS_MAX:
@@ -95,7 +95,7 @@ class Membership(msgspec.Struct, array_like=True, frozen=True):
             return self
         self._check_member(name)
         if list(self.voters) == [name]:
-            raise ChangeRefusedError("last_voter", f"{name} is the only voter: without it there is no cluster")
+            raise ChangeRefusedError("last_voter", f"{name} is the only voter and cannot be removed: add another first")
         voters = {other: address for other, address in self.voters.items() if other != name}
         learners = {other: address for other, address in self.learners.items() if other != name}
         return self._with(voters=voters, learners=learners, removed=tuple(sorted({*self.removed, name})))
@@ -115,7 +115,9 @@ class Membership(msgspec.Struct, array_like=True, frozen=True):
 
     def _check_member(self, name: str) -> None:
         if name not in self.members:
-            raise ChangeRefusedError("not_a_member", f"{name} is not a member: there are {', '.join(self.members)}")
+            raise ChangeRefusedError(
+                "not_a_member", f"{name} is not a member: the members are {', '.join(self.members)}"
+            )
 
     def _check_address(self, address: str) -> None:
         for name, taken in self.members.items():
@@ -129,8 +131,8 @@ def check_majority_left(current: Membership, proposed: Membership, healthy: Set[
     if 2 * len(healthy) <= len(proposed.voters) and not proposed.voters.keys() >= current.voters.keys():
         raise ChangeRefusedError(
             "no_majority_left",
-            f"of the voters that would be left, {', '.join(proposed.voters)}, only {', '.join(sorted(healthy))} "
-            "can be counted on now, which is no majority",
+            f"the remaining voters ({', '.join(proposed.voters)}) would have no healthy majority, only "
+            f"{', '.join(sorted(healthy))}: bring the others back first",
         )
 
 

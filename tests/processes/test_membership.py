@@ -131,14 +131,14 @@ async def test_a_node_takes_the_place_of_another_and_strangers_are_told_why_they
         one.log.unlink()
         one.argv += ["--peers", f"n1={one.raft},n2={two.raft}"]
         one.start()
-        await is_told(cluster, "n1", "its name is never used again")
+        await is_told(cluster, "n1", "its name cannot be reused")
         await is_out(cluster, "n1")
 
         # A node that comes back empty at another place than it is expected.
         three = cluster.join("n3")
         await cluster.ok("n2", "PUT", "/v1/cluster/members/n3", {"address": "127.0.0.1:9"})
         await is_told(
-            cluster, "n3", f"n3 is expected at 127.0.0.1:9, but this one is empty and says it is at {three.raft}"
+            cluster, "n3", f"n3 is expected at 127.0.0.1:9, but an empty node with that name is at {three.raft}"
         )
         assert await trimaran(cluster, "n2", "cluster", "move", "n3", three.raft) == 0
         await shows(cluster, "n3", "n2", "n3")
@@ -194,7 +194,7 @@ async def test_a_lone_survivor_is_recovered_and_the_lost_ones_stay_out(
         assert (await cluster.counts(leader, "q"))["ready"] == 100
         cluster.nodes[stale].start()
         await is_told(cluster, stale, "recovered by force, it cannot come back")
-        await is_told(cluster, wiped, "its name is never used again")
+        await is_told(cluster, wiped, "its name cannot be reused")
         await is_out(cluster, wiped)
         cluster.nodes[stale].kill()
         cluster.nodes[wiped].kill()

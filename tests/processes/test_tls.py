@@ -107,16 +107,16 @@ async def test_certificates_and_their_authority_are_replaced_while_the_cluster_s
 
     for name, place in places.items():
         (place / "ca.crt").write_bytes(b"".join(believed))
-        await cluster.told(name, "certificates read again")
+        await cluster.told(name, "certificates reloaded")
     for name, place in places.items():
         made = new.files(name)
         for source, target in ((made.key, "node.key"), (made.cert, "node.crt")):
             (place / target).write_bytes(Path(source).read_bytes())
     for name in places:
-        await cluster.told(name, "certificates read again", 2)
+        await cluster.told(name, "certificates reloaded", 2)
     for name, place in places.items():
         (place / "ca.crt").write_bytes(believed[1])
-        await cluster.told(name, "certificates read again", 3)
+        await cluster.told(name, "certificates reloaded", 3)
     assert not any(line["event"] == "replica disconnected" for name in places for line in cluster.log(name))
 
     for name in places:  # one after the other: everybody meets everybody with the new ones, and believes no old one

@@ -34,10 +34,10 @@ LET_IN = {
 }
 
 KEPT_OUT = {
-    "another version": (hello("n2", version=1), "n1 and n2 are of different releases"),
+    "another version": (hello("n2", version=1), "n1 and n2 run incompatible releases"),
     "another shard": (hello("n2", shard=7), "not 7"),
     "another role": (hello("n2", role="witch"), "'witch' is unknown"),
-    "this node's name": (hello("n1"), "name of this node itself"),
+    "this node's name": (hello("n1"), "is this node's own name"),
     "another cluster's member": (hello("n2", cluster="c2"), "n2 and n1 belong to different clusters"),
     "another cluster's gateway": (
         hello("n2", cluster="c2", role="gateway"),
@@ -91,7 +91,7 @@ def test_a_blank_one_lets_in_whom_it_is_configured_with_and_nobody_else() -> Non
     assert refuse(hello("n2", blank=True), mine) is not None
     refusal = refuse(hello("n2", role="gateway"), mine)
     assert refusal is not None
-    assert refusal.detail == "n1 is empty, and belongs to no cluster before it finds a leader"
+    assert refusal.detail == "n1 is empty, and has not found a leader to join yet"
 
 
 def test_no_stranger_is_told_the_identity_of_the_cluster() -> None:

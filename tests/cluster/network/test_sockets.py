@@ -192,7 +192,7 @@ async def test_without_a_good_certificate_nothing_is_parsed(
         context.maximum_version = ssl.TLSVersion.TLSv1_2
     async with host(authority.tls("n1")) as (served, port):
         assert await visit(port, hello("n2") + frame(PING) * 10, context) == b""
-        await until(lambda: not served.port_._strangers)
+        await until(lambda: not served.port_._unidentified)
         assert served.parsed == []
         assert served.met == {}
         reasons = {
@@ -216,7 +216,7 @@ async def test_a_certificate_does_not_speak_for_another_node(authority: Authorit
 
 async def test_whoever_dials_talks_only_to_the_node_that_it_means(authority: Authority, other: Authority) -> None:
     async with host(authority.tls("n3")) as (served, port):
-        with pytest.raises(ConnectionError, match="its certificate is of n3"):
+        with pytest.raises(ConnectionError, match="its certificate was issued to n3"):
             await come_in(port, "n2", authority.tls("n2"))
         assert served.parsed == [], "the other end was told nothing"
     async with host(other.tls("n1")) as (served, port):
@@ -284,7 +284,7 @@ async def test_slow_ones_have_one_deadline_for_handshake_and_hello(
                 await asyncio.wait([closed], timeout=0.02)
         writer.transport.abort()
         await asyncio.gather(closed, return_exceptions=True)
-        await until(lambda: not served.port_._strangers)
+        await until(lambda: not served.port_._unidentified)
         assert served.parsed == []
 
 
@@ -311,7 +311,7 @@ async def test_a_crowd_of_silent_ones_does_not_keep_a_member_out(
             for number in range(UNIDENTIFIED_MAX + 100):
                 crowd.append(socket.create_connection(("127.0.0.1", port)))
                 await until(lambda number=number: served.made > number)
-                assert len(served.port_._strangers) <= UNIDENTIFIED_MAX
+                assert len(served.port_._unidentified) <= UNIDENTIFIED_MAX
             member = await come_in(port, "n2", authority.tls("n2") if encrypted else None)
             assert list(served.met) == ["n2"]
             member.close()
@@ -326,11 +326,11 @@ async def test_strangers_do_not_fill_the_log(log: list[dict[str, object]]) -> No
     async with host() as (served, port):
         for _ in range(20):
             await visit(port, GARBAGE["HTTP"])
-        await until(lambda: not served.port_._strangers)
+        await until(lambda: not served.port_._unidentified)
         assert [(line["event"], line["count"]) for line in log] == [("connections refused", 1)]
         served.port_._refusals._logged_s -= RateLimitedWarning.INTERVAL_S + 1
         await visit(port, GARBAGE["HTTP"])
-        await until(lambda: not served.port_._strangers)
+        await until(lambda: not served.port_._unidentified)
         assert [line["count"] for line in log] == [1, 20]
 
 

@@ -118,7 +118,7 @@ BROKEN = {
     "another spelling": "is the certificate of N1, but this is node n1",
     "an expired one": "is not accepted with .*: certificate has expired",
     "one not valid yet": "is not accepted with .*: certificate is not yet valid",
-    "a locked key": "node.key is locked with a password",
+    "a locked key": "node.key is protected by a password",
     "the authority's own": "is not accepted with .*: unsuitable certificate purpose",
 }
 

@@ -316,7 +316,7 @@ def test_nobody_is_removed_when_those_who_are_left_would_be_no_majority(trouble:
     else:
         harness.tick(("b", harness.ack(2, trusted=False)))
     harness.tick(("c", harness.ack(2)))
-    with pytest.raises(ChangeRefusedError, match="only a can be counted on now, which is no majority"):
+    with pytest.raises(ChangeRefusedError, match="would have no healthy majority, only a:"):
         change(harness, THREE.without("c"))
     harness.store.commit()
     change(harness, THREE.without("b"))
