@@ -1,1 +1,1 @@
-"""The native API: a file for each thing that can be asked for."""
+"""The native HTTP API, with one module for each resource or operation."""

@@ -1,4 +1,4 @@
-"""Access keys over HTTP: made, listed, revoked. A secret is shown once, in the answer to the request that made it."""
+"""Routes that create, list and revoke access keys. A secret is returned only when its key is created."""
 
 from __future__ import annotations
 
@@ -32,13 +32,13 @@ Role = Literal["monitor", "viewer", "producer", "consumer", "manager", "admin"]
 
 
 Patterns = Annotated[
-    list[Annotated[str, said("Names of queues; * stands for any characters.")]],
+    list[Annotated[str, said("A pattern of queue names; * matches any characters.")]],
     msgspec.Meta(min_length=1, max_length=ACCESS_PATTERNS_MAX),
 ]
 
 
 class KeyIn(Wish):
-    """A key to make."""
+    """An access key to create."""
 
     roles: Annotated[list[Role], msgspec.Meta(min_length=1)]
     queues: Patterns = msgspec.field(default_factory=lambda: [ALL_QUEUES])
@@ -56,7 +56,7 @@ class KeyOut(msgspec.Struct):
 
 
 class KeyMadeOut(KeyOut):
-    """A new access key: the one time that its secret is shown."""
+    """A new access key. This is the only response that contains its secret."""
 
     secret: str
 
@@ -68,26 +68,26 @@ class KeysOut(msgspec.Struct):
 
 
 async def create_key(request: web.Request) -> web.Response:
-    """Make an access key, and tell its secret: nobody ever will again."""
+    """Create an access key. The secret is returned only in this response."""
     wish = await read(request, KeyIn)
     roles: list[str] = list(dict.fromkeys(wish.roles))
     for position, pattern in enumerate(wish.queues):
         if not is_pattern(pattern):
-            said = f"a name of a queue is needed, with at most {ACCESS_PATTERN_STARS_MAX} stars for any characters"
-            raise invalid(f"$.queues[{position}]", said, "Use A-Z a-z 0-9 _ - . and *, such as orders-*.", 100)
+            detail = f"expected a queue name with at most {ACCESS_PATTERN_STARS_MAX} * wildcards"
+            raise invalid(f"$.queues[{position}]", detail, "Use A-Z a-z 0-9 _ - . and *, such as orders-*.", 100)
     if ADMIN in roles and wish.queues != [ALL_QUEUES]:
-        raise invalid("$.queues", "an admin's key is for all queues", "Leave them out, or make it a manager's.")
+        raise invalid("$.queues", "an admin key always covers all queues", "Omit queues, or use the manager role.")
     check_text(wish.note, ACCESS_NOTE_BYTES_MAX, "$.note", empty=True)
     key_id, secret = new_id(), new_secret()
     ring = request.config_dict[KEYS]
     try:
         sealed = ring.seal(key_id, secret)
         outcome = (await submit(request, CreateAccessKey(key_id, sealed, roles, wish.queues, wish.note))).outcome
-        # Repeated under its Idempotency-Key, it is another gateway that has chosen the secret.
+        # If this is a retry with the same Idempotency-Key, another gateway may have chosen the secret.
         secret = ring.unseal(outcome.key)
     except SealError as error:
-        remedy = "See docs/security.md, The seal key."
-        raise Problem(409, "no-seal-key", "Keys cannot be made here", f"{error}.", remedy=remedy) from error
+        remedy = "Give every node the same seal key: see docs/operate/access-keys.md."
+        raise Problem(409, "no-seal-key", "This node cannot create access keys", f"{error}.", remedy=remedy) from error
     return answer(request, KeyMadeOut(**msgspec.structs.asdict(_key(outcome.key)), secret=secret), 201)
 
 
@@ -97,7 +97,7 @@ async def list_keys(request: web.Request) -> web.Response:
 
 
 async def get_key(request: web.Request) -> web.Response:
-    """One access key, without its secret."""
+    """Get an access key, without its secret."""
     key_id = _key_id(request)
     for key in await _keys(request):
         if key.id == key_id:
@@ -107,7 +107,7 @@ async def get_key(request: web.Request) -> web.Response:
 
 
 async def revoke_key(request: web.Request) -> web.Response:
-    """Revoke an access key: from now on it opens nothing."""
+    """Revoke an access key."""
     await submit(request, RevokeAccessKey(_key_id(request)))
     return web.Response(status=204, headers={"Server": SERVER})
 
@@ -120,7 +120,7 @@ async def _keys(request: web.Request) -> list[AccessKey]:
 def _key_id(request: web.Request) -> str:
     key_id = request.match_info["key"]
     if not KEY_ID.fullmatch(key_id):
-        raise invalid("key", "this is no id of a key", "Ids are capital letters and digits, as `keys create` told.", 32)
+        raise invalid("key", "not an access key id", "Use an id that `trimaran keys` lists.", 32)
     return key_id
 
 

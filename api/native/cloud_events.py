@@ -1,10 +1,10 @@
-"""CloudEvents over HTTP: a send may be an event, in binary, structured or batched mode.
+"""Decodes sends that are CloudEvents, in binary, structured or batched mode.
 
 https://github.com/cloudevents/spec/blob/v1.0.2/cloudevents/bindings/http-protocol-binding.md
 
-In whatever mode it came, an event is kept the same way: its data is the body, its context attributes are attributes of
-the message named `ce-…`, as text, and `content-type` says what the data is. `partitionkey` is the message's group;
-source and id, which tell an event from all others, are its dedup id.
+Every mode produces the same message. The event's data is the body, its context attributes become string attributes
+named `ce-…`, and the attribute `content-type` has the data's media type. `partitionkey` becomes the group. Source and
+id, which together identify an event, become the dedup id.
 """
 
 from __future__ import annotations
@@ -40,8 +40,9 @@ _Text = Annotated[str, said(minLength=1)]
 
 
 class CloudEvent(msgspec.Struct):
-    """An event in structured mode. In binary mode the body is its data, of any type. A batch
-    (application/cloudevents-batch+json) is an array of 1 to 1,000 events."""
+    """A CloudEvent in structured mode. In binary mode the request body is the event's data, of any type. A batch
+    (application/cloudevents-batch+json) is an array of 1 to 1,000 events.
+    """
 
     specversion: Literal["1.0"]
     id: _Text
@@ -64,7 +65,7 @@ def is_event(request: web.Request) -> bool:
 
 
 async def read_events(request: web.Request) -> tuple[list[MessageIn | PackedMessageIn], str]:
-    """The events of a request as messages to send, and where each stands. Raises `Problem`."""
+    """Return the request's events as messages, and the template of their JSON paths. Raises `Problem`."""
     if media_type(request) not in (EVENT, EVENTS):  # a structured event may have ce- headers as well
         return [await _binary(request)], "$"
     data, form = await read_bytes(request), media_type(request)
@@ -76,13 +77,13 @@ async def read_events(request: web.Request) -> tuple[list[MessageIn | PackedMess
 
 
 def structured(data: bytes, form: str) -> list[MessageIn | PackedMessageIn]:
-    """The event, or the batch of them, that the JSON is. Raises `Problem`."""
+    """Decode a structured event, or a batch of them. Raises `Problem`."""
     if form == EVENT:
         return [_structured(data, "$")]
     events = _decoded(data, list[msgspec.Raw], "$")
     if not 0 < len(events) <= BATCH_MESSAGES_MAX:
         detail = f"{len(events)} events, 1 to {BATCH_MESSAGES_MAX} are allowed"
-        raise invalid("$", detail, "Send several batches, and none that is empty.", BATCH_MESSAGES_MAX)
+        raise invalid("$", detail, "Send several non-empty batches.", BATCH_MESSAGES_MAX)
     return [_structured(bytes(event), _PLACE.format(position=at)) for at, event in enumerate(events)]
 
 
@@ -92,7 +93,7 @@ def _decoded(data: bytes, kind: type[_T], place: str) -> _T:
     except RecursionError:
         raise too_deep(place) from None
     except (msgspec.DecodeError, UnicodeDecodeError):
-        raise invalid(place, "this is no event in JSON", "Send one object, or an array of them for a batch.") from None
+        raise invalid(place, "not a valid JSON event", "Send one object, or an array of them for a batch.") from None
 
 
 async def _binary(request: web.Request) -> MessageIn | PackedMessageIn:
@@ -101,7 +102,7 @@ async def _binary(request: web.Request) -> MessageIn | PackedMessageIn:
         name = header.lower()
         if name.startswith(_PREFIX):
             if name.removeprefix(_PREFIX) in context:
-                raise invalid(name, "the header stands twice", "Name each attribute once.")
+                raise invalid(name, "duplicate header", "Send each attribute once.")
             context[name.removeprefix(_PREFIX)] = _header_value(_checked(value, name), name)
     content_type = _checked(request.headers.get("Content-Type", ""), "content-type")
     return _message(context, content_type, await read_bytes(request), _PREFIX)
@@ -129,7 +130,7 @@ def _checked(value: str, name: str) -> str:
 def _structured(data: bytes, place: str) -> MessageIn | PackedMessageIn:
     event = _decoded(data, dict[str, msgspec.Raw], place)
     if len(_names(data, place)) != len(event):
-        raise invalid(place, "a member stands twice", "Name each member once.")
+        raise invalid(place, "duplicate field", "Send each field once.")
     context: dict[str, str] = {}
     for name, raw in event.items():
         if name in _DATA:
@@ -139,7 +140,7 @@ def _structured(data: bytes, place: str) -> MessageIn | PackedMessageIn:
             context[name] = text
     content_type = context.pop("datacontenttype", "application/json")
     if "data" in event and "data_base64" in event:
-        raise invalid(f"{place}.data", "there is a data_base64 as well", "Give one of them.")
+        raise invalid(f"{place}.data", "cannot be combined with data_base64", "Send only one of them.")
     body = bytes(event.get("data", b""))
     if "data_base64" in event:
         body = _decoded(bytes(event["data_base64"]), bytes, f"{place}.data_base64")
@@ -149,36 +150,38 @@ def _structured(data: bytes, place: str) -> MessageIn | PackedMessageIn:
 
 
 def _names(data: bytes, place: str) -> list[str]:
-    """The names of an object's members, those that stand twice as well."""
+    """Return the keys of a JSON object, including duplicates."""
     try:
         return [name for name, _ in json.loads(data, object_pairs_hook=list, parse_int=str, parse_float=str)]
-    except (ValueError, RecursionError):  # the data in it is nested deeper than Python reads
-        raise invalid(place, "this is nested too deeply", "Send less nested data, or use binary mode.") from None
+    except (ValueError, RecursionError):  # the data is nested too deeply for Python's parser
+        raise invalid(place, "nested too deeply", "Send less nested data, or use binary mode.") from None
 
 
 def _as_text(value: Any, field: str) -> str | None:
-    """The canonical text of a context attribute's value; null is as good as not there."""
+    """Return the canonical string for a context attribute's value, or None for null, which counts as absent."""
     if value is None or isinstance(value, str):
         return value
     if isinstance(value, bool):
         return "true" if value else "false"
     if isinstance(value, int):
         return str(value)
-    raise invalid(field, "a context attribute is text, an integer, true or false", "Put other values into the data.")
+    raise invalid(
+        field, "a context attribute must be a string, an integer or a boolean", "Put other values into the data."
+    )
 
 
 def _message(context: dict[str, str], content_type: str, body: bytes, place: str) -> MessageIn | PackedMessageIn:
-    """`place`: what stands before an attribute's name where the problem is named."""
+    """Build the message for an event. `place` is the prefix of attribute names in errors."""
     if context.get("specversion") != "1.0":
-        raise invalid(f"{place}specversion", "only CloudEvents 1.0 are known", "Send specversion 1.0.")
+        raise invalid(f"{place}specversion", "only CloudEvents 1.0 is supported", "Send specversion 1.0.")
     for name in _REQUIRED:
         if not context.get(name):
-            raise invalid(f"{place}{name}", "an event has one", f"Give the event its {name}, as CloudEvents 1.0 says.")
+            raise invalid(
+                f"{place}{name}", "required attribute is missing", f"Add {name}, which CloudEvents 1.0 requires."
+            )
     for name in context:
         if not _NAME.fullmatch(name):
-            raise invalid(
-                f"{place}{name}", "this is no name of a context attribute", "Use lower-case letters and digits."
-            )
+            raise invalid(f"{place}{name}", "not a valid context attribute name", "Use lower-case letters and digits.")
     attributes: dict[str, Any] = {f"{_PREFIX}{name}": text for name, text in context.items()}
     if content_type:
         attributes["content-type"] = content_type
@@ -197,7 +200,7 @@ def _dedup_id(source: str, event_id: str) -> str:
 
 
 def _text(content_type: str, body: bytes) -> str | None:
-    """The body as text, if that is what it is."""
+    """Decode the body if it is UTF-8 and has a textual media type; otherwise return None."""
     if body and not _TEXT.fullmatch(_media_type(content_type)):
         return None
     try:

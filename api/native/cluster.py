@@ -1,4 +1,4 @@
-"""The cluster as this node knows it, its digest, and its scrub."""
+"""Routes for the cluster's status, state digests and scrubs."""
 
 from __future__ import annotations
 
@@ -17,32 +17,32 @@ from trimaran.cluster.client.status import Status
 
 
 class DigestOut(msgspec.Struct):
-    """The digests of a node's replicas."""
+    """The state digests of a node's replicas."""
 
     node: str
     shards: list[ShardDigest]
 
 
 class ScrubAskedOut(msgspec.Struct):
-    """When the scrub was asked for."""
+    """The time at which the scrub was requested."""
 
-    asked_ms: Annotated[Count, said("A node is through when its scrub.began_ms in /v1/cluster is not earlier.")]
+    asked_ms: Annotated[Count, said("A node has finished when its scrub.began_ms in /v1/cluster is at least this.")]
 
 
 async def get_cluster(request: web.Request) -> web.Response:
-    """The cluster as this node knows it."""
+    """Get the cluster's status as this node sees it."""
     return answer(request, request.config_dict[CLIENT].status())
 
 
 async def get_digest(request: web.Request) -> web.Response:
-    """The digest of this node's own replica. Those that have applied the same have the same."""
+    """Get the digest of this node's replica. Replicas at the same applied index have the same digest."""
     app = request.config_dict
     found = await app[CLIENT].digest(timeout_ms=app[SETTINGS].request_timeout_ms)
     return answer(request, DigestOut(app[CLIENT].status().node, [found]))
 
 
 async def start_scrub(request: web.Request) -> web.Response:
-    """Read everything stored again, and compare the nodes."""
+    """Start a scrub, which verifies all stored data and compares the nodes."""
     app = request.config_dict
     asked_ms = await app[CLIENT].scrub(timeout_ms=app[SETTINGS].request_timeout_ms)
     return answer(request, ScrubAskedOut(asked_ms), 202)

@@ -1,4 +1,4 @@
-"""Filters as requests carry them: JSON within JSON, or within msgpack."""
+"""Validates the filters that are embedded in JSON and MessagePack requests."""
 
 from __future__ import annotations
 
@@ -15,12 +15,17 @@ from trimaran.storage.filters.conditions import FilterError
 from trimaran.storage.filters.filter import FilterScope
 from trimaran.storage.limits import CONSUMER_FILTER_BYTES_MAX, FILTER_STEPS_MAX
 
-FilterIn = Annotated[msgspec.Raw, said("Only what it matches: see docs/filters.md.", type=["object", "null"])]
-"""A filter in a request: JSON within JSON, or within msgpack."""
+FilterIn = Annotated[
+    msgspec.Raw, said("Select only matching messages: see docs/use/filters.md.", type=["object", "null"])
+]
+"""A filter in a request, not yet decoded."""
 
 
 def read_consumer_filter(form: str, given: msgspec.Raw | UnsetType, on: FilterScope) -> str:
-    """The filter of a receive; empty: none. Those that differ in white space alone are one. Raises `Problem`."""
+    """Return a receive's filter as compact JSON, or "" if it has none. Raises `Problem`.
+
+    Filters that differ only in white space give the same text, and so share one filter index.
+    """
     if given is UNSET or bytes(given) in (b"null", b"\xc0"):
         return ""
     text = msgspec.json.format(read_filter(form, given, on, "$.filter"), indent=-1)
@@ -30,18 +35,21 @@ def read_consumer_filter(form: str, given: msgspec.Raw | UnsetType, on: FilterSc
         raise invalid(
             "$.filter",
             detail,
-            "Let a topic's subscription filter: it may say more.",
+            "Filter with a topic subscription, which allows larger filters.",
             CONSUMER_FILTER_BYTES_MAX,
         )
     return text
 
 
 def _refuse_extension(code: int, _: memoryview) -> Any:
-    raise TypeError(f"there is an extension of the type {code}")
+    raise TypeError(f"MessagePack extension type {code}")
 
 
 def read_filter(form: str, given: msgspec.Raw, on: FilterScope, field: str) -> str:
-    """The filter's JSON, checked. `form`: the request's media type. Raises `Problem`, which says where the fault is."""
+    """Validate a filter and return it as JSON. Raises `Problem` with the position of the error.
+
+    `form` is the request's media type.
+    """
     raw = bytes(given)
     if form == MSGPACK:
         try:
@@ -49,31 +57,31 @@ def read_filter(form: str, given: msgspec.Raw, on: FilterScope, field: str) -> s
         except RecursionError:
             raise too_deep(field) from None
         except (msgspec.MsgspecError, TypeError, ValueError) as error:
-            detail = f"JSON cannot say this: {str(error)[:100]}"
-            raise invalid(field, detail, "Use maps, lists, texts and numbers.") from None
+            detail = f"not representable in JSON: {str(error)[:100]}"
+            raise invalid(field, detail, "Use maps, lists, strings and numbers.") from None
     text = raw.decode()
     try:
         compile_filter(text, on)
     except FilterError as error:
         raise invalid(
-            f"{field}{error.position}", error.reason, "docs/filters.md has the language.", error.limit
+            f"{field}{error.position}", error.reason, "See docs/use/filters.md for the syntax.", error.limit
         ) from None
     return text
 
 
 class GivenUpOut(msgspec.Struct):
-    """The last message that it took too long to put to the filter: it counts as not matching."""
+    """The latest message for which the filter timed out. It counts as not matching."""
 
     message_id: Id
     detail: str
 
 
 def given_up(message_id: int) -> GivenUpOut | UnsetType:
-    """The message that a filter of consumers took too long for, if there is one, and what to do."""
+    """Describe the message for which a consumer's filter timed out, or return UNSET if there is none."""
     if not message_id:
         return UNSET
     detail = (
-        f"To find out whether it matches takes more than {FILTER_STEPS_MAX} steps, so it counts as not matching. "
-        "Simplify the filter, or receive the message without one (docs/filters.md)."
+        f"Matching takes more than {FILTER_STEPS_MAX} steps, so the message counts as not matching. "
+        "Simplify the filter, or receive the message without one (docs/use/filters.md)."
     )
     return GivenUpOut(message_id, detail)

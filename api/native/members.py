@@ -1,7 +1,7 @@
-"""Members over HTTP: added, moved and removed, each answered when the change is committed. See
-`cluster.raft.membership`.
+"""Routes that add, move and remove cluster members. See `cluster.raft.membership`.
 
-Every request says how it shall be in the end, so that it may be repeated, on any node.
+The response is sent when the change is committed. Each request states the desired result, so it is safe to retry on any
+node.
 """
 
 from __future__ import annotations
@@ -23,21 +23,25 @@ from trimaran.cluster.raft.membership import ChangeRefusedError
 
 _REFUSALS: dict[str, tuple[int, str, str]] = {
     # code: (status, title, remedy)
-    "name_in_use": (409, "The name is in use", "Choose another name; an address is changed with PATCH."),
-    "name_removed": (409, "The name was used before", "Choose a name that the cluster never had."),
+    "name_in_use": (409, "The name is in use", "Choose another name. To change an address, use PATCH."),
+    "name_removed": (409, "The name was used before", "Choose a name that this cluster has never had."),
     "address_in_use": (409, "The address is in use", "Give each node its own address."),
     "too_many_members": (409, "There are too many members", "Remove one first."),
     "not_a_member": (404, "There is no such member", "GET /v1/cluster shows the members."),
     "last_voter": (409, "The last voter cannot be removed", "Add another node first."),
-    "no_majority_left": (409, "Too few would be left", "Bring the other nodes back first, or remove one that is gone."),
-    "no_heir": (409, "Nobody can take over", "Wait until another voter has caught up, and ask again."),
-    "no_raft_port": (409, "Nobody can join this node", "Restart it with --raft, and ask again."),
-    "change_under_way": (409, "Another change is under way", "Ask again in a moment."),
+    "no_majority_left": (
+        409,
+        "The remaining nodes would have no quorum",
+        "Bring the other nodes back first, or remove a node that is down.",
+    ),
+    "no_heir": (409, "No voter can take over as leader", "Retry when another voter has caught up."),
+    "no_raft_port": (409, "This node has no Raft port", "Restart it with --raft, and retry."),
+    "change_under_way": (409, "Another membership change is in progress", "Retry in a moment."),
 }
 
 
 class MemberIn(Wish):
-    """Where the other nodes reach the member."""
+    """The address at which the other nodes reach a member."""
 
     address: Annotated[str, said("HOST:PORT of its raft port")]
 
@@ -52,7 +56,7 @@ class MemberOut(msgspec.Struct):
 def _name(request: web.Request) -> str:
     name = request.match_info["member"]
     if not NODE_NAME.fullmatch(name):
-        raise invalid("member", "this is no name for a node", "Use 1 to 32 letters, digits, - and _.", 32)
+        raise invalid("member", "not a valid node name", "Use 1 to 32 letters, digits, - and _.", 32)
     return name
 
 
@@ -77,7 +81,7 @@ async def _change(
 
 
 async def add_member(request: web.Request) -> web.Response:
-    """Add a member: it learns until it holds everything, and then becomes a voter by itself."""
+    """Add a member. It joins as a learner, and becomes a voter once it has caught up."""
     return await _change(request, "add", _name(request), await _address(request))
 
 
@@ -87,7 +91,7 @@ async def move_member(request: web.Request) -> web.Response:
 
 
 async def remove_member(request: web.Request) -> web.Response:
-    """Remove a member for good: its name never will be one again."""
+    """Remove a member permanently. Its name cannot be used again."""
     return await _change(request, "remove", _name(request))
 
 

@@ -1,10 +1,7 @@
-"""A message as it travels over HTTP, and as the cluster keeps it: body, attributes and their types.
+"""Converts messages between their HTTP form and their stored form: a body and `storage.properties`."""
 
-What is kept beside a body is `storage.properties`.
-"""
-
-# Annotations are not postponed here: from Python 3.14 on, a TypedDict that inherits them would look for their names in
-# its own module.
+# No `from __future__ import annotations` here: from Python 3.14 on, a TypedDict that inherits postponed annotations
+# would resolve their names in its own module.
 import base64
 from collections.abc import Mapping
 from contextlib import suppress
@@ -34,22 +31,24 @@ from trimaran.storage.properties import (
 )
 
 ATTRIBUTES_MAX = 64
-"""Attributes of one message: they are labels, not a second body."""
+"""Maximum number of attributes of a message. Attributes are meant as labels, not as a second body."""
 ATTRIBUTE_NAME_CHARACTERS_MAX = 256
 BODY_JSON_NESTING_MAX = 60
-"""Depth of a body that is delivered as a value. Some parsers stop at 64, and would fail on the whole answer."""
+"""Maximum depth of a body that is returned as `body_json`. Some parsers stop at 64 and would reject the whole
+response.
+"""
 _PIECE_BYTES = 64 * 1024
 
 Attributes = Annotated[
     dict[str, str | int | float | bool],
-    said("Text, numbers, true and false; bytes as base64 (in msgpack: bin).", maxProperties=ATTRIBUTES_MAX),
+    said("Strings, numbers and booleans; bytes as base64 (bin in MessagePack).", maxProperties=ATTRIBUTES_MAX),
 ]
 _AttributeType = Annotated[str, said(pattern=f"^{TYPE.pattern}$", maxLength=TYPE_CHARACTERS_MAX)]
 AttributeTypes = Annotated[
     dict[str, _AttributeType],
-    said("Types of attributes that need one: Binary of what is base64, or a label, such as Number.int."),
+    said("Types of the attributes that need one: Binary for base64 values, or a label such as Number.int."),
 ]
-JsonValue = Annotated[msgspec.Raw, said("Any JSON value. The body is its text. Not in msgpack.")]
+JsonValue = Annotated[msgspec.Raw, said("Any JSON value. Its text becomes the body. Not available in MessagePack.")]
 State = Literal["ready", "leased", "delayed", "dead"]
 
 _MERE_BYTES = encode_properties(Properties(binary=True))
@@ -58,8 +57,9 @@ Batch = Annotated[list[_M], msgspec.Meta(min_length=1, max_length=BATCH_MESSAGES
 
 
 class MessageIn(OptionsIn):
-    """A message to send: `body` is any Unicode text, NUL included, `body_base64` is bytes, `body_json` is any JSON
-    value; exactly one of them."""
+    """A message to send. It has exactly one of `body` (any Unicode text, including NUL), `body_base64` (bytes) and
+    `body_json` (any JSON value).
+    """
 
     body: str | UnsetType = UNSET
     body_base64: bytes | UnsetType = UNSET
@@ -68,14 +68,14 @@ class MessageIn(OptionsIn):
     attribute_types: AttributeTypes | UnsetType = UNSET
 
     def __post_init__(self) -> None:
-        """Take a JSON value as the text that it is written in, so that no digit of it changes."""
+        """Use the source text of `body_json` as the body, so that numbers keep every digit."""
         if self.body_json is not UNSET:
             if self.body is not UNSET or self.body_base64 is not UNSET:
                 raise ValueError("give only one of body, body_base64 and body_json")
             self.body, self.body_json = str(self.body_json, "utf-8"), UNSET
 
     def members(self) -> int:
-        """One body, the attributes, and their types."""
+        """Count the body, the options, the attributes and their types."""
         if self.attributes is UNSET:
             return 1 + OptionsIn.members(self)
         maps = [each for each in (self.attributes, self.attribute_types) if each is not UNSET]
@@ -83,7 +83,7 @@ class MessageIn(OptionsIn):
 
 
 class PackedMessageIn(OptionsIn):
-    """A message to send, in msgpack: `body` is text or bytes, and so may attributes be."""
+    """A message to send, in MessagePack. The body and attribute values may be bytes."""
 
     body: Any = UNSET
     attributes: dict[str, Any] | UnsetType = UNSET
@@ -98,20 +98,21 @@ class _Change(Wish):
 
 
 class ChangeIn(_Change):
-    """Changes to a message. `attributes` take the place of all that there are; `ttl_ms` counts from when the message is
-    due, 0 is as long as the queue says."""
+    """Changes to a message. `attributes` replaces all attributes. `ttl_ms` counts from the message's due time, and 0
+    restores the queue's retention.
+    """
 
     attributes: Attributes | UnsetType = UNSET
     attribute_types: AttributeTypes | UnsetType = UNSET
 
     def members(self) -> int:
-        """Those given, and those of the attributes and their types."""
+        """Count the given fields, the attributes and their types."""
         given = [value for name in self.__struct_fields__ if (value := getattr(self, name)) is not UNSET]
         return len(given) + sum([len(value) for value in given if isinstance(value, dict)])
 
 
 class PackedChangeIn(_Change):
-    """Changes to a message, in msgpack: attributes may be bytes."""
+    """Changes to a message, in MessagePack. Attribute values may be bytes."""
 
     attributes: dict[str, Any] | UnsetType = UNSET
     attribute_types: dict[str, str] | UnsetType = UNSET
@@ -122,7 +123,7 @@ class _Content(TypedDict):
 
 
 class MessageOut(_Content, OptionsOut, total=False):
-    """The content of a message, and what it has beyond."""
+    """A message's body, attributes and options."""
 
     body: str
     body_base64: str
@@ -132,7 +133,7 @@ class MessageOut(_Content, OptionsOut, total=False):
 
 
 class ListedOut(MessageOut):
-    """A message as it stands, for who looks at it without leasing it."""
+    """A message and its current state."""
 
     message_id: Id
     state: State
@@ -140,19 +141,22 @@ class ListedOut(MessageOut):
     due: Time | None
     timestamp: Time
     last_delivered: NotRequired[Time]
-    consumer: NotRequired[Annotated[str, said("To whom it was last delivered.")]]
+    consumer: NotRequired[Annotated[str, said("The consumer of the latest delivery.")]]
 
 
 def encode_message(message: MessageIn | PackedMessageIn, field: str, routing_key: str = "") -> tuple[bytes, bytes]:
-    """Body and properties to keep. `routing_key`: by which it is published. Raises `Problem`."""
+    """Return a message's body and properties in their stored form. Raises `Problem`.
+
+    `routing_key` is set if the message is published to a topic.
+    """
     body = message.body
     if isinstance(message, MessageIn) and message.body_base64 is not UNSET:
         if body is not UNSET:
-            raise invalid(f"{field}.body", "there is a body_base64 as well", "Give one of them.")
+            raise invalid(f"{field}.body", "cannot be combined with body_base64", "Send only one of them.")
         body = message.body_base64
     has_attributes = message.attributes is not UNSET or message.attribute_types is not UNSET
     if type(body) is str:
-        if not has_attributes and not routing_key:  # as most are
+        if not has_attributes and not routing_key:  # the common case
             return body.encode(), b""
         return body.encode(), encode_attributes(Properties(routing_key=routing_key), message, field)
     if type(body) is bytes:
@@ -161,13 +165,13 @@ def encode_message(message: MessageIn | PackedMessageIn, field: str, routing_key
         return body, encode_attributes(Properties(True, routing_key=routing_key), message, field)
     if body is UNSET:
         raise invalid(f"{field}.body", "a message needs a body", "Give body, body_json, or body_base64.")
-    raise invalid(f"{field}.body", "a body is text or bytes", "Send it as str or bin.")
+    raise invalid(f"{field}.body", "a body must be a string or bytes", "Send it as str or bin.")
 
 
 def encode_attributes(
     properties: Properties, wish: MessageIn | PackedMessageIn | ChangeIn | PackedChangeIn, field: str
 ) -> bytes:
-    """The properties with a wish's attributes instead of their own. Raises `Problem`."""
+    """Encode `properties` with its attributes replaced by the request's. Raises `Problem`."""
     attributes: dict[str, Any] = {} if wish.attributes is UNSET else wish.attributes
     types: dict[str, AttributeType] = {}
     if attributes:
@@ -189,13 +193,13 @@ _TYPED = {"String": (str,), "Number": (int, float), "Binary": (bytes, str)}
 
 
 def _typed(value: Any, kind: str, field: str) -> Any:
-    """The value of an attribute for which this type is claimed: in JSON, bytes come as base64. Raises `Problem`."""
+    """Check an attribute's value against its declared type, and decode it if it is base64. Raises `Problem`."""
     if not TYPE.fullmatch(kind) or len(kind) > TYPE_CHARACTERS_MAX:
-        remedy = "Say String, Number or Binary, with a label if you like: Number.int."
-        raise invalid(field, "this is no type of an attribute", remedy, TYPE_CHARACTERS_MAX)
+        remedy = "Use String, Number or Binary, optionally with a label, such as Number.int."
+        raise invalid(field, "not a valid attribute type", remedy, TYPE_CHARACTERS_MAX)
     base, _, _ = kind.partition(".")
     if type(value) not in _TYPED[base]:
-        raise invalid(field, f"the attribute's value is no {base}", "Say String of text, Number of a number.")
+        raise invalid(field, f"the attribute's value is not a {base}", "Use String for strings and Number for numbers.")
     if base != "Binary" or type(value) is bytes:
         return value
     try:
@@ -207,23 +211,25 @@ def _typed(value: Any, kind: str, field: str) -> Any:
 def _check_attributes(attributes: Mapping[str, Any], field: str) -> None:
     if len(attributes) > ATTRIBUTES_MAX:
         detail = f"{len(attributes)} attributes, at most {ATTRIBUTES_MAX} are allowed"
-        raise invalid(f"{field}.attributes", detail, "Put into the body what nobody filters by.", ATTRIBUTES_MAX)
+        raise invalid(f"{field}.attributes", detail, "Move values that no filter needs into the body.", ATTRIBUTES_MAX)
     for name, value in attributes.items():
         if not 0 < len(name) <= ATTRIBUTE_NAME_CHARACTERS_MAX or not name.isprintable():
-            detail = f"a name has 1 to {ATTRIBUTE_NAME_CHARACTERS_MAX} printable characters"
+            detail = f"a name must have 1 to {ATTRIBUTE_NAME_CHARACTERS_MAX} printable characters"
             raise invalid(f"{field}.attributes", detail, "Rename the attribute.", ATTRIBUTE_NAME_CHARACTERS_MAX)
         if type(value) not in (str, int, float, bool, bytes):
-            raise invalid(f"{field}.attributes.{name}", "this is no value of an attribute", "Send text, or a number.")
+            raise invalid(
+                f"{field}.attributes.{name}", "not a valid attribute value", "Send a string, a number or a boolean."
+            )
         if isinstance(value, int) and not -(2**63) <= value < 2**64:
             raise invalid(f"{field}.attributes.{name}", "the number has more than 64 bits", "Send it as a string.")
         if isinstance(value, float) and not isfinite(value):
-            raise invalid(f"{field}.attributes.{name}", "this is not a number", "JSON knows finite numbers only.")
+            raise invalid(f"{field}.attributes.{name}", "not a finite number", "JSON has no NaN or infinity.")
 
 
 def decode_part(part: StoredMessage, *, raw: bool) -> dict[str, Any]:
-    """The members of a message that say what it is. `raw`: the answer can carry bytes as they are."""
+    """Return a stored message's body and attributes as response fields. `raw`: the response format supports bytes."""
     data, body_bytes = part.data, part.body_bytes
-    if body_bytes == len(data):  # plain text, as most are
+    if body_bytes == len(data):  # the common case: a text body without properties
         return {"body": str(data, "utf-8"), "attributes": {}}
     kept = data[body_bytes:].tobytes()
     if kept == _MERE_BYTES:
@@ -243,7 +249,7 @@ def decode_part(part: StoredMessage, *, raw: bool) -> dict[str, Any]:
 
 
 async def unquote_json(messages: list[dict[str, Any]]) -> None:
-    """Replace `body` with `body_json` wherever it is JSON, for an answer in JSON."""
+    """Replace `body` with `body_json` in each message whose body is valid JSON."""
     for message in messages:
         if time_slice.is_used_up():
             await time_slice.wait_for_next()
@@ -257,7 +263,7 @@ async def unquote_json(messages: list[dict[str, Any]]) -> None:
 
 
 async def _nests_too_deeply(data: bytes) -> bool:
-    """Measure JSON in pieces, between which others are served."""
+    """Check the depth of a JSON text piece by piece, yielding to the event loop in between."""
     data, depth, quotes = without_escapes(data), 0, 0
     for start in range(0, len(data), _PIECE_BYTES):
         if time_slice.is_used_up():
@@ -276,7 +282,7 @@ def _opened(data: bytes) -> int:
 
 
 def listed_message(listed: MessageInfo, part: StoredMessage, *, raw: bool) -> dict[str, Any]:
-    """A message as it stands, for who looks at it without leasing it."""
+    """Return a message and its state as response fields."""
     out = {
         "message_id": listed.message_id,
         "state": listed.state,

@@ -1,7 +1,7 @@
-"""Options of a message: when it is due, its group, priority, key, and so on."""
+"""Validates and formats a message's options: due time, group, priority, key and so on."""
 
-# Annotations are not postponed here: from Python 3.14 on, a TypedDict that inherits them would look for their names in
-# its own module.
+# No `from __future__ import annotations` here: from Python 3.14 on, a TypedDict that inherits postponed annotations
+# would resolve their names in its own module.
 from collections.abc import Iterable, Sequence
 from functools import lru_cache
 from itertools import groupby
@@ -32,11 +32,11 @@ Priority = Annotated[int, msgspec.Meta(ge=0, le=PRIORITY_MAX)]
 Group = Annotated[str, text(GROUP_BYTES_MAX)]
 Key = Annotated[str, text(KEY_BYTES_MAX)]
 DedupId = Annotated[str, text(DEDUP_BYTES_MAX)]
-Producer = Annotated[str, text(CONSUMER_BYTES_MAX, "Who sends it.")]
+Producer = Annotated[str, text(CONSUMER_BYTES_MAX, "The name of the sender.")]
 
 
 class OptionsIn(Wish):
-    """Options of a message to send. `at` is an RFC 3339 time, instead of `delay_ms`."""
+    """Options of a message to send. `at` is an RFC 3339 time, and an alternative to `delay_ms`."""
 
     delay_ms: Hold | UnsetType = UNSET
     at: Time | UnsetType = UNSET
@@ -46,19 +46,21 @@ class OptionsIn(Wish):
     key: Key | UnsetType = UNSET
     dedup_id: DedupId | UnsetType = UNSET
     producer: Producer | UnsetType = UNSET
-    unique: Annotated[bool, said("Not while a message with the same key waits or is worked on.")] | UnsetType = UNSET
+    unique: (
+        Annotated[bool, said("Send nothing if a message with the same key is ready, delayed or leased.")] | UnsetType
+    ) = UNSET
 
     def members(self) -> int:
-        """Those given."""
+        """Count the given fields."""
         given = _given(self)
         return 0 if given == _NONE else sum([each is not UNSET for each in given])
 
 
 class DeadOut(TypedDict):
-    """Why a message was given up, before it came to this queue."""
+    """Why a message was dead-lettered before it reached this queue."""
 
-    queue: Annotated[str, said("Which queue has given it up.")]
-    message_id: Annotated[Id, said("Its id there.")]
+    queue: Annotated[str, said("The queue that dead-lettered it.")]
+    message_id: Annotated[Id, said("Its id in that queue.")]
     reason: str
     attempts: Count
     consumer: str
@@ -67,7 +69,7 @@ class DeadOut(TypedDict):
 
 
 class OptionsOut(TypedDict, total=False):
-    """The options of a message that are not default, and where it came from."""
+    """A message's non-default options, and its origin."""
 
     group: Group
     key: Key
@@ -76,10 +78,10 @@ class OptionsOut(TypedDict, total=False):
     priority: Priority
     expires: Time
     first_delivered: Time
-    schedule: Annotated[str, said("The schedule that has sent it.")]
-    occurrence: Annotated[Time, said("For which of its times.")]
-    topic: Annotated[str, said("The topic that it came by.")]
-    topic_message_id: Annotated[Id, said("Its id there.")]
+    schedule: Annotated[str, said("The schedule that sent it.")]
+    occurrence: Annotated[Time, said("The occurrence for which it was sent.")]
+    topic: Annotated[str, said("The topic to which it was published.")]
+    topic_message_id: Annotated[Id, said("Its id in that topic.")]
     dead: DeadOut
 
 
@@ -90,17 +92,17 @@ _TEXTS = {"group": GROUP_BYTES_MAX, "key": KEY_BYTES_MAX, "dedup_id": DEDUP_BYTE
 
 
 def check_text(text: str, bytes_max: int, field: str, *, empty: bool = False) -> None:
-    """Raises `Problem` for a text that is too long, or empty where that is not allowed."""
+    """Raise `Problem` if a string is too long, or is empty and `empty` is false."""
     if not (text or empty) or len(text.encode()) > bytes_max:
         least = 0 if empty else 1
-        remedy = "Shorten it." if text else "Give it at least a character, or leave it out."
-        raise invalid(field, f"it has {least} to {bytes_max} bytes in UTF-8", remedy, bytes_max)
+        remedy = "Shorten it." if text else "Give it at least one character, or omit it."
+        raise invalid(field, f"must have {least} to {bytes_max} bytes in UTF-8", remedy, bytes_max)
 
 
 def read_runs(messages: Sequence[OptionsIn], fields: Iterable[str]) -> list[Run]:
-    """The options of a send's messages, one after another; none if no message has any. Raises `Problem`."""
+    """Group consecutive messages with equal options into runs. Returns [] if none has options. Raises `Problem`."""
     given = list(map(_given, messages))
-    if given.count(_NONE) == len(given):  # as most are
+    if given.count(_NONE) == len(given):  # the common case
         return []
     options = [
         _PLAIN if each == _NONE else _options(message, field)
@@ -111,9 +113,9 @@ def read_runs(messages: Sequence[OptionsIn], fields: Iterable[str]) -> list[Run]
 
 
 def refuse_two_times(delay_ms: int | UnsetType, at: str | UnsetType, field: str) -> None:
-    """Raises `Problem` where there is both a delay and a time."""
+    """Raise `Problem` if both a delay and a due time are given."""
     if delay_ms is not UNSET and at is not UNSET:
-        raise invalid(f"{field}.at", "there is a delay_ms as well", "Give one of them.")
+        raise invalid(f"{field}.at", "cannot be combined with delay_ms", "Send only one of them.")
 
 
 def _options(message: OptionsIn, field: str) -> Options:
@@ -127,7 +129,7 @@ def _options(message: OptionsIn, field: str) -> Options:
         if name in given:
             check_text(given[name], bytes_max, f"{field}.{name}")
     if given.get("unique") and "key" not in given:
-        raise invalid(f"{field}.unique", "what is unique has a key", "Give it a key, or leave out unique.")
+        raise invalid(f"{field}.unique", "a unique message needs a key", "Add a key, or omit unique.")
     if "at" in given:
         given["at_ms"] = read_time(given.pop("at"), f"{field}.at")
     return Options(**given)
@@ -135,7 +137,10 @@ def _options(message: OptionsIn, field: str) -> Options:
 
 @lru_cache(maxsize=1024)
 def options_out(about: MessageMetadata | None, position: int = 0) -> dict[str, Any]:
-    """The options of a message that are not default. `position` is its place among those that `about` is about."""
+    """Return a message's non-default options as response fields.
+
+    `about` describes several consecutive messages, and `position` is this message's index among them.
+    """
     if about is None:
         return {}
     out: dict[str, Any] = {name: value for name in (*_TEXTS, "priority") if (value := getattr(about, name))}

@@ -1,4 +1,4 @@
-"""A queue's messages without leases: listed, and each read, changed, cancelled and asked about by its id."""
+"""Routes that list, inspect, change and delete messages without leasing them."""
 
 from __future__ import annotations
 
@@ -52,45 +52,45 @@ from trimaran.storage.work.history import EVENTS, QUEUE_EVENTS
 
 
 class PageOut(TypedDict):
-    """Messages in order of their ids."""
+    """Messages, ordered by id."""
 
     messages: list[ListedOut]
 
 
 class EventOut(msgspec.Struct):
-    """Something that happened to a message."""
+    """An event in a message's history."""
 
     timestamp: Time
     event: Annotated[str, said(enum=list(EVENTS))]
     consumer: str | UnsetType = UNSET
-    queue: Annotated[str, said("Where it moved to, or came from.")] | UnsetType = UNSET
+    queue: Annotated[str, said("The queue that it moved to or from.")] | UnsetType = UNSET
     reason: str | UnsetType = UNSET
-    message_id: Annotated[Id, said("Its id there.")] | UnsetType = UNSET
+    message_id: Annotated[Id, said("Its id in that queue.")] | UnsetType = UNSET
 
 
 class HistoryOut(msgspec.Struct):
-    """The life of a message, as far as it is kept."""
+    """The retained history of a message."""
 
     message_id: Id
     timestamp: Time
-    here: Annotated[bool, said("Whether the message still is in the queue.")]
+    here: Annotated[bool, said("Whether the message is still in the queue.")]
     events: list[EventOut]
-    forgotten: Annotated[Count, said("Older events of the message and its neighbours that are kept no more.")]
+    forgotten: Annotated[Count, said("The number of older events of this message's batch that were discarded.")]
     fate: FateOut | UnsetType = UNSET
 
 
 class EndOut(msgspec.Struct):
-    """How a message is, or what became of it."""
+    """A message's current or final state."""
 
     message_id: Id
     state: Annotated[str, said(enum=["ready", "leased", "delayed", "dead", "gone"])]
-    reason: Annotated[str, said("Why it is dead.")] | UnsetType = UNSET
-    note: Annotated[str, said("What its consumer has left: how far it is, or what came of it.")] | UnsetType = UNSET
+    reason: Annotated[str, said("Why it was dead-lettered.")] | UnsetType = UNSET
+    note: Annotated[str, said("The progress or result that its consumer attached.")] | UnsetType = UNSET
     fate: FateOut | UnsetType = UNSET
 
 
 class ReasonOut(msgspec.Struct):
-    """Something that keeps a message from being delivered now."""
+    """A reason why a message cannot be delivered now."""
 
     code: str
     until: Time | UnsetType = UNSET
@@ -98,7 +98,7 @@ class ReasonOut(msgspec.Struct):
 
 
 class ReasonsOut(msgspec.Struct):
-    """All that keeps a message from being delivered now; nothing: it is next in its turn."""
+    """All reasons why a message cannot be delivered now. If there are none, it is only waiting for its turn."""
 
     message_id: Id
     state: Annotated[str, said(enum=["ready", "leased", "delayed", "dead"])]
@@ -106,7 +106,7 @@ class ReasonsOut(msgspec.Struct):
 
 
 async def list_messages(request: web.Request) -> web.Response:
-    """List messages in any state without leasing them, perhaps only those with a key."""
+    """List messages in any state, without leasing them."""
     name = queue_name(request)
     after = integer(request, "after", 0, 0, MESSAGE_ID_MAX)
     limit = integer(request, "limit", 100, 1, BATCH_MESSAGES_MAX)
@@ -131,11 +131,11 @@ def _given(wish: ChangeIn | PackedChangeIn) -> dict[str, Any]:
 
 
 def _message_id(request: web.Request) -> int:
-    return path_number(request, "message_id", "Use the message_id that the send was answered with.")
+    return path_number(request, "message_id", "Use the message_id that the send returned.")
 
 
 async def get_message(request: web.Request) -> web.Response:
-    """One message, whatever its state, without leasing it."""
+    """Get a message in any state, without leasing it."""
     (page, block), headers = await query(
         request, GetMessage(queue_name(request), _message_id(request)), as_problem=_not_found(request)
     )
@@ -147,7 +147,7 @@ async def get_message(request: web.Request) -> web.Response:
 
 
 async def change_message(request: web.Request) -> web.Response:
-    """Change a message that nobody holds."""
+    """Change a message that is not leased."""
     queue, message_id = queue_name(request), _message_id(request)
     wish = await read_either(request, ChangeIn, PackedChangeIn)
     given = _given(wish)
@@ -167,25 +167,26 @@ async def change_message(request: web.Request) -> web.Response:
 async def _new_properties(
     request: web.Request, queue: str, message_id: int, wish: ChangeIn | PackedChangeIn
 ) -> bytes | None:
-    """The message's properties with other attributes. What else they say belongs to the body, which never changes."""
+    """Return the message's properties with new attributes. The other properties describe the body and never change."""
     try:
         _, block = await submit(request, GetMessage(queue, message_id))
     except Problem as problem:
         if problem.status != 404 or "Idempotency-Key" not in request.headers:
             raise
-        return None  # perhaps it is gone since this very request was carried out: the rules remember
+        # This may be a retry of a change that succeeded before the message was removed. The rules remember its outcome.
+        return None
     (part,) = messages_in(block, 1)
     return encode_attributes(decode_properties(part.properties), wish, "$")
 
 
 async def cancel_message(request: web.Request) -> web.Response:
-    """Forget a message, whatever its state."""
+    """Delete a message in any state."""
     await submit(request, CancelMessage(queue_name(request), _message_id(request)))
     return web.Response(status=204, headers={"Server": SERVER})
 
 
 async def get_message_history(request: web.Request) -> web.Response:
-    """The history of a message, as far as it is kept."""
+    """Get a message's history."""
     message_id = _message_id(request)
     wanted = GetHistory(queue_name(request), message_id)
     (history, _), headers = await query(request, wanted, as_problem=_not_found(request))
@@ -197,11 +198,11 @@ async def get_message_history(request: web.Request) -> web.Response:
 
 
 async def await_message(request: web.Request) -> web.Response:
-    """Wait until a message is done, gone or given up, and tell what came of it."""
+    """Wait until a message is acked, dead-lettered or removed, and return its state."""
     name, key = queue_name(request), request.query.get("key", "")
     message_id = integer(request, "message_id", 0, 1, MESSAGE_ID_MAX)
     if bool(key) == bool(message_id):
-        raise invalid("message_id", "one message is to be waited for", "Give either a message_id or a key.")
+        raise invalid("message_id", "exactly one of message_id and key is required", "Send one of them.")
     check_text(key, KEY_BYTES_MAX, "key", empty=True)
     wanted = AwaitCompletion(name, message_id, key, integer(request, "wait_ms", 0, 0, WAIT_MS_MAX))
     as_problem = _not_found(request)
@@ -229,7 +230,7 @@ def _event(event: Event, grant: Grant) -> EventOut:
 
 
 async def explain_message(request: web.Request) -> web.Response:
-    """Why a message is not being delivered now."""
+    """Explain why a message is not being delivered."""
     message_id = _message_id(request)
     (found, _), headers = await query(
         request, ExplainMessage(queue_name(request), message_id), as_problem=_not_found(request)
@@ -248,9 +249,13 @@ _WITH_KEY = in_query(
 )
 _LIST = [_WITH_KEY, AFTER_ID, LIMIT, CONSISTENCY]
 _AWAITED = [
-    in_query("message_id", {"type": "integer", "minimum": 1, "maximum": MESSAGE_ID_MAX}, "This one, or that of a key."),
-    in_query("key", {"type": "string", "minLength": 1, "maxLength": KEY_BYTES_MAX}, "The last one with this key."),
-    in_query("wait_ms", {"type": "integer", "minimum": 0, "maximum": WAIT_MS_MAX}, "How long to wait for its end."),
+    in_query("message_id", {"type": "integer", "minimum": 1, "maximum": MESSAGE_ID_MAX}, "The message to wait for."),
+    in_query(
+        "key",
+        {"type": "string", "minLength": 1, "maxLength": KEY_BYTES_MAX},
+        "Wait for the latest message with this key.",
+    ),
+    in_query("wait_ms", {"type": "integer", "minimum": 0, "maximum": WAIT_MS_MAX}, "The longest time to wait."),
 ]
 ROUTES = (
     Route("GET", "/v1/queues/{queue}/messages", list_messages, Right.READ, None, {200: PageOut}, _LIST),

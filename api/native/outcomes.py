@@ -1,4 +1,4 @@
-"""The end of a message that is not in its queue any more, for whoever asks for it."""
+"""Describes the final state of a message that is no longer in its queue."""
 
 from __future__ import annotations
 
@@ -10,39 +10,39 @@ from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.queries.final_states import DELETED, FORGOTTEN, NEVER_SENT, PURGED
 from trimaran.storage.work import history
 
-_AGAIN = "If it is still wanted, send it again."
-_ELSEWHERE = "It moved{at} to a queue that the access key is not for", "Ask somebody whose key may see it."
+_AGAIN = "Send it again if it is still needed."
+_ELSEWHERE = "It moved{at} to a queue that this access key cannot access", "Use a key that covers that queue."
 _TOLD = {
-    # what became of it: (in a sentence, what can be done)
-    history.ACKED: ("It was acked{at}", "There is nothing to do: its consumer says that it is done."),
+    # final state: (detail, remedy)
+    history.ACKED: ("It was acked{at}", "No action is needed: its consumer processed it."),
     history.CANCELLED: ("It was cancelled{at}", _AGAIN),
-    history.EXPIRED: ("Its time was over{at}", f"{_AGAIN} A longer ttl_ms, or retention_ms of the queue, keeps it."),
+    history.EXPIRED: ("It expired{at}", f"{_AGAIN} To keep messages longer, raise ttl_ms or the queue's retention_ms."),
     history.DROPPED: (
-        "It gave way to newer ones{at}",
-        f"{_AGAIN} The queue's messages_max and bytes_max bound it.",
+        "It was evicted from the full queue{at}",
+        f"{_AGAIN} To hold more, raise the queue's messages_max or bytes_max.",
     ),
     history.MOVED: ("It moved to queue {queue}{at}{why}", "GET {path}"),
-    PURGED: ("The queue was purged{at}: it went then, or had gone before", _AGAIN),
+    PURGED: ("It was removed when the queue was purged{at}, or earlier", _AGAIN),
     FORGOTTEN: (
-        "It was acked, or ended otherwise so long ago that it is not remembered",
-        "Have the queue remember for longer: see history_ms.",
+        "It was acked, or was removed so long ago that the reason is no longer stored",
+        "To keep histories longer, raise the queue's history_ms.",
     ),
     NEVER_SENT: (
-        "No message has had this id yet since the queue was created{at}",
-        "Use the message_id that the send was answered with, and the queue that it was sent to.",
+        "No message has had this id since the queue was created{at}",
+        "Check the queue, and use the message_id that the send returned.",
     ),
 }
 
 
 def seen(fate: FinalState, grant: Grant) -> FinalState:
-    """As much of it as whoever asks may know: where a message is, only if the key is for that queue."""
+    """Remove the destination queue from a final state if the access key may not see that queue."""
     if not fate.queue or grant.sees(fate.queue):
         return fate
     return FinalState(fate.what, fate.at_ms, fate.why)
 
 
 def not_found(refusal: Refused, *, grant: Grant) -> Problem:
-    """The problem of who asks for one message: if that has gone, it tells what became of it."""
+    """Build the 404 for a request about one message, including the message's final state if it is known."""
     problem = refused(refusal)
     if refusal.fate is None:
         return problem
@@ -56,15 +56,15 @@ def not_found(refusal: Refused, *, grant: Grant) -> Problem:
     if fate.queue:
         detail += f", and is message {fate.message_id} there: {fate.state}"
     if fate.state == DELETED:
-        detail, remedy = f"{sentence.format_map(named)}, which is no more", _AGAIN
+        detail, remedy = f"{sentence.format_map(named)}, which has been deleted", _AGAIN
     problem.document |= {"detail": f"{detail}.", "remedy": remedy.format_map(named)}
     if fate.what != NEVER_SENT:
-        problem.document |= {"title": "The message is not there any more", "fate": fate_out(fate)}
+        problem.document |= {"title": "The message is no longer in the queue", "fate": fate_out(fate)}
     return problem
 
 
 def fate_out(fate: FinalState) -> FateOut:
-    """The same for programs."""
+    """Return a final state as a response object."""
     out = FateOut(fate.what)
     if fate.at_ms:
         out.timestamp = timestamp(fate.at_ms)

@@ -1,4 +1,4 @@
-"""Producers and consumers as resources: who is registered, and how active each is."""
+"""Routes that register producers and consumers, and report their activity."""
 
 from __future__ import annotations
 
@@ -27,18 +27,18 @@ from trimaran.storage.operations.registrations import (
 )
 
 _Text = Annotated[str, text(REGISTRATION_TEXT_BYTES_MAX, least=0)]
-_Waiting = Annotated[Count, said("Of a consumer: how many of its receives wait for messages now.")]
+_Waiting = Annotated[Count, said("For a consumer, the number of its receives that are waiting now.")]
 
 
 class PartyIn(Wish):
-    """A producer or consumer to register. Name and type are the users' own words."""
+    """A producer or consumer to register. Name and type are free text."""
 
     name: _Text = ""
     type: _Text = ""
 
 
 class PartyOut(msgspec.Struct):
-    """A producer or consumer."""
+    """A registered producer or consumer."""
 
     id: str
     name: str
@@ -46,25 +46,25 @@ class PartyOut(msgspec.Struct):
     registered: Time
     seen: Annotated[
         Time | None,
-        said("When it last sent, or was delivered something, to the minute; null: not since registered."),
+        said("The time of its latest send or delivery, to the minute; null if there has been none."),
     ]
     waiting: _Waiting | UnsetType = UNSET
 
 
 class ProducersOut(msgspec.Struct):
-    """Producers in order of id."""
+    """Producers, ordered by id."""
 
     producers: list[PartyOut]
 
 
 class ConsumersOut(msgspec.Struct):
-    """Consumers in order of id."""
+    """Consumers, ordered by id."""
 
     consumers: list[PartyOut]
 
 
 class PartyPutOut(msgspec.Struct):
-    """A producer or consumer that was registered."""
+    """The result of a registration."""
 
     id: str
     changed: bool
@@ -76,8 +76,8 @@ _MANY = {"producer": ProducersOut, "consumer": ConsumersOut}
 def _id(request: web.Request, kind: Kind) -> str:
     party_id = request.match_info[kind]
     if not party_id.isprintable() or len(party_id.encode()) > CONSUMER_BYTES_MAX:
-        detail = f"an id has 1 to {CONSUMER_BYTES_MAX} bytes of printable characters"
-        remedy = "Use what messages and receives say as their producer and consumer."
+        detail = f"an id must have 1 to {CONSUMER_BYTES_MAX} bytes of printable characters"
+        remedy = "Use the value of the producer field in sends, or of the consumer field in receives."
         raise invalid(kind, detail, remedy, CONSUMER_BYTES_MAX)
     return party_id
 
@@ -100,7 +100,7 @@ def _parties(found: RegistrationList, kind: Kind) -> list[PartyOut]:
 
 
 def _named(handler: Handler, name: str, summary: str) -> Handler:
-    """The handler of one kind, with a name and a docstring of its own: they describe its route."""
+    """Give a generated handler a name and a docstring, which OpenAPI uses as the operation's id and summary."""
     handler.__name__, handler.__doc__ = name, summary
     return handler
 
@@ -130,7 +130,7 @@ def _get(kind: Kind) -> Handler:
         (found, _), headers = await query(request, GetRegistration(kind, _id(request, kind)))
         return answer(request, _parties(found, kind)[0], headers=headers)
 
-    return _named(get, f"get_{kind}", f"A {kind}, and when it was last seen")
+    return _named(get, f"get_{kind}", f"Get a {kind} and the time it was last seen")
 
 
 def _delete(kind: Kind) -> Handler:
@@ -138,7 +138,7 @@ def _delete(kind: Kind) -> Handler:
         await submit(request, DeleteRegistration(kind, _id(request, kind)))
         return web.Response(status=204, headers={"Server": SERVER})
 
-    return _named(delete, f"delete_{kind}", f"Forget a {kind}")
+    return _named(delete, f"delete_{kind}", f"Unregister a {kind}")
 
 
 def _routes(kind: Kind) -> tuple[Route, ...]:

@@ -1,4 +1,4 @@
-"""Publish: a message goes to all queues whose subscriptions want it, or it is only said which do."""
+"""Routes that publish messages to a topic, or show in a dry run where they would go."""
 
 from __future__ import annotations
 
@@ -29,21 +29,21 @@ from trimaran.storage.operations.topics import GetRoutes, PreviewPublish, Sample
 from trimaran.storage.records import Routed
 
 PREVIEWED_MAX = 10
-"""Messages of one dry run: each is put to every subscription, and every answer is explained."""
+"""Maximum number of messages in a dry run. The response explains every pair of message and subscription."""
 
 
 class PublicationIn(MessageIn):
-    """A message to publish: as one to send, with the key that patterns look at."""
+    """A message to publish: a message to send, plus the routing key that subscriptions' patterns match."""
 
     routing_key: RoutingKey = ""
 
     def members(self) -> int:
-        """Those of a message, and perhaps the routing key."""
+        """Count the message's fields and the routing key, which may be absent."""
         return 1 + MessageIn.members(self)
 
 
 class PackedPublicationIn(PackedMessageIn):
-    """A message to publish, in msgpack."""
+    """A message to publish, in MessagePack."""
 
     routing_key: RoutingKey = ""
 
@@ -56,20 +56,20 @@ class PublishIn(PublicationIn):
     messages: Batch[PublicationIn] | UnsetType = UNSET
 
     def members(self) -> int:
-        """The list, and those of its messages."""
+        """Count the list and the fields of its messages."""
         if self.messages is UNSET:
             return PublicationIn.members(self)
         return 1 + sum([message.members() for message in self.messages])
 
 
 class PackedPublishIn(PackedPublicationIn):
-    """One message, or a list of messages, in msgpack."""
+    """One message, or a list of messages, in MessagePack."""
 
     messages: Batch[PackedPublicationIn] | UnsetType = UNSET
 
 
 class PlacedOut(msgspec.Struct):
-    """A queue that took a published message."""
+    """A queue that accepted a published message."""
 
     queue: str
     subscription: str
@@ -78,7 +78,7 @@ class PlacedOut(msgspec.Struct):
 
 
 class RoutedOut(msgspec.Struct):
-    """A published message, and the queues that took it."""
+    """A published message, and the queues that accepted it."""
 
     message_id: Annotated[Id, said("Its id in the topic.")]
     timestamp: Time
@@ -87,13 +87,13 @@ class RoutedOut(msgspec.Struct):
 
 
 class PublishedOut(msgspec.Struct):
-    """The messages that were published, in their order."""
+    """The published messages, in request order."""
 
     messages: list[RoutedOut]
 
 
 class VerdictOut(msgspec.Struct):
-    """Whether a subscription takes a message, and if not, why."""
+    """Whether a subscription matches a message, and if not, why."""
 
     subscription: str
     queue: str
@@ -102,21 +102,21 @@ class VerdictOut(msgspec.Struct):
 
 
 class RehearsedMessageOut(msgspec.Struct):
-    """The queues that would take a message."""
+    """The queues that a message would go to."""
 
     queues: list[str]
     subscriptions: list[VerdictOut]
 
 
 class RehearsedOut(msgspec.Struct):
-    """The queues that messages would go to if they were published."""
+    """The result of a dry run: the queues that each message would go to."""
 
     dry_run: bool
     messages: list[RehearsedMessageOut]
 
 
 async def publish_messages(request: web.Request) -> web.Response:
-    """Publish one message or a batch, all or none; or say what would become of them."""
+    """Publish a message or an atomic batch, or do a dry run."""
     topic, is_dry_run = queue_name(request, "topic"), choice(request, "dry_run", "false", "true") == "true"
     batch, place = await _publications(request)
     carry(trace_of(request), batch)
@@ -146,7 +146,7 @@ async def publish_messages(request: web.Request) -> web.Response:
 async def _preview(request: web.Request, topic: str, samples: list[Sample]) -> web.Response:
     if len(samples) > PREVIEWED_MAX:
         detail = f"a dry run takes at most {PREVIEWED_MAX} messages"
-        raise invalid("$.messages", detail, "Try fewer: each answer is explained.", PREVIEWED_MAX)
+        raise invalid("$.messages", detail, "Send fewer messages.", PREVIEWED_MAX)
     found = (await submit(request, PreviewPublish(topic, samples))).outcome
     messages = []
     for verdicts in found.messages:
@@ -159,9 +159,9 @@ async def _preview(request: web.Request, topic: str, samples: list[Sample]) -> w
 
 
 async def get_routes(request: web.Request) -> web.Response:
-    """Where a message was routed to."""
+    """Get the queues that a published message went to."""
     topic = queue_name(request, "topic")
-    message_id = path_number(request, "message_id", "Use the one that the publish got.")
+    message_id = path_number(request, "message_id", "Use the message_id that the publish returned.")
     (found, _), headers = await query(request, GetRoutes(topic, message_id))
     queues = [each for one in found.routed for each in _placed([one], one.placed[0].first)]
     return answer(request, RoutedOut(message_id, timestamp(found.at_ms), queues), headers=headers)
@@ -171,12 +171,14 @@ _Publications = Sequence[PublicationIn | PackedPublicationIn]
 
 
 async def _publications(request: web.Request) -> tuple[_Publications, str]:
-    """The messages of a request, and where each stands in it."""
+    """Return the request's messages, and the template of their JSON paths."""
     wish = await read_either(request, PublishIn, PackedPublishIn)
     if wish.messages is UNSET:
         return [wish], "$"
     if wish.routing_key or any(getattr(wish, name, UNSET) is not UNSET for name in MessageIn.__struct_fields__):
-        raise invalid("$.messages", "there is a message beside the list", "Put every message into the list.")
+        raise invalid(
+            "$.messages", "cannot be combined with the fields of a single message", "Put every message into the list."
+        )
     return wish.messages, BATCH_PLACE
 
 
@@ -184,12 +186,14 @@ def _routing_key(text: str, field: str) -> str:
     try:
         split_routing_key(text)
     except PatternError as error:
-        raise invalid(field, str(error), "docs/use/topics.md says what a key may be.", error.limit) from None
+        raise invalid(
+            field, str(error), "See docs/use/filters.md for the syntax of routing keys.", error.limit
+        ) from None
     return text
 
 
 def _placed(routed: Sequence[Routed], position: int) -> list[PlacedOut]:
-    """The queues that took the message at a position of a publish."""
+    """Return the queues that accepted the message at `position` in a publish."""
     return [
         PlacedOut(
             one.queue,
@@ -216,7 +220,7 @@ _PUBLISHED = {201: PublishedOut, 200: RehearsedOut}
 _DRY_RUN = in_query("dry_run", {"enum": ["false", "true"], "default": "false"})
 _PARAMETERS = [_DRY_RUN, KEY, TRACEPARENT]
 ROUTES = (
-    # The right is what a dry run needs: to publish needs more.
+    # This right is enough for a dry run. A real publish is checked for more when it is submitted.
     Route("POST", _MESSAGES, publish_messages, Right.LOOK, PublishIn, _PUBLISHED, _PARAMETERS),
     Route("GET", f"{_MESSAGES}/{{message_id}}", get_routes, Right.LOOK, None, {200: RoutedOut}, [CONSISTENCY]),
 )

@@ -1,4 +1,4 @@
-"""Queues over HTTP: made, changed, looked at, purged and deleted."""
+"""Routes that create, change, inspect, purge and delete queues."""
 
 from __future__ import annotations
 
@@ -39,14 +39,14 @@ SomeSettings = msgspec.defstruct(
     kw_only=True,
     forbid_unknown_fields=True,
 )
-"""Some settings of a queue."""
+"""Any subset of a queue's settings."""
 SettingsChange = msgspec.defstruct(
     "SettingsChange",
-    [("instead_of", Annotated[SomeSettings, said("Refuse unless the queue has these settings.")] | UnsetType, UNSET)],
+    [("instead_of", Annotated[SomeSettings, said("Fail unless the queue has these settings now.")] | UnsetType, UNSET)],
     bases=(SomeSettings,),
     kw_only=True,
 )
-"""The settings to change, and perhaps those that are expected before."""
+"""The settings to change, and optionally the values that they must have now."""
 
 _Settings = Annotated[dict[str, Any], said(**ref("Settings"))]
 
@@ -57,23 +57,23 @@ class QueueFilterOut(msgspec.Struct, kw_only=True):
     filter: dict[str, Any]
     filter_on: FilterScope
     last_used: Time
-    unindexed: Annotated[Count, said("So many ids, at most, are still to be put to it.")]
+    unindexed: Annotated[Count, said("An upper bound on the messages that the filter has not been applied to yet.")]
     unsifted: Annotated[Count, LEGACY]
     given_up: GivenUpOut | UnsetType = UNSET
 
 
 class CountsOut(msgspec.Struct):
-    """How many messages of a queue something has happened to since it was created, as often as it happened."""
+    """Event counts since the queue was created. A message counts each time that the event happens to it."""
 
     sent: Count
     delivered: Count
     acked: Count
     nacked: Count
     lease_ended: Count
-    expired: Annotated[Count, said("Their time was over.")]
-    given_up: Annotated[Count, said("Moved to the dead-letter queue, or dead here.")]
+    expired: Annotated[Count, said("Reached the end of their lifetime.")]
+    given_up: Annotated[Count, said("Dead-lettered: moved to the dead-letter queue, or kept here as dead.")]
     cancelled: Count
-    dropped: Annotated[Count, said("They gave way to newer ones.")]
+    dropped: Annotated[Count, said("Evicted because the queue was full.")]
     purged: Count
 
 
@@ -88,43 +88,45 @@ class QueueOut(msgspec.Struct, kw_only=True):
     delayed: Count
     bytes: Count
     dead: Count
-    backlog: Annotated[Count, said("ready and leased: what there is to do for consumers.")]
+    backlog: Annotated[Count, said("The number of ready and leased messages.")]
     oldest: Annotated[
-        Time | None, said("Since when the message has been ready that has waited longest; null: none is ready.")
+        Time | None, said("The time at which the longest-waiting message became ready; null if none is ready.")
     ]
     counts: CountsOut
-    last_id: Annotated[Count, said("The id of the last message that came in; 0: none has.")]
-    active: Annotated[str, said("The consumer that alone receives, of a single_active queue.")] | UnsetType = UNSET
-    filters: Annotated[list[QueueFilterOut], said("Only of a queue asked for by name.")] | UnsetType = UNSET
+    last_id: Annotated[Count, said("The id of the latest message; 0 if there has been none.")]
+    active: Annotated[str, said("The active consumer of a single_active queue.")] | UnsetType = UNSET
+    filters: (
+        Annotated[list[QueueFilterOut], said("The consumers' filters. Omitted in lists of queues.")] | UnsetType
+    ) = UNSET
 
 
 class QueuesOut(msgspec.Struct):
-    """Queues in order of name."""
+    """Queues, ordered by name."""
 
     queues: list[QueueOut]
 
 
 class QueuePutOut(msgspec.Struct):
-    """The settings that a queue has now."""
+    """A queue's current settings."""
 
     queue: str
     settings: _Settings
     changed: bool
-    warnings: Annotated[list[str], said("What is allowed, but may not be meant.")] | UnsetType = UNSET
+    warnings: Annotated[list[str], said("Settings that are valid, but probably a mistake.")] | UnsetType = UNSET
 
 
 class PurgedOut(msgspec.Struct):
-    """How many messages were forgotten."""
+    """The number of messages that were deleted."""
 
     purged: Count
 
 
 CHANGE_TRIES_MAX = 10
-"""How often a change of settings is put to the cluster while others change the same queue."""
+"""Maximum attempts at changing settings while other requests change the same queue."""
 
 
 async def put_queue(request: web.Request) -> web.Response:
-    """Create a queue, or replace its settings. `If-None-Match: *`: only create it."""
+    """Create a queue, or replace its settings. With `If-None-Match: *`, only create it."""
     name, settings = queue_name(request), await read(request, QueueSettings)
     check_settings(name, settings)
     only_new = request.headers.get("If-None-Match") == "*"
@@ -133,7 +135,7 @@ async def put_queue(request: web.Request) -> web.Response:
 
 
 async def change_queue(request: web.Request) -> web.Response:
-    """Change some settings of a queue; the others stay as they are, whoever changes them meanwhile."""
+    """Change some settings of a queue. Concurrent changes to other settings are kept."""
     name, change = queue_name(request), await read(request, SettingsChange)
     given = _given(change)
     expected = _given(given.pop("instead_of", SomeSettings()))
@@ -141,7 +143,7 @@ async def change_queue(request: web.Request) -> web.Response:
         info = (await submit(request, GetQueue(name))).outcome
         settings = msgspec.structs.replace(info.settings, **expected | given)
         check_settings(name, settings)
-        # The cluster compares, even if they differ already: it knows a request that is repeated under its key.
+        # Let the rules compare even if the settings already differ: they recognise a retry by its Idempotency-Key.
         before = msgspec.structs.replace(info.settings, **expected)
         try:
             outcome = (await submit(request, PutQueue(name, settings, instead_of=before))).outcome
@@ -158,7 +160,7 @@ def _given(some: msgspec.Struct) -> dict[str, Any]:
 
 
 def check_settings(name: str, settings: QueueSettings) -> None:
-    """Raise `Problem` for settings that a queue of this name cannot have."""
+    """Raise `Problem` if the settings are invalid for a queue of this name."""
     wrong = setting_out_of_range(settings)
     if wrong is not None:
         field, lowest, highest = wrong
@@ -177,33 +179,33 @@ def _put_out(name: str, settings: QueueSettings, outcome: QueuePut) -> QueuePutO
     out = QueuePutOut(name, _settings(settings), outcome.changed)
     if outcome.dead_letter_queue_missing:
         missing = settings.dead_letter_queue
-        stays = f"there is no queue {missing} yet: until there is one, what is given up stays in this queue, dead"
+        stays = f"there is no queue {missing} yet; until it is created, dead letters stay in this queue"
         out.warnings = [f"dead_letter_queue: {stays}"]
     return out
 
 
 async def list_queues(request: web.Request) -> web.Response:
-    """List queues in order of name, with settings and counts."""
+    """List queues by name, with settings and counts."""
     limit = integer(request, "limit", 1000, 1, 1000)
     (outcome, _), headers = await query(request, ListQueues(request.query.get("after", ""), limit, oldest=True))
     return answer(request, QueuesOut([_queue(info) for info in outcome.queues]), headers=headers)
 
 
 async def get_queue(request: web.Request) -> web.Response:
-    """One queue, with settings and counts."""
+    """Get a queue's settings and counts."""
     (outcome, _), headers = await query(request, GetQueue(queue_name(request)))
     return answer(request, _queue(outcome), headers=headers)
 
 
 async def delete_queue(request: web.Request) -> web.Response:
-    """Forget a queue and all its messages."""
+    """Delete a queue and all its messages."""
     last_id = integer(request, "last_id", 0, 0, MESSAGE_ID_MAX) if "last_id" in request.query else None
     await submit(request, DeleteQueue(queue_name(request), last_id=last_id))
     return web.Response(status=204, headers={"Server": SERVER})
 
 
 async def purge_queue(request: web.Request) -> web.Response:
-    """Forget all messages of a queue."""
+    """Delete all messages in a queue."""
     last_id = integer(request, "last_id", 0, 0, MESSAGE_ID_MAX) if "last_id" in request.query else None
     outcome = (await submit(request, PurgeQueue(queue_name(request), last_id=last_id))).outcome
     return answer(request, PurgedOut(outcome.count))
@@ -240,14 +242,14 @@ def _filter(filter_index: FilterIndexInfo) -> QueueFilterOut:
 
 
 def _settings(settings: QueueSettings) -> dict[str, Any]:
-    """All of them: those that have their default, too."""
+    """Return all settings, including those with default values."""
     return {field: getattr(settings, field) for field in QueueSettings.__struct_fields__}
 
 
 _LAST_ID = in_query(
     "last_id",
     {"type": "integer", "minimum": 0, "maximum": MESSAGE_ID_MAX},
-    "Refuse unless this still is the queue's last_id: no message is lost that came in after one has looked.",
+    "Fail unless this is still the queue's last_id. This protects messages that arrived after you read the queue.",
 )
 ROUTES = (
     Route("GET", "/v1/queues", list_queues, Right.LOOK, None, {200: QueuesOut}, PAGE),

@@ -1,4 +1,4 @@
-"""Quotas over HTTP: how much of the cluster an access key, or all whose names fit a pattern, may have."""
+"""Routes for quotas, which limit the resources of an access key or of all names that match a pattern."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _Limit = Annotated[int, msgspec.Meta(ge=0, le=LIMIT_MAX)]
 
 
 class QuotaIn(Wish, omit_defaults=True):
-    """The limits of a quota; 0, or left out, is none."""
+    """A quota's limits. A limit that is 0 or omitted does not apply."""
 
     queues: _Limit = 0
     topics: _Limit = 0
@@ -34,7 +34,7 @@ class QuotaIn(Wish, omit_defaults=True):
 
 
 class UsageOut(msgspec.Struct):
-    """Usage of a quota. stored_bytes: only if they are limited."""
+    """A quota's usage. `stored_bytes` is present only if the quota limits it."""
 
     queues: Count
     topics: Count
@@ -44,14 +44,14 @@ class UsageOut(msgspec.Struct):
 
 
 class QuotaPutOut(msgspec.Struct):
-    """A quota that was put."""
+    """A quota that was set."""
 
     pattern: str
     limits: QuotaIn
 
 
 class QuotaOut(msgspec.Struct):
-    """A quota, and what is used of it."""
+    """A quota and its usage."""
 
     pattern: str
     limits: QuotaIn
@@ -65,17 +65,17 @@ class QuotasOut(msgspec.Struct):
 
 
 async def list_quotas(request: web.Request) -> web.Response:
-    """All quotas, with what is used of each."""
+    """List quotas and their usage."""
     outcome = (await submit(request, ListQuotas())).outcome
     return answer(request, QuotasOut([_quota(*each) for each in zip(outcome.quotas, outcome.used, strict=True)]))
 
 
 async def put_quota(request: web.Request) -> web.Response:
-    """Set a quota, or replace it."""
+    """Create or replace a quota."""
     pattern, wish = _pattern(request), await read(request, QuotaIn)
     limits = msgspec.structs.asdict(wish)
     if not any(limits.values()):
-        raise invalid("$", "a quota without any limit", f"Give one of {', '.join(limits)}, or delete the quota.")
+        raise invalid("$", "a quota needs at least one limit", f"Give one of {', '.join(limits)}, or delete the quota.")
     outcome = (await submit(request, PutQuota(Quota(pattern, **limits)))).outcome
     return answer(request, QuotaPutOut(pattern, wish), 201 if outcome.created else 200)
 
@@ -89,13 +89,13 @@ async def delete_quota(request: web.Request) -> web.Response:
 def _pattern(request: web.Request) -> str:
     pattern = request.match_info["pattern"]
     if not is_pattern(pattern):
-        raise invalid("pattern", "a pattern for names, or an access key's id, is needed", "Such as shop-*.", 100)
+        raise invalid("pattern", "expected a name pattern or an access key id", "For example: shop-*.", 100)
     return pattern
 
 
 def _quota(quota: Quota, usage: Usage) -> QuotaOut:
     limits = QuotaIn(**{name: getattr(quota, name) for name in QuotaIn.__struct_fields__})
-    stored_bytes = usage.stored_bytes if quota.stored_bytes else UNSET  # they are counted only if limited
+    stored_bytes = usage.stored_bytes if quota.stored_bytes else UNSET  # counted only if limited
     used = UsageOut(usage.queues, usage.topics, usage.schedules, usage.parties, stored_bytes)
     return QuotaOut(quota.pattern, limits, used)
 

@@ -1,7 +1,8 @@
-"""Receipts: what proves that a message was delivered under a lease.
+"""Receipts, which prove that a message was delivered under a lease.
 
-A receipt is a version digit, the lease token as 16 hex digits, and the message id in hex. The token is 63 random bits,
-so that nobody can ack what was not delivered to them, and a receipt of another queue or an ended lease is stale.
+A receipt is a version digit, the lease token as 16 hex digits, and the message id in hex. The token has 63 random bits,
+so a client cannot ack a message that was not delivered to it, and a receipt from another queue or an earlier lease is
+stale.
 """
 
 from __future__ import annotations
@@ -26,22 +27,22 @@ _RECEIPT = re.compile(rf"{_RECEIPT_VERSION}[0-9a-f]{{16}}[1-9a-f][0-9a-f]{{0,15}
 
 
 def new_token() -> int:
-    """A lease's token: what nobody can guess."""
+    """Generate an unguessable lease token."""
     return int.from_bytes(os.urandom(8)) >> 1 | 1
 
 
 def lease_part(token: int) -> str:
-    """The beginning of all receipts of a lease."""
+    """Return the prefix that all receipts of a lease share."""
     return f"{_RECEIPT_VERSION}{token:016x}"
 
 
 def receipt(message_id: int, token: int) -> str:
-    """The receipt of a message that was delivered under a lease."""
+    """Return the receipt for a message that was delivered under a lease."""
     return f"{lease_part(token)}{message_id:x}"
 
 
 def read_receipt(text: str) -> tuple[int, int] | None:
-    """Message id and token of a receipt, or None if it is not one."""
+    """Parse a receipt into message id and token. Returns None if it is malformed."""
     if not _RECEIPT.fullmatch(text):
         return None
     message_id, token = int(text[17:], 16), int(text[1:17], 16)
@@ -49,10 +50,11 @@ def read_receipt(text: str) -> tuple[int, int] | None:
 
 
 class Settling(NamedTuple):
-    """Receipts, read. `known`: message id and token of each, None for what is no receipt.
+    """The parsed receipts of a request.
 
-    `rounds`: claims, and those of messages that are named under a further lease apart from the first, for the refusal
-    of a transaction tells what was stale by the message's id alone.
+    `known` has the message id and token of each receipt, or None for a malformed one. `rounds` has the claims, divided
+    so that no message appears twice in a round under different leases. A rejected transaction reports stale messages by
+    id alone, which would otherwise be ambiguous.
     """
 
     known: list[tuple[int, int] | None]
@@ -60,17 +62,17 @@ class Settling(NamedTuple):
 
     @property
     def claims(self) -> list[Claim]:
-        """All of them."""
+        """The claims of all rounds."""
         return [claim for claims in self.rounds for claim in claims]
 
 
 def read_receipts(receipts: Sequence[str]) -> Settling:
-    """Claims for the receipts, each asked for once, runs of one lease put together."""
+    """Parse receipts into claims, dropping duplicates and merging consecutive messages of one lease."""
     if (claim := _as_received(receipts)) is not None:
         return Settling([(claim.message_id + at, claim.token) for at in range(claim.count)], [[claim]])
     known = list(map(read_receipt, receipts))
     tokens = dict(filter(None, known))
-    if known and len(tokens) == len(known):  # as usual: each is the receipt of another message
+    if known and len(tokens) == len(known):  # the common case: every receipt is for a different message
         return Settling(known, [_claims(tokens.items())])
     rounds: list[list[tuple[int, int]]] = []
     leases_of: dict[int, int] = {}
@@ -84,7 +86,10 @@ def read_receipts(receipts: Sequence[str]) -> Settling:
 
 
 def _as_received(receipts: Sequence[str]) -> Claim | None:
-    """The claim for receipts of one lease whose messages follow each other: to write these is quicker than to read."""
+    """Return one claim if the receipts are for consecutive messages of one lease, and otherwise None.
+
+    Formatting the expected receipts and comparing them is faster than parsing each one.
+    """
     first = read_receipt(receipts[0]) if receipts else None
     if first is None or first[0] + len(receipts) > ID_END:
         return None
@@ -110,14 +115,14 @@ def _claims(pairs: Iterable[tuple[int, int]]) -> list[Claim]:
 
 
 def in_pieces(claims: list[Claim], most: int) -> Iterator[list[Claim]]:
-    """Divide claims, in their order, into lists of `most` messages at most."""
+    """Split claims, in order, into lists of at most `messages_max` messages."""
     pairs = ((claim.message_id + at, claim.token) for claim in claims for at in range(claim.count))
     while piece := list(islice(pairs, most)):
         yield _claims(piece)
 
 
 def not_held(claims: Iterable[Claim], outcome: Settled) -> set[tuple[int, int]]:
-    """Message id and token of each claimed message that was no longer held."""
+    """Return the message id and token of each claimed message whose receipt was stale."""
     if not outcome.stale:
         return set()
     if outcome.stale_per_claim:

@@ -1,4 +1,4 @@
-"""Receive: messages are leased, and leave with receipts."""
+"""The receive route, which leases messages and returns them with receipts."""
 
 from __future__ import annotations
 
@@ -35,19 +35,23 @@ Consumer = Annotated[str, text(CONSUMER_BYTES_MAX, least=0)]
 
 
 class ReceiveIn(Wish):
-    """A consumer's wish for messages."""
+    """A request for messages."""
 
     max: Annotated[int, msgspec.Meta(ge=1, le=BATCH_MESSAGES_MAX)] = 1
-    wait_ms: Annotated[int, msgspec.Meta(ge=0, le=WAIT_MS_MAX, description="Default: the queue's.")] | UnsetType = UNSET
+    wait_ms: (
+        Annotated[int, msgspec.Meta(ge=0, le=WAIT_MS_MAX, description="Defaults to the queue's wait_ms.")] | UnsetType
+    ) = UNSET
     lease_ms: Lease | UnsetType = UNSET
     consumer: Consumer = ""
     filter: FilterIn | UnsetType = UNSET
     filter_on: FilterScope = "attributes"
-    body_json: Annotated[bool, said("Bodies that are JSON come as values, in `body_json`. Not in msgpack.")] = False
+    body_json: Annotated[
+        bool, said("Return bodies that are valid JSON as values, in `body_json`. Not available in MessagePack.")
+    ] = False
 
 
 class DeliveredOut(MessageOut):
-    """A message that is held for the consumer, until its lease ends."""
+    """A message that is leased to the consumer."""
 
     message_id: Id
     receipt: str
@@ -56,16 +60,16 @@ class DeliveredOut(MessageOut):
 
 
 class ReceivedOut(TypedDict):
-    """Messages, in their order; none if there was none in time."""
+    """The received messages, in delivery order. The list is empty if none became available in time."""
 
     messages: list[DeliveredOut]
-    indexing: NotRequired[Annotated[bool, said("Nothing yet: not all messages have been put to the filter.")]]
+    indexing: NotRequired[Annotated[bool, said("The filter has not been applied to all messages yet. Receive again.")]]
     sifting: NotRequired[Annotated[bool, LEGACY]]
     given_up: NotRequired[GivenUpOut]
 
 
 async def receive_messages(request: web.Request) -> web.Response:
-    """Lease messages."""
+    """Receive and lease messages."""
     name, wish = queue_name(request), await read(request, ReceiveIn)
     poll = partial(
         request.config_dict[DRAIN].poll, receive_of(name, wish, media_type(request)), partial(submit, request)
@@ -74,7 +78,7 @@ async def receive_messages(request: web.Request) -> web.Response:
 
 
 def receive_of(queue: str, wish: ReceiveIn, form: str) -> Receive:
-    """The operation for a wish that came in this media type. Raises `Problem`."""
+    """Build the operation for a request whose media type is `form`. Raises `Problem`."""
     lease_ms = 0 if wish.lease_ms is UNSET else wish.lease_ms
     check_text(wish.consumer, CONSUMER_BYTES_MAX, "$.consumer", empty=True)
     wait_ms = -1 if wish.wait_ms is UNSET else wish.wait_ms
@@ -83,7 +87,10 @@ def receive_of(queue: str, wish: ReceiveIn, form: str) -> Receive:
 
 
 async def receive(poll: Callable[[], Awaitable[Reply[Received]]], wish: ReceiveIn, hold: Hold, *, raw: bool) -> object:
-    """Poll for messages if there is room for them, and return the answer's document. `raw`: it can carry bytes."""
+    """Poll for messages if the memory budget allows it, and return the response document.
+
+    `raw`: the response format supports bytes.
+    """
     check_room(hold)
     outcome, block = await poll()
     messages = delivered(outcome, block, raw=raw) if outcome.deliveries else []
@@ -98,7 +105,7 @@ async def receive(poll: Callable[[], Awaitable[Reply[Received]]], wish: ReceiveI
 
 
 def delivered(outcome: Received, block: memoryview, *, raw: bool) -> list[dict[str, Any]]:
-    """Received messages as clients see them."""
+    """Return received messages as response objects."""
     found = messages_in(block, sum([delivery.count for delivery in outcome.deliveries]))
     messages: list[dict[str, Any]] = []
     lease = lease_part(outcome.token)

@@ -1,4 +1,4 @@
-"""Dead letters: grouped by reason, and given another chance by tasks that can be watched, cancelled and undone."""
+"""Routes that group dead letters by reason, and that start, inspect, cancel and undo redrive tasks."""
 
 from __future__ import annotations
 
@@ -48,25 +48,28 @@ from trimaran.storage.records import Redrive, RedriveFilter
 from trimaran.storage.settings import QUEUE_NAME, Rate, rate_out_of_range
 
 LOOKS_MAX = 100
-"""Looks that one request for a preview or for groups takes; what they did not come to, another request goes on with."""
+"""Maximum number of scans for one preview or grouping request. A further request continues where it stopped."""
 GROUPS_MAX = 1000
-"""Groups in one answer, but for those of the last look."""
+"""Number of groups after which a response ends. The last scan may add more."""
 
 _FILTERS_ON: dict[str, FilterScope] = {"dead": "attributes", "attributes": "attributes", "body": "body"}
 
 
 _Filter = Annotated[msgspec.Raw, said(type="object")]
-_Dead = Annotated[msgspec.Raw, said("Of queue, reason, attempts, consumer, sent_ms, given_up_ms.", type="object")]
+_Dead = Annotated[
+    msgspec.Raw, said("A filter on queue, reason, attempts, consumer, sent_ms, given_up_ms.", type="object")
+]
 _LastId = Annotated[
     int,
     msgspec.Meta(ge=0, le=MESSAGE_ID_MAX),
-    said("Move none with a higher id. With the `after` of a dry run, what has come in since stays."),
+    said("The highest id to move. Use the `after` of a dry run to exclude messages that arrived since."),
 ]
 
 
 class DeadFilterIn(Wish):
-    """Filters of dead letters, in the language of docs/filters.md: of why they died, of their attributes, and of their
-    bodies. All of them must match."""
+    """Filters for dead letters (docs/use/filters.md): on the circumstances of their failure, on their attributes, and
+    on their bodies. All given filters must match.
+    """
 
     dead: _Dead | UnsetType = UNSET
     attributes: _Filter | UnsetType = UNSET
@@ -74,18 +77,18 @@ class DeadFilterIn(Wish):
 
 
 class UndoIn(Wish):
-    """A limit for how fast messages are moved back."""
+    """A rate limit for moving messages back."""
 
     rate: Rate | None = None
 
 
 class RedriveIn(UndoIn):
-    """Dead letters to move."""
+    """The dead letters to move, and their destination."""
 
-    to: Annotated[str | None, said("Where to. Without it each goes to the queue that gave it up.")] = None
+    to: Annotated[str | None, said("The destination. By default each message returns to its source queue.")] = None
     filter: DeadFilterIn | None = None
-    dry_run: Annotated[bool, said("Say what would be moved, and move nothing.")] = False
-    after: Annotated[int, said("Where a dry run goes on that was not complete.", minimum=0)] = 0
+    dry_run: Annotated[bool, said("Count the messages that would be moved, and move nothing.")] = False
+    after: Annotated[int, said("Continue an incomplete dry run after this id.", minimum=0)] = 0
     last_id: _LastId | None = None
 
 
@@ -97,7 +100,7 @@ class RetriedOut(msgspec.Struct):
 
 
 class CauseOut(msgspec.Struct):
-    """Why a task has stopped."""
+    """Why a task stopped."""
 
     code: str
     title: str
@@ -111,10 +114,10 @@ class RedriveOut(msgspec.Struct, kw_only=True):
     task: Id
     queue: str
     state: Annotated[str, said(enum=["running", "done", "cancelled", "stopped"])]
-    messages: Annotated[Count, said("In the queue when it started; of an undo, those that were moved.")]
-    looked: Annotated[Count, said("It has looked at so many.")]
+    messages: Annotated[Count, said("Messages in the queue at the start. For an undo, the messages that were moved.")]
+    looked: Annotated[Count, said("Messages scanned so far.")]
     moved: Count
-    held: Annotated[Count, said("Wanted, but leased when it looked: they stayed.")]
+    held: Annotated[Count, said("Matching messages that were skipped because they were leased.")]
     started: Time
     ended: Time | UnsetType = UNSET
     undoes: Id | UnsetType = UNSET
@@ -126,7 +129,7 @@ class RedriveOut(msgspec.Struct, kw_only=True):
 
 
 class RedrivesOut(msgspec.Struct):
-    """The latest tasks of a queue, the newest first."""
+    """A queue's latest tasks, newest first."""
 
     tasks: list[RedriveOut]
 
@@ -143,7 +146,7 @@ class PreviewOut(msgspec.Struct):
 
 
 class DeadGroupOut(msgspec.Struct):
-    """Dead letters of one queue that were given up for one reason."""
+    """Dead letters with the same source queue and reason."""
 
     reason: str
     queue: str
@@ -155,18 +158,18 @@ class DeadGroupOut(msgspec.Struct):
 
 
 class DeadLettersOut(msgspec.Struct):
-    """Groups of dead letters, the largest first."""
+    """Groups of dead letters, largest first."""
 
     groups: list[DeadGroupOut]
-    complete: Annotated[bool, said("Whether these are all; else go on with `after`, and add up.")]
+    complete: Annotated[bool, said("If false, request again with `after`, and add up the counts.")]
     after: Count
 
 
-# --- reading ----------------------------------------------------------------------------------------------------------
+# --- requests ---------------------------------------------------------------------------------------------------------
 
 
 def _filter(request: web.Request, given: DeadFilterIn | None) -> RedriveFilter:
-    """The filter, checked. Raises `Problem`, which says where the fault is."""
+    """Validate the filters. Raises `Problem` with the position of the error."""
     texts: dict[str, str] = {}
     for name, on in _FILTERS_ON.items():
         raw = UNSET if given is None else getattr(given, name)
@@ -184,7 +187,7 @@ def _checked_rate(rate: Rate | None) -> Rate | None:
 
 
 def _task_number(request: web.Request) -> int:
-    return path_number(request, "task", "Use the number that the task was answered with.")
+    return path_number(request, "task", "Use the number that was returned when the task started.")
 
 
 def _problem(refusal: Refused) -> Problem:
@@ -192,11 +195,11 @@ def _problem(refusal: Refused) -> Problem:
     if refusal.code in (refusals.REDRIVE_TO_NOT_FOUND, refusals.REDRIVE_TO_KIND):
         problem.document["field"] = "$.to"
     if refusal.detail:
-        problem.document["detail"] += f" It is {refusal.detail}."
+        problem.document["detail"] += f" The queue is {refusal.detail}."
     return problem
 
 
-# --- telling ----------------------------------------------------------------------------------------------------------
+# --- responses --------------------------------------------------------------------------------------------------------
 
 
 def _task(task: RedriveTask) -> RedriveOut:
@@ -243,21 +246,23 @@ def _group(group: DeadLetterGroup) -> DeadGroupOut:
 
 
 async def start_redrive(request: web.Request) -> web.Response:
-    """Begin to move dead letters, or say what would be moved."""
+    """Start a redrive task, or do a dry run."""
     queue = queue_name(request)
     wish = await read_either(request, RedriveIn, RedriveIn)
     if wish.to is not None and not QUEUE_NAME.fullmatch(wish.to):
-        raise invalid("$.to", "this is no name for a queue", "Name a queue, or leave it out: each goes back.", 80)
+        raise invalid("$.to", "not a valid queue name", "Name a queue, or omit it to use each message's source.", 80)
     wanted, rate = _filter(request, wish.filter), _checked_rate(wish.rate)
     if wish.dry_run:
-        request.pop(CHANGE, None)  # nothing is
+        request.pop(CHANGE, None)  # a dry run changes nothing, so it is not audited
         if wish.last_id is not None:
-            raise invalid("$.last_id", "a preview looks at all messages", "Leave it out, or leave out dry_run.")
+            raise invalid("$.last_id", "cannot be combined with dry_run", "Omit one of them.")
         if not 0 <= wish.after <= MESSAGE_ID_MAX:
-            raise invalid("$.after", f"from 0 to {MESSAGE_ID_MAX} is allowed", "Use what the last answer said.")
+            raise invalid(
+                "$.after", f"from 0 to {MESSAGE_ID_MAX} is allowed", "Use the value from the previous response."
+            )
         return await _preview(request, PreviewRedrive(queue, wish.to or "", wanted, wish.after))
     if wish.after:
-        raise invalid("$.after", "only a preview goes on somewhere", "Leave it out, or set dry_run.")
+        raise invalid("$.after", "is only valid in a dry run", "Omit it, or set dry_run.")
     start = StartRedrive(queue, wish.to or "", wanted, rate, last_id=wish.last_id)
     started = (await submit(request, start, as_problem=_problem)).outcome
     return answer(request, _task(started), 201)
@@ -299,25 +304,25 @@ def _retry_problem(refusal: Refused) -> Problem:
 
 
 async def list_redrives(request: web.Request) -> web.Response:
-    """The latest tasks of a queue, the newest first."""
+    """List a queue's latest redrive tasks, newest first."""
     (found, _), headers = await query(request, ListRedrives(queue_name(request)))
     return answer(request, RedrivesOut([_task(task) for task in found.tasks]), headers=headers)
 
 
 async def get_redrive(request: web.Request) -> web.Response:
-    """A task: how far it is, or how it ended."""
+    """Get a redrive task's progress or result."""
     (task, _), headers = await query(request, GetRedrive(queue_name(request), _task_number(request)))
     return answer(request, _task(task), headers=headers)
 
 
 async def cancel_redrive(request: web.Request) -> web.Response:
-    """Stop a task where it is."""
+    """Cancel a redrive task. Messages that it has moved stay moved."""
     task = (await submit(request, CancelRedrive(queue_name(request), _task_number(request)))).outcome
     return answer(request, _task(task))
 
 
 async def undo_redrive(request: web.Request) -> web.Response:
-    """Begin to move back what a task has moved and is as it came."""
+    """Start a task that moves redriven messages back, unless they have been received since."""
     queue, number = queue_name(request), _task_number(request)
     rate = _checked_rate((await read_either(request, UndoIn, UndoIn)).rate)
     task = (await submit(request, StartRedrive(queue, rate=rate, undo=number), as_problem=_problem)).outcome
@@ -325,7 +330,7 @@ async def undo_redrive(request: web.Request) -> web.Response:
 
 
 async def group_dead_letters(request: web.Request) -> web.Response:
-    """The dead letters of a queue by reason, the most frequent first."""
+    """Count a queue's dead letters by reason, most frequent first."""
     choice(request, "group_by", "reason")
     queue, after, complete = queue_name(request), integer(request, "after", 0, 0, MESSAGE_ID_MAX), False
     groups: dict[tuple[str, str], DeadLetterGroup] = {}

@@ -1,4 +1,4 @@
-"""Schedules: messages that are sent at times, by cron expressions or intervals."""
+"""Routes for schedules, which send messages by a cron expression or at an interval."""
 
 from __future__ import annotations
 
@@ -43,21 +43,21 @@ from trimaran.storage.records import Schedule
 from trimaran.storage.settings import QUEUE_NAME, TOPIC_NAME
 
 NEXT_SHOWN = 5
-"""Times to come that are shown of one schedule; of each in a list it is one."""
+"""Number of upcoming occurrences returned for a single schedule. A list returns one for each schedule."""
 
 _LIMITS = {"cron": CRON_CHARACTERS_MAX, "time_zone": TIME_ZONE_CHARACTERS_MAX}
 
 
-_RoutingKey = Annotated[RoutingKey, said("For a topic.")]
+_RoutingKey = Annotated[RoutingKey, said("Only with a topic.")]
 _Cron = Annotated[str, said("Five fields, or six with seconds in front.", maxLength=CRON_CHARACTERS_MAX)]
 _Interval = Annotated[int, said(minimum=SCHEDULE_EVERY_MS_MIN, maximum=SCHEDULE_EVERY_MS_MAX)]
-_TimeZone = Annotated[str, said("An IANA name, for cron; else it is UTC.")]
+_TimeZone = Annotated[str, said("An IANA time zone for the cron expression. Defaults to UTC.")]
 _Overlap = Literal["allow", "skip"]
 _CatchUp = Literal["none", "one", "all"]
 
 
 class _Plan(Wish):
-    """When to send, and where to."""
+    """A schedule's timing and destination."""
 
     queue: QueueName | UnsetType = UNSET
     topic: TopicName | UnsetType = UNSET
@@ -78,19 +78,19 @@ class ScheduleIn(_Plan):
 
 
 class PackedScheduleIn(_Plan):
-    """A schedule, and the message that it sends, in msgpack."""
+    """A schedule, and the message that it sends, in MessagePack."""
 
     message: PackedMessageIn | UnsetType = UNSET
 
 
 class PauseIn(Wish):
-    """Whether a schedule is to wait."""
+    """Whether a schedule is paused."""
 
     paused: bool
 
 
 class SchedulePutOut(msgspec.Struct):
-    """A schedule that was put, and the times to come."""
+    """A schedule that was created or replaced, and its next occurrences."""
 
     schedule: str
     changed: bool
@@ -98,7 +98,7 @@ class SchedulePutOut(msgspec.Struct):
 
 
 class LastOut(TypedDict):
-    """The message that a schedule has sent last, and for which of its times."""
+    """The latest message that a schedule sent, and its occurrence."""
 
     occurrence: Time
     sent: Time
@@ -106,14 +106,14 @@ class LastOut(TypedDict):
 
 
 class ErrorOut(TypedDict):
-    """Why a schedule could not send, the last time."""
+    """Why a schedule's latest occurrence failed."""
 
     detail: str
     at: Time
 
 
 class ScheduleOut(TypedDict):
-    """A schedule, and what came of it."""
+    """A schedule's settings and status."""
 
     schedule: str
     cron: NotRequired[_Cron]
@@ -122,39 +122,39 @@ class ScheduleOut(TypedDict):
     queue: NotRequired[str]
     topic: NotRequired[str]
     routing_key: NotRequired[_RoutingKey]
-    message: Annotated[dict[str, Any], said("As it can be put again.")]
+    message: Annotated[dict[str, Any], said("The message, in the form that a PUT accepts.")]
     overlap: _Overlap
     catch_up: _CatchUp
     paused: bool
     created: Time
-    next: Annotated[list[Time], said("Times to come; none while it is paused.")]
+    next: Annotated[list[Time], said("The next occurrences; empty while paused.")]
     sent: Count
-    skipped: Annotated[Count, said("Times left out because the message before was still there.")]
+    skipped: Annotated[Count, said("Occurrences skipped because the previous message was still in the queue.")]
     changed: NotRequired[Time]
     last: NotRequired[LastOut]
     last_skipped: NotRequired[Time]
-    last_missed: NotRequired[Annotated[Time, said("From when on times were left out, by catch_up, the last time.")]]
+    last_missed: NotRequired[Annotated[Time, said("The start of the latest run of missed occurrences.")]]
     last_error: NotRequired[ErrorOut]
 
 
 class SchedulesOut(TypedDict):
-    """Schedules in order of name."""
+    """Schedules, ordered by name."""
 
     schedules: list[ScheduleOut]
 
 
-# --- reading ----------------------------------------------------------------------------------------------------------
+# --- requests ---------------------------------------------------------------------------------------------------------
 
 
 def _name(request: web.Request) -> str:
     name = request.match_info["schedule"]
     if not SCHEDULE_NAME.fullmatch(name):
-        raise invalid("schedule", "this is no name for a schedule", "Use 1 to 80 of A-Z a-z 0-9 _ and -.", 80)
+        raise invalid("schedule", "not a valid schedule name", "Use 1 to 80 of A-Z a-z 0-9 _ and -.", 80)
     return name
 
 
 def _plan(wish: ScheduleIn | PackedScheduleIn) -> Plan:
-    """The plan that is asked for. Raises `Problem`."""
+    """Validate the request and build its plan. Raises `Problem`."""
     _check_timing(wish)
     _check_target(wish)
     body, properties, options = _message(wish)
@@ -179,20 +179,20 @@ def _plan(wish: ScheduleIn | PackedScheduleIn) -> Plan:
         too_long = len(getattr(plan, error.field)) > _LIMITS.get(error.field, inf)
         limit = _LIMITS[error.field] if too_long else None
         detail = f"character {error.position + 1}: {error.reason}" if error.field == "cron" else error.reason
-        raise invalid(f"$.{error.field}", detail, "docs/use/schedules.md has the rules, and examples.", limit) from None
+        raise invalid(f"$.{error.field}", detail, "See docs/use/schedules.md for the syntax.", limit) from None
     return plan
 
 
 def _check_timing(wish: _Plan) -> None:
     if wish.cron is UNSET and wish.every_ms is UNSET:
-        raise invalid("$.cron", "a schedule has a cron or an every_ms", "Give one of them.")
+        raise invalid("$.cron", "a schedule needs cron or every_ms", "Send one of them.")
     if wish.cron == "":
-        raise invalid("$.cron", "this is no cron expression", 'Write five fields: "0 9 * * MON-FRI".')
+        raise invalid("$.cron", "the cron expression is empty", 'Write five fields: "0 9 * * MON-FRI".')
     if wish.every_ms is not UNSET:
         if wish.cron is not UNSET:
-            raise invalid("$.every_ms", "there is a cron as well", "Give one of them.")
+            raise invalid("$.every_ms", "cannot be combined with cron", "Send only one of them.")
         if wish.time_zone is not UNSET:
-            raise invalid("$.time_zone", "an interval is the same in every time zone", "Leave it out.")
+            raise invalid("$.time_zone", "does not apply to an interval", "Omit it.")
         if not SCHEDULE_EVERY_MS_MIN <= wish.every_ms <= SCHEDULE_EVERY_MS_MAX:
             limit = SCHEDULE_EVERY_MS_MIN if wish.every_ms < SCHEDULE_EVERY_MS_MIN else SCHEDULE_EVERY_MS_MAX
             raise out_of_range("$.every_ms", SCHEDULE_EVERY_MS_MIN, SCHEDULE_EVERY_MS_MAX, limit)
@@ -201,41 +201,41 @@ def _check_timing(wish: _Plan) -> None:
 def _check_target(wish: _Plan) -> None:
     if wish.topic is UNSET:
         if wish.routing_key is not UNSET:
-            raise invalid("$.routing_key", "only what is published has a routing key", "Name a topic, or leave it out.")
+            raise invalid("$.routing_key", "a routing key needs a topic", "Name a topic, or omit the routing key.")
         if wish.queue is UNSET or not QUEUE_NAME.fullmatch(wish.queue):
-            raise invalid("$.queue", "the name of a queue is needed", "Say where to send: a queue, or a topic.")
+            raise invalid("$.queue", "a valid queue name is required", "Name a queue or a topic as the destination.")
         return
     if wish.queue is not UNSET:
-        raise invalid("$.topic", "there is a queue as well", "Give one of them.")
+        raise invalid("$.topic", "cannot be combined with queue", "Send only one of them.")
     if not TOPIC_NAME.fullmatch(wish.topic):
-        raise invalid("$.topic", "this is no name for a topic", "Use the name of one that there is.")
+        raise invalid("$.topic", "not a valid topic name", "Use the name of an existing topic.")
     if wish.overlap == "skip":
-        raise invalid("$.overlap", "a message that was published is in no one queue", "Leave it out, or name a queue.")
+        raise invalid("$.overlap", "skip is not supported for topics", "Omit it, or send to a queue.")
     if wish.routing_key is not UNSET and len(wish.routing_key) > ROUTING_CHARACTERS_MAX:
-        detail = f"it has at most {ROUTING_CHARACTERS_MAX} characters"
+        detail = f"must have at most {ROUTING_CHARACTERS_MAX} characters"
         raise invalid("$.routing_key", detail, "Shorten it.", ROUTING_CHARACTERS_MAX)
 
 
 def _message(wish: ScheduleIn | PackedScheduleIn) -> tuple[bytes, bytes, Options]:
-    """Body, properties and options of the message. Raises `Problem`."""
+    """Return the body, properties and options of the schedule's message. Raises `Problem`."""
     message, field = wish.message, "$.message"
     if message is UNSET:
         raise invalid(field, "a schedule needs a message", "Give it a body.")
     if message.at is not UNSET:
-        raise invalid(f"{field}.at", "every message would be for the same time", "Use delay_ms, or leave it out.")
+        raise invalid(f"{field}.at", "a scheduled message cannot have a fixed due time", "Use delay_ms, or omit it.")
     body, properties = encode_message(message, field)
     if len(body) + len(properties) > SCHEDULE_MESSAGE_BYTES_MAX:
-        detail = f"body and attributes have at most {SCHEDULE_MESSAGE_BYTES_MAX} bytes"
+        detail = f"body and attributes may have at most {SCHEDULE_MESSAGE_BYTES_MAX} bytes"
         raise invalid(field, detail, "Send a reference instead.", SCHEDULE_MESSAGE_BYTES_MAX, 413)
     runs = read_runs([message], [field])
     return body, properties, runs[0].options if runs else Options()
 
 
-# --- telling ----------------------------------------------------------------------------------------------------------
+# --- responses --------------------------------------------------------------------------------------------------------
 
 
 def _schedule(schedule: Schedule, shown: int, *, raw: bool) -> dict[str, Any]:
-    """A schedule as clients see it."""
+    """Return a schedule as a response object."""
     plan = schedule.plan
     timing = {"cron": plan.cron, "time_zone": plan.time_zone} if plan.cron else {"every_ms": plan.every_ms}
     target = {"queue": plan.queue} if plan.queue else {"topic": plan.topic, "routing_key": plan.routing_key}
@@ -275,7 +275,7 @@ def _times(schedule: Schedule, count: int) -> list[str]:
 
 
 def _message_of(plan: Plan, *, raw: bool) -> dict[str, Any]:
-    """The message, in the form in which it can be put again."""
+    """Return the schedule's message in the form that a PUT accepts."""
     options, plain = plan.options, Options()
     out = decode_part(StoredMessage(memoryview(plan.body + plan.properties), len(plan.body)), raw=raw)
     for name in ("priority", "group", "key", "delay_ms", "ttl_ms", "dedup_id", "producer"):
@@ -288,7 +288,7 @@ def _message_of(plan: Plan, *, raw: bool) -> dict[str, Any]:
 
 
 async def put_schedule(request: web.Request) -> web.Response:
-    """Create a schedule that sends a message at times, or replace it. What has been sent stays sent."""
+    """Create or replace a schedule. Messages that it has already sent stay."""
     name = _name(request)
     plan = _plan(await read_either(request, ScheduleIn, PackedScheduleIn))
     put = (await submit(request, PutSchedule(name, plan))).outcome
@@ -298,7 +298,7 @@ async def put_schedule(request: web.Request) -> web.Response:
 
 
 async def list_schedules(request: web.Request) -> web.Response:
-    """List schedules in order of name."""
+    """List schedules by name."""
     limit = integer(request, "limit", 100, 1, 1000)
     (found, _), headers = await query(request, ListSchedules(request.query.get("after", ""), limit))
     raw = wants_msgpack(request)
@@ -308,20 +308,20 @@ async def list_schedules(request: web.Request) -> web.Response:
 
 
 async def get_schedule(request: web.Request) -> web.Response:
-    """One schedule: what it sends when, and what came of it."""
+    """Get a schedule's settings and status."""
     (found, _), headers = await query(request, GetSchedule(_name(request)))
     return answer(request, _schedule(found.schedule, NEXT_SHOWN, raw=wants_msgpack(request)), headers=headers)
 
 
 async def pause_schedule(request: web.Request) -> web.Response:
-    """Pause a schedule, or have it go on, whatever else changes meanwhile."""
+    """Pause or resume a schedule, without changing its other settings."""
     name, wish = _name(request), await read(request, PauseIn)
     await submit(request, PauseSchedule(name, wish.paused))
     return web.Response(status=204, headers={"Server": SERVER})
 
 
 async def delete_schedule(request: web.Request) -> web.Response:
-    """Forget a schedule."""
+    """Delete a schedule."""
     await submit(request, DeleteSchedule(_name(request)))
     return web.Response(status=204, headers={"Server": SERVER})
 

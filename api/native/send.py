@@ -1,4 +1,4 @@
-"""Send: messages from a request to the block that the cluster keeps."""
+"""The send route, which validates messages and encodes them into the block that the cluster stores."""
 
 from __future__ import annotations
 
@@ -27,7 +27,9 @@ from trimaran.storage.operations.send import Send, Sent
 from trimaran.storage.options import Run
 
 AT_ONCE = 64
-"""Messages of a batch that are checked and encoded before others are served: 5 ms if each has all it may have."""
+"""Number of messages encoded between chances to yield to the event loop. This takes up to 5 ms with the largest
+options.
+"""
 
 
 class SendIn(MessageIn):
@@ -37,14 +39,14 @@ class SendIn(MessageIn):
     messages: Batch[MessageIn] | UnsetType = UNSET
 
     def members(self) -> int:
-        """The list, and those of its messages."""
+        """Count the list and the fields of its messages."""
         if self.messages is UNSET:
             return MessageIn.members(self)
         return 1 + sum([message.members() for message in self.messages])
 
 
 class PackedSendIn(PackedMessageIn):
-    """One message, or a list of messages, in msgpack."""
+    """One message, or a list of messages, in MessagePack."""
 
     messages: Batch[PackedMessageIn] | UnsetType = UNSET
 
@@ -58,13 +60,13 @@ class SentMessageOut(msgspec.Struct):
 
 
 class SentOut(msgspec.Struct):
-    """The messages that were sent, in their order."""
+    """The sent messages, in request order."""
 
     messages: list[SentMessageOut]
 
 
 async def send_messages(request: web.Request) -> web.Response:
-    """Send one message or a batch, all or none."""
+    """Send a message or an atomic batch."""
     name = queue_name(request)
     if is_event(request):
         batch: Sequence[MessageIn | PackedMessageIn]
@@ -81,7 +83,7 @@ async def send(
     place: str,
     trace: Mapping[str, str] | None = None,
 ) -> SentOut:
-    """Send the messages of a request. `place` and `trace`: see `encode_batch`."""
+    """Send a request's messages. See `encode_batch` for `place` and `trace`."""
     runs, block = await encode_batch(batch, place, trace)
     if len(block) > OPERATION_BYTES_MAX - ENVELOPE_BYTES:
         raise too_large(OPERATION_BYTES_MAX)
@@ -90,21 +92,23 @@ async def send(
 
 
 def batch_of(wish: SendIn | PackedSendIn) -> tuple[Sequence[MessageIn | PackedMessageIn], str]:
-    """Messages to send, and where each stands in the request. Raises `Problem`."""
+    """Return the request's messages, and the template of their JSON paths. Raises `Problem`."""
     if wish.messages is UNSET:
         return [wish], "$"
     if msgspec.structs.astuple(wish).count(UNSET) < len(wish.__struct_fields__) - 1:
-        raise invalid("$.messages", "there is a message beside the list", "Put every message into the list.")
+        raise invalid(
+            "$.messages", "cannot be combined with the fields of a single message", "Put every message into the list."
+        )
     return wish.messages, BATCH_PLACE
 
 
 async def encode_batch(
     batch: Sequence[MessageIn | PackedMessageIn], place: str, trace: Mapping[str, str] | None = None
 ) -> tuple[list[Run], bytes]:
-    """The options of messages to send, and their block. Raises `Problem`.
+    """Return the messages' options and their encoded block. Raises `Problem`.
 
-    place: where each stands. trace: attributes that a message without a trace of its own gets, see
-    `api.native.tracing`.
+    `place` is the template of a message's JSON path, for errors. `trace` has the attributes to add to messages without
+    a trace context (`api.native.tracing`).
     """
     if trace:
         carry(trace, batch)
@@ -124,7 +128,7 @@ def _places(place: str, count: int) -> tuple[str, ...]:
 
 
 def sent_messages(sent: Sent) -> list[SentMessageOut]:
-    """Each message of a send with its id, in their order."""
+    """Return the id of each sent message, in request order."""
     at = timestamp(sent.at_ms)
     if not sent.runs:
         return [SentMessageOut(message_id, at) for message_id in range(sent.message_id, sent.message_id + sent.count)]

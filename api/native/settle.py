@@ -1,4 +1,4 @@
-"""Settle leases: ack, nack and extend, by receipts."""
+"""The ack, nack and extend routes."""
 
 from __future__ import annotations
 
@@ -25,47 +25,49 @@ from trimaran.storage.operations.checks import SPANS_MAX, spans_of
 from trimaran.storage.operations.settle import Ack, Claim, Extend, Nack
 
 NACKS_AT_ONCE = 100
-"""Messages that one operation nacks: one that moves to a dead-letter queue costs several times as much as an ack."""
+"""Maximum messages in one nack operation. Moving a message to a dead-letter queue costs several times as much as an
+ack.
+"""
 CLAIMS_AT_ONCE = ENTRY_COST_MAX
-"""Runs of neighbouring receipts that one operation acks or extends, if they lie close together."""
+"""Maximum runs of consecutive receipts in one ack or extend operation, if their ids are close together."""
 
 Reason = Annotated[str, text(REASON_BYTES_MAX, least=0)]
 Notes = Annotated[
     dict[str, Annotated[str, text(NOTE_BYTES_MAX, least=0)]],
-    said("What is left with the messages, by receipt: how far they are, or what came of them."),
+    said("Progress reports or results to attach to the messages, by receipt."),
 ]
 
 
 class AckIn(Wish):
-    """Messages that are done."""
+    """Messages to ack."""
 
     receipts: Receipts
     notes: Notes = {}
 
     def members(self) -> int:
-        """Those given, and the notes."""
+        """Count the given fields and the notes."""
         return 1 + bool(self.notes) + len(self.notes)
 
 
 class NackIn(Wish):
-    """Messages that were not handled."""
+    """Messages to nack."""
 
     receipts: Receipts
     delay_ms: Hold | UnsetType = UNSET
     reason: Reason = ""
-    failed: Annotated[bool, said("false: they were not worked on, so this delivery was no attempt.")] = True
-    give_up: Annotated[bool, said("They never will be handled: dead letters now, whatever attempts are left.")] = False
+    failed: Annotated[bool, said("If false, the delivery does not count as an attempt.")] = True
+    give_up: Annotated[bool, said("Dead-letter the messages now, even if attempts remain.")] = False
 
 
 class ExtendIn(Wish):
-    """Messages that take longer."""
+    """Messages whose leases to extend."""
 
     receipts: Receipts
     lease_ms: Lease
     notes: Notes = {}
 
     def members(self) -> int:
-        """Those given, and the notes."""
+        """Count the given fields and the notes."""
         return 2 + bool(self.notes) + len(self.notes)
 
 
@@ -73,22 +75,22 @@ _Done = Literal["acked", "nacked", "extended"]
 
 
 class ResultOut(msgspec.Struct):
-    """The result for a receipt. stale: the message is not held under it any more. invalid: it is no receipt."""
+    """The result for one receipt. `stale`: it no longer holds the message. `invalid`: it is malformed."""
 
     receipt: str
     status: Literal["acked", "nacked", "extended", "stale", "invalid"]
 
 
 class ResultsOut(msgspec.Struct):
-    """The result for each receipt, in their order."""
+    """The result for each receipt, in request order."""
 
     results: list[ResultOut]
 
 
 async def ack_messages(request: web.Request) -> web.Response:
-    """Ack messages: they are done, and go."""
+    """Ack messages, which removes them from the queue."""
     name, wish = queue_name(request), await read(request, AckIn)
-    idempotency_key(request)  # is refused also where nothing is asked for
+    idempotency_key(request)  # validate the header even if no operation is submitted
     return answer(request, await ack(partial(submit, request), name, wish, request.config_dict[CLIENT]))
 
 
@@ -100,43 +102,43 @@ async def ack(ask: Submit, queue: str, wish: AckIn, client: ClusterClient) -> Re
 
 
 async def nack_messages(request: web.Request) -> web.Response:
-    """Nack messages that were not handled: they are delivered again."""
+    """Nack messages, so that they are delivered again."""
     name, wish = queue_name(request), await read(request, NackIn)
     check_nack(wish, "$")
     return await _settle(request, wish.receipts, "nacked", partial(nack_of, name, wish))
 
 
 def check_nack(wish: NackIn, place: str) -> None:
-    """Raises `Problem` for what a nack cannot say."""
+    """Raise `Problem` if the nack's fields are invalid or contradict each other."""
     check_text(wish.reason, REASON_BYTES_MAX, f"{place}.reason", empty=True)
     if wish.give_up and not wish.failed:
-        raise invalid(f"{place}.give_up", "what was not worked on cannot be given up", "Leave out failed, or give_up.")
+        raise invalid(f"{place}.give_up", "cannot be combined with failed: false", "Omit one of them.")
 
 
 def nack_of(queue: str, wish: NackIn, claims: list[Claim]) -> Nack:
-    """The operation for a nack of these messages."""
-    delay_ms = -1 if wish.delay_ms is UNSET else wish.delay_ms  # the queue's backoff says
+    """Build the nack operation for these claims."""
+    delay_ms = -1 if wish.delay_ms is UNSET else wish.delay_ms  # -1: use the queue's backoff
     return Nack(queue, claims, delay_ms, wish.reason, unseen=not wish.failed, give_up=wish.give_up)
 
 
 async def extend_leases(request: web.Request) -> web.Response:
-    """Extend the leases of messages that take longer."""
+    """Extend the leases of messages."""
     name, wish = queue_name(request), await read(request, ExtendIn)
     return await _settle(request, wish.receipts, "extended", partial(extend_of, name, wish))
 
 
 def ack_of(queue: str, wish: AckIn, claims: list[Claim]) -> Ack:
-    """The operation for an ack of these messages. Raises `Problem` for notes of others."""
+    """Build the ack operation for these claims. Raises `Problem` if a note's receipt is not in the request."""
     return Ack(queue, claims, notes=_by_id(wish))
 
 
 def extend_of(queue: str, wish: ExtendIn, claims: list[Claim]) -> Extend:
-    """The operation for an extension of these messages. Raises `Problem` for notes of others."""
+    """Build the extend operation for these claims. Raises `Problem` if a note's receipt is not in the request."""
     return Extend(queue, claims, wish.lease_ms, notes=_by_id(wish))
 
 
 def _by_id(wish: AckIn | ExtendIn) -> dict[int, str]:
-    """The notes by the ids of their messages."""
+    """Return the request's notes by message id."""
     notes: dict[int, str] = {}
     given = set(wish.receipts) if wish.notes else set()
     for receipt, note in wish.notes.items():
@@ -144,7 +146,7 @@ def _by_id(wish: AckIn | ExtendIn) -> dict[int, str]:
         proven = read_receipt(receipt) if receipt in given else None
         if proven is None:
             raise invalid(
-                "$.notes", f"{receipt:.40} is not among the receipts", "Leave a note by a receipt given beside."
+                "$.notes", f"{receipt:.40} is not among the receipts", "Key each note by a receipt in this request."
             )
         notes[proven[0]] = note
     return notes
@@ -154,7 +156,7 @@ async def _settle(
     request: web.Request, receipts: list[str], done: _Done, operation: Callable[[list[Claim]], Ack | Nack | Extend]
 ) -> web.Response:
     settling = read_receipts(receipts)
-    idempotency_key(request)  # is refused also where nothing is asked for
+    idempotency_key(request)  # validate the header even if no operation is submitted
     stale = await settle(partial(submit, request), settling.claims, operation, request.config_dict[CLIENT])
     return answer(request, _results(receipts, settling, stale, done))
 
@@ -170,9 +172,9 @@ def _results(receipts: list[str], settling: Settling, stale: set[tuple[int, int]
 async def settle(
     ask: Submit, claims: list[Claim], operation: Callable[[list[Claim]], Ack | Nack | Extend], client: ClusterClient
 ) -> set[tuple[int, int]]:
-    """Settle claims, so many at a time that others are served in between.
+    """Settle claims in several operations if there are many, so that other requests can run in between.
 
-    Returns message id and token of what was not held.
+    Returns the message id and token of each stale receipt.
     """
     stale: set[tuple[int, int]] = set()
     for piece, asked in enumerate(_pieces(operation(claims), client) if claims else ()):
@@ -190,7 +192,7 @@ def _pieces(whole: Ack | Nack | Extend, client: ClusterClient) -> list[Ack | Nac
         return [replace(whole, claims=claims) for claims in in_pieces(whole.claims, NACKS_AT_ONCE)]
     if len(whole.claims) <= SPANS_MAX:
         return [whole]
-    # Pieces are remembered by number under an Idempotency-Key, so all gateways must cut a request in the same places.
+    # Pieces are remembered by number under an Idempotency-Key, so all gateways must split a request identically.
     spans_max = SPANS_MAX if client.status().level >= 8 else CLAIMS_AT_ONCE
     pieces: list[Ack | Nack | Extend] = []
     for claims in _cut(whole.claims, spans_max):
@@ -200,7 +202,7 @@ def _pieces(whole: Ack | Nack | Extend, client: ClusterClient) -> list[Ack | Nac
 
 
 def _cut(claims: list[Claim], spans_max: int) -> Iterator[list[Claim]]:
-    """Divide claims, in their order, so that no piece has too many of them or touches too many chunks."""
+    """Split claims, in order, so that no piece has too many claims or touches too many chunks."""
     piece, spans = list[Claim](), set[int]()
     for claim in claims:
         spans |= spans_of([claim])

@@ -1,6 +1,7 @@
 """Shortcuts for sends, receives and acks (`api.http.hot_path`).
 
-A shortcut only keeps what a head has said. The body goes to the functions that the route's handler calls.
+A shortcut only caches the meaning of a request head. The body goes to the same functions that the route's handler
+calls.
 """
 
 from __future__ import annotations
@@ -22,14 +23,14 @@ from trimaran.api.native.tracing import TRACEPARENT
 
 _NO_HEADERS = CIMultiDictProxy(CIMultiDict[str]())
 _OF_ONE_REQUEST = (TRACEPARENT, "ce-specversion")
-"""Headers that say something about this very request or its messages."""
+"""Headers whose values are specific to one request, and so prevent a shortcut."""
 
 
 class _Shortcut:
     status = 200
 
     def __init__(self, request: web.Request) -> None:
-        # An answer needs no headers of its request, and a hundred short ones would take 25 KiB.
+        # Drop the headers: a response does not need them, and a hundred short ones would take 25 KiB.
         self.message = request._message._replace(headers=_NO_HEADERS, raw_headers=())
         self.route, self.media_type = route_of(request), answer_type(request)
         self._queue, self._form, self._asker = queue_name(request), media_type(request), Asker(request)
@@ -73,7 +74,7 @@ _KINDS: dict[object, type[_Send | _Receive | _Ack]] = {
 
 
 def shortcut_for(request: web.Request) -> _Send | _Receive | _Ack | None:
-    """Make the shortcut for a request that was served, if its head means the same with any other body."""
+    """Return a shortcut for a served request, or None if its head cannot be reused with other bodies."""
     kind = _KINDS.get(request.match_info.handler)
     if kind is None or GRANT not in request or request[GRANT].access_index is None:
         return None

@@ -1,4 +1,4 @@
-"""The seed's API: send, receive and list on one queue called `default`, which exists from its first use."""
+"""The simple API: send, receive, ack and list on the queue `default`, which is created on first use."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ class SeedMessage(Wish):
 
 
 class SeedAck(Wish):
-    """A message that is done."""
+    """A message to ack."""
 
     receipt: str
 
@@ -56,7 +56,7 @@ class SeedSent(msgspec.Struct):
 
 
 class SeedListed(TypedDict):
-    """A message of the queue."""
+    """A message in the queue."""
 
     message_id: Id
     content: str
@@ -64,7 +64,7 @@ class SeedListed(TypedDict):
 
 
 class SeedReceived(TypedDict, total=False):
-    """A message that was received; empty: there was none."""
+    """A received message, or an empty object if none was available."""
 
     message_id: Id
     content: str
@@ -73,7 +73,7 @@ class SeedReceived(TypedDict, total=False):
 
 
 class SeedPage(TypedDict):
-    """Messages of the queue."""
+    """Messages in the queue."""
 
     messages: list[SeedListed]
 
@@ -96,7 +96,7 @@ async def _on_default(request: web.Request, operation: Returns[OutcomeT], block:
 
 
 async def send_to_default(request: web.Request) -> web.Response:
-    """Send a new message to the queue."""
+    """Send a message to the default queue."""
     text = (await read(request, SeedMessage)).message
     block = encode_block([(text.encode(), b"")])
     sent = (await _on_default(request, Send(QUEUE, 1), block)).outcome
@@ -114,7 +114,7 @@ async def receive_from_default(request: web.Request) -> web.Response:
 
 
 async def list_default(request: web.Request) -> web.Response:
-    """All messages in the queue, a page at a time."""
+    """List the messages in the default queue, one page at a time."""
     after = integer(request, "after", 0, 0, MESSAGE_ID_MAX)
     limit = integer(request, "limit", BATCH_MESSAGES_MAX, 1, BATCH_MESSAGES_MAX)
     page, block = await _on_default(request, Browse(QUEUE, after, limit))
@@ -130,7 +130,7 @@ async def ack_to_default(request: web.Request) -> web.Response:
     """Ack a message that was received."""
     text = (await read(request, SeedAck)).receipt
     claims = read_receipts([text]).claims
-    idempotency_key(request)  # is refused also where nothing is asked for
+    idempotency_key(request)  # validate the header even if no operation is submitted
     stale = await settle(partial(submit, request), claims, lambda asked: Ack(QUEUE, asked), request.config_dict[CLIENT])
     return answer(request, SeedAcked(text, "stale" if stale else "acked" if claims else "invalid"))
 

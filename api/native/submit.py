@@ -1,4 +1,4 @@
-"""The one door from the native API to the cluster: rights are asked for here, refusals become problems."""
+"""The native API's only path to the cluster. It checks permissions, and turns refusals into HTTP problems."""
 
 from __future__ import annotations
 
@@ -36,11 +36,11 @@ from trimaran.storage.operations.refusals import Refused
 
 CLIENT = web.AppKey("client", ClusterClient)
 ENVELOPE_BYTES = 1024
-"""Room for the rest of an operation beside its block: names, digests, headers."""
+"""Bytes reserved for the parts of an operation other than its block: names, digests and headers."""
 
 
 class Submit(Protocol):
-    """`submit`, on behalf of one request."""
+    """`submit`, bound to one request."""
 
     def __call__(
         self,
@@ -50,11 +50,11 @@ class Submit(Protocol):
         piece: int = 0,
         as_problem: Callable[[Refused], Problem] = refused,
     ) -> Awaitable[Reply[OutcomeT]]:
-        """Have the cluster carry out an operation."""
+        """Submit an operation to the cluster."""
 
 
 class Asker:
-    """The sender of a request that was let in. It keeps nothing of the request or its connection."""
+    """Submits operations for an authenticated client. It holds no reference to the request or its connection."""
 
     __slots__ = ("_client", "_grant", "_keys", "_timeout_ms")
 
@@ -72,9 +72,9 @@ class Asker:
         piece: int = 0,
         as_problem: Callable[[Refused], Problem] = refused,
     ) -> Awaitable[Reply[OutcomeT]]:
-        """Do as `submit` does, for a further request of the same sender.
+        """Like `submit`, for a later request from the same client.
 
-        keyed: the scope of its Idempotency-Key, the key, and its body; None: it has no key.
+        `keyed` is the request's Idempotency-Key as (scope, key, request body), or None if it has none.
         """
         operation = granted(_counted(self._grant) if piece else self._grant, operation)
         old = None
@@ -94,9 +94,9 @@ class Asker:
         as_problem: Callable[[Refused], Problem],
         old: Digests | None = None,
     ) -> Reply[OutcomeT]:
-        """Have the cluster carry out an operation that was admitted. Raises as `submit`.
+        """Submit an operation that has passed the permission checks. Raises the same errors as `submit`.
 
-        old: the digests that its Idempotency-Key had before a store migration, while records of those may exist.
+        `old` has the digests that its Idempotency-Key had before a store migration, while such records may exist.
         """
         if old is not None and isinstance(operation, Keyed):
             new = operation.key, operation.fingerprint
@@ -121,10 +121,11 @@ async def submit(
     piece: int = 0,
     as_problem: Callable[[Refused], Problem] = refused,
 ) -> Reply[OutcomeT]:
-    """Have the cluster carry out an operation. Raises `Problem` for refusals, and `ClusterError`.
+    """Submit an operation to the cluster. Raises `Problem` for a refusal, and `ClusterError`.
 
-    keyed: the request's Idempotency-Key, if there is one, stands for this operation. as_problem: makes the problem of a
-    refusal. piece: which of several operations of one request this is; each is remembered by itself.
+    keyed: whether the request's Idempotency-Key, if any, applies to this operation.
+    piece: the operation's index, if the request is split into several. Each is deduplicated separately.
+    as_problem: converts a refusal to a problem.
     """
     if piece:
         request[GRANT] = _counted(request[GRANT])
@@ -133,19 +134,19 @@ async def submit(
     old = None
     if key is not None:
         owner = request[GRANT].owner
-        if isinstance(operation, CreateAccessKey):  # the first one may be asked for again with itself
+        if isinstance(operation, CreateAccessKey):  # the request for the first key may be retried using that very key
             owner = ""
         named, whole = await idempotency(request, _key_of(key, piece), owner)
         operation = _keyed(operation, named, whole, owner)
         if request.config_dict[CLIENT].has_old_idempotency_keys and not piece:
             old = KeyScope(request).name(key, ""), whole
     if len(block) > AT_ONCE_BYTES:
-        await asyncio.sleep(0)  # it took a while to put together, and is copied on its way
+        await asyncio.sleep(0)  # yield between building a large block and copying it into the frame
     return await Asker(request).carry_out(hold_of(request), operation, block, as_problem, old)
 
 
 def _counted(grant: Grant) -> Grant:
-    """The grant for a request's further operations: for quotas it is one request, and was counted."""
+    """Return the grant for a request's later operations. The request has already been counted for rate quotas."""
     return grant._replace(throttle=None)
 
 
@@ -154,7 +155,7 @@ def _key_of(key: str, piece: int) -> str:
 
 
 def _keyed(operation: Operation, named: bytes, whole: bytes, owner: str) -> Keyed:
-    if isinstance(operation, Receive):  # who goes away may ask without waiting for what it had by then
+    if isinstance(operation, Receive):  # a client that is shutting down retries without a wait, to collect its leases
         whole = _receive_fingerprint(operation)
     return Keyed(named, whole, under_key(operation, named), owner)  # type: ignore[arg-type]
 
@@ -175,9 +176,9 @@ def _receive_fingerprint(receive: Receive) -> bytes:
 async def query(
     request: web.Request, operation: Returns[OutcomeT], *, as_problem: Callable[[Refused], Problem] = refused
 ) -> tuple[Reply[OutcomeT], dict[str, str]]:
-    """Answer a query, and the headers that say how stale the answer may be if ?consistency=local allows that.
+    """Run a query, and return the reply and the response headers, which report staleness for ?consistency=local.
 
-    Raises `Problem` for refusals, made by `as_problem`, and `ClusterError`.
+    Raises `ClusterError`, and for a refusal the `Problem` that `as_problem` returns.
     """
     if choice(request, "consistency", "linearizable", "local") == "linearizable":
         return await submit(request, operation, as_problem=as_problem), {}
@@ -196,23 +197,23 @@ async def query(
 async def look_here(
     request: web.Request, operation: Returns[OutcomeT], timeout_ms: int | None = None
 ) -> LocalReadResponse[OutcomeT | Refused]:
-    """Ask this node's own replica, however stale it is. Raises `Problem` and `ClusterError`."""
+    """Run a query on this node's replica, which may be stale. Raises `Problem` and `ClusterError`."""
     return await look_on(request, admitted(request, operation, here=True), timeout_ms)
 
 
 async def look_on(
     request: web.Request, operation: Returns[OutcomeT], timeout_ms: int | None = None
 ) -> LocalReadResponse[OutcomeT | Refused]:
-    """Ask it for more, on behalf of a request that was admitted and is counted. Raises `ClusterError`.
+    """Run a further local query for a request that is already authorised and counted. Raises `ClusterError`.
 
-    What the operation is bound to, `Grant.bound` has said.
+    The caller must have restricted the operation with `Grant.bound`.
     """
     app = request.config_dict
     return await app[CLIENT].read_local(operation, timeout_ms=timeout_ms or app[SETTINGS].request_timeout_ms)
 
 
 def under_key(operation: Operation, key: bytes) -> Operation:
-    """A receive repeated under its key must come to the same lease: its token is then made from the key."""
+    """Derive a receive's lease token from its Idempotency-Key, so that a retry gets the same lease."""
     if not isinstance(operation, Receive):
         return operation
     digest = hashlib.blake2b(key, digest_size=8, person=b"lease-token").digest()

@@ -1,4 +1,4 @@
-"""Topics, and their subscriptions: which of a topic's messages go to which queues."""
+"""Routes for topics and their subscriptions."""
 
 from __future__ import annotations
 
@@ -35,8 +35,8 @@ from trimaran.storage.operations.topics import (
     TopicInfo,
 )
 
-_Spare = Annotated[QueueName | None, said("Gets what the queue does not take.")]
-_DedupScope = Annotated[Literal["topic", "group"], said("Where a fifo topic compares dedup ids; at first, the topic.")]
+_Spare = Annotated[QueueName | None, said("Takes the messages that the queue rejects.")]
+_DedupScope = Annotated[Literal["topic", "group"], said("Where a FIFO topic compares dedup ids. Defaults to topic.")]
 
 
 class TopicIn(Wish):
@@ -47,7 +47,7 @@ class TopicIn(Wish):
 
 
 class SubscriptionIn(Wish):
-    """The messages of a topic that go to a queue; without a filter, all that fit the pattern."""
+    """A subscription, which sends a topic's messages to a queue if they match its pattern and filter."""
 
     queue: QueueName
     pattern: RoutingKey = "#"
@@ -57,7 +57,7 @@ class SubscriptionIn(Wish):
 
 
 class TopicPutOut(msgspec.Struct):
-    """A topic that was put."""
+    """A topic that was created or already existed."""
 
     topic: str
     fifo: bool
@@ -71,12 +71,12 @@ class TopicOut(msgspec.Struct):
     fifo: bool
     created: Time
     subscriptions: Count
-    published: Annotated[Count, said("So many messages so far: also the id of the latest.")]
-    labels: Annotated[dict[str, str], said("Its attributes and tags of SNS.")] | UnsetType = UNSET
+    published: Annotated[Count, said("The number of published messages, which is also the latest id.")]
+    labels: Annotated[dict[str, str], said("The topic's SNS attributes and tags.")] | UnsetType = UNSET
 
 
 class TopicsOut(msgspec.Struct):
-    """Topics in order of name."""
+    """Topics, ordered by name."""
 
     topics: list[TopicOut]
 
@@ -92,7 +92,7 @@ class _Subscribed(msgspec.Struct, kw_only=True):
 
 
 class SubscriptionPutOut(_Subscribed, kw_only=True):
-    """A subscription that was put."""
+    """A subscription that was created or replaced."""
 
     changed: bool
 
@@ -101,11 +101,11 @@ class SubscriptionOut(_Subscribed, kw_only=True):
     """A subscription."""
 
     created: Time
-    queue_exists: Annotated[bool, said("Else it takes nothing until there is such a queue.")]
+    queue_exists: Annotated[bool, said("If false, nothing is delivered until the queue is created.")]
 
 
 class SubscriptionsOut(msgspec.Struct):
-    """A topic's subscriptions in order of name."""
+    """A topic's subscriptions, ordered by name."""
 
     subscriptions: list[SubscriptionOut]
 
@@ -114,7 +114,7 @@ def _pattern(text: str) -> str:
     try:
         split_pattern(text)
     except PatternError as error:
-        raise invalid("$.pattern", str(error), "docs/use/topics.md has the language.", error.limit) from None
+        raise invalid("$.pattern", str(error), "See docs/use/filters.md for the syntax.", error.limit) from None
     return text
 
 
@@ -143,33 +143,33 @@ async def put_topic(request: web.Request) -> web.Response:
     labels = {}
     if wish.dedup_scope is not UNSET:
         if not wish.fifo:
-            raise invalid("$.dedup_scope", "only a fifo topic deduplicates", "Set fifo as well, or leave it out.")
+            raise invalid("$.dedup_scope", "only a fifo topic deduplicates", "Set fifo as well, or omit dedup_scope.")
         labels[SCOPE_LABEL] = GROUP_SCOPE if wish.dedup_scope == "group" else ""
     outcome = (await submit(request, PutTopic(topic, wish.fifo, labels))).outcome
     return answer(request, TopicPutOut(topic, wish.fifo, outcome.changed), 201 if outcome.created else 200)
 
 
 async def list_topics(request: web.Request) -> web.Response:
-    """List topics in order of name."""
+    """List topics by name."""
     limit = integer(request, "limit", 1000, 1, 1000)
     (found, _), headers = await query(request, ListTopics(request.query.get("after", ""), limit))
     return answer(request, TopicsOut([_topic(topic) for topic in found.topics]), headers=headers)
 
 
 async def get_topic(request: web.Request) -> web.Response:
-    """One topic."""
+    """Get a topic."""
     (found, _), headers = await query(request, GetTopic(queue_name(request, "topic")))
     return answer(request, _topic(found), headers=headers)
 
 
 async def delete_topic(request: web.Request) -> web.Response:
-    """Forget a topic and its subscriptions."""
+    """Delete a topic and its subscriptions."""
     await submit(request, DeleteTopic(queue_name(request, "topic")))
     return web.Response(status=204, headers={"Server": SERVER})
 
 
 async def put_subscription(request: web.Request) -> web.Response:
-    """Say which messages of a topic go to a queue."""
+    """Create or replace a subscription."""
     topic, name = queue_name(request, "topic"), queue_name(request, "subscription")
     wish = await read_either(request, SubscriptionIn, SubscriptionIn)
     check_queue(wish.queue, "$.queue")
@@ -195,7 +195,7 @@ async def put_subscription(request: web.Request) -> web.Response:
 
 
 async def list_subscriptions(request: web.Request) -> web.Response:
-    """List a topic's subscriptions in order of name."""
+    """List a topic's subscriptions by name."""
     limit = integer(request, "limit", 1000, 1, 1000)
     wanted = ListSubscriptions(queue_name(request, "topic"), request.query.get("after", ""), limit)
     (found, _), headers = await query(request, wanted)
@@ -204,7 +204,7 @@ async def list_subscriptions(request: web.Request) -> web.Response:
 
 
 async def get_subscription(request: web.Request) -> web.Response:
-    """One subscription."""
+    """Get a subscription."""
     wanted = ListSubscriptions(queue_name(request, "topic"), only=queue_name(request, "subscription"))
     (found, _), headers = await query(request, wanted)
     if not found.subscriptions:
@@ -215,7 +215,7 @@ async def get_subscription(request: web.Request) -> web.Response:
 
 
 async def delete_subscription(request: web.Request) -> web.Response:
-    """Forget a subscription."""
+    """Delete a subscription."""
     await submit(request, DeleteSubscription(queue_name(request, "topic"), queue_name(request, "subscription")))
     return web.Response(status=204, headers={"Server": SERVER})
 

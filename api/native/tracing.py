@@ -1,4 +1,4 @@
-"""W3C trace context: what a request to send names as its trace goes along with its messages, as attributes."""
+"""Copies a send request's W3C trace context into the attributes of its messages."""
 
 from __future__ import annotations
 
@@ -13,11 +13,13 @@ from trimaran.api.native.message_format import ATTRIBUTES_MAX, MessageIn, Packed
 TRACEPARENT, TRACESTATE = "traceparent", "tracestate"
 TRACEPARENT_FORM = re.compile(r"(?!ff)[0-9a-f]{2}-(?!0{32})[0-9a-f]{32}-(?!0{16})[0-9a-f]{16}-[0-9a-f]{2}", re.ASCII)
 TRACESTATE_FORM = re.compile(r"[ -~]{1,512}", re.ASCII)
-"""As long as every implementation passes it on: https://www.w3.org/TR/trace-context/#tracestate-limits"""
+"""512 characters is the length that every implementation must propagate:
+https://www.w3.org/TR/trace-context/#tracestate-limits
+"""
 
 
 def trace_of(request: web.Request) -> dict[str, str]:
-    """The trace that the request is part of, as attributes. What is no traceparent is ignored, as the standard says."""
+    """Return the request's trace context as attributes. An invalid traceparent is ignored, as the standard requires."""
     parent = request.headers.get("traceparent")
     if parent is None or not TRACEPARENT_FORM.fullmatch(parent):
         return {}
@@ -26,7 +28,7 @@ def trace_of(request: web.Request) -> dict[str, str]:
 
 
 def carry(trace: Mapping[str, str], messages: Iterable[MessageIn | PackedMessageIn]) -> None:
-    """Have the trace go along with messages that name none of their own, and have room for it."""
+    """Add the trace context to messages that have none and are below the limit on attributes."""
     if not trace:
         return
     for message in messages:

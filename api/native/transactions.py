@@ -1,6 +1,6 @@
-"""Transactions: what was received is settled and what follows from it is sent, all in one entry or not at all.
+"""The transaction route, which settles and sends messages atomically in one log entry.
 
-The steps are done in this order: acks, nacks, extends, sends; each as its own request would be.
+Steps run in the order acks, nacks, extends, sends. Each behaves like the separate request.
 """
 
 from __future__ import annotations
@@ -38,31 +38,32 @@ from trimaran.storage.operations.send import Send, Sent
 from trimaran.storage.operations.settle import Ack, Claim, Extend, Nack, Settled
 from trimaran.storage.operations.transactions import Transaction, count_messages
 
-# A transaction is applied in one tick, and a shard's loop may be held for 100 ms. The gateway knows neither the queues'
-# settings nor their chunks, so it assumes the worst. The costs are processor time: see `benchmarks/holds`.
+# A transaction is applied in one tick, which may block a shard's event loop for at most 100 ms. The gateway knows
+# neither the queues' settings nor their chunks, so it assumes the worst. The costs are CPU time, measured by
+# `benchmarks/holds`.
 RUN_US = 110
-"""Acking or extending one run of neighbouring receipts, in a queue with groups and a history."""
+"""Cost of acking or extending one run of consecutive receipts, in a queue with groups and a history."""
 NACK_US = 210
-"""Nacking one message into a dead-letter queue."""
+"""Cost of nacking one message into a dead-letter queue."""
 CHUNK_US = 260
-"""Reading and rewriting a full chunk in which no two neighbours are in the same state."""
+"""Cost of reading and rewriting a full chunk in which adjacent messages all differ in state."""
 BUDGET_US = 90_000
 
 
 class AcksIn(AckIn, kw_only=True):
-    """Messages of a queue that are done."""
+    """Messages to ack in one queue."""
 
     queue: QueueName
 
 
 class NacksIn(NackIn, kw_only=True):
-    """Messages of a queue that were not handled."""
+    """Messages to nack in one queue."""
 
     queue: QueueName
 
 
 class ExtendsIn(ExtendIn, kw_only=True):
-    """Messages of a queue that take longer."""
+    """Messages whose leases to extend in one queue."""
 
     queue: QueueName
 
@@ -75,14 +76,14 @@ class SendsIn(Wish):
 
 
 class PackedSendsIn(Wish):
-    """Messages to send to a queue, in msgpack."""
+    """Messages to send to a queue, in MessagePack."""
 
     queue: QueueName
     messages: Batch[PackedMessageIn]
 
 
 _S = TypeVar("_S")
-_STEPS = f"At most {TRANSACTION_STEPS_MAX} steps with {TRANSACTION_MESSAGES_MAX} receipts and messages in all."
+_STEPS = f"At most {TRANSACTION_STEPS_MAX} steps with {TRANSACTION_MESSAGES_MAX} receipts and messages in total."
 _Steps = Annotated[list[_S], msgspec.Meta(max_length=TRANSACTION_STEPS_MAX, description=_STEPS)]
 
 
@@ -93,13 +94,13 @@ class _Settlings(Wish):
 
 
 class TransactionIn(_Settlings):
-    """Steps that are done together, in this order: acks, nacks, extends, sends."""
+    """Steps that run atomically, in this order: acks, nacks, extends, sends."""
 
     wish_bytes_max = OPERATION_BYTES_MAX
     sends: _Steps[SendsIn] = []
 
     def members(self) -> int:
-        """The lists, those of their steps, and of the messages."""
+        """Count the lists, the fields of their steps, and the fields of the messages."""
         members = sum([2 * len(self.acks), 3 * len(self.extends), 2 * len(self.nacks), 2 * len(self.sends)])
         members += sum([(nack.delay_ms is not UNSET) + bool(nack.reason) for nack in self.nacks])
         notes = [each.notes for each in self.acks] + [each.notes for each in self.extends]
@@ -109,14 +110,15 @@ class TransactionIn(_Settlings):
 
 
 class PackedTransactionIn(_Settlings):
-    """Steps that are done together, in msgpack."""
+    """Steps that run atomically, in MessagePack."""
 
     sends: _Steps[PackedSendsIn] = []
 
 
 class _Step(NamedTuple):
-    """A step of the transaction, and where it stands in the request. `proven`: where in its list each receipt stands,
-    by what it proves."""
+    """A step of the transaction. `place` is its JSON path in the request. `positions` maps each receipt's message id
+    and token to its index in the step's list.
+    """
 
     operation: Ack | Nack | Extend | Send
     place: str
@@ -124,14 +126,14 @@ class _Step(NamedTuple):
 
 
 class SendsOut(msgspec.Struct):
-    """The messages that were sent to a queue, in their order."""
+    """The messages that were sent to a queue, in request order."""
 
     queue: str
     messages: list[SentMessageOut]
 
 
 class CommittedOut(msgspec.Struct):
-    """How many messages were settled, and what was sent."""
+    """The numbers of settled messages, and the messages that were sent."""
 
     acked: Count
     nacked: Count
@@ -140,7 +142,7 @@ class CommittedOut(msgspec.Struct):
 
 
 async def commit_transaction(request: web.Request) -> web.Response:
-    """Settle and send, all or nothing."""
+    """Ack, nack, extend and send atomically."""
     wish = await read_either(request, TransactionIn, PackedTransactionIn)
     steps: list[_Step] = []
     for name in ("acks", "nacks", "extends"):
@@ -165,8 +167,11 @@ async def commit_transaction(request: web.Request) -> web.Response:
 
 
 def _settle(wish: AcksIn | NacksIn | ExtendsIn, place: str) -> list[_Step]:
-    """The steps that a settlement comes to: one, and one more for every further lease that a message is named under,
-    since a refusal tells by the message's id alone what was stale."""
+    """Build the steps for one ack, nack or extend.
+
+    A message that appears under several leases needs a step for each, because a refusal reports stale messages by id
+    alone.
+    """
     check_queue(wish.queue, f"{place}.queue")
     if isinstance(wish, NacksIn):
         check_nack(wish, place)
@@ -175,7 +180,7 @@ def _settle(wish: AcksIn | NacksIn | ExtendsIn, place: str) -> list[_Step]:
     for position, pair in enumerate(known):
         if pair is None:
             field = f"{place}.receipts[{position}]"
-            raise invalid(field, "this is no receipt", "Give it as it was received.")
+            raise invalid(field, "not a valid receipt", "Send the receipt exactly as it was received.")
         proven.setdefault(pair, position)
     return [_Step(_operation(wish, claims), place, proven) for claims in rounds]
 
@@ -192,14 +197,14 @@ def _operation(wish: AcksIn | NacksIn | ExtendsIn, claims: list[Claim]) -> Ack |
 
 def _check_limits(steps: list[_Step], block_bytes: int) -> None:
     if not steps:
-        raise invalid("$", "there is nothing to do", "Give acks, nacks, extends or sends.")
+        raise invalid("$", "the transaction is empty", "Give acks, nacks, extends or sends.")
     if len(steps) > TRANSACTION_STEPS_MAX:
         detail = f"{len(steps)} steps, at most {TRANSACTION_STEPS_MAX} are allowed"
-        raise invalid("$", detail, "Put receipts, and messages, of one queue together.", TRANSACTION_STEPS_MAX)
+        raise invalid("$", detail, "Combine the steps for the same queue.", TRANSACTION_STEPS_MAX)
     messages = sum(count_messages(step.operation) for step in steps)
     if messages > TRANSACTION_MESSAGES_MAX:
         detail = f"{messages} receipts and messages, at most {TRANSACTION_MESSAGES_MAX} are allowed"
-        raise invalid("$", detail, "Make several transactions.", TRANSACTION_MESSAGES_MAX)
+        raise invalid("$", detail, "Split it into several transactions.", TRANSACTION_MESSAGES_MAX)
     _check_cost([step.operation for step in steps if not isinstance(step.operation, Send)])
     noted = [step.operation for step in steps if isinstance(step.operation, Ack | Extend)]
     note_bytes = sum(len(note.encode()) for operation in noted for note in operation.notes.values())
@@ -218,9 +223,9 @@ def _check_cost(steps: Sequence[Ack | Nack | Extend]) -> None:
         return
     if nacks > TRANSACTION_NACKS_MAX:
         detail = f"{nacks} receipts to nack would hold up other requests; {TRANSACTION_NACKS_MAX} are always allowed"
-        raise invalid("$.nacks", detail, "Nack the others by a request of their own.", TRANSACTION_NACKS_MAX)
+        raise invalid("$.nacks", detail, "Nack the rest in a separate request.", TRANSACTION_NACKS_MAX)
     detail = f"{runs} runs of receipts would hold up other requests; {TRANSACTION_CLAIMS_MAX} are always allowed"
-    remedy = "Give the receipts of each receive in their order, or make several transactions."
+    remedy = "Keep the receipts of each receive in order, or split it into several transactions."
     raise invalid("$", detail, remedy, TRANSACTION_CLAIMS_MAX)
 
 
@@ -243,7 +248,7 @@ def _full_chunks(claims: Sequence[Claim]) -> float:
 
 
 def _refused(refusal: Refused, steps: list[_Step]) -> Problem:
-    """The problem, with the field of the step that is at fault."""
+    """Convert a refusal to a problem whose field names the failed step."""
     step = steps[refusal.step]
     problem = refused(refusal, step.place + BATCH_PLACE.removeprefix("$"))
     match refusal.code:
@@ -254,7 +259,7 @@ def _refused(refusal: Refused, steps: list[_Step]) -> Problem:
             stale = sorted(step.proven[pair] for pair in pairs)
             fields = [f"{step.place}.receipts[{position}]" for position in stale]
             more = f" and {len(fields) - 1} more" if len(fields) > 1 else ""
-            problem.document["detail"] = f"{fields[0]}{more}: the message is not held under it any more."
+            problem.document["detail"] = f"{fields[0]}{more}: the receipt no longer holds the message."
             problem.document |= {"field": fields[0], "stale": fields}
         case refusals.QUEUE_NOT_FOUND | refusals.QUEUE_FULL:
             problem.document["field"] = f"{step.place}.queue"
@@ -267,6 +272,6 @@ def _receipts(settlings: Sequence[AcksIn | NacksIn | ExtendsIn]) -> int:
 
 _KEYS = [KEY, TRACEPARENT]
 ROUTES = (
-    # The right is the least of all: each step asks for its own.
+    # This is only the minimum right. Each step is checked for its own when it is submitted.
     Route("POST", "/v1/transactions", commit_transaction, Right.LOOK, TransactionIn, {200: CommittedOut}, _KEYS),
 )

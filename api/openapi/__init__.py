@@ -1,1 +1,1 @@
-"""The description of the native API, made from its types."""
+"""Generates the OpenAPI description of the native API from its types."""

@@ -1,4 +1,4 @@
-"""The description of everything this node answers, served as /openapi.json: made from the routes and their types."""
+"""Builds the OpenAPI document from the routes and their types, and serves it as /openapi.json."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ DESCRIPTION = web.AppKey("description", msgspec.Raw)
 _NUMBER = {"type": "integer", "minimum": 1, "maximum": MESSAGE_ID_MAX}
 _QUEUE, _PARTY = msgspec.json.schema(QueueName), {"type": "string", "minLength": 1, "maxLength": CONSUMER_BYTES_MAX}
 _IN_PATH: dict[str, dict[str, Any]] = {
-    # Any other name in a path is described as a text.
+    # Any other path parameter is described as a string.
     "queue": _QUEUE,
     "subscription": _QUEUE,
     "topic": msgspec.json.schema(TopicName),
@@ -42,19 +42,19 @@ _IN_PATH: dict[str, dict[str, Any]] = {
 }
 _STALENESS: dict[str, Any] = {
     APPLIED_INDEX: {
-        "description": "With consistency=local: up to this entry the answering replica has applied the log.",
+        "description": "With consistency=local: the index of the last log entry that the replica has applied.",
         "schema": {"type": "integer", "minimum": 1},
     },
     STALENESS_MS: {
-        "description": "With consistency=local: so many milliseconds ago the replica had applied everything that was "
-        "committed, as far as it was told; unknown when it has not been told since it started.",
+        "description": "With consistency=local: the milliseconds since the replica was last known to be up to date, "
+        "or unknown if it has not heard from a leader since it started.",
         "schema": {"type": "string", "pattern": "^([0-9]+|unknown)$"},
     },
 }
 
 
 def document(routes: Sequence[Route], *, with_legacy: bool = False) -> dict[str, Any]:
-    """The OpenAPI document of these routes. `with_legacy`: also the fields that are only kept for older programs."""
+    """Build the OpenAPI document. `with_legacy` includes the fields that are kept only for older programs."""
     schema_of, components = schemas([ProblemOut, *_types(routes)], with_legacy)
     examples: dict[tuple[str, str], list[Example]] = {}
     for example in EXAMPLES:
@@ -88,7 +88,7 @@ def document(routes: Sequence[Route], *, with_legacy: bool = False) -> dict[str,
 
 
 def template(path: str, routes: Iterable[Route]) -> str:
-    """The path as it is described: with names in place of what is in it. What is not described stays as it is."""
+    """Return the route template that matches a concrete path, or the path itself if none does."""
     path = path.partition("?")[0]
     described = {route.path for route in routes}
     fitting = [each for each in described if re.fullmatch(re.sub(r"\\{.*?\\}", "[^/]+", re.escape(each)), path)]
@@ -115,14 +115,14 @@ def _responses(route: Route, schema_of: Mapping[Any, dict[str, Any]], shown: lis
             responses[str(status)]["content"] = _content(schema_of[kind], answers)
     refusals = [example.answer for example in shown if example.status >= 400]
     problem = {"schema": schema_of[ProblemOut], **_shown(refusals)}
-    responses["default"] = {"description": "Refused", "content": {"application/problem+json": problem}}
+    responses["default"] = {"description": "An error", "content": {"application/problem+json": problem}}
     if CONSISTENCY in route.parameters:
         responses["200"]["headers"] = _STALENESS
     return responses
 
 
 def _may_be_empty(schema: dict[str, Any]) -> bool:
-    """Whether a request may come without a body: that is taken for {}."""
+    """Whether a request may omit its body, which is then treated as {}."""
     return not (schema.get("required") or schema.keys() & {"anyOf", "not", "minProperties"})
 
 
@@ -135,7 +135,7 @@ def _shown(examples: list[Any]) -> dict[str, Any]:
 
 
 async def get_description(request: web.Request) -> web.Response:
-    """This document."""
+    """Get this OpenAPI document."""
     return answer_json(request.config_dict[DESCRIPTION])
 
 

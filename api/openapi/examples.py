@@ -1,5 +1,8 @@
-"""Examples of requests and answers, shown in /openapi.json: one story, which a test tells to a node from its first line
-to its last. Receipts are real, because a receive under an Idempotency-Key always comes to the same."""
+"""Example requests and responses for /openapi.json.
+
+The examples form one scenario, which a test runs in order against a node. The receipts are real, because a receive with
+an Idempotency-Key always gets the same lease token.
+"""
 
 from __future__ import annotations
 
@@ -7,10 +10,10 @@ from typing import Any, NamedTuple
 
 
 class Example(NamedTuple):
-    """A request and what is answered.
+    """An example request and its response.
 
-    asks: method and path. key: its Idempotency-Key. answer: the whole document; None: not shown, and only held against
-    its schema.
+    `asks` is the method and path, and `key` the Idempotency-Key. `answer` is the whole response body. If it is None,
+    the response is not shown, and the test only validates it against its schema.
     """
 
     asks: str
@@ -21,7 +24,7 @@ class Example(NamedTuple):
 
     @property
     def method(self) -> str:
-        """The method, as OpenAPI writes it."""
+        """The method in lower case, as OpenAPI spells it."""
         return self.asks.partition(" ")[0].lower()
 
     @property
@@ -211,7 +214,7 @@ EXAMPLES: tuple[Example, ...] = (
             "type": "urn:trimaran:stale-receipt",
             "title": "A receipt is stale: nothing was done",
             "status": 409,
-            "detail": "$.nacks[0].receipts[0]: the message is not held under it any more.",
+            "detail": "$.nacks[0].receipts[0]: the receipt no longer holds the message.",
             "remedy": "Leave it out, and receive the message again.",
             "field": "$.nacks[0].receipts[0]",
             "stale": ["$.nacks[0].receipts[0]"],
@@ -306,7 +309,7 @@ EXAMPLES: tuple[Example, ...] = (
             "status": 400,
             "detail": "$.cron: character 5: this never fires: no month has such a day",
             "field": "$.cron",
-            "remedy": "docs/use/schedules.md has the rules, and examples.",
+            "remedy": "See docs/use/schedules.md for the syntax.",
         },
     ),
     Example("DELETE /v1/schedules/digest", None, 204),

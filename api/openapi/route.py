@@ -1,6 +1,7 @@
-"""Routes, each described once: every module of handlers ends with its `ROUTES`, and `api.routes` joins them.
+"""The description of a route. Every module of handlers ends with its `ROUTES`, and `api.routes` joins them.
 
-The server, the rights of access keys and /openapi.json read these rows. To add a route: a handler, and its row.
+The server, the permission checks and /openapi.json all read these rows. To add a route, write a handler and add its
+row.
 """
 
 from __future__ import annotations
@@ -17,33 +18,33 @@ from trimaran.storage.limits import BATCH_MESSAGES_MAX
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 Parameter = dict[str, Any]
-"""A parameter as OpenAPI describes it."""
+"""An OpenAPI parameter object."""
 
 
 class Route(NamedTuple):
-    """A method on a path.
+    """An HTTP method and path, with its handler and types.
 
-    The handler's name is the operation's in clients that are generated, and the first sentence of its docstring is the
-    summary.
+    The handler's name is the OpenAPI operation id, which generated clients use. The first sentence of its docstring is
+    the summary.
     """
 
     method: str
     path: str
     handler: Handler
     right: Right
-    """The least that any request to it needs."""
+    """The minimum right that any request to this route needs."""
     takes: Any
-    """The type of the request's body, or None."""
+    """The type of the request body, or None."""
     answers: Mapping[int, Any]
-    """The type of the answer for each status; None: it has no document."""
+    """The type of the response body for each status, or None if it has no body."""
     parameters: Sequence[Parameter] = ()
-    """Those beside the names in the path."""
+    """Query and header parameters."""
     also_takes: Mapping[str, Any] = {}
-    """Types of bodies in other media types than JSON and msgpack; None lists the media type without a schema."""
+    """Request body types for media types other than JSON and MessagePack. None lists a media type without a schema."""
 
     @property
     def name(self) -> str:
-        """The operation's id: `put_queue` is putQueue."""
+        """The OpenAPI operation id: `put_queue` becomes putQueue."""
         first, *others = self.handler.__name__.split("_")
         return first + "".join(word.title() for word in others)
 
@@ -55,12 +56,12 @@ class Route(NamedTuple):
 
 
 def put_answers(kind: Any) -> dict[int, Any]:
-    """Answers to a PUT: 201 if there was no such thing before, else 200."""
+    """Return the responses of a PUT: 201 if it created the resource, and 200 otherwise."""
     return {201: kind, 200: kind}
 
 
 def in_query(name: str, schema: Mapping[str, Any], description: str = "") -> Parameter:
-    """A parameter of the query string."""
+    """Describe a query parameter."""
     described = {"description": description} if description else {}
     return {"name": name, "in": "query", **described, "schema": schema}
 
@@ -68,23 +69,23 @@ def in_query(name: str, schema: Mapping[str, Any], description: str = "") -> Par
 KEY: Parameter = {
     "name": "Idempotency-Key",
     "in": "header",
-    "description": "Repeat a request under its key as often as you like, on any node: it takes effect once.",
+    "description": "A request that is retried with the same key takes effect once, on any node.",
     "schema": {"type": "string", "pattern": "^[!-~]{1,255}$"},
 }
 TRACEPARENT: Parameter = {
     "name": "traceparent",
     "in": "header",
-    "description": "The W3C trace that messages are part of: an attribute of those that name none, as is tracestate.",
+    "description": "W3C trace context. It is added, with tracestate, to the attributes of messages that have none.",
     "schema": {"type": "string"},
 }
 CONSISTENCY = in_query(
     "consistency",
     {"enum": ["linearizable", "local"], "default": "linearizable"},
-    "local: from what this node's own replica has applied, without asking the leader, even without a majority. The "
-    "headers then say how stale that may be.",
+    "local reads this node's replica without contacting the leader, and works without a quorum. The response "
+    "headers report how stale the data may be.",
 )
-AFTER_NAME = in_query("after", {"type": "string"}, "Go on after this name.")
+AFTER_NAME = in_query("after", {"type": "string"}, "Continue after this name.")
 AFTER_ID = in_query("after", {"type": "integer", "minimum": 0, "maximum": MESSAGE_ID_MAX})
 LIMIT = in_query("limit", {"type": "integer", "minimum": 1, "maximum": BATCH_MESSAGES_MAX})
 PAGE = (LIMIT, AFTER_NAME, CONSISTENCY)
-"""Of whatever lists things by name."""
+"""The parameters of every route that lists resources by name."""

@@ -1,4 +1,4 @@
-"""The schemas of all that is asked and answered: they are made from the types, and from the limits of settings."""
+"""Generates the JSON schemas of requests and responses from their types and from the limits of queue settings."""
 
 from __future__ import annotations
 
@@ -13,13 +13,29 @@ from trimaran.api.http.legacy import LEGACY_KEYWORD
 from trimaran.storage.limits import SOURCES_MAX
 from trimaran.storage.settings import LABELS_MAX, LIMITS, SPECIAL
 
-_NAMES = {"QueueSettings": "Settings", "Status": "Cluster", "ScrubReport": "Scrub"}
-"""Types of the floors below that have another name here."""
+_NAMES = {
+    "QueueSettings": "Settings",
+    "Status": "Cluster",
+    "ScrubReport": "Scrub",
+    "RegistrationIn": "PartyIn",
+    "RegistrationOut": "Party",
+    "RegistrationPutOut": "PartyPut",
+    "DryRunOut": "Rehearsed",
+    "DryRunMessageOut": "RehearsedMessage",
+    "FilterTimeoutOut": "GivenUp",
+    "CreatedKeyOut": "KeyMade",
+    "ScrubStartedOut": "ScrubAsked",
+    "CompletionOut": "End",
+    **{f"Simple{name}": f"Seed{name}" for name in ("Message", "Ack", "Sent", "Listed", "Received", "Page", "Acked")},
+}
+"""Types whose published schema name differs from their class name. Generated clients depend on these names."""
 
 
 def _exactly_one(*groups: tuple[str, ...]) -> dict[str, Any]:
-    """Of the members of each group exactly one is there. Within `not`, where generators of clients do not stumble over
-    it: many take `oneOf` beside `properties` for all that there is."""
+    """Return a schema that requires exactly one field of each group.
+
+    It uses `not`, because many client generators ignore `properties` when a schema also has `oneOf`.
+    """
     wrong: list[dict[str, Any]] = []
     for group in groups:
         wrong += [{"required": list(pair)} for pair in combinations(group, 2)]
@@ -39,17 +55,17 @@ _RULES: dict[str, dict[str, Any]] = {
         "not": {"properties": {name: {"maxItems": 0} for name in ("acks", "nacks", "extends", "sends")}},
     },
 }
-"""Rules that types cannot say: most of them hold between members."""
+"""Constraints that the types cannot express. Most of them relate several fields."""
 
 
 def schemas(kinds: Iterable[Hashable], with_legacy: bool) -> tuple[dict[Hashable, dict[str, Any]], dict[str, Any]]:
-    """The schema of each type, and the components that these refer to, by name."""
+    """Return the schema of each type, and the components that they refer to, by name."""
     kinds = list(dict.fromkeys(kinds))
     roots, found = msgspec.json.schema_components(kinds, ref_template="#/components/schemas/{name}")
     names = _published(found)
     components = {names[name]: _renamed(schema, names) for name, schema in found.items()}
     for name, schema in components.items():
-        del schema["title"]  # generated clients would call it by that
+        del schema["title"]  # generated clients would use the title as the class name
         schema.update(_RULES.get(name, {}))
         if not with_legacy:
             _hide_legacy_fields(schema)
@@ -61,7 +77,9 @@ def schemas(kinds: Iterable[Hashable], with_legacy: bool) -> tuple[dict[Hashable
 
 
 def _published(found: Iterable[str]) -> dict[str, str]:
-    """Names for the types' schemas. `QueueOut` is Queue; `AckIn` is Ack, but `TopicIn` stays, for there is a Topic."""
+    """Choose the schemas' names. `QueueOut` becomes Queue and `AckIn` becomes Ack, but `TopicIn` stays, since Topic is
+    taken.
+    """
     names = {name: _NAMES.get(name, name.removesuffix("Out")) for name in found}
     taken = set(names.values())
     return {name: short if (short := long.removesuffix("In")) not in taken else long for name, long in names.items()}
@@ -85,7 +103,7 @@ def _hide_legacy_fields(schema: dict[str, Any]) -> None:
 
 
 def _limit_settings(settings: dict[str, Any]) -> None:
-    """Add to a queue's settings what `storage.settings` allows."""
+    """Add the limits from `storage.settings` to the schemas of a queue's settings."""
     for name, (low, high) in LIMITS.items():
         bounds: dict[str, Any] = {"minimum": low, "maximum": high}
         if name in SPECIAL:
@@ -102,7 +120,7 @@ def _limit_settings(settings: dict[str, Any]) -> None:
 
 
 def _split(components: dict[str, Any], either: str, one: str, many: str) -> None:
-    """Describe a body that is one message or a list of them as two types: a member is in one of them only."""
+    """Describe a body that is either one message or a list as two alternative schemas with no field in common."""
     components[many] = {
         "type": "object",
         "properties": {"messages": components[either]["properties"]["messages"]},
