@@ -28,9 +28,9 @@ from trimaran.api.http.request import (
     wants_msgpack,
 )
 from trimaran.api.http.times import read_time, timestamp
+from trimaran.api.native.final_states import fate_out, not_found, seen
 from trimaran.api.native.message_format import ChangeIn, ListedOut, PackedChangeIn, encode_attributes, listed_message
 from trimaran.api.native.message_options import check_text, refuse_two_times
-from trimaran.api.native.outcomes import fate_out, not_found, seen
 from trimaran.api.native.submit import query, submit
 from trimaran.api.openapi.route import AFTER_ID, CONSISTENCY, KEY, LIMIT, Route, in_query
 from trimaran.storage.block import messages_in
