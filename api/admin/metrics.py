@@ -28,7 +28,7 @@ from trimaran.api.http.meter import METER, Meter
 from trimaran.api.http.negotiation import quality
 from trimaran.api.http.problem import SERVER
 from trimaran.api.http.request import SETTINGS
-from trimaran.api.native.submit import CLIENT, look_on
+from trimaran.api.native.submit import CLIENT, continue_local_read
 from trimaran.api.openapi.route import Route
 from trimaran.api.overview.problems import Problems, find_problems, without_queues
 from trimaran.cluster.client.client import ClusterClient
@@ -367,7 +367,7 @@ async def _read_queues(request: web.Request, timeout_ms: int) -> list[QueueInfo]
     queues, wanted = list[QueueInfo](), request[GRANT].bound(ListQueues(limit=PAGE, oldest=True))
     while len(queues) < QUEUES_MAX:
         after = queues[-1].queue if queues else ""
-        look = await look_on(request, msgspec.structs.replace(wanted, after=after), timeout_ms)
+        look = await continue_local_read(request, msgspec.structs.replace(wanted, after=after), timeout_ms)
         if not isinstance(look.outcome, QueueList) or not look.outcome.queues:
             break
         queues += look.outcome.queues

@@ -42,7 +42,7 @@ from trimaran.api.http.memory_budget import UNCOUNTED_BYTES, check_room, hold_of
 from trimaran.api.http.meter import PROBLEM, UNROUTED, measure
 from trimaran.api.http.problem import SERVER, Problem
 from trimaran.api.http.request import SETTINGS
-from trimaran.api.native.submit import CLIENT, under_key
+from trimaran.api.native.submit import CLIENT, with_stable_token
 from trimaran.api.openapi.route import Route
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.old_idempotency_keys import choose_digests
@@ -279,7 +279,7 @@ def _submit(request: web.Request, grant: Grant, service: str, action: str) -> Su
 
     async def submit_once(operation: Operation, block: bytes, once: Once) -> Reply:
         key, fingerprint = _once_key(grant.owner + once.name), once.whole or bytes(16)
-        operation = under_key(operation, key)
+        operation = with_stable_token(operation, key)
         if client.has_old_idempotency_keys:
             key, _ = await choose_digests(client, (key, fingerprint), (_once_key(once.name), fingerprint), timeout_ms)
 

@@ -68,7 +68,7 @@ async def read_charts(visit: Visit, path: str) -> Charts:
     """Ask the API for a flow over the span that the address names, and draw it."""
     span = visit.request.query.get("span", next(iter(flow.SPANS)))
     try:
-        return await draw(await visit.look_here(path, span=span), span, flow.now_s())
+        return await draw(await visit.read_local(path, span=span), span, flow.now_s())
     except Problem as problem:
         if problem.status == 400:
             raise

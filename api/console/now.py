@@ -20,7 +20,7 @@ ALIKE = {
 
 async def show(visit: Visit) -> web.Response:
     """Show what is wrong, and the flow of all queues to admins."""
-    found = await visit.look_here("/v1/problems")
+    found = await visit.read_local("/v1/problems")
     try:
         queues = await visible_queues(visit.request)
     except ClusterError:

@@ -29,7 +29,7 @@ async def show(visit: Visit) -> web.Response:
         {each: asked[each] for each in ("after", "key") if asked.get(each)},
     )
     if contains:
-        found = await visit.look_here("/v1/search", queue=name, text=contains, after=wanted.get("after", 0))
+        found = await visit.read_local("/v1/search", queue=name, text=contains, after=wanted.get("after", 0))
         return await visit.show("queue_search.html", **summary, contains=contains, found=found)
     messages = None
     if visit.may(Right.READ):

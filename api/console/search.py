@@ -18,7 +18,7 @@ async def show(visit: Visit) -> web.Response:
     place = _PLACE.fullmatch(text)
     if place is not None:  # its page tells what became of it, also when it has gone
         return visit.go(f"/console/queues/{place[1]}/messages/{place[2]}")
-    found = await visit.look_here("/v1/search", text=text) if text else {}
+    found = await visit.read_local("/v1/search", text=text) if text else {}
     messages, queues = found.get("messages", []), found.get("queues", [])
     others = found.get("producers", []) + found.get("consumers", [])
     if len(messages) == 1 and not (queues or others):

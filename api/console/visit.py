@@ -98,7 +98,7 @@ class Visit:
     async def look(self, path: str, **asked: object) -> Any:
         """Ask the API for something, and this node's own replica if there is no leader."""
         found = await self.look_at_leader(path, **asked)
-        return await self.look_here(path, **asked) if found is None else found
+        return await self.read_local(path, **asked) if found is None else found
 
     async def look_at_leader(self, path: str, **asked: object) -> Any:
         """Ask the API for something; None if no leader answers."""
@@ -110,7 +110,7 @@ class Visit:
         self.is_stale = True
         return None
 
-    async def look_here(self, path: str, **asked: object) -> Any:
+    async def read_local(self, path: str, **asked: object) -> Any:
         """Ask the API for what this node itself knows."""
         return await self._call("GET", path, {**asked, "consistency": "local"})
 

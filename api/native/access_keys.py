@@ -55,7 +55,7 @@ class KeyOut(msgspec.Struct):
     created: Time
 
 
-class KeyMadeOut(KeyOut):
+class CreatedKeyOut(KeyOut):
     """A new access key. This is the only response that contains its secret."""
 
     secret: str
@@ -69,26 +69,26 @@ class KeysOut(msgspec.Struct):
 
 async def create_key(request: web.Request) -> web.Response:
     """Create an access key. The secret is returned only in this response."""
-    wish = await read(request, KeyIn)
-    roles: list[str] = list(dict.fromkeys(wish.roles))
-    for position, pattern in enumerate(wish.queues):
+    params = await read(request, KeyIn)
+    roles: list[str] = list(dict.fromkeys(params.roles))
+    for position, pattern in enumerate(params.queues):
         if not is_pattern(pattern):
             detail = f"expected a queue name with at most {ACCESS_PATTERN_STARS_MAX} * wildcards"
             raise invalid(f"$.queues[{position}]", detail, "Use A-Z a-z 0-9 _ - . and *, such as orders-*.", 100)
-    if ADMIN in roles and wish.queues != [ALL_QUEUES]:
+    if ADMIN in roles and params.queues != [ALL_QUEUES]:
         raise invalid("$.queues", "an admin key always covers all queues", "Omit queues, or use the manager role.")
-    check_text(wish.note, ACCESS_NOTE_BYTES_MAX, "$.note", empty=True)
+    check_text(params.note, ACCESS_NOTE_BYTES_MAX, "$.note", empty=True)
     key_id, secret = new_id(), new_secret()
     ring = request.config_dict[KEYS]
     try:
         sealed = ring.seal(key_id, secret)
-        outcome = (await submit(request, CreateAccessKey(key_id, sealed, roles, wish.queues, wish.note))).outcome
+        outcome = (await submit(request, CreateAccessKey(key_id, sealed, roles, params.queues, params.note))).outcome
         # If this is a retry with the same Idempotency-Key, another gateway may have chosen the secret.
         secret = ring.unseal(outcome.key)
     except SealError as error:
         remedy = "Give every node the same seal key: see docs/operate/access-keys.md."
         raise Problem(409, "no-seal-key", "This node cannot create access keys", f"{error}.", remedy=remedy) from error
-    return answer(request, KeyMadeOut(**msgspec.structs.asdict(_key(outcome.key)), secret=secret), 201)
+    return answer(request, CreatedKeyOut(**msgspec.structs.asdict(_key(outcome.key)), secret=secret), 201)
 
 
 async def list_keys(request: web.Request) -> web.Response:
@@ -130,7 +130,7 @@ def _key(key: AccessKey) -> KeyOut:
 
 ROUTES = (
     Route("GET", "/v1/keys", list_keys, Right.ADMINISTER, None, {200: KeysOut}),
-    Route("POST", "/v1/keys", create_key, Right.ADMINISTER, KeyIn, {201: KeyMadeOut}, [KEY]),
+    Route("POST", "/v1/keys", create_key, Right.ADMINISTER, KeyIn, {201: CreatedKeyOut}, [KEY]),
     Route("GET", "/v1/keys/{key}", get_key, Right.ADMINISTER, None, {200: KeyOut}),
     Route("DELETE", "/v1/keys/{key}", revoke_key, Right.ADMINISTER, None, {204: None}, [KEY]),
 )

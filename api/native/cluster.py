@@ -23,7 +23,7 @@ class DigestOut(msgspec.Struct):
     shards: list[ShardDigest]
 
 
-class ScrubAskedOut(msgspec.Struct):
+class ScrubStartedOut(msgspec.Struct):
     """The time at which the scrub was requested."""
 
     asked_ms: Annotated[Count, said("A node has finished when its scrub.began_ms in /v1/cluster is at least this.")]
@@ -45,11 +45,11 @@ async def start_scrub(request: web.Request) -> web.Response:
     """Start a scrub, which verifies all stored data and compares the nodes."""
     app = request.config_dict
     asked_ms = await app[CLIENT].scrub(timeout_ms=app[SETTINGS].request_timeout_ms)
-    return answer(request, ScrubAskedOut(asked_ms), 202)
+    return answer(request, ScrubStartedOut(asked_ms), 202)
 
 
 ROUTES = (
     Route("GET", "/v1/cluster", get_cluster, Right.OBSERVE, None, {200: Status}),
-    Route("POST", "/v1/cluster/scrub", start_scrub, Right.ADMINISTER, None, {202: ScrubAskedOut}),
+    Route("POST", "/v1/cluster/scrub", start_scrub, Right.ADMINISTER, None, {202: ScrubStartedOut}),
     Route("GET", "/v1/cluster/digest", get_digest, Right.INSPECT, None, {200: DigestOut}),
 )

@@ -69,14 +69,14 @@ def read_filter(form: str, given: msgspec.Raw, on: FilterScope, field: str) -> s
     return text
 
 
-class GivenUpOut(msgspec.Struct):
+class FilterTimeoutOut(msgspec.Struct):
     """The latest message for which the filter timed out. It counts as not matching."""
 
     message_id: Id
     detail: str
 
 
-def given_up(message_id: int) -> GivenUpOut | UnsetType:
+def filter_timeout(message_id: int) -> FilterTimeoutOut | UnsetType:
     """Describe the message for which a consumer's filter timed out, or return UNSET if there is none."""
     if not message_id:
         return UNSET
@@ -84,4 +84,4 @@ def given_up(message_id: int) -> GivenUpOut | UnsetType:
         f"Matching takes more than {FILTER_STEPS_MAX} steps, so the message counts as not matching. "
         "Simplify the filter, or receive the message without one (docs/use/filters.md)."
     )
-    return GivenUpOut(message_id, detail)
+    return FilterTimeoutOut(message_id, detail)

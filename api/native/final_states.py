@@ -10,19 +10,22 @@ from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.queries.final_states import DELETED, FORGOTTEN, NEVER_SENT, PURGED
 from trimaran.storage.work import history
 
-_AGAIN = "Send it again if it is still needed."
-_ELSEWHERE = "It moved{at} to a queue that this access key cannot access", "Use a key that covers that queue."
-_TOLD = {
+_RESEND = "Send it again if it is still needed."
+_HIDDEN = "It moved{at} to a queue that this access key cannot access", "Use a key that covers that queue."
+_DESCRIPTIONS = {
     # final state: (detail, remedy)
     history.ACKED: ("It was acked{at}", "No action is needed: its consumer processed it."),
-    history.CANCELLED: ("It was cancelled{at}", _AGAIN),
-    history.EXPIRED: ("It expired{at}", f"{_AGAIN} To keep messages longer, raise ttl_ms or the queue's retention_ms."),
+    history.CANCELLED: ("It was cancelled{at}", _RESEND),
+    history.EXPIRED: (
+        "It expired{at}",
+        f"{_RESEND} To keep messages longer, raise ttl_ms or the queue's retention_ms.",
+    ),
     history.DROPPED: (
         "It was evicted from the full queue{at}",
-        f"{_AGAIN} To hold more, raise the queue's messages_max or bytes_max.",
+        f"{_RESEND} To hold more, raise the queue's messages_max or bytes_max.",
     ),
     history.MOVED: ("It moved to queue {queue}{at}{why}", "GET {path}"),
-    PURGED: ("It was removed when the queue was purged{at}, or earlier", _AGAIN),
+    PURGED: ("It was removed when the queue was purged{at}, or earlier", _RESEND),
     FORGOTTEN: (
         "It was acked, or was removed so long ago that the reason is no longer stored",
         "To keep histories longer, raise the queue's history_ms.",
@@ -34,7 +37,7 @@ _TOLD = {
 }
 
 
-def seen(fate: FinalState, grant: Grant) -> FinalState:
+def redact(fate: FinalState, grant: Grant) -> FinalState:
     """Remove the destination queue from a final state if the access key may not see that queue."""
     if not fate.queue or grant.sees(fate.queue):
         return fate
@@ -46,9 +49,9 @@ def not_found(refusal: Refused, *, grant: Grant) -> Problem:
     problem = refused(refusal)
     if refusal.fate is None:
         return problem
-    fate = seen(refusal.fate, grant)
+    fate = redact(refusal.fate, grant)
     is_hidden = fate.what == history.MOVED and not fate.queue
-    sentence, remedy = _ELSEWHERE if is_hidden else _TOLD[fate.what]
+    sentence, remedy = _HIDDEN if is_hidden else _DESCRIPTIONS[fate.what]
     at = f" at {timestamp(fate.at_ms)}" if fate.at_ms else ""
     path = f"/v1/queues/{fate.queue}/messages/{fate.message_id}"
     named = {"at": at, "why": f" ({fate.why})" if fate.why else "", "queue": fate.queue, "path": path}
@@ -56,7 +59,7 @@ def not_found(refusal: Refused, *, grant: Grant) -> Problem:
     if fate.queue:
         detail += f", and is message {fate.message_id} there: {fate.state}"
     if fate.state == DELETED:
-        detail, remedy = f"{sentence.format_map(named)}, which has been deleted", _AGAIN
+        detail, remedy = f"{sentence.format_map(named)}, which has been deleted", _RESEND
     problem.document |= {"detail": f"{detail}.", "remedy": remedy.format_map(named)}
     if fate.what != NEVER_SENT:
         problem.document |= {"title": "The message is no longer in the queue", "fate": fate_out(fate)}

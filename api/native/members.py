@@ -61,9 +61,9 @@ def _name(request: web.Request) -> str:
 
 
 async def _address(request: web.Request) -> str:
-    wish = await read(request, MemberIn)
+    params = await read(request, MemberIn)
     try:
-        return str(Address.parse(wish.address))
+        return str(Address.parse(params.address))
     except AddressError as error:
         raise invalid("$.address", str(error), "Send HOST:PORT of the node's raft port.") from None
 

@@ -51,7 +51,7 @@ AttributeTypes = Annotated[
 JsonValue = Annotated[msgspec.Raw, said("Any JSON value. Its text becomes the body. Not available in MessagePack.")]
 State = Literal["ready", "leased", "delayed", "dead"]
 
-_MERE_BYTES = encode_properties(Properties(binary=True))
+_BINARY_ONLY = encode_properties(Properties(binary=True))
 _M = TypeVar("_M")
 Batch = Annotated[list[_M], msgspec.Meta(min_length=1, max_length=BATCH_MESSAGES_MAX)]
 
@@ -161,7 +161,7 @@ def encode_message(message: MessageIn | PackedMessageIn, field: str, routing_key
         return body.encode(), encode_attributes(Properties(routing_key=routing_key), message, field)
     if type(body) is bytes:
         if not has_attributes and not routing_key:
-            return body, _MERE_BYTES
+            return body, _BINARY_ONLY
         return body, encode_attributes(Properties(True, routing_key=routing_key), message, field)
     if body is UNSET:
         raise invalid(f"{field}.body", "a message needs a body", "Give body, body_json, or body_base64.")
@@ -169,15 +169,15 @@ def encode_message(message: MessageIn | PackedMessageIn, field: str, routing_key
 
 
 def encode_attributes(
-    properties: Properties, wish: MessageIn | PackedMessageIn | ChangeIn | PackedChangeIn, field: str
+    properties: Properties, params: MessageIn | PackedMessageIn | ChangeIn | PackedChangeIn, field: str
 ) -> bytes:
     """Encode `properties` with its attributes replaced by the request's. Raises `Problem`."""
-    attributes: dict[str, Any] = {} if wish.attributes is UNSET else wish.attributes
+    attributes: dict[str, Any] = {} if params.attributes is UNSET else params.attributes
     types: dict[str, AttributeType] = {}
     if attributes:
         _check_attributes(attributes, field)
-    if wish.attribute_types is not UNSET:
-        for name, kind in wish.attribute_types.items():
+    if params.attribute_types is not UNSET:
+        for name, kind in params.attribute_types.items():
             attributes[name] = _typed(attributes.get(name), kind, f"{field}.attribute_types.{name}")
             types[name] = AttributeType(kind)
     kept = encode_properties(
@@ -226,21 +226,21 @@ def _check_attributes(attributes: Mapping[str, Any], field: str) -> None:
             raise invalid(f"{field}.attributes.{name}", "not a finite number", "JSON has no NaN or infinity.")
 
 
-def decode_part(part: StoredMessage, *, raw: bool) -> dict[str, Any]:
+def decode_message(stored: StoredMessage, *, raw: bool) -> dict[str, Any]:
     """Return a stored message's body and attributes as response fields. `raw`: the response format supports bytes."""
-    data, body_bytes = part.data, part.body_bytes
+    data, body_bytes = stored.data, stored.body_bytes
     if body_bytes == len(data):  # the common case: a text body without properties
         return {"body": str(data, "utf-8"), "attributes": {}}
     kept = data[body_bytes:].tobytes()
-    if kept == _MERE_BYTES:
+    if kept == _BINARY_ONLY:
         return {"attributes": {}, "body" if raw else "body_base64": data[:body_bytes].tobytes()}
     properties = decode_properties(kept)
     attributes = properties.attributes
     out: dict[str, Any] = {"attributes": attributes}
     if properties.binary:
-        out["body" if raw else "body_base64"] = bytes(part.body)
+        out["body" if raw else "body_base64"] = bytes(stored.body)
     else:
-        out["body"] = str(part.body, "utf-8")
+        out["body"] = str(stored.body, "utf-8")
     if properties.routing_key:
         out["routing_key"] = properties.routing_key
     types = {name: "Binary" for name, value in attributes.items() if type(value) is bytes}
@@ -281,14 +281,14 @@ def _opened(data: bytes) -> int:
     return data.count(b"[") + data.count(b"{")
 
 
-def listed_message(listed: MessageInfo, part: StoredMessage, *, raw: bool) -> dict[str, Any]:
+def listed_message(listed: MessageInfo, stored: StoredMessage, *, raw: bool) -> dict[str, Any]:
     """Return a message and its state as response fields."""
     out = {
         "message_id": listed.message_id,
         "state": listed.state,
         "attempts": listed.attempts,
         "due": timestamp(listed.due_ms) if listed.due_ms else None,
-        **decode_part(part, raw=raw),
+        **decode_message(stored, raw=raw),
         "timestamp": timestamp(listed.sent_ms),
         **options_out(listed.about),
     }

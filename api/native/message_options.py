@@ -27,7 +27,7 @@ from trimaran.storage.operations.receive import MessageMetadata
 from trimaran.storage.options import Options, Run
 
 Hold = Annotated[int, msgspec.Meta(ge=0, le=HOLD_MS_MAX)]
-Kept = Annotated[int, msgspec.Meta(ge=1, le=HOLD_MS_MAX)]
+TimeToLive = Annotated[int, msgspec.Meta(ge=1, le=HOLD_MS_MAX)]
 Priority = Annotated[int, msgspec.Meta(ge=0, le=PRIORITY_MAX)]
 Group = Annotated[str, text(GROUP_BYTES_MAX)]
 Key = Annotated[str, text(KEY_BYTES_MAX)]
@@ -40,7 +40,7 @@ class OptionsIn(Wish):
 
     delay_ms: Hold | UnsetType = UNSET
     at: Time | UnsetType = UNSET
-    ttl_ms: Kept | UnsetType = UNSET
+    ttl_ms: TimeToLive | UnsetType = UNSET
     priority: Priority | UnsetType = UNSET
     group: Group | UnsetType = UNSET
     key: Key | UnsetType = UNSET
@@ -108,18 +108,18 @@ def read_runs(messages: Sequence[OptionsIn], fields: Iterable[str]) -> list[Run]
         _PLAIN if each == _NONE else _options(message, field)
         for each, message, field in zip(given, messages, fields, strict=True)
     ]
-    runs = [Run(len(list(same)), wish) for wish, same in groupby(options)]
+    runs = [Run(len(list(same)), params) for params, same in groupby(options)]
     return [] if len(runs) == 1 and runs[0].options == _PLAIN else runs
 
 
-def refuse_two_times(delay_ms: int | UnsetType, at: str | UnsetType, field: str) -> None:
+def check_due_time(delay_ms: int | UnsetType, at: str | UnsetType, field: str) -> None:
     """Raise `Problem` if both a delay and a due time are given."""
     if delay_ms is not UNSET and at is not UNSET:
         raise invalid(f"{field}.at", "cannot be combined with delay_ms", "Send only one of them.")
 
 
 def _options(message: OptionsIn, field: str) -> Options:
-    refuse_two_times(message.delay_ms, message.at, field)
+    check_due_time(message.delay_ms, message.at, field)
     given: dict[str, Any] = {
         name: value
         for name, value in zip(OptionsIn.__struct_fields__, _given(message), strict=True)

@@ -28,9 +28,9 @@ from trimaran.api.http.request import (
     wants_msgpack,
 )
 from trimaran.api.http.times import read_time, timestamp
-from trimaran.api.native.final_states import fate_out, not_found, seen
+from trimaran.api.native.final_states import fate_out, not_found, redact
 from trimaran.api.native.message_format import ChangeIn, ListedOut, PackedChangeIn, encode_attributes, listed_message
-from trimaran.api.native.message_options import check_text, refuse_two_times
+from trimaran.api.native.message_options import check_due_time, check_text
 from trimaran.api.native.submit import query, submit
 from trimaran.api.openapi.route import AFTER_ID, CONSISTENCY, KEY, LIMIT, Route, in_query
 from trimaran.storage.block import messages_in
@@ -79,7 +79,7 @@ class HistoryOut(msgspec.Struct):
     fate: FateOut | UnsetType = UNSET
 
 
-class EndOut(msgspec.Struct):
+class CompletionOut(msgspec.Struct):
     """A message's current or final state."""
 
     message_id: Id
@@ -112,21 +112,21 @@ async def list_messages(request: web.Request) -> web.Response:
     limit = integer(request, "limit", 100, 1, BATCH_MESSAGES_MAX)
     key = request.query.get("key")
     if key is None:
-        wanted: Browse | FindMessages = Browse(name, after, limit)
+        operation: Browse | FindMessages = Browse(name, after, limit)
     else:
         check_text(key, KEY_BYTES_MAX, "key")
-        wanted = FindMessages(name, key, after, limit)
-    (page, block), headers = await query(request, wanted)
+        operation = FindMessages(name, key, after, limit)
+    (page, block), headers = await query(request, operation)
     raw = wants_msgpack(request)
     found = zip(page.messages, messages_in(block, len(page.messages)), strict=True)
-    messages = [listed_message(listed, part, raw=raw) for listed, part in found]
+    messages = [listed_message(listed, stored, raw=raw) for listed, stored in found]
     is_large = len(block) > AT_ONCE_BYTES and not raw
     document = await in_pieces("messages", messages) if is_large else {"messages": messages}
     return answer(request, document, headers=headers)
 
 
-def _given(wish: ChangeIn | PackedChangeIn) -> dict[str, Any]:
-    named = {name: getattr(wish, name) for name in wish.__struct_fields__}
+def _given(params: ChangeIn | PackedChangeIn) -> dict[str, Any]:
+    named = {name: getattr(params, name) for name in params.__struct_fields__}
     return {name: value for name, value in named.items() if value is not UNSET}
 
 
@@ -139,8 +139,8 @@ async def get_message(request: web.Request) -> web.Response:
     (page, block), headers = await query(
         request, GetMessage(queue_name(request), _message_id(request)), as_problem=_not_found(request)
     )
-    (part,) = messages_in(block, 1)
-    message = listed_message(page.messages[0], part, raw=wants_msgpack(request))
+    (stored,) = messages_in(block, 1)
+    message = listed_message(page.messages[0], stored, raw=wants_msgpack(request))
     if len(block) > AT_ONCE_BYTES and not wants_msgpack(request):
         return answer(request, msgspec.Raw(await ease(message)), headers=headers)
     return answer(request, message, headers=headers)
@@ -149,23 +149,23 @@ async def get_message(request: web.Request) -> web.Response:
 async def change_message(request: web.Request) -> web.Response:
     """Change a message that is not leased."""
     queue, message_id = queue_name(request), _message_id(request)
-    wish = await read_either(request, ChangeIn, PackedChangeIn)
-    given = _given(wish)
+    params = await read_either(request, ChangeIn, PackedChangeIn)
+    given = _given(params)
     if not given:
-        remedy = f"Give at least one of {', '.join(wish.__struct_fields__)}."
+        remedy = f"Give at least one of {', '.join(params.__struct_fields__)}."
         raise invalid("$", "there is nothing to change", remedy)
-    refuse_two_times(wish.delay_ms, wish.at, "$")
+    check_due_time(params.delay_ms, params.at, "$")
     if "at" in given:
         given["at_ms"] = read_time(given.pop("at"), "$.at")
     if given.keys() & {"attributes", "attribute_types"}:
         given = {name: value for name, value in given.items() if not name.startswith("attribute")}
-        given["properties"] = await _new_properties(request, queue, message_id, wish)
+        given["properties"] = await _new_properties(request, queue, message_id, params)
     await submit(request, ChangeMessage(queue, message_id, **given), as_problem=partial(refused, place="$"))
     return web.Response(status=204, headers={"Server": SERVER})
 
 
 async def _new_properties(
-    request: web.Request, queue: str, message_id: int, wish: ChangeIn | PackedChangeIn
+    request: web.Request, queue: str, message_id: int, params: ChangeIn | PackedChangeIn
 ) -> bytes | None:
     """Return the message's properties with new attributes. The other properties describe the body and never change."""
     try:
@@ -175,8 +175,8 @@ async def _new_properties(
             raise
         # This may be a retry of a change that succeeded before the message was removed. The rules remember its outcome.
         return None
-    (part,) = messages_in(block, 1)
-    return encode_attributes(decode_properties(part.properties), wish, "$")
+    (stored,) = messages_in(block, 1)
+    return encode_attributes(decode_properties(stored.properties), params, "$")
 
 
 async def cancel_message(request: web.Request) -> web.Response:
@@ -188,12 +188,12 @@ async def cancel_message(request: web.Request) -> web.Response:
 async def get_message_history(request: web.Request) -> web.Response:
     """Get a message's history."""
     message_id = _message_id(request)
-    wanted = GetHistory(queue_name(request), message_id)
-    (history, _), headers = await query(request, wanted, as_problem=_not_found(request))
+    operation = GetHistory(queue_name(request), message_id)
+    (history, _), headers = await query(request, operation, as_problem=_not_found(request))
     events = [_event(event, request[GRANT]) for event in history.events]
     out = HistoryOut(message_id, timestamp(history.sent_ms), history.here, events, history.forgotten)
     if history.fate is not None:
-        out.fate = fate_out(seen(history.fate, request[GRANT]))
+        out.fate = fate_out(redact(history.fate, request[GRANT]))
     return answer(request, out, headers=headers)
 
 
@@ -204,15 +204,17 @@ async def await_message(request: web.Request) -> web.Response:
     if bool(key) == bool(message_id):
         raise invalid("message_id", "exactly one of message_id and key is required", "Send one of them.")
     check_text(key, KEY_BYTES_MAX, "key", empty=True)
-    wanted = AwaitCompletion(name, message_id, key, integer(request, "wait_ms", 0, 0, WAIT_MS_MAX))
+    operation = AwaitCompletion(name, message_id, key, integer(request, "wait_ms", 0, 0, WAIT_MS_MAX))
     as_problem = _not_found(request)
-    reply = await request.config_dict[DRAIN].poll(wanted, lambda asked: submit(request, asked, as_problem=as_problem))
+    reply = await request.config_dict[DRAIN].poll(
+        operation, lambda attempt: submit(request, attempt, as_problem=as_problem)
+    )
     found = reply.outcome
-    out = EndOut(found.message_id, found.state or "gone", found.reason or UNSET)
+    out = CompletionOut(found.message_id, found.state or "gone", found.reason or UNSET)
     if found.note is not None:
         out.note = found.note
     if found.fate is not None:
-        out.fate = fate_out(seen(found.fate, request[GRANT]))
+        out.fate = fate_out(redact(found.fate, request[GRANT]))
     return answer(request, out)
 
 
@@ -248,7 +250,7 @@ _WITH_KEY = in_query(
     "key", {"type": "string", "minLength": 1, "maxLength": KEY_BYTES_MAX}, "Only messages that were sent with this key."
 )
 _LIST = [_WITH_KEY, AFTER_ID, LIMIT, CONSISTENCY]
-_AWAITED = [
+_AWAIT_PARAMETERS = [
     in_query("message_id", {"type": "integer", "minimum": 1, "maximum": MESSAGE_ID_MAX}, "The message to wait for."),
     in_query(
         "key",
@@ -259,7 +261,7 @@ _AWAITED = [
 ]
 ROUTES = (
     Route("GET", "/v1/queues/{queue}/messages", list_messages, Right.READ, None, {200: PageOut}, _LIST),
-    Route("GET", "/v1/queues/{queue}/await", await_message, Right.LOOK, None, {200: EndOut}, _AWAITED),
+    Route("GET", "/v1/queues/{queue}/await", await_message, Right.LOOK, None, {200: CompletionOut}, _AWAIT_PARAMETERS),
     Route("GET", _MESSAGE, get_message, Right.READ, None, {200: ListedOut}, [CONSISTENCY]),
     Route("PATCH", _MESSAGE, change_message, Right.MANAGE, ChangeIn, {204: None}, [KEY]),
     Route("DELETE", _MESSAGE, cancel_message, Right.MANAGE, None, {204: None}, [KEY]),

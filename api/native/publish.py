@@ -18,7 +18,7 @@ from trimaran.api.http.times import timestamp
 from trimaran.api.native.message_format import Batch, MessageIn, PackedMessageIn, encode_message
 from trimaran.api.native.message_options import read_runs
 from trimaran.api.native.submit import ENVELOPE_BYTES, query, submit
-from trimaran.api.native.tracing import carry, trace_of
+from trimaran.api.native.tracing import attach_trace, trace_of
 from trimaran.api.openapi.route import CONSISTENCY, KEY, TRACEPARENT, Route, in_query
 from trimaran.storage.block import encode_block
 from trimaran.storage.filters.patterns import PatternError, split_routing_key
@@ -28,7 +28,7 @@ from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.topics import GetRoutes, PreviewPublish, Sample
 from trimaran.storage.records import Routed
 
-PREVIEWED_MAX = 10
+DRY_RUN_MESSAGES_MAX = 10
 """Maximum number of messages in a dry run. The response explains every pair of message and subscription."""
 
 
@@ -101,25 +101,25 @@ class VerdictOut(msgspec.Struct):
     why: str | UnsetType = UNSET
 
 
-class RehearsedMessageOut(msgspec.Struct):
+class DryRunMessageOut(msgspec.Struct):
     """The queues that a message would go to."""
 
     queues: list[str]
     subscriptions: list[VerdictOut]
 
 
-class RehearsedOut(msgspec.Struct):
+class DryRunOut(msgspec.Struct):
     """The result of a dry run: the queues that each message would go to."""
 
     dry_run: bool
-    messages: list[RehearsedMessageOut]
+    messages: list[DryRunMessageOut]
 
 
 async def publish_messages(request: web.Request) -> web.Response:
     """Publish a message or an atomic batch, or do a dry run."""
     topic, is_dry_run = queue_name(request, "topic"), choice(request, "dry_run", "false", "true") == "true"
     batch, place = await _publications(request)
-    carry(trace_of(request), batch)
+    attach_trace(trace_of(request), batch)
     places = [place.format(position=position) for position in range(len(batch))]
     keys = [_routing_key(each.routing_key, f"{at}.routing_key") for each, at in zip(batch, places, strict=True)]
     encoded = [
@@ -131,8 +131,8 @@ async def publish_messages(request: web.Request) -> web.Response:
     block = encode_block(encoded)
     if len(block) > OPERATION_BYTES_MAX - ENVELOPE_BYTES - sum(map(len, keys)):
         raise too_large(OPERATION_BYTES_MAX)
-    wanted = Publish(topic, len(batch), keys if any(keys) else [], runs)
-    outcome = (await submit(request, wanted, block, as_problem=partial(_problem, place=place))).outcome
+    operation = Publish(topic, len(batch), keys if any(keys) else [], runs)
+    outcome = (await submit(request, operation, block, as_problem=partial(_problem, place=place))).outcome
     at = timestamp(outcome.at_ms)
     messages = [
         RoutedOut(outcome.message_id + position, at, _placed(outcome.routed, position))
@@ -144,9 +144,9 @@ async def publish_messages(request: web.Request) -> web.Response:
 
 
 async def _preview(request: web.Request, topic: str, samples: list[Sample]) -> web.Response:
-    if len(samples) > PREVIEWED_MAX:
-        detail = f"a dry run takes at most {PREVIEWED_MAX} messages"
-        raise invalid("$.messages", detail, "Send fewer messages.", PREVIEWED_MAX)
+    if len(samples) > DRY_RUN_MESSAGES_MAX:
+        detail = f"a dry run takes at most {DRY_RUN_MESSAGES_MAX} messages"
+        raise invalid("$.messages", detail, "Send fewer messages.", DRY_RUN_MESSAGES_MAX)
     found = (await submit(request, PreviewPublish(topic, samples))).outcome
     messages = []
     for verdicts in found.messages:
@@ -154,8 +154,8 @@ async def _preview(request: web.Request, topic: str, samples: list[Sample]) -> w
             VerdictOut(each.subscription, each.queue, each.takes, UNSET if each.takes else each.why)
             for each in verdicts
         ]
-        messages.append(RehearsedMessageOut([each.queue for each in verdicts if each.takes], subscriptions))
-    return answer(request, RehearsedOut(True, messages))
+        messages.append(DryRunMessageOut([each.queue for each in verdicts if each.takes], subscriptions))
+    return answer(request, DryRunOut(True, messages))
 
 
 async def get_routes(request: web.Request) -> web.Response:
@@ -172,14 +172,14 @@ _Publications = Sequence[PublicationIn | PackedPublicationIn]
 
 async def _publications(request: web.Request) -> tuple[_Publications, str]:
     """Return the request's messages, and the template of their JSON paths."""
-    wish = await read_either(request, PublishIn, PackedPublishIn)
-    if wish.messages is UNSET:
-        return [wish], "$"
-    if wish.routing_key or any(getattr(wish, name, UNSET) is not UNSET for name in MessageIn.__struct_fields__):
+    params = await read_either(request, PublishIn, PackedPublishIn)
+    if params.messages is UNSET:
+        return [params], "$"
+    if params.routing_key or any(getattr(params, name, UNSET) is not UNSET for name in MessageIn.__struct_fields__):
         raise invalid(
             "$.messages", "cannot be combined with the fields of a single message", "Put every message into the list."
         )
-    return wish.messages, BATCH_PLACE
+    return params.messages, BATCH_PLACE
 
 
 def _routing_key(text: str, field: str) -> str:
@@ -216,7 +216,7 @@ def _problem(refusal: Refused, place: str) -> Problem:
 
 
 _MESSAGES = "/v1/topics/{topic}/messages"
-_PUBLISHED = {201: PublishedOut, 200: RehearsedOut}
+_PUBLISHED = {201: PublishedOut, 200: DryRunOut}
 _DRY_RUN = in_query("dry_run", {"enum": ["false", "true"], "default": "false"})
 _PARAMETERS = [_DRY_RUN, KEY, TRACEPARENT]
 ROUTES = (

@@ -15,9 +15,9 @@ from trimaran.api.http.legacy import LEGACY
 from trimaran.api.http.problem import SERVER, Problem, invalid, out_of_range, refused
 from trimaran.api.http.request import MESSAGE_ID_MAX, answer, integer, queue_name, read
 from trimaran.api.http.times import timestamp
-from trimaran.api.native.filters import GivenUpOut, given_up
+from trimaran.api.native.filters import FilterTimeoutOut, filter_timeout
 from trimaran.api.native.submit import query, submit
-from trimaran.api.openapi.route import CONSISTENCY, KEY, PAGE, Route, in_query, put_answers
+from trimaran.api.openapi.route import CONSISTENCY, KEY, PAGE, Route, in_query, put_responses
 from trimaran.storage.filters.filter import FilterScope
 from trimaran.storage.operations.filter_indexes import FilterIndexInfo
 from trimaran.storage.operations.queues import (
@@ -59,7 +59,7 @@ class QueueFilterOut(msgspec.Struct, kw_only=True):
     last_used: Time
     unindexed: Annotated[Count, said("An upper bound on the messages that the filter has not been applied to yet.")]
     unsifted: Annotated[Count, LEGACY]
-    given_up: GivenUpOut | UnsetType = UNSET
+    given_up: FilterTimeoutOut | UnsetType = UNSET
 
 
 class CountsOut(msgspec.Struct):
@@ -169,9 +169,9 @@ def check_settings(name: str, settings: QueueSettings) -> None:
     if bad is not None:
         field, why, limit, remedy = bad
         raise invalid(f"$.{field}", why, remedy, limit)
-    at_odds = contradiction(name, settings)
-    if at_odds is not None:
-        field, why, remedy = at_odds
+    conflict = contradiction(name, settings)
+    if conflict is not None:
+        field, why, remedy = conflict
         raise invalid(f"$.{field}", why, remedy)
 
 
@@ -237,7 +237,7 @@ def _filter(filter_index: FilterIndexInfo) -> QueueFilterOut:
         last_used=timestamp(filter_index.used_ms),
         unindexed=filter_index.unindexed,
         unsifted=filter_index.unindexed,
-        given_up=given_up(filter_index.timed_out_id),
+        given_up=filter_timeout(filter_index.timed_out_id),
     )
 
 
@@ -253,7 +253,7 @@ _LAST_ID = in_query(
 )
 ROUTES = (
     Route("GET", "/v1/queues", list_queues, Right.LOOK, None, {200: QueuesOut}, PAGE),
-    Route("PUT", "/v1/queues/{queue}", put_queue, Right.MANAGE, QueueSettings, put_answers(QueuePutOut), [KEY]),
+    Route("PUT", "/v1/queues/{queue}", put_queue, Right.MANAGE, QueueSettings, put_responses(QueuePutOut), [KEY]),
     Route("PATCH", "/v1/queues/{queue}", change_queue, Right.MANAGE, SettingsChange, {200: QueuePutOut}, [KEY]),
     Route("GET", "/v1/queues/{queue}", get_queue, Right.LOOK, None, {200: QueueOut}, [CONSISTENCY]),
     Route("DELETE", "/v1/queues/{queue}", delete_queue, Right.MANAGE, None, {204: None}, [KEY, _LAST_ID]),

@@ -13,7 +13,7 @@ from trimaran.api.http.fields import Count
 from trimaran.api.http.problem import SERVER, invalid
 from trimaran.api.http.request import Wish, answer, read
 from trimaran.api.native.submit import submit
-from trimaran.api.openapi.route import KEY, Route, put_answers
+from trimaran.api.openapi.route import KEY, Route, put_responses
 from trimaran.storage.operations.quotas import DeleteQuota, ListQuotas, PutQuota
 from trimaran.storage.records import Quota, Usage
 from trimaran.storage.roles import is_pattern
@@ -72,12 +72,12 @@ async def list_quotas(request: web.Request) -> web.Response:
 
 async def put_quota(request: web.Request) -> web.Response:
     """Create or replace a quota."""
-    pattern, wish = _pattern(request), await read(request, QuotaIn)
-    limits = msgspec.structs.asdict(wish)
+    pattern, params = _pattern(request), await read(request, QuotaIn)
+    limits = msgspec.structs.asdict(params)
     if not any(limits.values()):
         raise invalid("$", "a quota needs at least one limit", f"Give one of {', '.join(limits)}, or delete the quota.")
     outcome = (await submit(request, PutQuota(Quota(pattern, **limits)))).outcome
-    return answer(request, QuotaPutOut(pattern, wish), 201 if outcome.created else 200)
+    return answer(request, QuotaPutOut(pattern, params), 201 if outcome.created else 200)
 
 
 async def delete_quota(request: web.Request) -> web.Response:
@@ -102,6 +102,6 @@ def _quota(quota: Quota, usage: Usage) -> QuotaOut:
 
 ROUTES = (
     Route("GET", "/v1/quotas", list_quotas, Right.ADMINISTER, None, {200: QuotasOut}),
-    Route("PUT", "/v1/quotas/{pattern}", put_quota, Right.ADMINISTER, QuotaIn, put_answers(QuotaPutOut), [KEY]),
+    Route("PUT", "/v1/quotas/{pattern}", put_quota, Right.ADMINISTER, QuotaIn, put_responses(QuotaPutOut), [KEY]),
     Route("DELETE", "/v1/quotas/{pattern}", delete_quota, Right.ADMINISTER, None, {204: None}, [KEY]),
 )

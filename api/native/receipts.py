@@ -31,14 +31,14 @@ def new_token() -> int:
     return int.from_bytes(os.urandom(8)) >> 1 | 1
 
 
-def lease_part(token: int) -> str:
+def receipt_prefix(token: int) -> str:
     """Return the prefix that all receipts of a lease share."""
     return f"{_RECEIPT_VERSION}{token:016x}"
 
 
 def receipt(message_id: int, token: int) -> str:
     """Return the receipt for a message that was delivered under a lease."""
-    return f"{lease_part(token)}{message_id:x}"
+    return f"{receipt_prefix(token)}{message_id:x}"
 
 
 def read_receipt(text: str) -> tuple[int, int] | None:
@@ -49,7 +49,7 @@ def read_receipt(text: str) -> tuple[int, int] | None:
     return (message_id, token) if 0 < token < ID_END and message_id < ID_END else None
 
 
-class Settling(NamedTuple):
+class ParsedReceipts(NamedTuple):
     """The parsed receipts of a request.
 
     `known` has the message id and token of each receipt, or None for a malformed one. `rounds` has the claims, divided
@@ -66,14 +66,14 @@ class Settling(NamedTuple):
         return [claim for claims in self.rounds for claim in claims]
 
 
-def read_receipts(receipts: Sequence[str]) -> Settling:
+def read_receipts(receipts: Sequence[str]) -> ParsedReceipts:
     """Parse receipts into claims, dropping duplicates and merging consecutive messages of one lease."""
-    if (claim := _as_received(receipts)) is not None:
-        return Settling([(claim.message_id + at, claim.token) for at in range(claim.count)], [[claim]])
+    if (claim := _single_claim(receipts)) is not None:
+        return ParsedReceipts([(claim.message_id + at, claim.token) for at in range(claim.count)], [[claim]])
     known = list(map(read_receipt, receipts))
     tokens = dict(filter(None, known))
     if known and len(tokens) == len(known):  # the common case: every receipt is for a different message
-        return Settling(known, [_claims(tokens.items())])
+        return ParsedReceipts(known, [_claims(tokens.items())])
     rounds: list[list[tuple[int, int]]] = []
     leases_of: dict[int, int] = {}
     for message_id, token in dict.fromkeys(pair for pair in known if pair is not None):
@@ -82,10 +82,10 @@ def read_receipts(receipts: Sequence[str]) -> Settling:
         if number == len(rounds):
             rounds.append([])
         rounds[number].append((message_id, token))
-    return Settling(known, [_claims(pairs) for pairs in rounds])
+    return ParsedReceipts(known, [_claims(pairs) for pairs in rounds])
 
 
-def _as_received(receipts: Sequence[str]) -> Claim | None:
+def _single_claim(receipts: Sequence[str]) -> Claim | None:
     """Return one claim if the receipts are for consecutive messages of one lease, and otherwise None.
 
     Formatting the expected receipts and comparing them is faster than parsing each one.
@@ -95,7 +95,7 @@ def _as_received(receipts: Sequence[str]) -> Claim | None:
         return None
     message_id, token = first
     if len(receipts) > 1:
-        lease = lease_part(token)
+        lease = receipt_prefix(token)
         if receipts != [f"{lease}{each:x}" for each in range(message_id, message_id + len(receipts))]:
             return None
     return Claim(token, message_id, len(receipts))
@@ -103,25 +103,25 @@ def _as_received(receipts: Sequence[str]) -> Claim | None:
 
 def _claims(pairs: Iterable[tuple[int, int]]) -> list[Claim]:
     claims: list[Claim] = []
-    first, held_under, end = 0, 0, 0
+    first, run_token, end = 0, 0, 0
     for message_id, token in pairs:
-        if message_id != end or token != held_under:
-            if held_under:
-                claims.append(Claim(held_under, first, end - first))
-            first, held_under = message_id, token
+        if message_id != end or token != run_token:
+            if run_token:
+                claims.append(Claim(run_token, first, end - first))
+            first, run_token = message_id, token
         end = message_id + 1
-    claims.append(Claim(held_under, first, end - first))
+    claims.append(Claim(run_token, first, end - first))
     return claims
 
 
-def in_pieces(claims: list[Claim], most: int) -> Iterator[list[Claim]]:
+def in_pieces(claims: list[Claim], messages_max: int) -> Iterator[list[Claim]]:
     """Split claims, in order, into lists of at most `messages_max` messages."""
     pairs = ((claim.message_id + at, claim.token) for claim in claims for at in range(claim.count))
-    while piece := list(islice(pairs, most)):
+    while piece := list(islice(pairs, messages_max)):
         yield _claims(piece)
 
 
-def not_held(claims: Iterable[Claim], outcome: Settled) -> set[tuple[int, int]]:
+def stale_pairs(claims: Iterable[Claim], outcome: Settled) -> set[tuple[int, int]]:
     """Return the message id and token of each claimed message whose receipt was stale."""
     if not outcome.stale:
         return set()

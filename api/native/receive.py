@@ -19,10 +19,10 @@ from trimaran.api.http.legacy import LEGACY
 from trimaran.api.http.memory_budget import Hold, check_room, hold_of
 from trimaran.api.http.request import Wish, answer, media_type, queue_name, read, wants_msgpack
 from trimaran.api.http.times import timestamp
-from trimaran.api.native.filters import FilterIn, GivenUpOut, given_up, read_consumer_filter
-from trimaran.api.native.message_format import MessageOut, decode_part, unquote_json
+from trimaran.api.native.filters import FilterIn, FilterTimeoutOut, filter_timeout, read_consumer_filter
+from trimaran.api.native.message_format import MessageOut, decode_message, unquote_json
 from trimaran.api.native.message_options import check_text, options_out
-from trimaran.api.native.receipts import Lease, lease_part, new_token
+from trimaran.api.native.receipts import Lease, new_token, receipt_prefix
 from trimaran.api.native.submit import submit
 from trimaran.api.openapi.route import KEY, Route
 from trimaran.cluster.client.reply import Reply
@@ -65,28 +65,30 @@ class ReceivedOut(TypedDict):
     messages: list[DeliveredOut]
     indexing: NotRequired[Annotated[bool, said("The filter has not been applied to all messages yet. Receive again.")]]
     sifting: NotRequired[Annotated[bool, LEGACY]]
-    given_up: NotRequired[GivenUpOut]
+    given_up: NotRequired[FilterTimeoutOut]
 
 
 async def receive_messages(request: web.Request) -> web.Response:
     """Receive and lease messages."""
-    name, wish = queue_name(request), await read(request, ReceiveIn)
+    name, params = queue_name(request), await read(request, ReceiveIn)
     poll = partial(
-        request.config_dict[DRAIN].poll, receive_of(name, wish, media_type(request)), partial(submit, request)
+        request.config_dict[DRAIN].poll, receive_of(name, params, media_type(request)), partial(submit, request)
     )
-    return answer(request, await receive(poll, wish, hold_of(request), raw=wants_msgpack(request)))
+    return answer(request, await receive(poll, params, hold_of(request), raw=wants_msgpack(request)))
 
 
-def receive_of(queue: str, wish: ReceiveIn, form: str) -> Receive:
+def receive_of(queue: str, params: ReceiveIn, form: str) -> Receive:
     """Build the operation for a request whose media type is `form`. Raises `Problem`."""
-    lease_ms = 0 if wish.lease_ms is UNSET else wish.lease_ms
-    check_text(wish.consumer, CONSUMER_BYTES_MAX, "$.consumer", empty=True)
-    wait_ms = -1 if wish.wait_ms is UNSET else wish.wait_ms
-    wanted = read_consumer_filter(form, wish.filter, wish.filter_on)
-    return Receive(queue, wish.max, lease_ms, new_token(), wait_ms, wish.consumer, wanted, wish.filter_on)
+    lease_ms = 0 if params.lease_ms is UNSET else params.lease_ms
+    check_text(params.consumer, CONSUMER_BYTES_MAX, "$.consumer", empty=True)
+    wait_ms = -1 if params.wait_ms is UNSET else params.wait_ms
+    filter_json = read_consumer_filter(form, params.filter, params.filter_on)
+    return Receive(queue, params.max, lease_ms, new_token(), wait_ms, params.consumer, filter_json, params.filter_on)
 
 
-async def receive(poll: Callable[[], Awaitable[Reply[Received]]], wish: ReceiveIn, hold: Hold, *, raw: bool) -> object:
+async def receive(
+    poll: Callable[[], Awaitable[Reply[Received]]], params: ReceiveIn, hold: Hold, *, raw: bool
+) -> object:
     """Poll for messages if the memory budget allows it, and return the response document.
 
     `raw`: the response format supports bytes.
@@ -94,11 +96,11 @@ async def receive(poll: Callable[[], Awaitable[Reply[Received]]], wish: ReceiveI
     check_room(hold)
     outcome, block = await poll()
     messages = delivered(outcome, block, raw=raw) if outcome.deliveries else []
-    if wish.body_json and not raw:
+    if params.body_json and not raw:
         await unquote_json(messages)
     about: dict[str, Any] = {"indexing": True, "sifting": True} if outcome.indexing else {}
     if outcome.timed_out_id:
-        about["given_up"] = given_up(outcome.timed_out_id)
+        about["given_up"] = filter_timeout(outcome.timed_out_id)
     if len(block) > AT_ONCE_BYTES and not raw:
         return await in_pieces("messages", messages, about)
     return {"messages": messages, **about}
@@ -108,11 +110,11 @@ def delivered(outcome: Received, block: memoryview, *, raw: bool) -> list[dict[s
     """Return received messages as response objects."""
     found = messages_in(block, sum([delivery.count for delivery in outcome.deliveries]))
     messages: list[dict[str, Any]] = []
-    lease = lease_part(outcome.token)
+    lease = receipt_prefix(outcome.token)
     for delivery in outcome.deliveries:
         first_id, sent = delivery.message_id, timestamp(delivery.sent_ms)
-        for message_id, part in zip(range(first_id, first_id + delivery.count), found, strict=False):
-            message = {"message_id": message_id, "receipt": f"{lease}{message_id:x}", **decode_part(part, raw=raw)}
+        for message_id, stored in zip(range(first_id, first_id + delivery.count), found, strict=False):
+            message = {"message_id": message_id, "receipt": f"{lease}{message_id:x}", **decode_message(stored, raw=raw)}
             message["attempt"], message["timestamp"] = delivery.attempt, sent
             if delivery.about is not None:
                 message |= options_out(delivery.about, message_id - first_id)

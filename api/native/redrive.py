@@ -47,7 +47,7 @@ from trimaran.storage.queries.redrive import joined
 from trimaran.storage.records import Redrive, RedriveFilter
 from trimaran.storage.settings import QUEUE_NAME, Rate, rate_out_of_range
 
-LOOKS_MAX = 100
+SCANS_MAX = 100
 """Maximum number of scans for one preview or grouping request. A further request continues where it stopped."""
 GROUPS_MAX = 1000
 """Number of groups after which a response ends. The last scan may add more."""
@@ -248,22 +248,22 @@ def _group(group: DeadLetterGroup) -> DeadGroupOut:
 async def start_redrive(request: web.Request) -> web.Response:
     """Start a redrive task, or do a dry run."""
     queue = queue_name(request)
-    wish = await read_either(request, RedriveIn, RedriveIn)
-    if wish.to is not None and not QUEUE_NAME.fullmatch(wish.to):
+    params = await read_either(request, RedriveIn, RedriveIn)
+    if params.to is not None and not QUEUE_NAME.fullmatch(params.to):
         raise invalid("$.to", "not a valid queue name", "Name a queue, or omit it to use each message's source.", 80)
-    wanted, rate = _filter(request, wish.filter), _checked_rate(wish.rate)
-    if wish.dry_run:
+    wanted, rate = _filter(request, params.filter), _checked_rate(params.rate)
+    if params.dry_run:
         request.pop(CHANGE, None)  # a dry run changes nothing, so it is not audited
-        if wish.last_id is not None:
+        if params.last_id is not None:
             raise invalid("$.last_id", "cannot be combined with dry_run", "Omit one of them.")
-        if not 0 <= wish.after <= MESSAGE_ID_MAX:
+        if not 0 <= params.after <= MESSAGE_ID_MAX:
             raise invalid(
                 "$.after", f"from 0 to {MESSAGE_ID_MAX} is allowed", "Use the value from the previous response."
             )
-        return await _preview(request, PreviewRedrive(queue, wish.to or "", wanted, wish.after))
-    if wish.after:
+        return await _preview(request, PreviewRedrive(queue, params.to or "", wanted, params.after))
+    if params.after:
         raise invalid("$.after", "is only valid in a dry run", "Omit it, or set dry_run.")
-    start = StartRedrive(queue, wish.to or "", wanted, rate, last_id=wish.last_id)
+    start = StartRedrive(queue, params.to or "", wanted, rate, last_id=params.last_id)
     started = (await submit(request, start, as_problem=_problem)).outcome
     return answer(request, _task(started), 201)
 
@@ -272,7 +272,7 @@ async def _preview(request: web.Request, wanted: PreviewRedrive) -> web.Response
     looked = held = after = 0
     complete = False
     destinations: Counter[str] = Counter()
-    for _ in range(LOOKS_MAX):
+    for _ in range(SCANS_MAX):
         found = (await submit(request, wanted)).outcome
         looked, held = looked + found.looked, held + found.held
         destinations.update(found.destinations)
@@ -335,7 +335,7 @@ async def group_dead_letters(request: web.Request) -> web.Response:
     queue, after, complete = queue_name(request), integer(request, "after", 0, 0, MESSAGE_ID_MAX), False
     groups: dict[tuple[str, str], DeadLetterGroup] = {}
     headers: dict[str, str] = {}
-    for _ in range(LOOKS_MAX):
+    for _ in range(SCANS_MAX):
         (found, _), headers = await query(request, GroupDeadLetters(queue, after))
         for group in found.groups:
             known = groups.get((group.reason, group.queue))
@@ -349,12 +349,12 @@ async def group_dead_letters(request: web.Request) -> web.Response:
 
 _TASKS = "/v1/queues/{queue}/redrive"
 _TASK = f"{_TASKS}/{{task}}"
-_LETTERS = "/v1/queues/{queue}/dead-letters"
+_DEAD_LETTERS = "/v1/queues/{queue}/dead-letters"
 _RETRY = "/v1/queues/{queue}/messages/{message_id}/retry"
 _GROUPING = [in_query("group_by", {"enum": ["reason"], "default": "reason"}), AFTER_ID, CONSISTENCY]
 _STARTED = {201: RedriveOut, 200: PreviewOut}
 ROUTES = (
-    Route("GET", _LETTERS, group_dead_letters, Right.READ, None, {200: DeadLettersOut}, _GROUPING),
+    Route("GET", _DEAD_LETTERS, group_dead_letters, Right.READ, None, {200: DeadLettersOut}, _GROUPING),
     Route("POST", _RETRY, retry_dead_letter, Right.MANAGE, None, {200: RetriedOut}, [KEY]),
     Route("POST", _TASKS, start_redrive, Right.MANAGE, RedriveIn, _STARTED, [KEY]),
     Route("GET", _TASKS, list_redrives, Right.LOOK, None, {200: RedrivesOut}, [CONSISTENCY]),

@@ -15,7 +15,7 @@ from trimaran.api.http.request import Wish, answer, integer, read
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.message_options import check_text
 from trimaran.api.native.submit import query, submit
-from trimaran.api.openapi.route import CONSISTENCY, KEY, PAGE, Handler, Route, put_answers
+from trimaran.api.openapi.route import CONSISTENCY, KEY, PAGE, Handler, Route, put_responses
 from trimaran.storage.limits import CONSUMER_BYTES_MAX, REGISTRATION_TEXT_BYTES_MAX
 from trimaran.storage.operations.registrations import (
     DeleteRegistration,
@@ -30,14 +30,14 @@ _Text = Annotated[str, text(REGISTRATION_TEXT_BYTES_MAX, least=0)]
 _Waiting = Annotated[Count, said("For a consumer, the number of its receives that are waiting now.")]
 
 
-class PartyIn(Wish):
+class RegistrationIn(Wish):
     """A producer or consumer to register. Name and type are free text."""
 
     name: _Text = ""
     type: _Text = ""
 
 
-class PartyOut(msgspec.Struct):
+class RegistrationOut(msgspec.Struct):
     """A registered producer or consumer."""
 
     id: str
@@ -54,16 +54,16 @@ class PartyOut(msgspec.Struct):
 class ProducersOut(msgspec.Struct):
     """Producers, ordered by id."""
 
-    producers: list[PartyOut]
+    producers: list[RegistrationOut]
 
 
 class ConsumersOut(msgspec.Struct):
     """Consumers, ordered by id."""
 
-    consumers: list[PartyOut]
+    consumers: list[RegistrationOut]
 
 
-class PartyPutOut(msgspec.Struct):
+class RegistrationPutOut(msgspec.Struct):
     """The result of a registration."""
 
     id: str
@@ -74,17 +74,17 @@ _MANY = {"producer": ProducersOut, "consumer": ConsumersOut}
 
 
 def _id(request: web.Request, kind: Kind) -> str:
-    party_id = request.match_info[kind]
-    if not party_id.isprintable() or len(party_id.encode()) > CONSUMER_BYTES_MAX:
+    registration_id = request.match_info[kind]
+    if not registration_id.isprintable() or len(registration_id.encode()) > CONSUMER_BYTES_MAX:
         detail = f"an id must have 1 to {CONSUMER_BYTES_MAX} bytes of printable characters"
         remedy = "Use the value of the producer field in sends, or of the consumer field in receives."
         raise invalid(kind, detail, remedy, CONSUMER_BYTES_MAX)
-    return party_id
+    return registration_id
 
 
-def _parties(found: RegistrationList, kind: Kind) -> list[PartyOut]:
+def _registrations(found: RegistrationList, kind: Kind) -> list[RegistrationOut]:
     parties = [
-        PartyOut(
+        RegistrationOut(
             party.id,
             party.name,
             party.type,
@@ -107,11 +107,13 @@ def _named(handler: Handler, name: str, summary: str) -> Handler:
 
 def _put(kind: Kind) -> Handler:
     async def put(request: web.Request) -> web.Response:
-        party_id, wish = _id(request, kind), await read(request, PartyIn)
+        registration_id, params = _id(request, kind), await read(request, RegistrationIn)
         for field in ("name", "type"):
-            check_text(getattr(wish, field), REGISTRATION_TEXT_BYTES_MAX, f"$.{field}", empty=True)
-        outcome = (await submit(request, PutRegistration(kind, party_id, wish.name or party_id, wish.type))).outcome
-        return answer(request, PartyPutOut(party_id, outcome.changed), 201 if outcome.created else 200)
+            check_text(getattr(params, field), REGISTRATION_TEXT_BYTES_MAX, f"$.{field}", empty=True)
+        outcome = (
+            await submit(request, PutRegistration(kind, registration_id, params.name or registration_id, params.type))
+        ).outcome
+        return answer(request, RegistrationPutOut(registration_id, outcome.changed), 201 if outcome.created else 200)
 
     return _named(put, f"put_{kind}", f"Register a {kind}")
 
@@ -120,7 +122,7 @@ def _list(kind: Kind) -> Handler:
     async def list_(request: web.Request) -> web.Response:
         limit = integer(request, "limit", 1000, 1, 1000)
         (found, _), headers = await query(request, ListRegistrations(kind, request.query.get("after", ""), limit))
-        return answer(request, _MANY[kind](_parties(found, kind)), headers=headers)
+        return answer(request, _MANY[kind](_registrations(found, kind)), headers=headers)
 
     return _named(list_, f"list_{kind}s", f"List {kind}s")
 
@@ -128,7 +130,7 @@ def _list(kind: Kind) -> Handler:
 def _get(kind: Kind) -> Handler:
     async def get(request: web.Request) -> web.Response:
         (found, _), headers = await query(request, GetRegistration(kind, _id(request, kind)))
-        return answer(request, _parties(found, kind)[0], headers=headers)
+        return answer(request, _registrations(found, kind)[0], headers=headers)
 
     return _named(get, f"get_{kind}", f"Get a {kind} and the time it was last seen")
 
@@ -145,8 +147,8 @@ def _routes(kind: Kind) -> tuple[Route, ...]:
     one = f"/v1/{kind}s/{{{kind}}}"
     return (
         Route("GET", f"/v1/{kind}s", _list(kind), Right.LOOK, None, {200: _MANY[kind]}, PAGE),
-        Route("PUT", one, _put(kind), Right.MANAGE, PartyIn, put_answers(PartyPutOut), [KEY]),
-        Route("GET", one, _get(kind), Right.LOOK, None, {200: PartyOut}, [CONSISTENCY]),
+        Route("PUT", one, _put(kind), Right.MANAGE, RegistrationIn, put_responses(RegistrationPutOut), [KEY]),
+        Route("GET", one, _get(kind), Right.LOOK, None, {200: RegistrationOut}, [CONSISTENCY]),
         Route("DELETE", one, _delete(kind), Right.MANAGE, None, {204: None}, [KEY]),
     )
 

@@ -15,10 +15,10 @@ from trimaran.api.http.fields import Count, Id, QueueName, RoutingKey, Time, Top
 from trimaran.api.http.problem import REFUSALS, SERVER, invalid, out_of_range
 from trimaran.api.http.request import Wish, answer, integer, read, read_either, wants_msgpack
 from trimaran.api.http.times import timestamp
-from trimaran.api.native.message_format import MessageIn, PackedMessageIn, decode_part, encode_message
+from trimaran.api.native.message_format import MessageIn, PackedMessageIn, decode_message, encode_message
 from trimaran.api.native.message_options import read_runs
 from trimaran.api.native.submit import query, submit
-from trimaran.api.openapi.route import CONSISTENCY, KEY, PAGE, Route, put_answers
+from trimaran.api.openapi.route import CONSISTENCY, KEY, PAGE, Route, put_responses
 from trimaran.cluster.leader.cron import ScheduleError, canonical_zone, unwrap_ranges
 from trimaran.cluster.leader.schedules import next_times, timing_of
 from trimaran.storage.block import StoredMessage
@@ -42,7 +42,7 @@ from trimaran.storage.options import SCHEDULE_NAME, Options, Plan
 from trimaran.storage.records import Schedule
 from trimaran.storage.settings import QUEUE_NAME, TOPIC_NAME
 
-NEXT_SHOWN = 5
+NEXT_OCCURRENCES = 5
 """Number of upcoming occurrences returned for a single schedule. A list returns one for each schedule."""
 
 _LIMITS = {"cron": CRON_CHARACTERS_MAX, "time_zone": TIME_ZONE_CHARACTERS_MAX}
@@ -153,24 +153,24 @@ def _name(request: web.Request) -> str:
     return name
 
 
-def _plan(wish: ScheduleIn | PackedScheduleIn) -> Plan:
+def _plan(params: ScheduleIn | PackedScheduleIn) -> Plan:
     """Validate the request and build its plan. Raises `Problem`."""
-    _check_timing(wish)
-    _check_target(wish)
-    body, properties, options = _message(wish)
+    _check_timing(params)
+    _check_target(params)
+    body, properties, options = _message(params)
     plan = Plan(
-        "" if wish.queue is UNSET else wish.queue,
+        "" if params.queue is UNSET else params.queue,
         body,
         properties,
         options,
-        cron="" if wish.cron is UNSET else wish.cron,
-        every_ms=0 if wish.every_ms is UNSET else wish.every_ms,
-        time_zone="UTC" if wish.time_zone is UNSET else canonical_zone(wish.time_zone),
-        overlap=wish.overlap,
-        catch_up=wish.catch_up,
-        paused=wish.paused,
-        topic="" if wish.topic is UNSET else wish.topic,
-        routing_key="" if wish.routing_key is UNSET else wish.routing_key,
+        cron="" if params.cron is UNSET else params.cron,
+        every_ms=0 if params.every_ms is UNSET else params.every_ms,
+        time_zone="UTC" if params.time_zone is UNSET else canonical_zone(params.time_zone),
+        overlap=params.overlap,
+        catch_up=params.catch_up,
+        paused=params.paused,
+        topic="" if params.topic is UNSET else params.topic,
+        routing_key="" if params.routing_key is UNSET else params.routing_key,
     )
     try:
         plan = msgspec.structs.replace(plan, cron=unwrap_ranges(plan.cron))
@@ -183,42 +183,42 @@ def _plan(wish: ScheduleIn | PackedScheduleIn) -> Plan:
     return plan
 
 
-def _check_timing(wish: _Plan) -> None:
-    if wish.cron is UNSET and wish.every_ms is UNSET:
+def _check_timing(params: _Plan) -> None:
+    if params.cron is UNSET and params.every_ms is UNSET:
         raise invalid("$.cron", "a schedule needs cron or every_ms", "Send one of them.")
-    if wish.cron == "":
+    if params.cron == "":
         raise invalid("$.cron", "the cron expression is empty", 'Write five fields: "0 9 * * MON-FRI".')
-    if wish.every_ms is not UNSET:
-        if wish.cron is not UNSET:
+    if params.every_ms is not UNSET:
+        if params.cron is not UNSET:
             raise invalid("$.every_ms", "cannot be combined with cron", "Send only one of them.")
-        if wish.time_zone is not UNSET:
+        if params.time_zone is not UNSET:
             raise invalid("$.time_zone", "does not apply to an interval", "Omit it.")
-        if not SCHEDULE_EVERY_MS_MIN <= wish.every_ms <= SCHEDULE_EVERY_MS_MAX:
-            limit = SCHEDULE_EVERY_MS_MIN if wish.every_ms < SCHEDULE_EVERY_MS_MIN else SCHEDULE_EVERY_MS_MAX
+        if not SCHEDULE_EVERY_MS_MIN <= params.every_ms <= SCHEDULE_EVERY_MS_MAX:
+            limit = SCHEDULE_EVERY_MS_MIN if params.every_ms < SCHEDULE_EVERY_MS_MIN else SCHEDULE_EVERY_MS_MAX
             raise out_of_range("$.every_ms", SCHEDULE_EVERY_MS_MIN, SCHEDULE_EVERY_MS_MAX, limit)
 
 
-def _check_target(wish: _Plan) -> None:
-    if wish.topic is UNSET:
-        if wish.routing_key is not UNSET:
+def _check_target(params: _Plan) -> None:
+    if params.topic is UNSET:
+        if params.routing_key is not UNSET:
             raise invalid("$.routing_key", "a routing key needs a topic", "Name a topic, or omit the routing key.")
-        if wish.queue is UNSET or not QUEUE_NAME.fullmatch(wish.queue):
+        if params.queue is UNSET or not QUEUE_NAME.fullmatch(params.queue):
             raise invalid("$.queue", "a valid queue name is required", "Name a queue or a topic as the destination.")
         return
-    if wish.queue is not UNSET:
+    if params.queue is not UNSET:
         raise invalid("$.topic", "cannot be combined with queue", "Send only one of them.")
-    if not TOPIC_NAME.fullmatch(wish.topic):
+    if not TOPIC_NAME.fullmatch(params.topic):
         raise invalid("$.topic", "not a valid topic name", "Use the name of an existing topic.")
-    if wish.overlap == "skip":
+    if params.overlap == "skip":
         raise invalid("$.overlap", "skip is not supported for topics", "Omit it, or send to a queue.")
-    if wish.routing_key is not UNSET and len(wish.routing_key) > ROUTING_CHARACTERS_MAX:
+    if params.routing_key is not UNSET and len(params.routing_key) > ROUTING_CHARACTERS_MAX:
         detail = f"must have at most {ROUTING_CHARACTERS_MAX} characters"
         raise invalid("$.routing_key", detail, "Shorten it.", ROUTING_CHARACTERS_MAX)
 
 
-def _message(wish: ScheduleIn | PackedScheduleIn) -> tuple[bytes, bytes, Options]:
+def _message(params: ScheduleIn | PackedScheduleIn) -> tuple[bytes, bytes, Options]:
     """Return the body, properties and options of the schedule's message. Raises `Problem`."""
-    message, field = wish.message, "$.message"
+    message, field = params.message, "$.message"
     if message is UNSET:
         raise invalid(field, "a schedule needs a message", "Give it a body.")
     if message.at is not UNSET:
@@ -277,7 +277,7 @@ def _times(schedule: Schedule, count: int) -> list[str]:
 def _message_of(plan: Plan, *, raw: bool) -> dict[str, Any]:
     """Return the schedule's message in the form that a PUT accepts."""
     options, plain = plan.options, Options()
-    out = decode_part(StoredMessage(memoryview(plan.body + plan.properties), len(plan.body)), raw=raw)
+    out = decode_message(StoredMessage(memoryview(plan.body + plan.properties), len(plan.body)), raw=raw)
     for name in ("priority", "group", "key", "delay_ms", "ttl_ms", "dedup_id", "producer"):
         if getattr(options, name) != getattr(plain, name):
             out[name] = getattr(options, name)
@@ -293,7 +293,7 @@ async def put_schedule(request: web.Request) -> web.Response:
     plan = _plan(await read_either(request, ScheduleIn, PackedScheduleIn))
     put = (await submit(request, PutSchedule(name, plan))).outcome
     schedule = Schedule(name, plan, 0, 0, next_ms=put.next_ms, after_ms=put.after_ms)
-    out = SchedulePutOut(name, put.changed, _times(schedule, NEXT_SHOWN))
+    out = SchedulePutOut(name, put.changed, _times(schedule, NEXT_OCCURRENCES))
     return answer(request, out, 201 if put.created else 200)
 
 
@@ -310,13 +310,13 @@ async def list_schedules(request: web.Request) -> web.Response:
 async def get_schedule(request: web.Request) -> web.Response:
     """Get a schedule's settings and status."""
     (found, _), headers = await query(request, GetSchedule(_name(request)))
-    return answer(request, _schedule(found.schedule, NEXT_SHOWN, raw=wants_msgpack(request)), headers=headers)
+    return answer(request, _schedule(found.schedule, NEXT_OCCURRENCES, raw=wants_msgpack(request)), headers=headers)
 
 
 async def pause_schedule(request: web.Request) -> web.Response:
     """Pause or resume a schedule, without changing its other settings."""
-    name, wish = _name(request), await read(request, PauseIn)
-    await submit(request, PauseSchedule(name, wish.paused))
+    name, params = _name(request), await read(request, PauseIn)
+    await submit(request, PauseSchedule(name, params.paused))
     return web.Response(status=204, headers={"Server": SERVER})
 
 
@@ -329,7 +329,7 @@ async def delete_schedule(request: web.Request) -> web.Response:
 _SCHEDULE = "/v1/schedules/{schedule}"
 ROUTES = (
     Route("GET", "/v1/schedules", list_schedules, Right.READ_SCHEDULES, None, {200: SchedulesOut}, PAGE),
-    Route("PUT", _SCHEDULE, put_schedule, Right.MANAGE, ScheduleIn, put_answers(SchedulePutOut), [KEY]),
+    Route("PUT", _SCHEDULE, put_schedule, Right.MANAGE, ScheduleIn, put_responses(SchedulePutOut), [KEY]),
     Route("GET", _SCHEDULE, get_schedule, Right.READ_SCHEDULES, None, {200: ScheduleOut}, [CONSISTENCY]),
     Route("PATCH", _SCHEDULE, pause_schedule, Right.MANAGE, PauseIn, {204: None}, [KEY]),
     Route("DELETE", _SCHEDULE, delete_schedule, Right.MANAGE, None, {204: None}, [KEY]),

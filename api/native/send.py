@@ -18,7 +18,7 @@ from trimaran.api.native.cloud_events import EVENT_TYPES, is_event, read_events
 from trimaran.api.native.message_format import Batch, MessageIn, PackedMessageIn, encode_message
 from trimaran.api.native.message_options import read_runs
 from trimaran.api.native.submit import ENVELOPE_BYTES, Submit, submit
-from trimaran.api.native.tracing import carry, trace_of
+from trimaran.api.native.tracing import attach_trace, trace_of
 from trimaran.api.openapi.route import KEY, TRACEPARENT, Route
 from trimaran.cluster.runtime.time_slices import time_slice
 from trimaran.storage.block import encode_block
@@ -26,7 +26,7 @@ from trimaran.storage.limits import OPERATION_BYTES_MAX
 from trimaran.storage.operations.send import Send, Sent
 from trimaran.storage.options import Run
 
-AT_ONCE = 64
+MESSAGES_PER_SLICE = 64
 """Number of messages encoded between chances to yield to the event loop. This takes up to 5 ms with the largest
 options.
 """
@@ -77,7 +77,7 @@ async def send_messages(request: web.Request) -> web.Response:
 
 
 async def send(
-    ask: Submit,
+    submit_operation: Submit,
     queue: str,
     batch: Sequence[MessageIn | PackedMessageIn],
     place: str,
@@ -87,19 +87,21 @@ async def send(
     runs, block = await encode_batch(batch, place, trace)
     if len(block) > OPERATION_BYTES_MAX - ENVELOPE_BYTES:
         raise too_large(OPERATION_BYTES_MAX)
-    sent = (await ask(Send(queue, len(batch), runs), block, as_problem=partial(refused, place=place))).outcome
+    sent = (
+        await submit_operation(Send(queue, len(batch), runs), block, as_problem=partial(refused, place=place))
+    ).outcome
     return SentOut(sent_messages(sent))
 
 
-def batch_of(wish: SendIn | PackedSendIn) -> tuple[Sequence[MessageIn | PackedMessageIn], str]:
+def batch_of(params: SendIn | PackedSendIn) -> tuple[Sequence[MessageIn | PackedMessageIn], str]:
     """Return the request's messages, and the template of their JSON paths. Raises `Problem`."""
-    if wish.messages is UNSET:
-        return [wish], "$"
-    if msgspec.structs.astuple(wish).count(UNSET) < len(wish.__struct_fields__) - 1:
+    if params.messages is UNSET:
+        return [params], "$"
+    if msgspec.structs.astuple(params).count(UNSET) < len(params.__struct_fields__) - 1:
         raise invalid(
             "$.messages", "cannot be combined with the fields of a single message", "Put every message into the list."
         )
-    return wish.messages, BATCH_PLACE
+    return params.messages, BATCH_PLACE
 
 
 async def encode_batch(
@@ -111,13 +113,13 @@ async def encode_batch(
     a trace context (`api.native.tracing`).
     """
     if trace:
-        carry(trace, batch)
+        attach_trace(trace, batch)
     places = _places(place, len(batch))
-    encoded = list(map(encode_message, batch[:AT_ONCE], places))
-    for first in range(AT_ONCE, len(batch), AT_ONCE):
+    encoded = list(map(encode_message, batch[:MESSAGES_PER_SLICE], places))
+    for first in range(MESSAGES_PER_SLICE, len(batch), MESSAGES_PER_SLICE):
         if time_slice.is_used_up():
             await time_slice.wait_for_next()
-        piece = slice(first, first + AT_ONCE)
+        piece = slice(first, first + MESSAGES_PER_SLICE)
         encoded += map(encode_message, batch[piece], places[piece])
     return read_runs(batch, places), encode_block(encoded)
 

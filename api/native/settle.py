@@ -15,7 +15,15 @@ from trimaran.api.http.fields import said, text
 from trimaran.api.http.problem import invalid
 from trimaran.api.http.request import Wish, answer, idempotency_key, queue_name, read
 from trimaran.api.native.message_options import Hold, check_text
-from trimaran.api.native.receipts import Lease, Receipts, Settling, in_pieces, not_held, read_receipt, read_receipts
+from trimaran.api.native.receipts import (
+    Lease,
+    ParsedReceipts,
+    Receipts,
+    in_pieces,
+    read_receipt,
+    read_receipts,
+    stale_pairs,
+)
 from trimaran.api.native.submit import CLIENT, Submit, submit
 from trimaran.api.openapi.route import KEY, Route
 from trimaran.cluster.client.client import ClusterClient
@@ -24,11 +32,11 @@ from trimaran.storage.limits import ENTRY_COST_MAX, NOTE_BYTES_MAX, REASON_BYTES
 from trimaran.storage.operations.checks import SPANS_MAX, spans_of
 from trimaran.storage.operations.settle import Ack, Claim, Extend, Nack
 
-NACKS_AT_ONCE = 100
+NACKS_PER_OPERATION = 100
 """Maximum messages in one nack operation. Moving a message to a dead-letter queue costs several times as much as an
 ack.
 """
-CLAIMS_AT_ONCE = ENTRY_COST_MAX
+CLAIMS_PER_OPERATION = ENTRY_COST_MAX
 """Maximum runs of consecutive receipts in one ack or extend operation, if their ids are close together."""
 
 Reason = Annotated[str, text(REASON_BYTES_MAX, least=0)]
@@ -89,111 +97,114 @@ class ResultsOut(msgspec.Struct):
 
 async def ack_messages(request: web.Request) -> web.Response:
     """Ack messages, which removes them from the queue."""
-    name, wish = queue_name(request), await read(request, AckIn)
+    name, params = queue_name(request), await read(request, AckIn)
     idempotency_key(request)  # validate the header even if no operation is submitted
-    return answer(request, await ack(partial(submit, request), name, wish, request.config_dict[CLIENT]))
+    return answer(request, await ack(partial(submit, request), name, params, request.config_dict[CLIENT]))
 
 
-async def ack(ask: Submit, queue: str, wish: AckIn, client: ClusterClient) -> ResultsOut:
+async def ack(submit_operation: Submit, queue: str, params: AckIn, client: ClusterClient) -> ResultsOut:
     """Ack the messages of a request."""
-    settling = read_receipts(wish.receipts)
-    stale = await settle(ask, settling.claims, partial(ack_of, queue, wish), client)
-    return _results(wish.receipts, settling, stale, "acked")
+    parsed = read_receipts(params.receipts)
+    stale = await settle(submit_operation, parsed.claims, partial(ack_of, queue, params), client)
+    return _results(params.receipts, parsed, stale, "acked")
 
 
 async def nack_messages(request: web.Request) -> web.Response:
     """Nack messages, so that they are delivered again."""
-    name, wish = queue_name(request), await read(request, NackIn)
-    check_nack(wish, "$")
-    return await _settle(request, wish.receipts, "nacked", partial(nack_of, name, wish))
+    name, params = queue_name(request), await read(request, NackIn)
+    check_nack(params, "$")
+    return await _settle(request, params.receipts, "nacked", partial(nack_of, name, params))
 
 
-def check_nack(wish: NackIn, place: str) -> None:
+def check_nack(params: NackIn, place: str) -> None:
     """Raise `Problem` if the nack's fields are invalid or contradict each other."""
-    check_text(wish.reason, REASON_BYTES_MAX, f"{place}.reason", empty=True)
-    if wish.give_up and not wish.failed:
+    check_text(params.reason, REASON_BYTES_MAX, f"{place}.reason", empty=True)
+    if params.give_up and not params.failed:
         raise invalid(f"{place}.give_up", "cannot be combined with failed: false", "Omit one of them.")
 
 
-def nack_of(queue: str, wish: NackIn, claims: list[Claim]) -> Nack:
+def nack_of(queue: str, params: NackIn, claims: list[Claim]) -> Nack:
     """Build the nack operation for these claims."""
-    delay_ms = -1 if wish.delay_ms is UNSET else wish.delay_ms  # -1: use the queue's backoff
-    return Nack(queue, claims, delay_ms, wish.reason, unseen=not wish.failed, give_up=wish.give_up)
+    delay_ms = -1 if params.delay_ms is UNSET else params.delay_ms  # -1: use the queue's backoff
+    return Nack(queue, claims, delay_ms, params.reason, unseen=not params.failed, give_up=params.give_up)
 
 
 async def extend_leases(request: web.Request) -> web.Response:
     """Extend the leases of messages."""
-    name, wish = queue_name(request), await read(request, ExtendIn)
-    return await _settle(request, wish.receipts, "extended", partial(extend_of, name, wish))
+    name, params = queue_name(request), await read(request, ExtendIn)
+    return await _settle(request, params.receipts, "extended", partial(extend_of, name, params))
 
 
-def ack_of(queue: str, wish: AckIn, claims: list[Claim]) -> Ack:
+def ack_of(queue: str, params: AckIn, claims: list[Claim]) -> Ack:
     """Build the ack operation for these claims. Raises `Problem` if a note's receipt is not in the request."""
-    return Ack(queue, claims, notes=_by_id(wish))
+    return Ack(queue, claims, notes=_by_id(params))
 
 
-def extend_of(queue: str, wish: ExtendIn, claims: list[Claim]) -> Extend:
+def extend_of(queue: str, params: ExtendIn, claims: list[Claim]) -> Extend:
     """Build the extend operation for these claims. Raises `Problem` if a note's receipt is not in the request."""
-    return Extend(queue, claims, wish.lease_ms, notes=_by_id(wish))
+    return Extend(queue, claims, params.lease_ms, notes=_by_id(params))
 
 
-def _by_id(wish: AckIn | ExtendIn) -> dict[int, str]:
+def _by_id(params: AckIn | ExtendIn) -> dict[int, str]:
     """Return the request's notes by message id."""
     notes: dict[int, str] = {}
-    given = set(wish.receipts) if wish.notes else set()
-    for receipt, note in wish.notes.items():
+    given = set(params.receipts) if params.notes else set()
+    for receipt, note in params.notes.items():
         check_text(note, NOTE_BYTES_MAX, "$.notes", empty=True)
-        proven = read_receipt(receipt) if receipt in given else None
-        if proven is None:
+        positions = read_receipt(receipt) if receipt in given else None
+        if positions is None:
             raise invalid(
                 "$.notes", f"{receipt:.40} is not among the receipts", "Key each note by a receipt in this request."
             )
-        notes[proven[0]] = note
+        notes[positions[0]] = note
     return notes
 
 
 async def _settle(
     request: web.Request, receipts: list[str], done: _Done, operation: Callable[[list[Claim]], Ack | Nack | Extend]
 ) -> web.Response:
-    settling = read_receipts(receipts)
+    parsed = read_receipts(receipts)
     idempotency_key(request)  # validate the header even if no operation is submitted
-    stale = await settle(partial(submit, request), settling.claims, operation, request.config_dict[CLIENT])
-    return answer(request, _results(receipts, settling, stale, done))
+    stale = await settle(partial(submit, request), parsed.claims, operation, request.config_dict[CLIENT])
+    return answer(request, _results(receipts, parsed, stale, done))
 
 
-def _results(receipts: list[str], settling: Settling, stale: set[tuple[int, int]], done: _Done) -> ResultsOut:
+def _results(receipts: list[str], parsed: ParsedReceipts, stale: set[tuple[int, int]], done: _Done) -> ResultsOut:
     results = [
         ResultOut(text, "invalid" if pair is None else "stale" if pair in stale else done)
-        for text, pair in zip(receipts, settling.known, strict=True)
+        for text, pair in zip(receipts, parsed.known, strict=True)
     ]
     return ResultsOut(results)
 
 
 async def settle(
-    ask: Submit, claims: list[Claim], operation: Callable[[list[Claim]], Ack | Nack | Extend], client: ClusterClient
+    submit_operation: Submit,
+    claims: list[Claim],
+    operation: Callable[[list[Claim]], Ack | Nack | Extend],
+    client: ClusterClient,
 ) -> set[tuple[int, int]]:
     """Settle claims in several operations if there are many, so that other requests can run in between.
 
     Returns the message id and token of each stale receipt.
     """
     stale: set[tuple[int, int]] = set()
-    for piece, asked in enumerate(_pieces(operation(claims), client) if claims else ()):
+    for piece, part in enumerate(_pieces(operation(claims), client) if claims else ()):
         try:
-            outcome = (await ask(asked, piece=piece)).outcome
+            outcome = (await submit_operation(part, piece=piece)).outcome
         except ClusterError as error:
             raise ClusterError("unknown" if piece else error.outcome, error.detail) from error
-        stale |= not_held(asked.claims, outcome)
+        stale |= stale_pairs(part.claims, outcome)
     return stale
 
 
 def _pieces(whole: Ack | Nack | Extend, client: ClusterClient) -> list[Ack | Nack | Extend]:
     replace = msgspec.structs.replace
     if isinstance(whole, Nack):
-        return [replace(whole, claims=claims) for claims in in_pieces(whole.claims, NACKS_AT_ONCE)]
+        return [replace(whole, claims=claims) for claims in in_pieces(whole.claims, NACKS_PER_OPERATION)]
     if len(whole.claims) <= SPANS_MAX:
         return [whole]
     # Pieces are remembered by number under an Idempotency-Key, so all gateways must split a request identically.
-    spans_max = SPANS_MAX if client.status().level >= 8 else CLAIMS_AT_ONCE
+    spans_max = SPANS_MAX if client.status().level >= 8 else CLAIMS_PER_OPERATION
     pieces: list[Ack | Nack | Extend] = []
     for claims in _cut(whole.claims, spans_max):
         ids = [claim.message_id + at for claim in claims for at in range(claim.count)]
@@ -206,7 +217,7 @@ def _cut(claims: list[Claim], spans_max: int) -> Iterator[list[Claim]]:
     piece, spans = list[Claim](), set[int]()
     for claim in claims:
         spans |= spans_of([claim])
-        if len(piece) == CLAIMS_AT_ONCE or len(spans) > spans_max:
+        if len(piece) == CLAIMS_PER_OPERATION or len(spans) > spans_max:
             yield piece
             piece, spans = [], spans_of([claim])
         piece.append(claim)

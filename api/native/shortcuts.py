@@ -18,11 +18,11 @@ from trimaran.api.http.memory_budget import Hold
 from trimaran.api.http.meter import route_of
 from trimaran.api.http.request import JSON, MSGPACK, KeyScope, answer_type, media_type, parse, queue_name
 from trimaran.api.native import receive, send, settle
-from trimaran.api.native.submit import CLIENT, Asker, Submit
+from trimaran.api.native.submit import CLIENT, Submit, Submitter
 from trimaran.api.native.tracing import TRACEPARENT
 
 _NO_HEADERS = CIMultiDictProxy(CIMultiDict[str]())
-_OF_ONE_REQUEST = (TRACEPARENT, "ce-specversion")
+_PER_REQUEST_HEADERS = (TRACEPARENT, "ce-specversion")
 """Headers whose values are specific to one request, and so prevent a shortcut."""
 
 
@@ -33,7 +33,7 @@ class _Shortcut:
         # Drop the headers: a response does not need them, and a hundred short ones would take 25 KiB.
         self.message = request._message._replace(headers=_NO_HEADERS, raw_headers=())
         self.route, self.media_type = route_of(request), answer_type(request)
-        self._queue, self._form, self._asker = queue_name(request), media_type(request), Asker(request)
+        self._queue, self._form, self._submitter = queue_name(request), media_type(request), Submitter(request)
         self._client, self._drain, self._scope = request.app[CLIENT], request.app[DRAIN], KeyScope(request)
         self._access_index, self.party = request[GRANT].access_index, request[GRANT].owner
 
@@ -41,29 +41,29 @@ class _Shortcut:
         return self._client.access_index() == self._access_index
 
     def _submit(self, key: str, body: bytes, hold: Hold) -> Submit:
-        return partial(self._asker.submit, hold, (self._scope, key, body) if key else None)
+        return partial(self._submitter.submit, hold, (self._scope, key, body) if key else None)
 
 
 class _Send(_Shortcut):
     status = 201
 
     def serve(self, key: str, body: bytes, hold: Hold) -> Awaitable[object]:
-        wish = parse(body, send.SendIn) if self._form == JSON else parse(body, send.PackedSendIn, MSGPACK)
-        return send.send(self._submit(key, body, hold), self._queue, *send.batch_of(wish))
+        params = parse(body, send.SendIn) if self._form == JSON else parse(body, send.PackedSendIn, MSGPACK)
+        return send.send(self._submit(key, body, hold), self._queue, *send.batch_of(params))
 
 
 class _Receive(_Shortcut):
     def serve(self, key: str, body: bytes, hold: Hold) -> Awaitable[object]:
-        wish = parse(body, receive.ReceiveIn, self._form)
-        operation = receive.receive_of(self._queue, wish, self._form)
+        params = parse(body, receive.ReceiveIn, self._form)
+        operation = receive.receive_of(self._queue, params, self._form)
         poll = partial(self._drain.poll, operation, self._submit(key, body, hold))
-        return receive.receive(poll, wish, hold, raw=self.media_type == MSGPACK)
+        return receive.receive(poll, params, hold, raw=self.media_type == MSGPACK)
 
 
 class _Ack(_Shortcut):
     def serve(self, key: str, body: bytes, hold: Hold) -> Awaitable[object]:
-        wish = parse(body, settle.AckIn, self._form)
-        return settle.ack(self._submit(key, body, hold), self._queue, wish, self._client)
+        params = parse(body, settle.AckIn, self._form)
+        return settle.ack(self._submit(key, body, hold), self._queue, params, self._client)
 
 
 _KINDS: dict[object, type[_Send | _Receive | _Ack]] = {
@@ -78,6 +78,6 @@ def shortcut_for(request: web.Request) -> _Send | _Receive | _Ack | None:
     kind = _KINDS.get(request.match_info.handler)
     if kind is None or GRANT not in request or request[GRANT].access_index is None:
         return None
-    if any(name in request.headers for name in _OF_ONE_REQUEST) or media_type(request) not in (JSON, MSGPACK):
+    if any(name in request.headers for name in _PER_REQUEST_HEADERS) or media_type(request) not in (JSON, MSGPACK):
         return None
     return kind(request)

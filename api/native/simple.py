@@ -14,7 +14,7 @@ from trimaran.api.http.fields import Id, Time
 from trimaran.api.http.problem import Problem
 from trimaran.api.http.request import MESSAGE_ID_MAX, Wish, answer, idempotency_key, integer, read, wants_msgpack
 from trimaran.api.http.times import timestamp
-from trimaran.api.native.message_format import decode_part
+from trimaran.api.native.message_format import decode_message
 from trimaran.api.native.receipts import new_token, read_receipts
 from trimaran.api.native.receive import delivered
 from trimaran.api.native.settle import settle
@@ -35,27 +35,27 @@ from trimaran.storage.settings import QueueSettings
 QUEUE = "default"
 
 
-class SeedMessage(Wish):
+class SimpleMessage(Wish):
     """A message to send to the queue `default`."""
 
     wish_bytes_max = OPERATION_BYTES_MAX
     message: str
 
 
-class SeedAck(Wish):
+class SimpleAck(Wish):
     """A message to ack."""
 
     receipt: str
 
 
-class SeedSent(msgspec.Struct):
+class SimpleSent(msgspec.Struct):
     """A message that was sent."""
 
     message_id: Id
     timestamp: Time
 
 
-class SeedListed(TypedDict):
+class SimpleListed(TypedDict):
     """A message in the queue."""
 
     message_id: Id
@@ -63,7 +63,7 @@ class SeedListed(TypedDict):
     timestamp: Time
 
 
-class SeedReceived(TypedDict, total=False):
+class SimpleReceived(TypedDict, total=False):
     """A received message, or an empty object if none was available."""
 
     message_id: Id
@@ -72,13 +72,13 @@ class SeedReceived(TypedDict, total=False):
     receipt: str
 
 
-class SeedPage(TypedDict):
+class SimplePage(TypedDict):
     """Messages in the queue."""
 
-    messages: list[SeedListed]
+    messages: list[SimpleListed]
 
 
-class SeedAcked(msgspec.Struct):
+class SimpleAcked(msgspec.Struct):
     """The result for a receipt."""
 
     receipt: str
@@ -97,10 +97,10 @@ async def _on_default(request: web.Request, operation: Returns[OutcomeT], block:
 
 async def send_to_default(request: web.Request) -> web.Response:
     """Send a message to the default queue."""
-    text = (await read(request, SeedMessage)).message
+    text = (await read(request, SimpleMessage)).message
     block = encode_block([(text.encode(), b"")])
     sent = (await _on_default(request, Send(QUEUE, 1), block)).outcome
-    return answer(request, SeedSent(sent.message_id, timestamp(sent.at_ms)), 201)
+    return answer(request, SimpleSent(sent.message_id, timestamp(sent.at_ms)), 201)
 
 
 async def receive_from_default(request: web.Request) -> web.Response:
@@ -110,7 +110,7 @@ async def receive_from_default(request: web.Request) -> web.Response:
     if not found:
         return answer(request, {})
     message = found[0]
-    return answer(request, {**_seen(message), "receipt": message["receipt"]})
+    return answer(request, {**_simple_form(message), "receipt": message["receipt"]})
 
 
 async def list_default(request: web.Request) -> web.Response:
@@ -120,7 +120,7 @@ async def list_default(request: web.Request) -> web.Response:
     page, block = await _on_default(request, Browse(QUEUE, after, limit))
     found = zip(page.messages, messages_in(block, len(page.messages)), strict=True)
     messages = [
-        _seen({"message_id": m.message_id, **decode_part(p, raw=False), "timestamp": timestamp(m.sent_ms)})
+        _simple_form({"message_id": m.message_id, **decode_message(p, raw=False), "timestamp": timestamp(m.sent_ms)})
         for m, p in found
     ]
     return answer(request, {"messages": messages} if wants_msgpack(request) else await in_pieces("messages", messages))
@@ -128,21 +128,21 @@ async def list_default(request: web.Request) -> web.Response:
 
 async def ack_to_default(request: web.Request) -> web.Response:
     """Ack a message that was received."""
-    text = (await read(request, SeedAck)).receipt
+    text = (await read(request, SimpleAck)).receipt
     claims = read_receipts([text]).claims
     idempotency_key(request)  # validate the header even if no operation is submitted
-    stale = await settle(partial(submit, request), claims, lambda asked: Ack(QUEUE, asked), request.config_dict[CLIENT])
-    return answer(request, SeedAcked(text, "stale" if stale else "acked" if claims else "invalid"))
+    stale = await settle(partial(submit, request), claims, lambda piece: Ack(QUEUE, piece), request.config_dict[CLIENT])
+    return answer(request, SimpleAcked(text, "stale" if stale else "acked" if claims else "invalid"))
 
 
-def _seen(message: dict[str, Any]) -> dict[str, Any]:
+def _simple_form(message: dict[str, Any]) -> dict[str, Any]:
     content = message["body"] if "body" in message else message["body_base64"]
     return {"message_id": message["message_id"], "content": content, "timestamp": message["timestamp"]}
 
 
 ROUTES = (
-    Route("POST", "/send_message", send_to_default, Right.SEND, SeedMessage, {201: SeedSent}, [KEY]),
-    Route("GET", "/receive_message", receive_from_default, Right.RECEIVE, None, {200: SeedReceived}, [KEY]),
-    Route("GET", "/messages", list_default, Right.READ, None, {200: SeedPage}, [AFTER_ID, LIMIT]),
-    Route("POST", "/ack_message", ack_to_default, Right.RECEIVE, SeedAck, {200: SeedAcked}, [KEY]),
+    Route("POST", "/send_message", send_to_default, Right.SEND, SimpleMessage, {201: SimpleSent}, [KEY]),
+    Route("GET", "/receive_message", receive_from_default, Right.RECEIVE, None, {200: SimpleReceived}, [KEY]),
+    Route("GET", "/messages", list_default, Right.READ, None, {200: SimplePage}, [AFTER_ID, LIMIT]),
+    Route("POST", "/ack_message", ack_to_default, Right.RECEIVE, SimpleAck, {200: SimpleAcked}, [KEY]),
 )

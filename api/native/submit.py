@@ -53,7 +53,7 @@ class Submit(Protocol):
         """Submit an operation to the cluster."""
 
 
-class Asker:
+class Submitter:
     """Submits operations for an authenticated client. It holds no reference to the request or its connection."""
 
     __slots__ = ("_client", "_grant", "_keys", "_timeout_ms")
@@ -80,13 +80,13 @@ class Asker:
         old = None
         if keyed is not None:
             (scope, key, body), owner = keyed, self._grant.owner
-            whole = scope.fingerprint(body)
-            operation = _keyed(operation, scope.name(_key_of(key, piece), owner), whole, owner)
+            fingerprint = scope.fingerprint(body)
+            operation = _keyed(operation, scope.name(_key_of(key, piece), owner), fingerprint, owner)
             if self._client.has_old_idempotency_keys and not piece:
-                old = scope.name(key, ""), whole
-        return self.carry_out(hold, operation, block, as_problem, old)
+                old = scope.name(key, ""), fingerprint
+        return self.execute(hold, operation, block, as_problem, old)
 
-    async def carry_out(
+    async def execute(
         self,
         hold: Hold,
         operation: Returns[OutcomeT],
@@ -136,13 +136,13 @@ async def submit(
         owner = request[GRANT].owner
         if isinstance(operation, CreateAccessKey):  # the request for the first key may be retried using that very key
             owner = ""
-        named, whole = await idempotency(request, _key_of(key, piece), owner)
-        operation = _keyed(operation, named, whole, owner)
+        key_digest, fingerprint = await idempotency(request, _key_of(key, piece), owner)
+        operation = _keyed(operation, key_digest, fingerprint, owner)
         if request.config_dict[CLIENT].has_old_idempotency_keys and not piece:
-            old = KeyScope(request).name(key, ""), whole
+            old = KeyScope(request).name(key, ""), fingerprint
     if len(block) > AT_ONCE_BYTES:
         await asyncio.sleep(0)  # yield between building a large block and copying it into the frame
-    return await Asker(request).carry_out(hold_of(request), operation, block, as_problem, old)
+    return await Submitter(request).execute(hold_of(request), operation, block, as_problem, old)
 
 
 def _counted(grant: Grant) -> Grant:
@@ -154,10 +154,10 @@ def _key_of(key: str, piece: int) -> str:
     return f"{key}\n{piece}" if piece else key
 
 
-def _keyed(operation: Operation, named: bytes, whole: bytes, owner: str) -> Keyed:
+def _keyed(operation: Operation, key_digest: bytes, fingerprint: bytes, owner: str) -> Keyed:
     if isinstance(operation, Receive):  # a client that is shutting down retries without a wait, to collect its leases
-        whole = _receive_fingerprint(operation)
-    return Keyed(named, whole, under_key(operation, named), owner)  # type: ignore[arg-type]
+        fingerprint = _receive_fingerprint(operation)
+    return Keyed(key_digest, fingerprint, with_stable_token(operation, key_digest), owner)  # type: ignore[arg-type]
 
 
 def _receive_fingerprint(receive: Receive) -> bytes:
@@ -166,11 +166,11 @@ def _receive_fingerprint(receive: Receive) -> bytes:
     A retry may reach a node of another release, so these bytes never change: they are the encoding of `Receive` at
     level 7. Append a later field only where it differs from its default.
     """
-    asked = (
+    fields = (
         *(5, receive.queue, receive.messages_max, receive.lease_ms, 0, 0, receive.consumer),
         *(receive.filter, receive.filter_on, receive.filter_index, receive.owner, receive.others),
     )
-    return hashlib.blake2b(msgspec.msgpack.encode(asked), digest_size=16).digest()
+    return hashlib.blake2b(msgspec.msgpack.encode(fields), digest_size=16).digest()
 
 
 async def query(
@@ -182,26 +182,26 @@ async def query(
     """
     if choice(request, "consistency", "linearizable", "local") == "linearizable":
         return await submit(request, operation, as_problem=as_problem), {}
-    look = await look_here(request, operation)
-    staleness = "unknown" if look.staleness_ms is None else str(look.staleness_ms)
-    headers = {APPLIED_INDEX: str(look.applied_index), STALENESS_MS: staleness}
-    if isinstance(look.outcome, Refused):
-        problem = as_problem(look.outcome)
+    response = await read_local(request, operation)
+    staleness = "unknown" if response.staleness_ms is None else str(response.staleness_ms)
+    headers = {APPLIED_INDEX: str(response.applied_index), STALENESS_MS: staleness}
+    if isinstance(response.outcome, Refused):
+        problem = as_problem(response.outcome)
         problem.headers = headers
         raise problem
-    reply = Reply(look.outcome, memoryview(look.block))
+    reply = Reply(response.outcome, memoryview(response.block))
     make_room(hold_of(request), reply)
     return reply, headers
 
 
-async def look_here(
+async def read_local(
     request: web.Request, operation: Returns[OutcomeT], timeout_ms: int | None = None
 ) -> LocalReadResponse[OutcomeT | Refused]:
     """Run a query on this node's replica, which may be stale. Raises `Problem` and `ClusterError`."""
-    return await look_on(request, admitted(request, operation, here=True), timeout_ms)
+    return await continue_local_read(request, admitted(request, operation, here=True), timeout_ms)
 
 
-async def look_on(
+async def continue_local_read(
     request: web.Request, operation: Returns[OutcomeT], timeout_ms: int | None = None
 ) -> LocalReadResponse[OutcomeT | Refused]:
     """Run a further local query for a request that is already authorised and counted. Raises `ClusterError`.
@@ -212,7 +212,7 @@ async def look_on(
     return await app[CLIENT].read_local(operation, timeout_ms=timeout_ms or app[SETTINGS].request_timeout_ms)
 
 
-def under_key(operation: Operation, key: bytes) -> Operation:
+def with_stable_token(operation: Operation, key: bytes) -> Operation:
     """Derive a receive's lease token from its Idempotency-Key, so that a retry gets the same lease."""
     if not isinstance(operation, Receive):
         return operation

@@ -16,7 +16,7 @@ from trimaran.api.http.request import Wish, answer, check_queue, integer, media_
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.filters import FilterIn, read_filter
 from trimaran.api.native.submit import query, submit
-from trimaran.api.openapi.route import CONSISTENCY, KEY, PAGE, Route, put_answers
+from trimaran.api.openapi.route import CONSISTENCY, KEY, PAGE, Route, put_responses
 from trimaran.storage.filters.filter import FilterScope
 from trimaran.storage.filters.patterns import PatternError, split_pattern
 from trimaran.storage.operations import refusals
@@ -35,7 +35,7 @@ from trimaran.storage.operations.topics import (
     TopicInfo,
 )
 
-_Spare = Annotated[QueueName | None, said("Takes the messages that the queue rejects.")]
+_DeadLetterQueue = Annotated[QueueName | None, said("Takes the messages that the queue rejects.")]
 _DedupScope = Annotated[Literal["topic", "group"], said("Where a FIFO topic compares dedup ids. Defaults to topic.")]
 
 
@@ -53,7 +53,7 @@ class SubscriptionIn(Wish):
     pattern: RoutingKey = "#"
     filter: FilterIn | UnsetType = UNSET
     filter_on: FilterScope = "attributes"
-    dead_letter_queue: _Spare = None
+    dead_letter_queue: _DeadLetterQueue = None
 
 
 class TopicPutOut(msgspec.Struct):
@@ -88,7 +88,7 @@ class _Subscribed(msgspec.Struct, kw_only=True):
     pattern: RoutingKey
     filter: dict[str, Any] | None
     filter_on: FilterScope
-    dead_letter_queue: _Spare
+    dead_letter_queue: _DeadLetterQueue
 
 
 class SubscriptionPutOut(_Subscribed, kw_only=True):
@@ -139,14 +139,14 @@ def _subscription(subscription: SubscriptionInfo) -> SubscriptionOut:
 
 async def put_topic(request: web.Request) -> web.Response:
     """Create a topic."""
-    topic, wish = queue_name(request, "topic"), await read(request, TopicIn)
+    topic, params = queue_name(request, "topic"), await read(request, TopicIn)
     labels = {}
-    if wish.dedup_scope is not UNSET:
-        if not wish.fifo:
+    if params.dedup_scope is not UNSET:
+        if not params.fifo:
             raise invalid("$.dedup_scope", "only a fifo topic deduplicates", "Set fifo as well, or omit dedup_scope.")
-        labels[SCOPE_LABEL] = GROUP_SCOPE if wish.dedup_scope == "group" else ""
-    outcome = (await submit(request, PutTopic(topic, wish.fifo, labels))).outcome
-    return answer(request, TopicPutOut(topic, wish.fifo, outcome.changed), 201 if outcome.created else 200)
+        labels[SCOPE_LABEL] = GROUP_SCOPE if params.dedup_scope == "group" else ""
+    outcome = (await submit(request, PutTopic(topic, params.fifo, labels))).outcome
+    return answer(request, TopicPutOut(topic, params.fifo, outcome.changed), 201 if outcome.created else 200)
 
 
 async def list_topics(request: web.Request) -> web.Response:
@@ -171,24 +171,26 @@ async def delete_topic(request: web.Request) -> web.Response:
 async def put_subscription(request: web.Request) -> web.Response:
     """Create or replace a subscription."""
     topic, name = queue_name(request, "topic"), queue_name(request, "subscription")
-    wish = await read_either(request, SubscriptionIn, SubscriptionIn)
-    check_queue(wish.queue, "$.queue")
-    spare = wish.dead_letter_queue
-    if spare is not None:
-        check_queue(spare, "$.dead_letter_queue")
-    pattern, text = _pattern(wish.pattern), ""
-    if wish.filter is not UNSET and bytes(wish.filter) not in (b"null", b"\xc0"):
-        text = read_filter(media_type(request), wish.filter, wish.filter_on, "$.filter")
-    wanted = PutSubscription(topic, name, wish.queue, pattern, text, wish.filter_on, dead_letter_queue=spare or "")
-    outcome = (await submit(request, wanted)).outcome
+    params = await read_either(request, SubscriptionIn, SubscriptionIn)
+    check_queue(params.queue, "$.queue")
+    dead_letter_queue = params.dead_letter_queue
+    if dead_letter_queue is not None:
+        check_queue(dead_letter_queue, "$.dead_letter_queue")
+    pattern, text = _pattern(params.pattern), ""
+    if params.filter is not UNSET and bytes(params.filter) not in (b"null", b"\xc0"):
+        text = read_filter(media_type(request), params.filter, params.filter_on, "$.filter")
+    operation = PutSubscription(
+        topic, name, params.queue, pattern, text, params.filter_on, dead_letter_queue=dead_letter_queue or ""
+    )
+    outcome = (await submit(request, operation)).outcome
     out = SubscriptionPutOut(
         topic=topic,
         subscription=name,
-        queue=wish.queue,
+        queue=params.queue,
         pattern=pattern,
         filter=json.loads(text) if text else None,
-        filter_on=wish.filter_on,
-        dead_letter_queue=spare,
+        filter_on=params.filter_on,
+        dead_letter_queue=dead_letter_queue,
         changed=outcome.changed,
     )
     return answer(request, out, 201 if outcome.created else 200)
@@ -197,16 +199,16 @@ async def put_subscription(request: web.Request) -> web.Response:
 async def list_subscriptions(request: web.Request) -> web.Response:
     """List a topic's subscriptions by name."""
     limit = integer(request, "limit", 1000, 1, 1000)
-    wanted = ListSubscriptions(queue_name(request, "topic"), request.query.get("after", ""), limit)
-    (found, _), headers = await query(request, wanted)
+    operation = ListSubscriptions(queue_name(request, "topic"), request.query.get("after", ""), limit)
+    (found, _), headers = await query(request, operation)
     out = SubscriptionsOut([_subscription(subscription) for subscription in found.subscriptions])
     return answer(request, out, headers=headers)
 
 
 async def get_subscription(request: web.Request) -> web.Response:
     """Get a subscription."""
-    wanted = ListSubscriptions(queue_name(request, "topic"), only=queue_name(request, "subscription"))
-    (found, _), headers = await query(request, wanted)
+    operation = ListSubscriptions(queue_name(request, "topic"), only=queue_name(request, "subscription"))
+    (found, _), headers = await query(request, operation)
     if not found.subscriptions:
         problem = refused(Refused(refusals.SUBSCRIPTION_NOT_FOUND))
         problem.headers = headers
@@ -224,11 +226,13 @@ _TOPIC = "/v1/topics/{topic}"
 _SUBSCRIPTION = f"{_TOPIC}/subscriptions/{{subscription}}"
 ROUTES = (
     Route("GET", "/v1/topics", list_topics, Right.LOOK, None, {200: TopicsOut}, PAGE),
-    Route("PUT", _TOPIC, put_topic, Right.MANAGE, TopicIn, put_answers(TopicPutOut), [KEY]),
+    Route("PUT", _TOPIC, put_topic, Right.MANAGE, TopicIn, put_responses(TopicPutOut), [KEY]),
     Route("GET", _TOPIC, get_topic, Right.LOOK, None, {200: TopicOut}, [CONSISTENCY]),
     Route("DELETE", _TOPIC, delete_topic, Right.MANAGE, None, {204: None}, [KEY]),
     Route("GET", f"{_TOPIC}/subscriptions", list_subscriptions, Right.LOOK, None, {200: SubscriptionsOut}, PAGE),
-    Route("PUT", _SUBSCRIPTION, put_subscription, Right.MANAGE, SubscriptionIn, put_answers(SubscriptionPutOut), [KEY]),
+    Route(
+        "PUT", _SUBSCRIPTION, put_subscription, Right.MANAGE, SubscriptionIn, put_responses(SubscriptionPutOut), [KEY]
+    ),
     Route("GET", _SUBSCRIPTION, get_subscription, Right.LOOK, None, {200: SubscriptionOut}, [CONSISTENCY]),
     Route("DELETE", _SUBSCRIPTION, delete_subscription, Right.MANAGE, None, {204: None}, [KEY]),
 )

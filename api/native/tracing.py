@@ -27,7 +27,7 @@ def trace_of(request: web.Request) -> dict[str, str]:
     return {TRACEPARENT: parent, **({TRACESTATE: state} if TRACESTATE_FORM.fullmatch(state) else {})}
 
 
-def carry(trace: Mapping[str, str], messages: Iterable[MessageIn | PackedMessageIn]) -> None:
+def attach_trace(trace: Mapping[str, str], messages: Iterable[MessageIn | PackedMessageIn]) -> None:
     """Add the trace context to messages that have none and are below the limit on attributes."""
     if not trace:
         return

@@ -17,7 +17,7 @@ from trimaran.api.http.fields import Count, QueueName
 from trimaran.api.http.problem import BATCH_PLACE, Problem, invalid, refused
 from trimaran.api.http.request import Wish, answer, check_queue, read_either, too_large
 from trimaran.api.native.message_format import Batch, MessageIn, PackedMessageIn
-from trimaran.api.native.receipts import not_held, read_receipts
+from trimaran.api.native.receipts import read_receipts, stale_pairs
 from trimaran.api.native.send import SentMessageOut, encode_batch, sent_messages
 from trimaran.api.native.settle import AckIn, ExtendIn, NackIn, ack_of, check_nack, extend_of, nack_of
 from trimaran.api.native.submit import ENVELOPE_BYTES, submit
@@ -87,13 +87,13 @@ _STEPS = f"At most {TRANSACTION_STEPS_MAX} steps with {TRANSACTION_MESSAGES_MAX}
 _Steps = Annotated[list[_S], msgspec.Meta(max_length=TRANSACTION_STEPS_MAX, description=_STEPS)]
 
 
-class _Settlings(Wish):
+class _SettleSteps(Wish):
     acks: _Steps[AcksIn] = []
     nacks: _Steps[NacksIn] = []
     extends: _Steps[ExtendsIn] = []
 
 
-class TransactionIn(_Settlings):
+class TransactionIn(_SettleSteps):
     """Steps that run atomically, in this order: acks, nacks, extends, sends."""
 
     wish_bytes_max = OPERATION_BYTES_MAX
@@ -109,7 +109,7 @@ class TransactionIn(_Settlings):
         return lists + members + sum([message.members() for step in self.sends for message in step.messages])
 
 
-class PackedTransactionIn(_Settlings):
+class PackedTransactionIn(_SettleSteps):
     """Steps that run atomically, in MessagePack."""
 
     sends: _Steps[PackedSendsIn] = []
@@ -122,7 +122,7 @@ class _Step(NamedTuple):
 
     operation: Ack | Nack | Extend | Send
     place: str
-    proven: dict[tuple[int, int], int] = {}
+    positions: dict[tuple[int, int], int] = {}
 
 
 class SendsOut(msgspec.Struct):
@@ -143,14 +143,14 @@ class CommittedOut(msgspec.Struct):
 
 async def commit_transaction(request: web.Request) -> web.Response:
     """Ack, nack, extend and send atomically."""
-    wish = await read_either(request, TransactionIn, PackedTransactionIn)
+    params = await read_either(request, TransactionIn, PackedTransactionIn)
     steps: list[_Step] = []
     for name in ("acks", "nacks", "extends"):
-        for number, settling in enumerate(getattr(wish, name)):
-            steps += _settle(settling, f"$.{name}[{number}]")
+        for number, step in enumerate(getattr(params, name)):
+            steps += _settle(step, f"$.{name}[{number}]")
     blocks: list[bytes] = []
     trace = trace_of(request)
-    sends: Sequence[SendsIn | PackedSendsIn] = wish.sends
+    sends: Sequence[SendsIn | PackedSendsIn] = params.sends
     for number, sending in enumerate(sends):
         place = f"$.sends[{number}]"
         check_queue(sending.queue, f"{place}.queue")
@@ -162,37 +162,37 @@ async def commit_transaction(request: web.Request) -> web.Response:
     committed = (await submit(request, operation, b"".join(blocks), as_problem=lambda no: _refused(no, steps))).outcome
     sent = [outcome for outcome in committed.outcomes if isinstance(outcome, Sent)]
     sent_to = [SendsOut(sending.queue, sent_messages(each)) for sending, each in zip(sends, sent, strict=True)]
-    settled = (_receipts(wish.acks), _receipts(wish.nacks), _receipts(wish.extends))
+    settled = (_receipts(params.acks), _receipts(params.nacks), _receipts(params.extends))
     return answer(request, CommittedOut(*settled, sent_to))
 
 
-def _settle(wish: AcksIn | NacksIn | ExtendsIn, place: str) -> list[_Step]:
+def _settle(params: AcksIn | NacksIn | ExtendsIn, place: str) -> list[_Step]:
     """Build the steps for one ack, nack or extend.
 
     A message that appears under several leases needs a step for each, because a refusal reports stale messages by id
     alone.
     """
-    check_queue(wish.queue, f"{place}.queue")
-    if isinstance(wish, NacksIn):
-        check_nack(wish, place)
-    known, rounds = read_receipts(wish.receipts)
-    proven: dict[tuple[int, int], int] = {}
+    check_queue(params.queue, f"{place}.queue")
+    if isinstance(params, NacksIn):
+        check_nack(params, place)
+    known, rounds = read_receipts(params.receipts)
+    positions: dict[tuple[int, int], int] = {}
     for position, pair in enumerate(known):
         if pair is None:
             field = f"{place}.receipts[{position}]"
             raise invalid(field, "not a valid receipt", "Send the receipt exactly as it was received.")
-        proven.setdefault(pair, position)
-    return [_Step(_operation(wish, claims), place, proven) for claims in rounds]
+        positions.setdefault(pair, position)
+    return [_Step(_operation(params, claims), place, positions) for claims in rounds]
 
 
-def _operation(wish: AcksIn | NacksIn | ExtendsIn, claims: list[Claim]) -> Ack | Nack | Extend:
-    match wish:
+def _operation(params: AcksIn | NacksIn | ExtendsIn, claims: list[Claim]) -> Ack | Nack | Extend:
+    match params:
         case ExtendsIn():
-            return extend_of(wish.queue, wish, claims)
+            return extend_of(params.queue, params, claims)
         case NacksIn():
-            return nack_of(wish.queue, wish, claims)
+            return nack_of(params.queue, params, claims)
         case AcksIn():
-            return ack_of(wish.queue, wish, claims)
+            return ack_of(params.queue, params, claims)
 
 
 def _check_limits(steps: list[_Step], block_bytes: int) -> None:
@@ -255,8 +255,8 @@ def _refused(refusal: Refused, steps: list[_Step]) -> Problem:
         case refusals.STALE_RECEIPT:
             assert not isinstance(step.operation, Send)
             claimed = step.operation.claims
-            pairs = not_held(claimed, Settled(refusal.stale))
-            stale = sorted(step.proven[pair] for pair in pairs)
+            pairs = stale_pairs(claimed, Settled(refusal.stale))
+            stale = sorted(step.positions[pair] for pair in pairs)
             fields = [f"{step.place}.receipts[{position}]" for position in stale]
             more = f" and {len(fields) - 1} more" if len(fields) > 1 else ""
             problem.document["detail"] = f"{fields[0]}{more}: the receipt no longer holds the message."
@@ -266,8 +266,8 @@ def _refused(refusal: Refused, steps: list[_Step]) -> Problem:
     return problem
 
 
-def _receipts(settlings: Sequence[AcksIn | NacksIn | ExtendsIn]) -> int:
-    return sum(len(set(settling.receipts)) for settling in settlings)
+def _receipts(steps: Sequence[AcksIn | NacksIn | ExtendsIn]) -> int:
+    return sum(len(set(step.receipts)) for step in steps)
 
 
 _KEYS = [KEY, TRACEPARENT]

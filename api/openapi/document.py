@@ -25,7 +25,7 @@ from trimaran.storage.roles import PATTERN as NAME_PATTERN
 
 DESCRIPTION = web.AppKey("description", msgspec.Raw)
 _NUMBER = {"type": "integer", "minimum": 1, "maximum": MESSAGE_ID_MAX}
-_QUEUE, _PARTY = msgspec.json.schema(QueueName), {"type": "string", "minLength": 1, "maxLength": CONSUMER_BYTES_MAX}
+_QUEUE, _CLIENT_ID = msgspec.json.schema(QueueName), {"type": "string", "minLength": 1, "maxLength": CONSUMER_BYTES_MAX}
 _IN_PATH: dict[str, dict[str, Any]] = {
     # Any other path parameter is described as a string.
     "queue": _QUEUE,
@@ -33,8 +33,8 @@ _IN_PATH: dict[str, dict[str, Any]] = {
     "topic": msgspec.json.schema(TopicName),
     "message_id": _NUMBER,
     "task": _NUMBER,
-    "producer": _PARTY,
-    "consumer": _PARTY,
+    "producer": _CLIENT_ID,
+    "consumer": _CLIENT_ID,
     "schedule": {"type": "string", "pattern": f"^{SCHEDULE_NAME.pattern}$"},
     "key": {"type": "string", "pattern": f"^{KEY_ID.pattern}$"},
     "pattern": {"type": "string", "pattern": f"^{NAME_PATTERN.pattern}$"},
@@ -69,13 +69,15 @@ def document(routes: Sequence[Route], *, with_legacy: bool = False) -> dict[str,
             "parameters": [*_in_path(route.path), *route.parameters],
             "responses": _responses(route, schema_of, shown),
         }
-        if route.takes is not None:
-            asked = [example.body for example in shown if example.body is not None and example.status < 400]
-            wanted = schema_of[route.takes]
-            others = {kind: {"schema": schema_of[other]} if other else {} for kind, other in route.also_takes.items()}
+        if route.request_type is not None:
+            bodies = [example.body for example in shown if example.body is not None and example.status < 400]
+            request_schema = schema_of[route.request_type]
+            others = {
+                kind: {"schema": schema_of[other]} if other else {} for kind, other in route.other_request_types.items()
+            }
             operation["requestBody"] = {
-                "content": _content(wanted, asked) | others,
-                "required": not _may_be_empty(components[wanted["$ref"].rpartition("/")[2]]),
+                "content": _content(request_schema, bodies) | others,
+                "required": not _may_be_empty(components[request_schema["$ref"].rpartition("/")[2]]),
             }
         paths.setdefault(route.path, {})[route.method.lower()] = operation
     return {
@@ -91,13 +93,17 @@ def template(path: str, routes: Iterable[Route]) -> str:
     """Return the route template that matches a concrete path, or the path itself if none does."""
     path = path.partition("?")[0]
     described = {route.path for route in routes}
-    fitting = [each for each in described if re.fullmatch(re.sub(r"\\{.*?\\}", "[^/]+", re.escape(each)), path)]
-    return min(fitting, key=lambda each: each.count("{"), default=path)
+    matching = [each for each in described if re.fullmatch(re.sub(r"\\{.*?\\}", "[^/]+", re.escape(each)), path)]
+    return min(matching, key=lambda each: each.count("{"), default=path)
 
 
 def _types(routes: Iterable[Route]) -> Iterable[Any]:
     for route in routes:
-        yield from (each for each in (route.takes, *route.also_takes.values(), *route.answers.values()) if each)
+        yield from (
+            each
+            for each in (route.request_type, *route.other_request_types.values(), *route.responses.values())
+            if each
+        )
 
 
 def _in_path(path: str) -> list[Parameter]:
@@ -108,12 +114,14 @@ def _in_path(path: str) -> list[Parameter]:
 
 def _responses(route: Route, schema_of: Mapping[Any, dict[str, Any]], shown: list[Example]) -> dict[str, Any]:
     responses: dict[str, Any] = {}
-    for status, kind in route.answers.items():
+    for status, kind in route.responses.items():
         responses[str(status)] = {"description": route.summary}
         if kind is not None:
-            answers = [example.answer for example in shown if example.status == status and example.answer is not None]
-            responses[str(status)]["content"] = _content(schema_of[kind], answers)
-    refusals = [example.answer for example in shown if example.status >= 400]
+            bodies = [
+                example.response for example in shown if example.status == status and example.response is not None
+            ]
+            responses[str(status)]["content"] = _content(schema_of[kind], bodies)
+    refusals = [example.response for example in shown if example.status >= 400]
     problem = {"schema": schema_of[ProblemOut], **_shown(refusals)}
     responses["default"] = {"description": "An error", "content": {"application/problem+json": problem}}
     if CONSISTENCY in route.parameters:

@@ -12,25 +12,25 @@ from typing import Any, NamedTuple
 class Example(NamedTuple):
     """An example request and its response.
 
-    `asks` is the method and path, and `key` the Idempotency-Key. `answer` is the whole response body. If it is None,
+    `request_line` is the method and path, and `key` the Idempotency-Key. `response` is the whole response body. If it is None,
     the response is not shown, and the test only validates it against its schema.
     """
 
-    asks: str
+    request_line: str
     body: Any = None
     status: int = 200
-    answer: Any = None
+    response: Any = None
     key: str = ""
 
     @property
     def method(self) -> str:
         """The method in lower case, as OpenAPI spells it."""
-        return self.asks.partition(" ")[0].lower()
+        return self.request_line.partition(" ")[0].lower()
 
     @property
     def path(self) -> str:
         """The path with its query string."""
-        return self.asks.partition(" ")[2]
+        return self.request_line.partition(" ")[2]
 
 
 _AT = "2023-11-14T22:13:20.000Z"
@@ -63,7 +63,7 @@ EXAMPLES: tuple[Example, ...] = (
     Example("PUT /v1/queues/orders", {"attempts_max": 5, "dead_letter_queue": "dead", "history_ms": 3_600_000}, 201),
     Example("PATCH /v1/queues/orders", {"lease_ms": 30_000}),
     Example("GET /v1/queues?limit=100"),
-    Example("GET /v1/problems", answer={"problems": [], "more": {}}),
+    Example("GET /v1/problems", response={"problems": [], "more": {}}),
     Example("GET /v1/queues/orders?consistency=local"),
     # --- messages -----------------------------------------------------------------------------------------------------
     Example(
@@ -78,7 +78,7 @@ EXAMPLES: tuple[Example, ...] = (
     Example("GET /v1/queues/orders/holders"),
     Example(
         "GET /v1/search?text=order%207",
-        answer={
+        response={
             "queues": [],
             "messages": [{"queue": "orders", "message_id": 1, "state": "ready", "timestamp": _AT, "by": "key"}],
             "producers": [],
@@ -97,12 +97,12 @@ EXAMPLES: tuple[Example, ...] = (
         201,
         {"messages": [{"message_id": number, "timestamp": _AT} for number in (2, 3, 4)]},
     ),
-    Example("GET /v1/queues/orders/messages?after=0&limit=1", answer={"messages": [_ORDER]}),
-    Example("GET /v1/queues/orders/messages?key=order%207", answer={"messages": [_ORDER]}),
-    Example("GET /v1/queues/orders/messages/1", answer=_ORDER),
+    Example("GET /v1/queues/orders/messages?after=0&limit=1", response={"messages": [_ORDER]}),
+    Example("GET /v1/queues/orders/messages?key=order%207", response={"messages": [_ORDER]}),
+    Example("GET /v1/queues/orders/messages/1", response=_ORDER),
     Example(
         "GET /v1/queues/orders/messages/2/why",
-        answer={
+        response={
             "message_id": 2,
             "state": "delayed",
             "reasons": [{"code": "delayed", "until": "2023-11-14T22:14:20.000Z"}],
@@ -113,7 +113,7 @@ EXAMPLES: tuple[Example, ...] = (
     Example(
         "POST /v1/queues/orders/receive",
         {"max": 3, "lease_ms": 60_000, "consumer": "worker 1"},
-        answer={
+        response={
             "messages": [
                 {
                     "message_id": 3,
@@ -152,11 +152,11 @@ EXAMPLES: tuple[Example, ...] = (
     Example(
         "POST /v1/queues/orders/receive",
         {"filter": {"colour": ["blue", {"prefix": "dark "}]}, "wait_ms": 0},
-        answer={"messages": []},
+        response={"messages": []},
     ),
     Example(
         "GET /v1/queues/orders/messages/1/history",
-        answer={
+        response={
             "message_id": 1,
             "timestamp": _AT,
             "here": True,
@@ -167,25 +167,25 @@ EXAMPLES: tuple[Example, ...] = (
     Example(
         "POST /v1/queues/orders/extend",
         {"receipts": [_R1], "lease_ms": 120_000, "notes": {_R1: "half way"}},
-        answer={"results": [{"receipt": _R1, "status": "extended"}]},
+        response={"results": [{"receipt": _R1, "status": "extended"}]},
     ),
     Example(
         "GET /v1/queues/orders/await?key=order%207",
-        answer={"message_id": 1, "state": "leased", "note": "half way"},
+        response={"message_id": 1, "state": "leased", "note": "half way"},
     ),
     Example(
         "POST /v1/queues/orders/nack",
         {"receipts": [_R3], "delay_ms": 5_000, "reason": "the yard is closed"},
-        answer={"results": [{"receipt": _R3, "status": "nacked"}]},
+        response={"results": [{"receipt": _R3, "status": "nacked"}]},
     ),
     Example(
         "POST /v1/queues/orders/ack",
         {"receipts": [_R4], "notes": {_R4: "it floats"}},
-        answer={"results": [{"receipt": _R4, "status": "acked"}]},
+        response={"results": [{"receipt": _R4, "status": "acked"}]},
     ),
     Example(
         "GET /v1/queues/orders/await?message_id=4&wait_ms=20000",
-        answer={
+        response={
             "message_id": 4,
             "state": "gone",
             "note": "it floats",
@@ -198,7 +198,7 @@ EXAMPLES: tuple[Example, ...] = (
             "acks": [{"queue": "orders", "receipts": [_R1]}],
             "sends": [{"queue": "mails", "messages": [{"body": "your sloop is on its way"}]}],
         },
-        answer={
+        response={
             "acked": 1,
             "nacked": 0,
             "extended": 0,
@@ -220,7 +220,7 @@ EXAMPLES: tuple[Example, ...] = (
             "stale": ["$.nacks[0].receipts[0]"],
         },
     ),
-    Example("POST /v1/queues/orders/purge", answer={"purged": 1}),
+    Example("POST /v1/queues/orders/purge", response={"purged": 1}),
     Example("DELETE /v1/queues/orders", None, 204),
     # --- dead letters -------------------------------------------------------------------------------------------------
     Example("PUT /v1/queues/trips", {"attempts_max": 1, "dead_letter_queue": "dead"}, 201),
@@ -229,7 +229,7 @@ EXAMPLES: tuple[Example, ...] = (
     Example("POST /v1/queues/trips/nack", {"receipts": [_TRIP], "reason": "no wind"}),
     Example(
         "GET /v1/queues/dead/dead-letters?group_by=reason",
-        answer={
+        response={
             "groups": [
                 {
                     "reason": "no wind",
@@ -248,7 +248,7 @@ EXAMPLES: tuple[Example, ...] = (
     Example(
         "POST /v1/queues/dead/redrive",
         {"filter": _NO_WIND, "dry_run": True},
-        answer={
+        response={
             "dry_run": True,
             "looked": 1,
             "held": 0,
@@ -285,7 +285,7 @@ EXAMPLES: tuple[Example, ...] = (
     Example("PUT /v1/schedules/digest", _DIGEST, 201, {"schedule": "digest", "changed": True, "next": _MORNINGS}),
     Example(
         "GET /v1/schedules/digest",
-        answer={
+        response={
             "schedule": "digest",
             **_DIGEST,
             "message": {"body": "what is new", "attributes": {"to": "crew"}, "ttl_ms": 3_600_000},
@@ -347,7 +347,7 @@ EXAMPLES: tuple[Example, ...] = (
     Example("POST /v1/queues/mails/messages", {"body": "thanks", "producer": "shop"}, 201),
     Example(
         "GET /v1/producers/shop",
-        answer={"id": "shop", "name": "The shop", "type": "web", "registered": _AT, "seen": _AT},
+        response={"id": "shop", "name": "The shop", "type": "web", "registered": _AT, "seen": _AT},
     ),
     Example("GET /v1/producers?limit=10"),
     Example("GET /v1/consumers?limit=10"),
@@ -358,11 +358,11 @@ EXAMPLES: tuple[Example, ...] = (
     Example("POST /send_message", {"message": "Hello, world!"}, 201, {"message_id": 1, "timestamp": _AT}),
     Example(
         "GET /messages?after=0&limit=10",
-        answer={"messages": [{"message_id": 1, "content": "Hello, world!", "timestamp": _AT}]},
+        response={"messages": [{"message_id": 1, "content": "Hello, world!", "timestamp": _AT}]},
     ),
     Example(
         "GET /receive_message",
-        answer={
+        response={
             "message_id": 1,
             "content": "Hello, world!",
             "timestamp": _AT,
@@ -373,6 +373,6 @@ EXAMPLES: tuple[Example, ...] = (
     Example(
         "POST /ack_message",
         {"receipt": "160b0ab4d5866c7ff1"},
-        answer={"receipt": "160b0ab4d5866c7ff1", "status": "acked"},
+        response={"receipt": "160b0ab4d5866c7ff1", "status": "acked"},
     ),
 )

@@ -33,13 +33,13 @@ class Route(NamedTuple):
     handler: Handler
     right: Right
     """The minimum right that any request to this route needs."""
-    takes: Any
+    request_type: Any
     """The type of the request body, or None."""
-    answers: Mapping[int, Any]
+    responses: Mapping[int, Any]
     """The type of the response body for each status, or None if it has no body."""
     parameters: Sequence[Parameter] = ()
     """Query and header parameters."""
-    also_takes: Mapping[str, Any] = {}
+    other_request_types: Mapping[str, Any] = {}
     """Request body types for media types other than JSON and MessagePack. None lists a media type without a schema."""
 
     @property
@@ -55,7 +55,7 @@ class Route(NamedTuple):
         return text.partition(". ")[0].removesuffix(".")
 
 
-def put_answers(kind: Any) -> dict[int, Any]:
+def put_responses(kind: Any) -> dict[int, Any]:
     """Return the responses of a PUT: 201 if it created the resource, and 200 otherwise."""
     return {201: kind, 200: kind}
 

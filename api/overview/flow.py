@@ -13,7 +13,7 @@ from trimaran.api.http.fields import Count, Time, said
 from trimaran.api.http.problem import refused
 from trimaran.api.http.request import answer, choice, queue_name
 from trimaran.api.http.times import timestamp
-from trimaran.api.native.submit import look_here
+from trimaran.api.native.submit import read_local
 from trimaran.api.openapi.route import Route, in_query
 from trimaran.api.overview.flow_history import ALL_QUEUES, TIERS, FlowHistory, Rates, Sample, series_of
 from trimaran.storage.operations.queues import GetQueue
@@ -56,7 +56,7 @@ async def get_flow(request: web.Request) -> web.Response:
 
 async def get_queue_flow(request: web.Request) -> web.Response:
     """Rates, depth and age of a queue, over time."""
-    queue = (await look_here(request, GetQueue(queue_name(request)))).outcome
+    queue = (await read_local(request, GetQueue(queue_name(request)))).outcome
     if isinstance(queue, Refused):
         raise refused(queue)
     return await _answer(request, series_of(queue), choice(request, "span", *SPANS))

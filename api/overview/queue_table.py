@@ -13,7 +13,7 @@ from typing import Generic, TypeVar
 from aiohttp import web
 
 from trimaran.api.access.authentication import admitted
-from trimaran.api.native.submit import look_on
+from trimaran.api.native.submit import continue_local_read
 from trimaran.api.overview.flow_history import series_of
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.runtime.time_slices import time_slice
@@ -126,7 +126,7 @@ class Cached(Generic[_T]):
 
 async def read_own(request: web.Request, query: Returns[OutcomeT]) -> OutcomeT:
     """Ask this node's replica what it only refuses when it is damaged. Raises `ClusterError` then."""
-    found = (await look_on(request, query)).outcome
+    found = (await continue_local_read(request, query)).outcome
     if isinstance(found, Refused):
         raise ClusterError("not_done", "this node's replica is damaged")
     return found

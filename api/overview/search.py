@@ -20,7 +20,7 @@ from trimaran.api.http.request import MESSAGE_ID_MAX, answer, check_queue, integ
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.message_format import State
 from trimaran.api.native.message_options import check_text
-from trimaran.api.native.submit import look_on
+from trimaran.api.native.submit import continue_local_read
 from trimaran.api.openapi.route import AFTER_ID, Route, in_query
 from trimaran.api.overview.queue_table import Queues, read_own, visible_queues
 from trimaran.api.overview.turns import in_turns
@@ -81,7 +81,7 @@ async def _search_content(request: web.Request, queue: str, text: str, after: in
     wanted = admitted(request, SearchContent(queue, text, after), here=True)
     out = SearchOut([], [], [], [])
     for _ in range(LOOKS_MAX):
-        look = (await look_on(request, wanted)).outcome
+        look = (await continue_local_read(request, wanted)).outcome
         if isinstance(look, Refused):
             raise refused(look)
         out.messages += map(_message_out, look.messages[: FOUND_MAX - len(out.messages)])

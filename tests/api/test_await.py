@@ -116,7 +116,7 @@ async def test_what_cannot_be_waited_for_is_said_at_once(client: AsyncTestClient
         with pytest.raises(NotFound):
             await client.request("GET", f"{JOBS}/await?{which}&wait_ms=20000")
     for which in ("", "message_id=1&key=k"):
-        with pytest.raises(APIError, match="Give either a message_id or a key"):
+        with pytest.raises(APIError, match="exactly one of message_id and key is required"):
             await client.request("GET", f"{JOBS}/await?{which}")
 
 
@@ -126,7 +126,7 @@ async def test_notes_and_unique_messages_that_make_no_sense_are_refused(client: 
     for receipt, note, said in ((message.receipt, "x" * 65537, "65536"), ("other", "", "among the receipts")):
         with pytest.raises(APIError, match=said):
             await client.request("POST", f"{JOBS}/ack", {"receipts": [message.receipt], "notes": {receipt: note}})
-    with pytest.raises(APIError, match="Give it a key"):
+    with pytest.raises(APIError, match="Add a key"):
         await client.request("POST", f"{JOBS}/messages", {"body": "a", "unique": True})
 
 

@@ -408,7 +408,7 @@ async def test_the_end_of_a_head_is_not_taken_for_a_known_request(node: Gateway)
 
 
 async def test_an_ack_in_pieces_is_one_request_under_one_key(node: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("trimaran.api.native.settle.CLAIMS_AT_ONCE", 1)
+    monkeypatch.setattr("trimaran.api.native.settle.CLAIMS_PER_OPERATION", 1)
     await send(node, "jobs", *"abc")
     first, _, last = (await ask(node, "POST", "/v1/queues/jobs/receive", {"max": 3}))["messages"]
     body = b'{"receipts":["%b","%b"]}' % (first["receipt"].encode(), last["receipt"].encode())

@@ -91,7 +91,7 @@ async def test_transactions_topics_and_schedules_take_values(node: Gateway) -> N
         (b'{"body": "x", "body_json": 1}', "only one of"),
         (b'{"body_base64": "eA==", "body_json": 1}', "only one of"),
         (b'{"body_json": 1, "body_json": 2}', "stands twice"),
-        (b'{"body_json": 1, "messages": [{"body": "x"}]}', "beside the list"),
+        (b'{"body_json": 1, "messages": [{"body": "x"}]}', "the fields of a single message"),
         (b'{"body_json": "\xff"}', "utf-8"),
     ],
 )

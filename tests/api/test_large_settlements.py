@@ -9,14 +9,14 @@ import pytest
 from tests.api.asking import ask, send
 from tests.api.fake_client import Gateway
 from tests.storage.harness import tick
-from trimaran.api.native.settle import CLAIMS_AT_ONCE, NACKS_AT_ONCE
+from trimaran.api.native.settle import CLAIMS_PER_OPERATION, NACKS_PER_OPERATION
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage import keys
 from trimaran.storage.limits import CHUNK_MESSAGES_MAX
 from trimaran.storage.operations.checks import SPANS_MAX
 from trimaran.storage.operations.settle import Ack, Extend, Nack
 
-COUNT = 2 * NACKS_AT_ONCE + 1
+COUNT = 2 * NACKS_PER_OPERATION + 1
 NACK = "/v1/queues/jobs/nack"
 
 
@@ -33,7 +33,7 @@ async def test_its_pieces_count_once_towards_a_quota(node: Gateway, held: list[s
     answer = await ask(node, "POST", NACK, {"receipts": held})
     assert [result["status"] for result in answer["results"]] == ["stale", *["nacked"] * (COUNT - 2), "stale"]
     pieces = [sum(claim.count for claim in each.claims) for each in node.client.asked if isinstance(each, Nack)]
-    assert pieces == [NACKS_AT_ONCE, NACKS_AT_ONCE, 1]
+    assert pieces == [NACKS_PER_OPERATION, NACKS_PER_OPERATION, 1]
 
 
 async def test_one_that_fails_half_way_is_finished_under_its_key(
@@ -58,7 +58,7 @@ async def test_one_that_fails_half_way_is_finished_under_its_key(
 @pytest.fixture
 async def scattered(node: Gateway) -> list[str]:
     """Receipts of which no two are neighbours: one more than a piece has."""
-    count = 2 * (CLAIMS_AT_ONCE + 1)
+    count = 2 * (CLAIMS_PER_OPERATION + 1)
     await send(node, "jobs", *"x" * count)
     found = await ask(node, "POST", "/v1/queues/jobs/receive", {"max": count})
     return [message["receipt"] for message in found["messages"][::2]]
@@ -72,7 +72,7 @@ async def test_scattered_receipts_go_in_pieces_each_with_its_notes(
     answer = await ask(node, "POST", f"/v1/queues/jobs/{verb}", {"receipts": scattered, "notes": notes, **more})
     assert {result["status"] for result in answer["results"]} == {f"{verb}ed"}
     pieces = [(len(each.claims), each.notes) for each in node.client.asked if isinstance(each, Ack | Extend)]
-    assert pieces == [(CLAIMS_AT_ONCE, {1: "first"}), (1, {2 * CLAIMS_AT_ONCE + 1: "last"})]
+    assert pieces == [(CLAIMS_PER_OPERATION, {1: "first"}), (1, {2 * CLAIMS_PER_OPERATION + 1: "last"})]
 
 
 @pytest.mark.parametrize(("level", "pieces"), [(8, [SPANS_MAX, 1]), (7, [SPANS_MAX + 1])])

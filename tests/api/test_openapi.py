@@ -122,8 +122,8 @@ async def test_the_examples_are_one_story_that_happens_as_it_is_shown() -> None:
         for example in EXAMPLES:
             headers = {"Idempotency_Key": example.key} if example.key else {}
             answer = await ask(node, example.method.upper(), example.path, example.body, **headers)
-            assert answer.status == example.status, (example.asks, answer.document)
-            assert example.answer in (None, answer.document), example.asks
+            assert answer.status == example.status, (example.request_line, answer.document)
+            assert example.response in (None, answer.document), example.request_line
 
 
 def test_what_clients_do_has_an_example() -> None:

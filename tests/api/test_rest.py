@@ -9,7 +9,7 @@ import pytest
 
 from tests.api.asking import MSGPACK, ask, receipts, send
 from tests.api.fake_client import Gateway
-from trimaran.api.native.settle import CLAIMS_AT_ONCE
+from trimaran.api.native.settle import CLAIMS_PER_OPERATION
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.operations.entry import Keyed
 from trimaran.storage.operations.settle import Ack
@@ -142,7 +142,7 @@ async def test_both_parts_of_a_settling_take_effect_once_under_a_key(node: Gatew
 async def test_one_request_takes_one_key_however_many_leases_it_names(node: Gateway) -> None:
     await send(node, "jobs", "a")
     (held,) = await receipts(node, "jobs")
-    made_up = [f"1{token:016x}1" for token in range(1, CLAIMS_AT_ONCE)]
+    made_up = [f"1{token:016x}1" for token in range(1, CLAIMS_PER_OPERATION)]
     before = len(node.client.asked)
     asked = {"receipts": [*made_up, held]}
     first = await ask(node, "POST", "/v1/queues/jobs/ack", asked, Idempotency_Key="k")

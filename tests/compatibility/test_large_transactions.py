@@ -6,7 +6,7 @@ import pytest
 
 from tests.api.asking import MSGPACK, ask
 from tests.api.conftest import node
-from trimaran.api.native.receipts import lease_part, new_token
+from trimaran.api.native.receipts import new_token, receipt_prefix
 from trimaran.storage.limits import CHUNK_MESSAGES_MAX, TRANSACTION_CLAIMS_MAX, TRANSACTION_NACKS_MAX
 
 __all__ = ["node"]
@@ -53,7 +53,7 @@ async def test_transaction_that_would_hold_the_shard_too_long_does_nothing(node,
 
 async def test_transaction_with_each_receipt_in_another_chunk_keeps_the_fixed_limit(node):
     ids = range(1, (TRANSACTION_CLAIMS_MAX + 1) * CHUNK_MESSAGES_MAX, CHUNK_MESSAGES_MAX)
-    far_apart = [f"{lease_part(new_token())}{message_id:x}" for message_id in ids]
+    far_apart = [f"{receipt_prefix(new_token())}{message_id:x}" for message_id in ids]
     refused = await settle(node, acks=far_apart)
     assert (refused.status, refused["limit"]) == (400, TRANSACTION_CLAIMS_MAX)
     admitted = await settle(node, acks=far_apart[1:])

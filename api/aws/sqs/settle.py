@@ -10,7 +10,7 @@ from trimaran.api.aws.names import is_fifo, queue_of_url
 from trimaran.api.aws.sqs import shapes
 from trimaran.api.aws.sqs.batches import check_batch, failed
 from trimaran.api.aws.sqs.queue_attributes import check_visibility
-from trimaran.api.native.receipts import not_held, read_receipt, read_receipts
+from trimaran.api.native.receipts import read_receipt, read_receipts, stale_pairs
 from trimaran.storage.operations.command import Returns
 from trimaran.storage.operations.messages import FinalState, GetMessage
 from trimaran.storage.operations.queues import GetQueue
@@ -156,5 +156,5 @@ async def _settle(call: Call, handles: list[str], operation: Callable[[list[Clai
     """Settle messages; returns the handles that were no longer held."""
     settling = read_receipts(handles)
     outcome = (await call.do(operation(settling.claims))).outcome
-    stale = not_held(settling.claims, outcome)
+    stale = stale_pairs(settling.claims, outcome)
     return {handle for handle, known in zip(handles, settling.known, strict=True) if known in stale}

@@ -31,7 +31,7 @@ def requests_of(release):
     """The examples of the release's own OpenAPI document, which form one sequence, and then `REQUESTS`."""
     [path] = (release.tree / "api").rglob("examples.py")
     examples = runpy.run_path(str(path))["EXAMPLES"]
-    return [Request(each.asks, each.body, key=each.key, example=each.answer) for each in examples] + REQUESTS
+    return [Request(line, body, key=key, example=response) for line, body, _, response, key in examples] + REQUESTS
 
 
 async def live_surface(source, requests, directory, *, is_release):
