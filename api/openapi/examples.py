@@ -12,8 +12,8 @@ from typing import Any, NamedTuple
 class Example(NamedTuple):
     """An example request and its response.
 
-    `request_line` is the method and path, and `key` the Idempotency-Key. `response` is the whole response body. If it is None,
-    the response is not shown, and the test only validates it against its schema.
+    `request_line` is the method and path, and `key` the Idempotency-Key. `response` is the whole response body.
+    If it is None, the response is not shown, and the test only validates it against its schema.
     """
 
     request_line: str

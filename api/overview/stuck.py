@@ -17,7 +17,7 @@ from aiohttp import web
 from trimaran.api.access.authentication import GRANT
 from trimaran.api.http.problem import REFUSALS
 from trimaran.api.http.times import timestamp
-from trimaran.api.native.submit import look_on
+from trimaran.api.native.submit import continue_local_read
 from trimaran.api.overview.queue_table import TABLES, Cached
 from trimaran.api.overview.turns import in_turns
 from trimaran.cluster.client.problems import Finding
@@ -103,7 +103,7 @@ async def _read_all(request: web.Request, now_ms: int) -> StuckWork:
     stuck = await find_stuck_messages(request, queues.all, now_ms)
     after: str | None = ""
     while after is not None:
-        page = (await look_on(request, FindFailingSchedules(after))).outcome
+        page = (await continue_local_read(request, FindFailingSchedules(after))).outcome
         if isinstance(page, Refused):
             break
         stuck.schedules += page.schedules
@@ -116,7 +116,9 @@ async def find_stuck_messages(request: web.Request, queues: Sequence[QueueInfo],
     suspects = [queue async for some in in_turns(queues) for queue in some if _may_be_stuck(queue)]
     stuck, done = StuckWork(), 0
     while batch := suspects[done : done + QUEUES_PER_QUERY]:
-        page = (await look_on(request, FindStuckMessages([each.queue for each in batch], now_ms - BLOCKED_MS))).outcome
+        page = (
+            await continue_local_read(request, FindStuckMessages([each.queue for each in batch], now_ms - BLOCKED_MS))
+        ).outcome
         if isinstance(page, Refused):
             break
         for queue, found in zip(batch, page.queues, strict=False):
