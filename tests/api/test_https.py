@@ -205,7 +205,7 @@ async def test_commands_believe_the_authority_that_they_are_told(
         trusting.cache_clear()
         monkeypatch.setenv(CA_VARIABLE, str(ca or ""))
         try:
-            return str(await asyncio.to_thread(commands.ClusterClient(url).request, "GET", "/healthz"))
+            return str(await asyncio.to_thread(commands.Client(url).request, "GET", "/healthz"))
         except commands.Unavailable as trouble:
             return str(trouble)
 
