@@ -211,10 +211,10 @@ class Channel(virtual.Channel):
         self, queue: str, no_ack: bool, callback: Callable[[Any], None], consumer_tag: str, **_: Any
     ) -> None:
         """Start fetching messages from a queue for `callback`."""
-        found = self._queue(queue)
+        target = self._queue(queue)
         self._consumers[consumer_tag] = queue
-        self._callbacks[found.name] = callback, no_ack
-        LOOP.run(self._prefetcher.add_queue(found.core))
+        self._callbacks[target.name] = callback, no_ack
+        LOOP.run(self._prefetcher.add_queue(target.core))
 
     def basic_cancel(self, consumer_tag: str) -> None:
         """Stop a consumer, and delete its queue if that is exclusive or auto-delete."""

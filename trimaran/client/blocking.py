@@ -108,8 +108,8 @@ class Queue(Aliased, Generic[T]):
     @property
     def core(self) -> AsyncQueue[T]:
         """The underlying `AsyncQueue`."""
-        found: AsyncQueue[T] = self._client.core.queue(self.name, self._body_type)  # type: ignore[arg-type]
-        return found
+        result: AsyncQueue[T] = self._client.core.queue(self.name, self._body_type)  # type: ignore[arg-type]
+        return result
 
     def create(self, **settings: Unpack[Settings]) -> Self:
         """Create the queue, or update the given settings if it exists: `create(lease=60, attempts_max=5)`."""
@@ -136,8 +136,8 @@ class Queue(Aliased, Generic[T]):
         where: Mapping[str, Any] | None = None,
     ) -> list[Message[T]]:
         """Receive up to `max_messages` messages. Returns an empty list if none arrives within `wait`."""
-        found = LOOP.run(self.core.receive_batch(max_messages, wait=wait, lease=lease, consumer=consumer, where=where))
-        return [Message(message) for message in found]
+        result = LOOP.run(self.core.receive_batch(max_messages, wait=wait, lease=lease, consumer=consumer, where=where))
+        return [Message(message) for message in result]
 
     def receive(
         self,
@@ -234,8 +234,8 @@ class Topic(Aliased, Generic[T]):
     @property
     def core(self) -> AsyncTopic[T]:
         """The underlying `AsyncTopic`."""
-        found: AsyncTopic[T] = self._client.core.topic(self.name, self._body_type)  # type: ignore[arg-type]
-        return found
+        result: AsyncTopic[T] = self._client.core.topic(self.name, self._body_type)  # type: ignore[arg-type]
+        return result
 
     def create(self, *, fifo: bool = False) -> Self:
         """Create the topic if it does not exist."""

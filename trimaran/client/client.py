@@ -65,10 +65,10 @@ class AsyncClient(BaseClient, Aliased):
                 structs, pydantic models and JSON types are sent as JSON. By default, any text, bytes or JSON value
                 is accepted.
         """
-        found = self._queues.get((name, body_type))
-        if found is None:
-            found = self._queues[name, body_type] = AsyncQueue(self, name, body_type)
-        return found
+        queue = self._queues.get((name, body_type))
+        if queue is None:
+            queue = self._queues[name, body_type] = AsyncQueue(self, name, body_type)
+        return queue
 
     @overload
     def topic(self, name: str) -> AsyncTopic[Any]: ...

@@ -48,8 +48,8 @@ class BodyCodec(Generic[T]):
         except ValueError as error:
             body_type = getattr(self._body_type, "__name__", self._body_type or "JSON")
             raise ValueError(f"cannot decode the body {body!r:.80} as {body_type}: {error}") from error
-        found: T = decoded
-        return found
+        result: T = decoded
+        return result
 
     def _decode(self, body: str | bytes, attributes: Mapping[str, Any]) -> Any:
         body_type: Any = self._body_type

@@ -289,10 +289,10 @@ def _wait_s(path: str, document: Any) -> float:
 
 def _with_scheme(url: str, *, has_key: bool) -> str:
     """Add http:// to HOST:PORT, unless that guess could send an access key over a network unencrypted."""
-    found = re.fullmatch(r"([\w.-]+|\[[0-9a-fA-F:]+\]):\d+(/.*)?", url)
-    if found is None:
+    address = re.fullmatch(r"([\w.-]+|\[[0-9a-fA-F:]+\]):\d+(/.*)?", url)
+    if address is None:
         return url
-    if has_key and not re.fullmatch(r"localhost|127(\.\d+){3}|\[::1\]", found[1]):
+    if has_key and not re.fullmatch(r"localhost|127(\.\d+){3}|\[::1\]", address[1]):
         raise ValueError(f"{url!r} has no scheme, and an access key is set: write https://{url} or http://{url}")
     return f"http://{url}"
 

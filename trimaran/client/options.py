@@ -90,15 +90,15 @@ def milliseconds(duration: Duration) -> int:
 
 def encode_options(options: Changes) -> dict[str, Any]:
     """Convert message options to the format of the HTTP API."""
-    found: dict[str, Any] = {}
+    encoded: dict[str, Any] = {}
     for name, value in options.items():
         if name in ("delay", "ttl"):
-            found[f"{name}_ms"] = milliseconds(value)  # type: ignore[arg-type]
+            encoded[f"{name}_ms"] = milliseconds(value)  # type: ignore[arg-type]
         elif isinstance(value, datetime):
-            found[name] = (value if value.tzinfo else value.astimezone()).isoformat()
+            encoded[name] = (value if value.tzinfo else value.astimezone()).isoformat()
         else:
-            found[name] = value
-    return found
+            encoded[name] = value
+    return encoded
 
 
 def encode_settings(settings: Mapping[str, Any]) -> dict[str, Any]:

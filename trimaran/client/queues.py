@@ -182,8 +182,8 @@ class AsyncQueue(BaseQueue[T], Aliased):
 
     async def info(self) -> dict[str, Any]:
         """Return the queue's `settings`, and message counts such as `ready`, `leased` and `delayed`."""
-        found: dict[str, Any] = (await self.client.nodes.request("GET", self.path)).document
-        return found
+        result: dict[str, Any] = (await self.client.nodes.request("GET", self.path)).document
+        return result
 
     async def cancel(self, message_id: int) -> None:
         """Delete a message in any state. A consumer that is processing it loses its lease."""
@@ -261,13 +261,13 @@ class AsyncQueue(BaseQueue[T], Aliased):
 
     async def why(self, message_id: int) -> list[dict[str, Any]]:
         """Return the reasons why a message cannot be delivered now, each with a `code`; empty if it is next."""
-        found: list[dict[str, Any]] = await self._get_message_field(message_id, "why", "reasons")
-        return found
+        result: list[dict[str, Any]] = await self._get_message_field(message_id, "why", "reasons")
+        return result
 
     async def history(self, message_id: int) -> list[dict[str, Any]]:
         """Return a message's events, oldest first."""
-        found: list[dict[str, Any]] = await self._get_message_field(message_id, "history", "events")
-        return found
+        result: list[dict[str, Any]] = await self._get_message_field(message_id, "history", "events")
+        return result
 
     async def wait_for(
         self, message_id: int | None = None, *, key: str | None = None, timeout: Duration | None = None
@@ -292,12 +292,12 @@ class AsyncQueue(BaseQueue[T], Aliased):
             left_s = max(0.0, min(until_s - now_s(), WAIT_S))
             selector = {"message_id": message_id} if key is None else {"key": key}
             path = f"{self.path}/await?{urlencode(selector | {'wait_ms': round(1000 * left_s)})}"
-            found: dict[str, Any] = (await self.client.nodes.request("GET", path)).document
-            if found["state"] in ("gone", "dead"):
-                return found
+            result: dict[str, Any] = (await self.client.nodes.request("GET", path)).document
+            if result["state"] in ("gone", "dead"):
+                return result
             if now_s() >= until_s:
-                raise TimeoutError(f"message {found['message_id']} of {self.name} is still {found['state']}")
-            message_id, key = found["message_id"], None
+                raise TimeoutError(f"message {result['message_id']} of {self.name} is still {result['state']}")
+            message_id, key = result["message_id"], None
 
     async def purge(self) -> int:
         """Delete all messages, and return how many there were."""
@@ -323,8 +323,8 @@ class AsyncQueue(BaseQueue[T], Aliased):
 
     async def _list_messages(self, query: str) -> list[dict[str, Any]]:
         response = await self.client.nodes.request("GET", f"{self.path}/messages?{query}")
-        found: list[dict[str, Any]] = response.document["messages"]
-        return found
+        result: list[dict[str, Any]] = response.document["messages"]
+        return result
 
     async def _send_batched(self, messages: Sequence[dict[str, Any]]) -> list[int]:
         return await self._post_messages(messages, None)

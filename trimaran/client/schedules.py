@@ -59,8 +59,8 @@ class AsyncSchedule:
 
     async def info(self) -> dict[str, Any]:
         """Return the schedule's settings, its upcoming times (`next`), and a record of past sends."""
-        found: dict[str, Any] = (await self._nodes.request("GET", self._path)).document
-        return found
+        result: dict[str, Any] = (await self._nodes.request("GET", self._path)).document
+        return result
 
     async def pause(self) -> None:
         """Stop sending until `resume` is called."""

@@ -77,17 +77,17 @@ class App(Aliased):
     async def async_client(self) -> AsyncClient:
         """Return the client of the running event loop. It is closed when the loop shuts down, or by `close`."""
         loop = asyncio.get_running_loop()
-        found = self._clients.get(loop)
-        if found is None:
+        entry = self._clients.get(loop)
+        if entry is None:
             client = self.create_client()
-            found = self._clients[loop] = client, _close_with_loop(client)
-            await anext(found[1])
-        return found[0]
+            entry = self._clients[loop] = client, _close_with_loop(client)
+            await anext(entry[1])
+        return entry[0]
 
     async def close(self) -> None:
         """Close the running event loop's client, and the blocking client that `enqueue` uses."""
-        if found := self._clients.pop(asyncio.get_running_loop(), None):
-            await found[1].aclose()
+        if entry := self._clients.pop(asyncio.get_running_loop(), None):
+            await entry[1].aclose()
         await asyncio.to_thread(self.client.close)
 
     def create_client(self) -> AsyncClient:

@@ -58,13 +58,13 @@ class Signature:
 
     def read(self, arguments: Mapping[str, msgspec.Raw]) -> dict[str, Any]:
         """Decode the arguments. Raises `ValueError` if one is unknown or has the wrong type."""
-        found: dict[str, Any] = {}
+        decoded: dict[str, Any] = {}
         for name, text in arguments.items():
             try:
-                found[name] = from_json(text, self._type_of(name))
+                decoded[name] = from_json(text, self._type_of(name))
             except ValueError as error:
                 raise ValueError(f"invalid argument {name} for task {self.name}: {error}") from error
-        return found
+        return decoded
 
     def call(self, arguments: dict[str, Any]) -> Any:
         """Call the function."""
