@@ -21,7 +21,7 @@ from trimaran.storage.database.lmdb_state import LmdbState
 from trimaran.storage.keys import u64
 from trimaran.storage.log.files import Folder
 from trimaran.storage.log.log import DiskLog
-from trimaran.storage.log.recovery import NOTHING
+from trimaran.storage.log.recovery import NO_CHECKPOINT
 
 SIZES = {"1 KiB": (1 << 10, 4_000), "1 MiB": (1 << 20, 200)}
 """Bytes of an entry, and how many ticks."""
@@ -46,7 +46,7 @@ def in_lmdb(folder: Path) -> Callable[[int, bytes], None]:
 
     def tick(index: int, payload: bytes) -> None:
         state.put(b"e" + u64(index), payload)
-        state.save(NOTHING)
+        state.write_checkpoint(NO_CHECKPOINT)
 
     return tick
 

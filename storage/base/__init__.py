@@ -1,1 +1,1 @@
-"""The ground of log, database and rules: the protocols of a store, background tasks, digests, and own folders."""
+"""Foundations of the log, the database and the rules: store protocols, background tasks, digests and file helpers."""

@@ -1,4 +1,4 @@
-"""Background tasks: threads that read while ticks go on, at a pace of their own, and stop when they are told to."""
+"""Throttled background threads that do slow I/O while ticks continue, and that can be cancelled."""
 
 from __future__ import annotations
 
@@ -9,23 +9,23 @@ from math import inf
 from typing import Generic, NamedTuple, TypeVar, cast
 
 PAUSE_S = 0.0005
-"""Least pause between two steps: whoever waits for the interpreter gets it at once."""
+"""Minimum pause between two steps. It releases the GIL, so that a waiting thread runs immediately."""
 
 Pause = Callable[[int], None]
-"""Called by a task with the bytes just read, after every step of well under a millisecond."""
+"""Callback that a task calls with the number of bytes just read. A step between calls takes well under 1 ms."""
 
 
 _STEP_BYTES = 1 << 16
 _ITEM_BYTES = 1 << 11
-"""Anything that is looked at costs as much time as so many bytes, however small it is."""
+"""Fixed cost of processing one item, however small, expressed as an equivalent number of bytes."""
 
 
 def no_pause(size: int) -> None:
-    """Go on at once."""
+    """A `Pause` that returns immediately."""
 
 
 def in_steps(pause: Pause) -> Pause:
-    """Called with the bytes of each of many small things, pause whenever some tenths of a millisecond have gone."""
+    """Wrap `pause` for use with many small items: pause only after a few tenths of a millisecond of work."""
     done = 0
 
     def step(size: int) -> None:
@@ -39,33 +39,33 @@ def in_steps(pause: Pause) -> Pause:
 
 
 class Pace(NamedTuple):
-    """How much of the machine a background task may take: bytes read in a second, and its share of the time."""
+    """Resource limits of a background task: bytes read per second, and the fraction of time that it may work."""
 
     bytes_per_s: float
     share: float
     counts_waits: bool = True
-    """Whether waits for the disk and the interpreter count as work, so that the task yields to a busy machine."""
+    """Whether waiting for the disk or the GIL counts as work, which makes the task back off on a busy machine."""
 
     def clock(self) -> float:
-        """Read the clock by which work is measured, in the task's thread."""
+        """Read the clock that measures work. Call it in the task's thread."""
         return time.monotonic() if self.counts_waits else time.thread_time()
 
 
-FULL = Pace(inf, 1.0)
-"""As fast as it goes, without pauses."""
+UNTHROTTLED = Pace(inf, 1.0)
+"""No limit on bytes or time: the task pauses only for `PAUSE_S`."""
 
 _T = TypeVar("_T")
 
 
 class StoppedError(Exception):
-    """The task was told to stop."""
+    """Raised inside a task that has been cancelled."""
 
 
 class BackgroundTask(Generic[_T]):
-    """One task in a thread of its own, polled by the tick.
+    """A task that runs in its own thread and is polled by the tick.
 
-    `work(pause)` runs in the thread and calls `pause(bytes)` often: it keeps the work to its pace, and ends it by
-    `StoppedError` when it was told to stop.
+    `work(pause)` runs in the thread and must call `pause(bytes)` often. That call throttles the task, and raises
+    `StoppedError` once the task has been cancelled.
     """
 
     def __init__(self, name: str, work: Callable[[Pause], _T], pace: Pace) -> None:
@@ -78,12 +78,12 @@ class BackgroundTask(Generic[_T]):
         self._thread.start()
 
     def _run(self, work: Callable[[Pause], _T]) -> None:
-        # NB: nothing but this call may hold on to the work: a transaction lives as long as there is a reference to it.
+        # Only this call may reference `work`: an LMDB transaction in its closure lives as long as any reference to it.
         self._begun_s = self._pace.clock()
         try:
             self._result = work(self._pause)
         except BaseException as error:
-            self._error = error  # raised to whoever asks whether the work is done
+            self._error = error  # re-raised by `ready`
 
     def _pause(self, size: int) -> None:
         now_s = time.monotonic()
@@ -95,12 +95,12 @@ class BackgroundTask(Generic[_T]):
 
     @property
     def is_running(self) -> bool:
-        """Whether the thread still runs, and may use what the work was given."""
+        """Whether the thread is still running, and may therefore still use its resources."""
         return self._thread.is_alive()
 
     @property
     def ready(self) -> bool:
-        """Whether the work is done. Raises what it has raised."""
+        """Whether the task has finished. If it raised an exception, that is re-raised here."""
         if self._thread.is_alive():
             return False
         if self._error is not None:
@@ -109,14 +109,14 @@ class BackgroundTask(Generic[_T]):
 
     @property
     def result(self) -> _T:
-        """Result of the work; only when it is `ready`."""
-        assert not self._thread.is_alive(), "asked before it was ready"
+        """The task's result. Valid only when `ready` is true."""
+        assert not self._thread.is_alive(), "the task has not finished"
         return cast("_T", self._result)
 
     def close(self) -> None:
-        """Tell the work to stop. It ends at its next pause."""
+        """Cancel the task. It stops at its next pause."""
         self._stopping.set()
 
     def join(self) -> None:
-        """Wait until the thread has ended."""
+        """Wait for the thread to exit."""
         self._thread.join()

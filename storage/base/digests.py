@@ -1,12 +1,13 @@
-"""Digests of the state, by which replicas find out whether they have the same.
+"""State digests, which replicas compare to detect divergence.
 
-Two replicas that have applied the same entries have the same state, byte for byte, so their digests are the same. The
-digest covers every record. Among them are the seals of all log entries that hold a message, so it covers bodies, too.
+Two replicas that have applied the same entries have byte-identical states, and so equal digests. The digest covers
+every record. The records include the fingerprint of every log entry that holds a message, so the digest covers message
+bodies too.
 
-    digest = BLAKE2b-128 of (key_bytes u32 | value_bytes u32 | key | value) for each record in order of key
+    digest = BLAKE2b-128 of (key_bytes u32 | value_bytes u32 | key | value) for each record in key order
 
-The state is read in the background, as of one save, and until that has ended no page of that save is used again. So a
-large state is digested in spans, each as of another save.
+The state is read in the background from one checkpoint, and LMDB cannot reuse that checkpoint's pages until the read
+finishes. A large state is therefore digested in spans, each from a different checkpoint.
 """
 
 from __future__ import annotations
@@ -19,20 +20,20 @@ from typing import NamedTuple
 
 from trimaran.storage.base.background import Pace, Pause
 
-PROMPT = Pace(64 * 1024 * 1024, 0.5)
-"""Pace of a digest that somebody waits for: some seconds for a million messages."""
+FAST_PACE = Pace(64 * 1024 * 1024, 0.5)
+"""Pace of a digest that a caller is waiting for: a few seconds per million messages."""
 
 STEP_RECORDS = 200
-"""Records read between two pauses: some 0.3 ms."""
+"""Records read between two pauses, which takes about 0.3 ms."""
 
 STEP_BYTES = 256 * 1024
-"""Bytes read between two pauses, if the records are large."""
+"""Bytes read between two pauses when records are large."""
 
 _SIZES = struct.Struct("<II")
 
 
 class Span(NamedTuple):
-    """A part of the state: at most `records_max` records from the key `start` on, but at least one; 0 for all."""
+    """A range of the state: up to `records_max` records, starting at the key `start`. 0 means no limit."""
 
     start: bytes
     records_max: int
@@ -42,10 +43,10 @@ WHOLE = Span(b"", 0)
 
 
 class SpanDigest(NamedTuple):
-    """Digest of a span, and what was read for it: so many `records` with so many `bytes`.
+    """The digest of a span, with the number of `records` and `bytes` that were read.
 
-    `applied` is (index, term) of the last entry applied in the commit that was read. `next_key` is where the next span
-    begins, empty when there is nothing more.
+    `applied` is the (index, term) of the last entry applied in the checkpoint that was read. `next_key` is the start of
+    the next span, or empty at the end of the state.
     """
 
     applied: tuple[int, int]
@@ -58,7 +59,7 @@ class SpanDigest(NamedTuple):
 def digest_span(
     records: Iterable[tuple[bytes, bytes]], span: Span, applied: tuple[int, int], pause: Pause
 ) -> SpanDigest:
-    """Digest `span`, given its records and those that follow it, in order of key."""
+    """Digest `span`. `records` yields the span's records and all later ones, in key order."""
     found = iter(records)
     digest = hashlib.blake2b(digest_size=16)
     parts: list[bytes] = []

@@ -1,4 +1,4 @@
-"""Files and memory of a store as the operating system sees them: locks, syncs, free space, resident pages."""
+"""Operating-system helpers for a store: directory locks, syncs, free space and resident memory."""
 
 from __future__ import annotations
 
@@ -12,18 +12,18 @@ from pathlib import Path
 from trimaran.storage.base.background import Pause, no_pause
 
 STORE = "store"
-"""Name of the folder of a store, in the replica's directory."""
+"""Name of the store's folder within the replica's directory."""
 STATE, LOG = "state", "log"
-"""Names of the folders in it."""
+"""Names of the folders within `STORE`."""
 DAMAGED_FOLDER = "damaged"
-"""Name of one that was set aside as damaged."""
+"""Name of the folder to which a damaged store is moved."""
 _MADV_DONTNEED = 4
 _COPYING_ON_WRITE = {0x9123683E: "btrfs", 0x2FC12FC1: "zfs", 0xCA451A4E: "bcachefs"}
-"""File systems by the number that `statfs` gives them."""
+"""Copy-on-write file systems, by the magic number that `statfs` reports."""
 
 
 class UnusableError(Exception):
-    """The directory cannot be used as it is. The message is for the operator, and says what can be done."""
+    """The directory cannot be used in its current condition. The message tells the operator what to do."""
 
 
 class DirectoryInUseError(UnusableError):
@@ -35,17 +35,18 @@ class WrongIdentityError(UnusableError):
 
 
 def check_identity(directory: Path, owner: str, identity: str) -> None:
-    """Check that a directory that belongs to `owner`, or to nobody yet, is this replica's."""
+    """Raise `WrongIdentityError` unless the directory's `owner` is `identity`, or is empty."""
     if owner not in ("", identity):
         raise WrongIdentityError(f"{directory} belongs to {owner}, not to {identity}: check the configured directory")
 
 
 def lock_directory(directory: Path) -> int:
-    """Make this process the directory's only user for as long as the returned descriptor is open.
+    """Lock the directory for this process, for as long as the returned descriptor stays open.
 
-    Raises `DirectoryInUseError` at once when it is in use. The lock goes with the process, however that ends.
+    Raises `DirectoryInUseError` without blocking if it is already locked. The kernel releases the lock however the
+    process exits.
     """
-    import fcntl  # Windows lacks it, and the client's commands import this module
+    import fcntl  # not available on Windows, where the client commands import this module
 
     path = directory / "owner.lock"
     descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
@@ -55,15 +56,15 @@ def lock_directory(directory: Path) -> int:
         owner = os.pread(descriptor, 32, 0).decode(errors="replace").strip() or "unknown"
         os.close(descriptor)
         raise DirectoryInUseError(
-            f"{directory} is in use by process {owner}: end it first, or give this one a directory of its own"
+            f"{directory} is in use by process {owner}: stop that process, or use a different directory"
         ) from None
-    # Cut only after the write: a full disk may not give the block back.
+    # Truncate only after writing: on a full disk, a freed block might not be available again.
     os.ftruncate(descriptor, os.pwrite(descriptor, f"{os.getpid()}\n".encode(), 0))
     return descriptor
 
 
 def sync_directory(path: Path) -> None:
-    """Make the names in a directory durable. Does nothing on Windows, where a directory cannot be opened."""
+    """Make a directory's entries durable. Does nothing on Windows, where a directory cannot be opened."""
     if sys.platform == "win32":
         return
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
@@ -74,14 +75,15 @@ def sync_directory(path: Path) -> None:
 
 
 def set_aside(directory: Path, keeps_log: bool = False) -> None:
-    """Make the store in `directory`, which must not be open, an empty one; what was there is kept in `damaged/`.
+    """Move the store in `directory` to `damaged/`, so that it is empty when next opened. The store must be closed.
 
-    `keeps_log`: only the state goes. Of several such only the last is kept. Raises `DirectoryInUseError`, `OSError`.
+    With `keeps_log`, move only the state. Any store that was set aside earlier is deleted. Raises `DirectoryInUseError`
+    or `OSError`.
     """
     lock = lock_directory(directory)
     try:
         remove_damaged_store(directory)
-        older = directory / "data.mdb"  # of a release that had everything in it, and could not be migrated
+        older = directory / "data.mdb"  # a format-2 store that could not be migrated
         if older.exists():
             (directory / DAMAGED_FOLDER).mkdir(mode=0o700)
             older.rename(directory / DAMAGED_FOLDER / older.name)
@@ -97,7 +99,7 @@ def set_aside(directory: Path, keeps_log: bool = False) -> None:
 
 
 def remove_damaged_store(directory: Path, pause: Pause = no_pause) -> None:
-    """Delete the store that was set aside, if there is one. It may have thousands of files, and each takes some ms."""
+    """Delete the store that was set aside, if any. It may have thousands of files, and each takes milliseconds."""
     for path in (directory / DAMAGED_FOLDER).rglob("*"):
         if path.is_file():
             path.unlink()
@@ -107,34 +109,34 @@ def remove_damaged_store(directory: Path, pause: Pause = no_pause) -> None:
 
 
 def free_bytes(path: Path) -> int:
-    """Bytes an unprivileged process may still write to the file system of `path`."""
+    """Return the bytes that an unprivileged process can still write to the file system of `path`."""
     found = os.statvfs(path)
     return found.f_bavail * found.f_frsize
 
 
 def writes_in_place(path: Path) -> bool:
-    """Whether the file system of `path` can overwrite what a file has without needing free space."""
-    found = (ctypes.c_ulong * 64)()  # room for a `struct statfs`, which begins with the type
+    """Whether the file system of `path` can overwrite existing data without needing free space."""
+    found = (ctypes.c_ulong * 64)()  # large enough for a `struct statfs`, whose first field is the type
     ctypes.CDLL(None).statfs(os.fsencode(path), found)
     return found[0] not in _COPYING_ON_WRITE
 
 
 class Resident:
-    """Keeps the mapped pages of a file from counting as this process's memory for ever.
+    """Limits how much of a memory-mapped file counts towards this process's resident memory.
 
-    The kernel maps every page of a file that was read, and its cached neighbours, until it is short of memory. Letting
-    go of the mapping costs nothing but a soft fault at the next read: the data stay in the page cache. Does nothing
-    where /proc is missing.
+    The kernel keeps every page that was read, and its cached neighbours, mapped until memory runs low. Releasing the
+    pages costs only a soft fault at the next read, because the data stays in the page cache. Does nothing without
+    /proc.
     """
 
     def __init__(self, path: Path, bytes_max: int) -> None:
-        """`path` must be mapped already; its pages are let go of when more than `bytes_max` are resident."""
+        """`path` must already be mapped. Its pages are released when more than `bytes_max` are resident."""
         self._bytes_max = bytes_max
         self._span = _mapped_span(path) if sys.platform == "linux" else None
         self._libc = ctypes.CDLL(None, use_errno=True) if self._span else None
 
     def trim(self) -> None:
-        """Let go of the pages if there are too many."""
+        """Release the pages if the limit is exceeded."""
         if self._libc is None or self._span is None or _shared_bytes() <= self._bytes_max:
             return
         start, length = self._span
@@ -143,7 +145,7 @@ class Resident:
 
 
 def _mapped_span(path: Path) -> tuple[int, int] | None:
-    """Address and length of the shared mapping of `path`."""
+    """Return the address and length of the shared mapping of `path`."""
     real = str(path.resolve())
     with suppress(FileNotFoundError), open("/proc/self/maps", encoding="utf-8", errors="surrogateescape") as maps:
         for line in maps:

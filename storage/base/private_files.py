@@ -1,8 +1,8 @@
-"""Folders and files of a node's own, which other users of the machine can neither read nor put in its place.
+"""Private folders and files, which other users of the machine can neither read nor replace.
 
-A folder that is made here is its owner's alone, whatever the umask. One that is there already must belong to this user
-or to root, who may do everything anyway, and not be open to everybody's writing: whoever else made it first would read
-the keys that are put there, or have put their own there. The folders above it are their owners' to keep.
+A folder created here is accessible only to its owner, whatever the umask. An existing folder must belong to this user
+or to root (who has full access anyway), and must not be world-writable. Otherwise another user could create it first,
+and then read the keys stored in it or plant their own. Parent folders are their owners' responsibility.
 """
 
 from __future__ import annotations
@@ -17,26 +17,28 @@ from trimaran.storage.base.disk import sync_directory
 
 
 class UnsafeError(OSError):
-    """Somebody else made what is there, or may change it; the message is for the operator."""
+    """Another user owns the path or can modify it. The message is written for the operator."""
 
 
 def ensure_private_folder(path: Path) -> None:
-    """Make a folder for this user alone, or check that this user owns the one that is there. Raises `OSError`."""
+    """Create a folder that only this user can access, or verify that the existing one is safe. Raises `OSError`."""
     _make_folders(path)
-    _check_owner(path, path.lstat())  # of a link, who made it counts as well as where it leads
+    _check_owner(path, path.lstat())  # for a symbolic link, check the link's owner as well as the target's
     found = path.stat()
     _check_owner(path, found)
     if found.st_mode & stat.S_IWOTH:
-        raise UnsafeError(errno.EPERM, f"everybody may write there: chmod o-w {path}", str(path))
+        raise UnsafeError(errno.EPERM, f"the directory is writable by all users: run chmod o-w {path}", str(path))
 
 
 def read_private_file(path: Path) -> bytes:
-    """Read a file that this user has written. Raises `OSError`, also when it is a link or somebody else's."""
+    """Read a file that this user wrote. Raises `OSError`, also for a symbolic link or another user's file."""
     try:
         descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC | os.O_NONBLOCK)
     except OSError as error:
         if error.errno == errno.ELOOP:
-            raise UnsafeError(errno.ELOOP, "it is a link, which no node makes: remove it", str(path)) from None
+            raise UnsafeError(
+                errno.ELOOP, "the file is a symbolic link, which a node never creates: remove it", str(path)
+            ) from None
         raise
     with os.fdopen(descriptor, "rb") as file:
         _check_owner(path, os.fstat(descriptor))
@@ -44,16 +46,16 @@ def read_private_file(path: Path) -> bytes:
 
 
 def write_atomically(path: Path, content: bytes, *, replace: bool = True, public: bool = False) -> bool:
-    """Write a file that this user alone may read: whole, or not at all, and durable. Raises `OSError`.
+    """Write a file atomically and durably, readable only by this user. Raises `OSError`.
 
-    Folders that are missing are made. What is there is replaced, were it a link; without `replace` it is left alone.
-    Everybody may read a `public` file. Returns whether anything was written.
+    Missing folders are created. An existing file or symbolic link is replaced, or left untouched if `replace` is false.
+    A `public` file is world-readable. Returns whether the file was written.
     """
     if not replace and os.path.lexists(path):
         return False
     _make_folders(path.parent)
     temporary = path.with_name(f".{path.name}.{secrets.token_hex(4)}")
-    descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)  # O_EXCL follows no link
+    descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)  # O_EXCL does not follow links
     try:
         with os.fdopen(descriptor, "wb") as file:
             if public:
@@ -74,7 +76,7 @@ def write_atomically(path: Path, content: bytes, *, replace: bool = True, public
 
 
 def _make_folders(path: Path) -> None:
-    """Make the folders that are missing. `Path.mkdir` would let everybody into those above, if the umask does."""
+    """Create the missing folders with mode 0700. `Path.mkdir(parents=True)` would apply the umask to the parents."""
     for folder in (*reversed(path.parents), path):
         if not folder.exists():
             folder.mkdir(mode=0o700, exist_ok=True)
@@ -84,7 +86,7 @@ def _check_owner(path: Path, found: os.stat_result) -> None:
     if found.st_uid not in (os.geteuid(), 0):
         raise UnsafeError(
             errno.EPERM,
-            f"it belongs to another user ({found.st_uid}), who can read and change what is kept there: run this as "
-            f"that user, choose another place, or take it over with chown -R {os.geteuid()} {path}",
+            f"the path belongs to another user ({found.st_uid}), who can read and change its contents: run this as "
+            f"that user, choose another path, or take ownership with chown -R {os.geteuid()} {path}",
             str(path),
         )

@@ -1,12 +1,12 @@
-"""Protocols of a replica's database.
+"""The interfaces of a replica's database.
 
-`State` is all that the rules may touch: an ordered map of small records, and the log entries in which bodies lie.
-`Store` is all that a replica needs around them: the log, the replica's own values, and what it gives to others.
-Two implementations exist, `storage.database.disk_store.DiskStore` and its twin
-`storage.database.memory_store.MemoryStore`; one suite of tests runs on both.
+`State` is everything that the rules may access: an ordered map of small records, and the log entries that hold message
+bodies. `Store` adds everything else that a replica needs: the Raft log, local metadata, and snapshots. There are two
+implementations, `storage.database.disk_store.DiskStore` and `storage.database.memory_store.MemoryStore`, and one test
+suite runs against both.
 
-The log is durable with every commit. The state is *saved* now and then, and after a crash it is the saved one: older
-than the log, which has all that makes it new again.
+The log is made durable at every commit. The state is made durable only at periodic *checkpoints*. After a crash it
+reverts to the last checkpoint, and the replica replays the log from there.
 """
 
 from __future__ import annotations
@@ -18,71 +18,76 @@ from typing import NamedTuple, Protocol
 import msgspec
 
 from trimaran.storage.base.background import Pace
-from trimaran.storage.base.digests import PROMPT, WHOLE, Span, SpanDigest
+from trimaran.storage.base.digests import FAST_PACE, WHOLE, Span, SpanDigest
 
 KEY_BYTES_MAX = 400
-"""Bytes of a key of the state: what LMDB takes, with room to spare."""
+"""Maximum size of a state key, comfortably below LMDB's limit."""
 
 
 class StorageFailure(Exception):
-    """The store cannot be trusted any more: an I/O error, a full map, or, as `DamageError`, a bad checksum.
+    """The store can no longer be trusted: an I/O error, a full LMDB map or, as `DamageError`, a bad checksum.
 
-    LMDB succeeds again after a failed fdatasync, so going on after the first error would lose data silently.
+    LMDB reports success again after a failed fdatasync, so continuing after the first error would silently lose data.
     """
 
 
 class DamageError(StorageFailure):
-    """Stored data are not what was written: a bad checksum, a missing entry, a broken tree.
+    """Stored data differs from what was written: a bad checksum, a missing entry or a corrupt tree.
 
-    The disk itself has not failed. The process may go on if it never uses this store as it is again.
+    The disk itself has not failed. The process may continue, but must not use this store again in its current
+    condition.
     """
 
     def __init__(self, cause: str, entries: Iterable[int] = ()) -> None:
         super().__init__(cause)
         self.entries = frozenset(entries)
-        """The damaged log entries, if the damage is theirs alone: they can be mended (`EntryRepair`)."""
+        """The damaged log entries, if nothing else is damaged. They can be repaired individually (`EntryRepair`)."""
 
 
 class SnapshotError(Exception):
-    """A copy cannot be made or taken in now, for lack of room. The store itself is sound."""
+    """A snapshot cannot be created or received for lack of disk space. The store itself is intact."""
 
 
 class State(Protocol):
-    """Queue state as the rules see it. Keys are at most 400 bytes; no value is empty by meaning."""
+    """The queue state as the rules see it. Keys are at most 400 bytes, and the rules never store empty values."""
 
     def get(self, key: bytes) -> bytes | None:
-        """Get the value of `key`, or None."""
+        """Return the value of `key`, or None."""
 
     def put(self, key: bytes, value: bytes) -> None:
-        """Set `key`."""
+        """Set the value of `key`."""
 
     def delete(self, key: bytes) -> None:
-        """Delete `key`; fine if it is unknown."""
+        """Delete `key`. A missing key is not an error."""
 
     def first(self, prefix: bytes, start: bytes = b"") -> tuple[bytes, bytes] | None:
-        """Get the record with the smallest key ≥ `prefix + start` that begins with `prefix`."""
+        """Return the record with the smallest key ≥ `prefix + start` that begins with `prefix`."""
 
     def floor(self, prefix: bytes, end: bytes) -> tuple[bytes, bytes] | None:
-        """Get the record with the greatest key ≤ `prefix + end` that begins with `prefix`."""
+        """Return the record with the greatest key ≤ `prefix + end` that begins with `prefix`."""
 
     def scan(self, prefix: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
-        """Yield the records whose keys begin with `prefix`, from `prefix + start` on. Do not write meanwhile."""
+        """Yield the records whose keys begin with `prefix`, starting at `prefix + start`. Do not write while
+        iterating.
+        """
 
     def read(self, index: int, offset: int, size: int) -> bytes:
-        """Read some bytes of the log entry at `index`, which belong to messages that are still there.
+        """Read part of the log entry at `index`. The bytes must belong to live messages.
 
-        See `storage.bodies`. Raises `DamageError` when they are missing.
+        See `storage.bodies`. Raises `DamageError` if they are missing.
         """
 
     def read_checked(self, index: int, offset: int, size: int) -> bytes | None:
-        """Like `read`, but slow: the bytes are held against the log's own checksums. None if they are damaged."""
+        """Like `read`, but slower: verify the bytes against the log's checksums, and return None if they are
+        damaged.
+        """
 
     def fingerprint(self, index: int) -> bytes:
-        """Get what tells the log entry at `index` from all others: its term, size and checksum. It holds a message."""
+        """Return the fingerprint (term, size and checksum) of the log entry at `index`, which must hold a message."""
 
 
 class LogEntry(msgspec.Struct, frozen=True, gc=False):
-    """One entry of the journal."""
+    """One entry of the Raft log."""
 
     index: int
     term: int
@@ -90,19 +95,19 @@ class LogEntry(msgspec.Struct, frozen=True, gc=False):
 
 
 class BodyBatch(NamedTuple):
-    """Bodies on their way to another replica: what is alive of some log entries, in one piece."""
+    """Message bodies sent to another replica during a snapshot transfer: the live parts of a range of log entries."""
 
     after: int
-    """The entries after this one, …"""
+    """The range starts after this index."""
     upto: int
-    """… up to this one."""
-    saved: int
-    """The giver's last applied entry: bodies that were dead by then are left out."""
+    """The range ends at this index, inclusive."""
+    min_snapshot_index: int
+    """The sender's checkpoint index, if bodies that were dead by then are omitted. An older snapshot may need them."""
     data: bytes
 
 
 class DamagedEntry(NamedTuple):
-    """A damaged log entry: its index, its seal, and the ranges (offset, size) that are needed of it, perhaps none."""
+    """A damaged log entry: its index, its fingerprint, and the byte ranges (offset, size) still needed, if any."""
 
     entry: int
     fingerprint: bytes
@@ -110,88 +115,96 @@ class DamagedEntry(NamedTuple):
 
 
 class Patch(NamedTuple):
-    """Bytes for a hole, from another replica: each part with its offset, in order."""
+    """Replacement bytes for a damaged entry, from another replica: fragments with their offsets, in order."""
 
     entry: int
     fingerprint: bytes
-    parts: list[tuple[int, bytes]]
+    fragments: list[tuple[int, bytes]]
 
-    def covers(self, hole: DamagedEntry) -> bool:
-        """Whether it is of that very entry, and has all that is needed. A hole may change while it is asked for."""
-        starts = [offset for offset, _ in self.parts]
-        ends = [-1, *(offset + len(data) for offset, data in self.parts)]
-        is_enough = all(offset + size <= ends[bisect_right(starts, offset)] for offset, size in hole.ranges)
-        return is_enough and (self.entry, self.fingerprint) == (hole.entry, hole.fingerprint)
+    def covers(self, damaged: DamagedEntry) -> bool:
+        """Whether the patch is for exactly this entry and has every needed range.
+
+        The needed ranges may change while a patch is being requested.
+        """
+        starts = [offset for offset, _ in self.fragments]
+        ends = [-1, *(offset + len(data) for offset, data in self.fragments)]
+        has_all_ranges = all(offset + size <= ends[bisect_right(starts, offset)] for offset, size in damaged.ranges)
+        return has_all_ranges and (self.entry, self.fingerprint) == (damaged.entry, damaged.fingerprint)
 
 
 class EntryRepair(Protocol):
-    """The mending of single log entries. Call it between ticks. Raises `StorageFailure`."""
+    """Repair of individual log entries. Call these methods between ticks. They may raise `StorageFailure`."""
 
     def damaged_entry(self, index: int) -> DamagedEntry:
-        """Say what is needed of the entry at `index`: all of it, or, once the saved state has it, its messages."""
+        """Describe what is needed of the entry at `index`: all of it or, once it is checkpointed, its live messages."""
 
-    def read_patch(self, hole: DamagedEntry) -> Patch | None:
-        """Read and check the bytes that fill a hole. None if they are not here, or damaged: that ends nothing."""
+    def read_patch(self, damaged: DamagedEntry) -> Patch | None:
+        """Read and verify the bytes that another replica needs to repair an entry.
+
+        Returns None if they are missing or damaged here too; the store remains usable.
+        """
 
     def apply_patches(self, patches: list[Patch]) -> list[int]:
-        """Fill holes, durably; one without ranges takes any patch. Returns the entries that are in order now."""
+        """Repair entries durably, and return the indexes of those now intact.
+
+        An entry with no needed ranges accepts any patch.
+        """
 
 
 class BodyReader(Protocol):
-    """Bodies that are being read for another replica, in the background."""
+    """A background read of message bodies for another replica."""
 
     @property
     def ready(self) -> bool:
-        """Whether they are there. Raises `DamageError` when something read does not match its checksum."""
+        """Whether the read has finished. Raises `DamageError` on a checksum mismatch."""
 
     @property
     def result(self) -> BodyBatch:
-        """The bodies; only when it is `ready`."""
+        """The bodies. Valid only when `ready` is true."""
 
     def close(self) -> None:
-        """Stop: they are not needed any more."""
+        """Cancel the read."""
 
 
 class Snapshot(Protocol):
-    """A consistent copy of the state at one moment, without any bodies, to be streamed to another replica."""
+    """A consistent point-in-time copy of the state, without message bodies, for streaming to another replica."""
 
     @property
     def ready(self) -> bool:
-        """Whether the copy is complete; the rest may be asked only then.
+        """Whether the snapshot is complete. The other members are valid only then.
 
-        Raises `SnapshotError` if it could not be made, `StorageFailure` if what was to be copied could not be read.
+        Raises `SnapshotError` if it could not be created, and `StorageFailure` if the state could not be read.
         """
 
     @property
     def size(self) -> int:
-        """Bytes of the copy."""
+        """Size of the snapshot in bytes."""
 
     @property
     def applied(self) -> tuple[int, int]:
-        """(index, term) of the last entry applied in the copy."""
+        """The (index, term) of the last entry applied in the snapshot."""
 
     def read(self, offset: int, size: int) -> bytes:
-        """Read up to `size` bytes from `offset` on."""
+        """Read up to `size` bytes, starting at `offset`."""
 
     def close(self) -> None:
-        """Drop the copy."""
+        """Discard the snapshot."""
 
 
 class SnapshotInstaller(Protocol):
-    """A transfer from other replicas that replaces this one's state: first bodies, then a state.
+    """The receiving side of a snapshot transfer, which replaces this replica's state: first bodies, then a snapshot.
 
-    Bodies never change and are named by index, so they may come from any replica, in any number of tries, and what has
-    come stays when the process ends. Only the state must be of one moment.
+    Bodies are immutable and identified by log index. They may therefore come from any replica, over any number of
+    attempts, and received bodies survive a restart. Only the snapshot must come from a single point in time.
     """
 
     @property
     def bodies_upto(self) -> int:
-        """All bodies of entries up to this one are here that anybody may still need. At first: the saved state's
-        last."""
+        """Index up to which every body that may still be needed is present. Initially the checkpoint index."""
 
     @property
     def min_snapshot_index(self) -> int:
-        """Bodies were left out that this entry's state does not need: an older one may. 0: none were."""
+        """The oldest acceptable snapshot: bodies that were dead at this index were omitted. 0 if none were."""
 
     @property
     def is_busy(self) -> bool:
@@ -201,10 +214,10 @@ class SnapshotInstaller(Protocol):
         """
 
     def add(self, bodies: BodyBatch) -> None:
-        """Take in the next bodies. Raises `ValueError` when they do not follow on `bodies_upto`, `SnapshotError`."""
+        """Add the next batch. Raises `ValueError` if it does not start at `bodies_upto`, and `SnapshotError`."""
 
     def begin_state(self, size: int) -> None:
-        """Begin to take in a state of `size` bytes; one that is not whole is forgotten. Raises `SnapshotError`."""
+        """Start receiving a snapshot of `size` bytes, discarding any partial one. Raises `SnapshotError`."""
 
     def write(self, offset: int, data: bytes) -> None:
         """Append the next chunk of the snapshot.
@@ -213,52 +226,57 @@ class SnapshotInstaller(Protocol):
         """
 
     def check(self, applied: tuple[int, int]) -> None:
-        """Begin to check the whole state, which was said to end with `applied`, in the background.
+        """Start verifying the snapshot in the background. `applied` is its last entry, as the sender reported it.
 
-        Raises `ValueError` when it is not whole, or older than what is here, and `SnapshotError`.
+        Raises `ValueError` if the snapshot is incomplete or older than the local state, and `SnapshotError`.
         """
 
     @property
     def checked(self) -> bool:
-        """Whether the check is done. Raises `ValueError` when the state is not what it says, or needs bodies that are
-        not here: it is forgotten then, and bodies that come after `bodies_upto` may still be added. `SnapshotError`."""
+        """Whether verification has finished.
+
+        Raises `ValueError` if the snapshot differs from its description or needs bodies that are missing. It is then
+        discarded, and bodies after `bodies_upto` can still be added. May also raise `SnapshotError`.
+        """
 
     def finish(self) -> None:
-        """Put the checked state in the place of this store's. Takes no time that grows with its size.
+        """Replace the store's state with the verified snapshot, in a time that does not depend on its size.
 
-        Kept are the replica's own values, and the log after the state's last entry if this log holds that very entry
-        (index and term). Atomic: after a crash there is the old state or the new one. The store must be closed and
-        opened again afterwards.
+        Local metadata is kept. So is the log after the snapshot's last entry, if the log contains that entry (same
+        index and term). The switch is atomic: a crash leaves either the old state or the new one. Afterwards the store
+        must be closed and reopened.
         """
 
     def abandon(self) -> None:
-        """Forget the state. Bodies stay for the next try."""
+        """Discard the snapshot, but keep the bodies for the next attempt."""
 
     def forget(self) -> None:
-        """Forget the bodies, too."""
+        """Discard both the snapshot and the bodies."""
 
 
 class BackgroundRead(Protocol):
-    """A part of the store that is read again in the background."""
+    """A background read that verifies part of the store."""
 
     @property
     def ready(self) -> bool:
-        """Whether it is done. Raises `DamageError` when something read does not match its checksum."""
+        """Whether the read has finished. Raises `DamageError` on a checksum mismatch."""
 
     @property
     def result(self) -> SpanDigest:
-        """Digest and size of what was read; only when it is `ready`."""
+        """The digest and size of the data read. Valid only when `ready` is true."""
 
     def close(self) -> None:
-        """Stop: the result is not needed any more."""
+        """Cancel the read."""
 
 
 class Store(State, Protocol):
-    """Everything a replica remembers.
+    """All of a replica's persistent data.
 
-    The log holds the contiguous entries `first_index` … `last_index` for replication, and of older ones what the state
-    needs. Invariants: `first_index ≤ checkpoint_index + 1 ≤ last_index + 1`, so the log always leads on from the saved
-    state; every chunk's bodies are there.
+    The log holds the contiguous entries `first_index` … `last_index` for replication, plus the parts of older entries
+    that the state still needs. Invariants:
+
+    - `first_index ≤ checkpoint_index + 1 ≤ last_index + 1`, so the log can always be replayed from the checkpoint.
+    - The bodies of every chunk are present.
     """
 
     @property
@@ -271,84 +289,90 @@ class Store(State, Protocol):
 
     @property
     def applied(self) -> tuple[int, int]:
-        """(index, term) of the last entry applied in the state; (0, 0) for none."""
+        """The (index, term) of the last entry applied to the state, or (0, 0)."""
 
     def set_applied(self, index: int, term: int) -> None:
-        """Note that the state has the effects of all entries up to this one."""
+        """Record that all entries up to this one have been applied to the state."""
 
     @property
     def checkpoint_index(self) -> int:
-        """Index of the last entry applied in the saved state: what a crash leaves of it."""
+        """Index of the last entry applied in the checkpoint, to which a crash would revert the state."""
 
     @property
     def committed_index(self) -> int:
-        """Index up to which entries were known to be committed when the store was opened."""
+        """The highest index that was known to be committed when the store was opened."""
 
     @property
     def has_lost_data(self) -> bool:
-        """Whether something is gone that others may count on: the replica cannot say what it has promised."""
+        """Whether entries or metadata that this replica may have acknowledged are gone, and it cannot tell which."""
 
     @property
     def was_torn(self) -> bool:
-        """Whether the log's last write was found incomplete, and dropped. It may have been damaged after its sync."""
+        """Whether the log's last write was found incomplete and dropped. It may have been damaged after its sync."""
 
     def begin(self) -> None:
-        """Begin a tick's changes."""
+        """Begin the transaction of a tick."""
 
     @property
     def due_s(self) -> float:
-        """Monotonic time at which a commit is wanted, even if nothing has changed until then."""
+        """Monotonic time at which `commit` should be called even if nothing has changed."""
 
     def commit(self, committed_index: int = 0) -> None:
-        """Make durable the entries and own values since `begin`, all or nothing, and save the state if that is due.
+        """Atomically make the entries and metadata written since `begin` durable, and write a checkpoint if one is due.
 
-        Entries up to `committed_index` are known to be committed. Raises `StorageFailure`: the process must end.
+        Entries up to `committed_index` are known to be committed. On `StorageFailure` the process must exit.
         """
 
     def request_checkpoint(self) -> None:
-        """Have the next commit save the state, which is then that of exactly this moment."""
+        """Make the next commit write a checkpoint of the state as it is at that commit."""
 
     def append(self, index: int, term: int, payload: bytes) -> None:
-        """Add the entry after the last. `index` must be `last_index + 1`."""
+        """Append an entry. `index` must be `last_index + 1`."""
 
     def truncate(self, index: int) -> None:
-        """Drop every entry from `index` on."""
+        """Delete the entry at `index` and all later ones."""
 
     def get_entry(self, index: int) -> LogEntry | None:
-        """Get the entry at `index`, checked, or None if it is not in the contiguous log."""
+        """Return the verified entry at `index`, or None if it is not in the contiguous log."""
 
     def term(self, index: int) -> int:
-        """Get the term of an entry from the one before `first_index` on."""
+        """Return the term of an entry. `index` must be at least `first_index - 1`."""
 
     def keep_from(self, index: int) -> None:
-        """Raise `first_index` towards `index`: nobody will ask for an older entry. What the saved state lacks stays."""
+        """Advance `first_index` towards `index`, because replication needs no older entry.
+
+        Entries after the checkpoint are always kept.
+        """
 
     def meta(self, name: str) -> bytes | None:
-        """Get a small named value of this replica: its term and vote, its identity. Not replicated."""
+        """Return a local metadata value, such as the term and vote or the identity. Metadata is not replicated."""
 
     def set_meta(self, name: str, value: bytes) -> None:
-        """Set a small named value of this replica."""
+        """Set a local metadata value, which must be small."""
 
     def start_body_read(self, after: int, size: int) -> BodyReader:
-        """Begin to read, for another replica, about `size` bytes of the entries after `after`, in the background.
+        """Start reading about `size` bytes of the entries after `after` for another replica, in the background.
 
-        Of the contiguous log that is all up to the saved state's last entry, of older entries what that state needs.
+        Entries of the contiguous log are read whole, up to the checkpoint. Of older entries, only the parts that the
+        checkpoint needs are read.
         """
 
     def start_snapshot(self) -> Snapshot:
-        """Begin a copy of the state as it was last saved, in the background."""
+        """Start creating a snapshot of the last checkpoint, in the background."""
 
     def start_install(self) -> SnapshotInstaller:
-        """Begin to take another replica's state, or go on: bodies that came before are still there."""
+        """Start or resume receiving a snapshot. Bodies from earlier attempts are kept."""
 
-    def start_digest(self, span: Span = WHOLE, pace: Pace = PROMPT) -> BackgroundRead:
-        """Begin to digest `span` of the state as it was last saved, in the background."""
+    def start_digest(self, span: Span = WHOLE, pace: Pace = FAST_PACE) -> BackgroundRead:
+        """Start digesting `span` of the last checkpoint, in the background."""
 
     def start_check(self, pace: Pace) -> BackgroundRead:
-        """Begin to read all that is no state, as it is by then: the log and the replica's own values."""
+        """Start verifying everything except the state, in the background: the log and the local metadata."""
 
     def available_bytes(self) -> int:
-        """Estimate how many more bytes fit before the store's limit or the disk is reached, by a cautious estimate."""
+        """Return a conservative estimate of the bytes that fit before the store's limit is reached or the disk is
+        full.
+        """
 
     def close(self) -> None:
-        """Let go of the files. What was not committed is undone."""
+        """Close the files, discarding uncommitted changes."""

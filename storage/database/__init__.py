@@ -1,1 +1,1 @@
-"""The store: LMDB and its twin in memory, with copies, checksums and migrations."""
+"""The stores, on disk (LMDB) and in memory, with checksums, snapshots, repair and migration."""

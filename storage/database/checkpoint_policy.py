@@ -1,7 +1,7 @@
-"""When the state is saved: so often that little is made again after a crash, and so seldom that it costs little.
+"""Decides when to checkpoint: often enough to keep replay after a crash short, and rarely enough to be cheap.
 
-How long a save takes depends on where the changed records lie, not only on how many there are. So the number of changes
-after which one is due follows how long the last ones took.
+A checkpoint's duration depends on where the changed records are, not only on their number. The number of changes that
+triggers a checkpoint therefore adapts to the duration of recent ones.
 """
 
 from __future__ import annotations
@@ -9,37 +9,37 @@ from __future__ import annotations
 from math import inf
 
 INTERVAL_S = 0.5
-"""Time after which changes are saved, however few."""
+"""Longest time that a change waits for a checkpoint."""
 
 CHANGES = (256, 16_384)
-"""Least and most changed records after which a save is due at once."""
+"""Lower and upper bound of the number of changed records that triggers an immediate checkpoint."""
 
 SLOW_S, FAST_S = 0.010, 0.005
-"""A save that takes longer halves the number of changes for the next; a quicker one adds an eighth."""
+"""A checkpoint slower than `SLOW_S` halves that threshold. One faster than `FAST_S` raises it by an eighth."""
 
 
 class CheckpointPolicy:
-    """Knows when the next save is due: first of all, in the very first commit."""
+    """Tracks when the next checkpoint is due. The first is due at the first commit."""
 
     def __init__(self) -> None:
         self.due_s = 0.0
-        """Monotonic time of the next save; inf while there is nothing to save."""
+        """Monotonic time of the next checkpoint; infinity while nothing has changed."""
         self._changes_max = CHANGES[1] // 4
-        self.room_pages = CHANGES[1]
-        """Pages by which the state may grow: each changed record may take one, and gives back another only later."""
+        self.free_pages = CHANGES[1]
+        """Pages by which the state can grow. Each changed record may need a new page before its old one is freed."""
 
-    def changed(self, changes: int, now_s: float) -> None:
-        """Take note of how many records have changed since the last save."""
-        if changes >= min(self._changes_max, self.room_pages // 2):
+    def record_changes(self, changes: int, now_s: float) -> None:
+        """Record the number of records that have changed since the last checkpoint."""
+        if changes >= min(self._changes_max, self.free_pages // 2):
             self.due_s = now_s
         elif changes and self.due_s == inf:
             self.due_s = now_s + INTERVAL_S
 
-    def saved(self, took_s: float) -> None:
-        """Take note of a save."""
+    def record_checkpoint(self, duration_s: float) -> None:
+        """Record that a checkpoint was written, and adapt the threshold to its duration."""
         self.due_s = inf
-        least, most = CHANGES
-        if took_s > SLOW_S:
-            self._changes_max = max(least, self._changes_max // 2)
-        elif took_s < FAST_S:
-            self._changes_max = min(most, self._changes_max + self._changes_max // 8)
+        minimum, maximum = CHANGES
+        if duration_s > SLOW_S:
+            self._changes_max = max(minimum, self._changes_max // 2)
+        elif duration_s < FAST_S:
+            self._changes_max = min(maximum, self._changes_max + self._changes_max // 8)

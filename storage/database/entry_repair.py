@@ -1,11 +1,11 @@
-"""Holes: log entries that are needed and damaged. Here they are found, named, and filled with another replica's bytes.
+"""Finds log entries that are needed but damaged, and repairs them with bytes from another replica.
 
-An entry is known by its index and its seal, which mean the same bytes on every replica. So whoever has them may give
-them, whether it leads or not, and whatever else is damaged there. Nothing is overwritten:
+An index and a fingerprint identify the same bytes on every replica. Any replica that has those bytes may therefore
+supply them, whether or not it is the leader, and whatever else is damaged there. Repair never overwrites data:
 
-    the saved state has applied the entry    what its messages need goes into a kept file, and replication begins
-                                             after it; without a living message nobody has to be asked
-    it has not                               the log is written again from there on, as one frame
+    the entry is checkpointed        its live bytes go into a compacted file, and the contiguous log starts after it;
+                                     if it has no live messages, no other replica is needed
+    the entry is not checkpointed    the log is rewritten from that entry on, as one frame
 """
 
 from __future__ import annotations
@@ -14,35 +14,35 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 
 from trimaran.storage.base.protocols import DamagedEntry, DamageError, Patch
-from trimaran.storage.database.lmdb_live_ranges import SavedLiving
+from trimaran.storage.database.lmdb_live_ranges import CheckpointLiveRanges
 from trimaran.storage.database.lmdb_state import LmdbState
 from trimaran.storage.log.body_export import PartialEntry
-from trimaran.storage.log.format import Span, decode_fingerprint, encode_fingerprint, fingerprint_of
+from trimaran.storage.log.format import IndexRange, decode_fingerprint, encode_fingerprint, fingerprint_of
 from trimaran.storage.log.log import DiskLog
 from trimaran.storage.log.segment import UNKNOWN
 
 
-class LogHoles:
-    """Implements `storage.base.protocols.Holes` for a log and its state."""
+class LogEntryRepair:
+    """Implements `storage.base.protocols.EntryRepair` for a log and its state."""
 
-    def __init__(self, log: DiskLog, state: LmdbState, save: Callable[[], None]) -> None:
-        """`save` saves the state at once, and with it where the contiguous log begins."""
-        self._log, self._state, self._save = log, state, save
-        self._living = SavedLiving(state.tables)
+    def __init__(self, log: DiskLog, state: LmdbState, write_checkpoint: Callable[[], None]) -> None:
+        """`write_checkpoint` immediately writes a checkpoint, which records where the contiguous log starts."""
+        self._log, self._state, self._checkpoint = log, state, write_checkpoint
+        self._live = CheckpointLiveRanges(state.tables)
 
-    # --- at a start ---------------------------------------------------------------------------------------------------
+    # --- at startup ---------------------------------------------------------------------------------------------------
 
     def check(self) -> None:
-        """See whether a log that was just opened has what the state needs. Raises `DamageError`."""
-        log, checkpoint_index = self._log, self._state.saved.index
+        """Verify that a newly opened log has everything that the state needs. Raises `DamageError`."""
+        log, checkpoint_index = self._log, self._state.checkpoint.index
         if log.first_index > checkpoint_index + 1:
             raise DamageError(
-                f"the state ends with entry {checkpoint_index}, and the log begins with {log.first_index}"
+                f"the checkpoint ends at entry {checkpoint_index}, but the log starts at {log.first_index}"
             )
         self._begin_after(max((index for index in log.damaged if index <= checkpoint_index), default=0))
-        if log.has_lost_data and not log.leads_to(checkpoint_index, self._state.saved.term):
-            raise DamageError(f"the log has lost entry {checkpoint_index}, and has one that it had replaced")
-        damaged = [index for index in log.damaged if index > checkpoint_index or self._living.first(index) == index]
+        if log.has_lost_data and not log.contains_entry(checkpoint_index, self._state.checkpoint.term):
+            raise DamageError(f"the log has lost entry {checkpoint_index} and holds a superseded entry in its place")
+        damaged = [index for index in log.damaged if index > checkpoint_index or self._live.first(index) == index]
         missing = list(self._missing())
         if damaged:
             raise DamageError(f"log entry {damaged[0]} does not match its checksum", damaged + missing)
@@ -51,77 +51,83 @@ class LogHoles:
             raise DamageError(f"log entry {missing[0]} is missing{unreadable}", missing)
 
     def _missing(self) -> Iterator[int]:
-        """Yield the needed entries whose files are gone. A file that has the last one of a span has those before."""
+        """Yield the live entries whose files are gone. If a file has the last live entry of a range, it has them
+        all.
+        """
         for first, end in self._log.spans():
-            last = self._living.last(end)
-            if last is not None and last >= first and not self._is_there(last):
-                yield from (index for index in self._living.indexes(first, end) if not self._is_there(index))
+            last = self._live.last(end)
+            if last is not None and last >= first and not self._is_present(last):
+                yield from (index for index in self._live.indexes(first, end) if not self._is_present(index))
 
-    def _is_there(self, index: int) -> bool:
-        return self._seal(index) == self._living.fingerprint(index)
+    def _is_present(self, index: int) -> bool:
+        return self._fingerprint(index) == self._live.fingerprint(index)
 
-    def _seal(self, index: int) -> bytes:
-        """The seal that the log has for an entry; else one that no entry has."""
+    def _fingerprint(self, index: int) -> bytes:
+        """Return the log's fingerprint of an entry, or `UNKNOWN` if it has none."""
         with suppress(DamageError):
             return encode_fingerprint(self._log.fingerprint(index) or UNKNOWN)
         return encode_fingerprint(UNKNOWN)
 
-    # --- mending ------------------------------------------------------------------------------------------------------
+    # --- repair -------------------------------------------------------------------------------------------------------
 
     def damaged_entry(self, index: int) -> DamagedEntry:
-        """Say what is needed of the entry at `index`."""
-        if self._state.saved.index < index <= self._log.last_index:
-            seal = self._seal(index)
-            return DamagedEntry(index, seal, [(0, decode_fingerprint(seal).size)])
-        for _, ranges in self._living.ranges(index, index + 1):
-            return DamagedEntry(index, self._living.fingerprint(index), ranges)
+        """Describe what is needed to repair the entry at `index`."""
+        if self._state.checkpoint.index < index <= self._log.last_index:
+            fingerprint = self._fingerprint(index)
+            return DamagedEntry(index, fingerprint, [(0, decode_fingerprint(fingerprint).size)])
+        for _, ranges in self._live.ranges(index, index + 1):
+            return DamagedEntry(index, self._live.fingerprint(index), ranges)
         return DamagedEntry(index, b"", [])
 
-    def read_patch(self, hole: DamagedEntry) -> Patch | None:
-        """Read and check the bytes that fill a hole. None if they are not here, or damaged."""
-        if self._seal(hole.entry) == hole.fingerprint:
+    def read_patch(self, damaged_entry: DamagedEntry) -> Patch | None:
+        """Read and verify the bytes that repair an entry. Returns None if they are missing or damaged here too."""
+        if self._fingerprint(damaged_entry.entry) == damaged_entry.fingerprint:
             with suppress(DamageError):
-                return Patch(hole.entry, hole.fingerprint, self._log.checked(hole.entry, hole.ranges))
+                return Patch(
+                    damaged_entry.entry,
+                    damaged_entry.fingerprint,
+                    self._log.checked(damaged_entry.entry, damaged_entry.ranges),
+                )
         return None
 
     def apply_patches(self, patches: list[Patch]) -> list[int]:
-        """Fill holes, durably. Returns the entries that are in order now."""
-        log, checkpoint_index = self._log, self._state.saved.index
-        mended: list[int] = []
+        """Repair entries durably, and return the indexes of those now intact."""
+        log, checkpoint_index = self._log, self._state.checkpoint.index
+        repaired: list[int] = []
         applied: list[PartialEntry] = []
         recent: dict[int, bytes] = {}
         for patch in sorted(patches):
-            index, hole = patch.entry, self.damaged_entry(patch.entry)
-            if not hole.ranges:
-                mended.append(index)
-            elif patch.covers(hole):
-                seal = decode_fingerprint(hole.fingerprint)
+            index, damaged_entry = patch.entry, self.damaged_entry(patch.entry)
+            if not damaged_entry.ranges:
+                repaired.append(index)
+            elif patch.covers(damaged_entry):
+                fingerprint = decode_fingerprint(damaged_entry.fingerprint)
                 if index <= checkpoint_index:
-                    applied.append(PartialEntry(index, seal, patch.parts))
-                elif fingerprint_of(index, seal.term, payload := patch.parts[0][1]) == seal:
+                    applied.append(PartialEntry(index, fingerprint, patch.fragments))
+                elif fingerprint_of(index, fingerprint.term, payload := patch.fragments[0][1]) == fingerprint:
                     recent[index] = payload
-        if not (mended or applied or recent):
+        if not (repaired or applied or recent):
             return []
-        kept = [given.index for given in applied]
-        self._begin_after(max((index for index in mended + kept if index <= checkpoint_index), default=0))
+        applied_indexes = [entry.index for entry in applied]
+        self._begin_after(max((index for index in repaired + applied_indexes if index <= checkpoint_index), default=0))
         if recent:
             log.rewrite(recent)
-        self._save()  # first: after a crash no kept file may lie within the contiguous log
-        if applied and log.keep(applied, self._cover(kept)):
-            mended += kept
-        return [*mended, *recent]
+        self._checkpoint()  # first, because recovery must not find a compacted file inside the contiguous log
+        if applied and log.add_repaired(applied, self._coverage(applied_indexes)):
+            repaired += applied_indexes
+        return [*repaired, *recent]
 
     def _begin_after(self, index: int) -> None:
-        """Take an applied entry out of the contiguous log. Who lacks it gets a state instead."""
+        """Remove an applied entry from the contiguous log. A follower that lacks it will get a snapshot instead."""
         try:
             self._log.keep_from(index + 1)
-        except DamageError:  # not even its term is left
-            self._log.keep_from(self._state.saved.index + 1, self._state.saved.term)
+        except DamageError:  # even its term is lost
+            self._log.keep_from(self._state.checkpoint.index + 1, self._state.checkpoint.term)
 
-    def _cover(self, indexes: list[int]) -> list[Span]:
-        """Join entries with only dead ones between them, so that the map of the log stays small."""
-        cover: list[Span] = []
+    def _coverage(self, indexes: list[int]) -> list[IndexRange]:
+        """Merge entries separated only by dead ones into single ranges, to keep the file index small."""
+        coverage: list[IndexRange] = []
         for index in indexes:
-            first = cover.pop()[0] if cover and self._living.first(cover[-1][1]) == index else index
-            cover.append((first, index + 1))
-        return cover
+            first = coverage.pop()[0] if coverage and self._live.first(coverage[-1][1]) == index else index
+            coverage.append((first, index + 1))
+        return coverage

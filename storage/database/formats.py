@@ -1,11 +1,11 @@
 """Store formats: the number by which a release decides whether it may open a store or install a snapshot.
 
-    1, 2    one LMDB file for everything; migrated at the first start (`storage.database.migration`)
+    2       one LMDB file for everything; migrated at the first start (`storage.database.migration`)
     3       the log in files, at level 7
     8, …    the same files at that level (`storage.levels`)
 
-The format follows the level, and is written in the same transaction. An older release therefore refuses a store as soon
-as it may hold records that this release would misread, and not earlier.
+The format follows the level, and is written in the same transaction. An older release therefore rejects a store as soon
+as the store may hold records that it would misread, and not earlier.
 """
 
 from __future__ import annotations
@@ -31,18 +31,21 @@ class NewerFormatError(UnusableError):
 
 
 class OlderFormatError(UnusableError):
-    """The store was written by a release from which there is no migration."""
+    """The store has a format that is too old to migrate."""
+
+    def __init__(self, found: int) -> None:
+        super().__init__(
+            f"the store has format {found}, which this release can neither open nor migrate: empty the directory, "
+            "and the replica will receive a snapshot from its peers"
+        )
 
 
 def check(found: int) -> None:
-    """Check that this release knows format `found`. Raises `NewerFormatError`, `OlderFormatError`."""
+    """Check that this release supports format `found`. Raises `NewerFormatError` or `OlderFormatError`."""
     if found > FORMAT_MAX:
         raise NewerFormatError(
-            f"the store has format {found}, this release knows formats up to {FORMAT_MAX}: run the release that wrote "
-            "it, or a later one; after an upgrade is finished, a node cannot go back"
+            f"the store has format {found}, but this release supports formats up to {FORMAT_MAX}: run the release that "
+            "wrote it, or a later one; after an upgrade is finished, a node cannot go back"
         )
     if found < FORMAT_MIN:
-        raise OlderFormatError(
-            f"the store has format {found}, this release reads formats from {FORMAT_MIN} on: "
-            "empty the directory and let the replica copy its peers"
-        )
+        raise OlderFormatError(found)

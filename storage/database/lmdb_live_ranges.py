@@ -1,4 +1,4 @@
-"""The parts of the log that the saved state needs: it knows which chunks have their bodies in which entries."""
+"""The live ranges of the log, derived from the checkpoint's records of which chunks have bodies in which entries."""
 
 from __future__ import annotations
 
@@ -8,57 +8,59 @@ from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.bodies import Range, live_ranges_of
 from trimaran.storage.database.checksums import check_value
-from trimaran.storage.database.lmdb_tables import Cursor, Tables, Transaction, get_saved
+from trimaran.storage.database.lmdb_tables import Cursor, Tables, Transaction, get_checkpoint
 from trimaran.storage.keys import ENTRIES, u64
 
 _BATCH = 100
-"""Chunks looked at in one transaction, with all others of the last one's entry: while it is open LMDB uses no page
-again, and ticks wait for the interpreter."""
+"""Chunks read per transaction, plus the remaining chunks of the last entry. It is small because LMDB reuses no pages
+while the transaction is open, and because ticks wait for the GIL.
+"""
 
 
-class SavedLiving:
-    """Implements `storage.log.live_ranges.Living`: each look sees the last save. Any thread may use it."""
+class CheckpointLiveRanges:
+    """Implements `storage.log.live_ranges.LiveRanges`. Each call reads the latest checkpoint, from any thread."""
 
     def __init__(self, tables: Tables) -> None:
         self._tables = tables
 
     @property
     def index(self) -> int:
-        """The last entry that the saved state has applied."""
+        """Index of the last entry applied in the checkpoint."""
         with self._tables.env.begin(buffers=True) as txn:
-            return get_saved(txn, self._tables).index
+            return get_checkpoint(txn, self._tables).index
 
     def first(self, index: int) -> int | None:
-        """The first entry from `index` on of which any byte is needed."""
+        """Return the first entry at or after `index` that has live bytes."""
         with self._tables.env.begin(buffers=True) as txn:
             cursor = txn.cursor(db=self._tables.state)
             return _entry_at(cursor) if cursor.set_range(ENTRIES + u64(index)) else None
 
     def last(self, end: int) -> int | None:
-        """The last entry before `end` of which any byte is needed."""
+        """Return the last entry before `end` that has live bytes."""
         with self._tables.env.begin(buffers=True) as txn:
             cursor = txn.cursor(db=self._tables.state)
-            is_there = cursor.prev() if cursor.set_range(ENTRIES + u64(end)) else cursor.last()
-            return _entry_at(cursor) if is_there else None
+            has_record = cursor.prev() if cursor.set_range(ENTRIES + u64(end)) else cursor.last()
+            return _entry_at(cursor) if has_record else None
 
     def indexes(self, first: int, end: int) -> Iterator[int]:
-        """Yield the entries `first` … `end - 1` of which any byte is needed."""
+        """Yield the entries in `first` … `end - 1` that have live bytes."""
         while (index := self.first(first)) is not None and index < end:
             yield index
             first = index + 1
 
     def fingerprint(self, index: int) -> bytes:
-        """The seal of an entry that is needed."""
+        """Return the fingerprint that the state records for a live entry."""
         with self._tables.env.begin(buffers=True) as txn:
             cursor = txn.cursor(db=self._tables.state)
             cursor.set_range(ENTRIES + u64(index))
             return check_value(bytes(cursor.key()), cursor.value())
 
     def ranges(self, first: int, end: int) -> Iterator[tuple[int, list[Range]]]:
-        """Yield the entries `first` … `end - 1` of which anything is needed, each with its ranges, in order."""
+        """Yield each entry in `first` … `end - 1` that has live bytes, with its ranges, in order."""
         while first < end:
             with self._tables.env.begin(buffers=True) as txn:
-                # An entry is looked at as of one moment: a message that moves to another queue is there all the time.
+                # Read all chunks of an entry in one transaction, so that a message moving between queues is never
+                # missed.
                 entries, first = self._entries(txn, first, end)
                 found = [
                     (index, live_ranges_of([self._chunk(txn, *chunk) for chunk in chunks]))
@@ -67,12 +69,12 @@ class SavedLiving:
             yield from found
 
     def _entries(self, txn: Transaction, first: int, end: int) -> tuple[dict[int, list[tuple[int, int]]], int]:
-        """The next entries that chunks need, each with its chunks, and where to go on."""
+        """Return the next batch of live entries with their chunks, and the index at which to continue."""
         found: dict[int, list[tuple[int, int]]] = {}
         count = 0
         cursor = txn.cursor(db=self._tables.state)
-        is_there = cursor.set_range(ENTRIES + u64(first))
-        while is_there and _entry_at(cursor) is not None:
+        has_record = cursor.set_range(ENTRIES + u64(first))
+        while has_record and _entry_at(cursor) is not None:
             index, number, chunk_id = keys.read_entry_key(bytes(cursor.key()))
             if index >= end:
                 break
@@ -80,7 +82,7 @@ class SavedLiving:
                 return found, index
             found.setdefault(index, []).append((number, chunk_id))
             count += 1
-            is_there = cursor.next()
+            has_record = cursor.next()
         return found, end
 
     def _chunk(self, txn: Transaction, number: int, chunk_id: int) -> records.Chunk:
@@ -92,7 +94,10 @@ class SavedLiving:
 
 
 def _entry_at(cursor: Cursor) -> int | None:
-    """The entry that a record names, if it names one. It is checked: by a damaged key living bodies would go."""
+    """Return the entry index in the cursor's key, or None for another kind of record.
+
+    The checksum is verified, because a damaged key could cause live bodies to be deleted.
+    """
     key = bytes(cursor.key())
     check_value(key, cursor.value())
     return keys.read_entry_key(key)[0] if key[:1] == ENTRIES else None

@@ -1,11 +1,10 @@
-"""Which pages of an LMDB file are free, read from the file and not through its map: where a file has lost its end, to
-look at the map ends the process by a signal.
+"""Detects a truncated LMDB file without using its memory map, where reading past the end would raise SIGBUS.
 
-LMDB does not write a page that one transaction takes and gives back, so a whole file may end before the page it calls
-its last. Such pages are listed as free, and are never read.
+LMDB does not write a page that a transaction both allocates and frees, so an intact file may end before its nominal
+last page. Such pages are on the free list and are never read. This module reads the free list from the file.
 
-The format (LMDB 0.9, `mdb.c`): pages begin with a header; the two meta pages name the roots of two trees, and the first
-is that of the free pages, whose values are counted lists.
+The format (LMDB 0.9, `mdb.c`): every page starts with a header. The two meta pages hold the roots of two trees. The
+first tree is the free list, whose values are length-prefixed lists of page numbers.
 """
 
 from __future__ import annotations
@@ -15,19 +14,20 @@ import struct
 from collections.abc import Iterator
 from pathlib import Path
 
-_HEADER = struct.Struct("<QHHHH")  # number, -, kind, end of the offsets of nodes, -
-_META = struct.Struct("<16x 24x LHH QQQQ Q 48x QQ")  # page size, …, root of the free pages, last page, transaction
-_NODE = struct.Struct("<HHHH")  # size of the value, or child: low, middle; flags, or high; size of the key
-_BRANCH, _LEAF, _ELSEWHERE = 1, 2, 1
+_HEADER = struct.Struct("<QHHHH")  # page number, unused, flags, end of the node offsets, unused
+_META = struct.Struct("<16x 24x LHH QQQQ Q 48x QQ")  # page size, …, free-list root, last page, transaction id
+# In a leaf: value size (low, high), flags, key size. In a branch the first three hold the child's page number.
+_NODE = struct.Struct("<HHHH")
+_BRANCH, _LEAF, _OVERFLOW = 1, 2, 1
 _EMPTY = 2**64 - 1
 
 
 class BrokenPagesError(Exception):
-    """The free pages cannot be told: what lists them is missing, or makes no sense."""
+    """The free list is missing or corrupt."""
 
 
-def is_cut_short(path: Path, last_page: int, page_bytes: int) -> bool:
-    """Whether a page that is in use lies, and be it in part, beyond the end of the file."""
+def is_truncated(path: Path, last_page: int, page_bytes: int) -> bool:
+    """Whether any page in use lies wholly or partly beyond the end of the file."""
     pages = _Pages(path, page_bytes)
     try:
         beyond = set(range(pages.file_bytes // page_bytes, last_page + 1))
@@ -39,49 +39,49 @@ def is_cut_short(path: Path, last_page: int, page_bytes: int) -> bool:
 
 
 class _Pages:
-    """The pages of a file. `read` is what was read of the tree: a page that leads back to itself is followed once."""
+    """Reads the pages of an LMDB file. Visited pages are recorded, so that a cycle in the tree is detected."""
 
     def __init__(self, path: Path, page_bytes: int) -> None:
         self._file = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
         self._page_bytes = page_bytes
-        self._read: set[int] = set()
+        self._visited: set[int] = set()
         self.file_bytes = os.fstat(self._file).st_size
 
     def close(self) -> None:
         os.close(self._file)
 
     def free(self) -> Iterator[int]:
-        """The numbers of the free pages."""
-        metas = [_META.unpack(self._bytes(number, _META.size)) for number in (0, 1)]
+        """Yield the numbers of the free pages."""
+        metas = [_META.unpack(self._read_bytes(number, _META.size)) for number in (0, 1)]
         root = max(metas, key=lambda meta: meta[-1])[7]
-        return iter(()) if root == _EMPTY else self._listed(root)
+        return iter(()) if root == _EMPTY else self._free_pages_under(root)
 
-    def _listed(self, number: int) -> Iterator[int]:
-        page = self._bytes(number, self._page_bytes)
-        own, _, kind, end, _ = _HEADER.unpack_from(page)
-        if own != number or number in self._read:
+    def _free_pages_under(self, number: int) -> Iterator[int]:
+        page = self._read_bytes(number, self._page_bytes)
+        page_number, _, kind, end, _ = _HEADER.unpack_from(page)
+        if page_number != number or number in self._visited:
             raise BrokenPagesError
-        self._read.add(number)
+        self._visited.add(number)
         for (offset,) in struct.iter_unpack("<H", page[_HEADER.size : end]):
             low, middle, high, key_bytes = _NODE.unpack_from(page, offset)
             value = page[offset + _NODE.size + key_bytes :]
             if kind & _BRANCH:
-                yield from self._listed(low | middle << 16 | high << 32)
+                yield from self._free_pages_under(low | middle << 16 | high << 32)
             elif not kind & _LEAF:
                 raise BrokenPagesError
-            elif high & _ELSEWHERE:
+            elif high & _OVERFLOW:
                 (first,) = struct.unpack_from("<Q", value)
-                yield from _numbers(self._bytes(first, _HEADER.size + (low | middle << 16))[_HEADER.size :])
+                yield from _page_numbers(self._read_bytes(first, _HEADER.size + (low | middle << 16))[_HEADER.size :])
             else:
-                yield from _numbers(value)
+                yield from _page_numbers(value)
 
-    def _bytes(self, number: int, wanted: int) -> bytes:
+    def _read_bytes(self, number: int, size: int) -> bytes:
         start = number * self._page_bytes
-        if start + wanted > self.file_bytes:
+        if start + size > self.file_bytes:
             raise BrokenPagesError
-        return os.pread(self._file, wanted, start)
+        return os.pread(self._file, size, start)
 
 
-def _numbers(value: bytes) -> tuple[int, ...]:
+def _page_numbers(value: bytes) -> tuple[int, ...]:
     (count,) = struct.unpack_from("<Q", value)
     return struct.unpack_from(f"<{count}Q", value, 8)

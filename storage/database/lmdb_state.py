@@ -1,11 +1,11 @@
-"""The queues' state in LMDB: an ordered map that is saved now and then.
+"""The queue state in LMDB: an ordered map with periodic checkpoints.
 
-One write transaction is open from one save to the next, and sees its own changes. So a change costs no sync, and a
-crash leaves the state as it was last saved. What reads in the background sees that, too.
+One write transaction stays open from one checkpoint to the next, and sees its own changes. A change therefore needs no
+sync, and a crash reverts the state to the last checkpoint. Background readers also see that checkpoint.
 
-A save is durable when it returns: LMDB writes pages, fdatasyncs, and then writes the page that makes them count through
-a descriptor that syncs each write. No option turns that off. NB: LMDB forgets a failed fdatasync and succeeds at the
-next, so after the first error of any kind the whole store must end.
+A checkpoint is durable when the call returns: LMDB writes the data pages, calls fdatasync, and then writes the meta
+page through a descriptor that syncs each write. No option disables this. LMDB forgets a failed fdatasync and succeeds
+at the next one, so the whole store must stop after the first error of any kind.
 """
 
 from __future__ import annotations
@@ -25,42 +25,44 @@ from trimaran.storage.database.lmdb_tables import (
     Error,
     NoMemoryError,
     Transaction,
-    get_saved,
+    get_checkpoint,
     open_tables,
+    put_checkpoint,
     put_format,
-    put_saved,
     used_bytes,
 )
 from trimaran.storage.keys import LEVEL_KEY
 from trimaran.storage.levels import decode_level
 from trimaran.storage.log.preallocation import is_disk_full
-from trimaran.storage.log.recovery import Saved
+from trimaran.storage.log.recovery import Checkpoint
 
 HOT = frozenset(b"mns")
-"""First bytes of the keys that nearly every entry reads and writes: of the shard, queues and sessions."""
+"""Key prefixes of the records that almost every entry reads and writes: the shard, queues and sessions."""
 
 RESIDENT_BYTES_MAX = 48 * 1024 * 1024
-"""Mapped pages that may count as this process's memory before they are let go of."""
+"""Mapped bytes that may count as resident memory before they are released."""
 
 
 SHRINK_BYTES = (128 * 1024 * 1024, 256 * 1024 * 1024)
-"""Least size of a file that is made smaller, and most that may be in use of it: more would hold up a start."""
+"""A file is shrunk only if it has at least the first size and uses at most the second. Copying more would delay
+startup.
+"""
 
 
 def shrink(folder: Path) -> None:
-    """Copy a state of which less than a third is in use into a smaller file: LMDB itself never gives anything back.
+    """Copy the state into a smaller file if less than a third of it is in use. LMDB never shrinks a file itself.
 
-    If that cannot be, for lack of room or whatever else, the state stays as it is. Raises `DamageError`.
+    If the copy fails, for lack of space or any other reason, the state is unchanged. Raises `DamageError`.
     """
     path, copy = folder / FILE, folder / f"{INCOMING}smaller.mdb"
-    least, most = SHRINK_BYTES
-    if not path.exists() or (size := path.stat().st_size) < least:
+    size_min, in_use_max = SHRINK_BYTES
+    if not path.exists() or (size := path.stat().st_size) < size_min:
         return
     tables = open_tables(path, size, shared=False)
     try:
         with tables.env.begin(buffers=True) as txn:
             in_use = used_bytes(txn, tables.state)
-        if in_use > min(most, size // 3) or free_bytes(folder) < 2 * in_use:
+        if in_use > min(in_use_max, size // 3) or free_bytes(folder) < 2 * in_use:
             return
         with copy.open("wb") as file:
             tables.env.copyfd(file.fileno(), compact=True)
@@ -75,35 +77,35 @@ def shrink(folder: Path) -> None:
 
 
 class LmdbState:
-    """The state in a folder of its own. Call nothing after an error."""
+    """The state, stored in its own folder. It must not be used after an error."""
 
     def __init__(self, folder: Path, map_bytes: int) -> None:
-        """Open it. Raises `DamageError`, `UnusableError`, and LMDB's errors."""
+        """Open the state. Raises `DamageError`, `UnusableError` or an LMDB error."""
         self.path = folder / FILE
-        (folder / "lock.mdb").unlink(missing_ok=True)  # LMDB's table of readers, of a process that has ended
+        (folder / "lock.mdb").unlink(missing_ok=True)  # the reader table of a process that has exited
         try:
             self.tables = open_tables(folder, map_bytes, shared=True)
         except NoMemoryError as error:
             raise UnusableError(
-                f"this process cannot have {map_bytes} bytes of address space, which is twice --store-bytes-max: set "
-                "that lower (TRIMARAN_STORE_BYTES_MAX), or lift `ulimit -v`. The data are unharmed"
+                f"this process cannot map {map_bytes} bytes of address space (twice --store-bytes-max): lower "
+                "that setting (TRIMARAN_STORE_BYTES_MAX) or raise `ulimit -v`. The data is intact"
             ) from error
         self._state = self.tables.state
         self._txn = self.tables.env.begin(write=True, buffers=True)
         self._resident = Resident(self.path, RESIDENT_BYTES_MAX)
         try:
-            self.saved = get_saved(self._txn, self.tables)
-            """The log's position at the last save."""
+            self.checkpoint = get_checkpoint(self._txn, self.tables)
+            """The description of the log stored with the last checkpoint."""
         except DamageError:
             self.close()
             raise
         self.changes = 0
-        """Records written since then."""
+        """Number of records written since the last checkpoint."""
         self._hot: dict[bytes, bytes] = {}
-        """Hot records as they are now. They are put into the map before anybody looks for them in order."""
+        """Write-back cache of hot records. It is flushed before any ordered lookup that could see them."""
         self.page_bytes = self._txn.stat(self._state)["psize"]
         self.reserved_bytes = 0
-        """Bytes that `reserve` has found behind the last page."""
+        """Bytes allocated after the last page, as of the last `reserve`."""
 
     @property
     def transaction(self) -> Transaction:
@@ -117,11 +119,11 @@ class LmdbState:
 
     @property
     def used_bytes(self) -> int:
-        """Size of the pages that hold anything: the others are written again."""
+        """Size of the pages in use. The other pages will be reused."""
         return used_bytes(self._txn, self._state)
 
     def get(self, key: bytes) -> bytes | None:
-        """Get the value of `key`, or None."""
+        """Return the value of `key`, or None."""
         found = self._hot.get(key)
         if found is not None:
             return found
@@ -131,8 +133,8 @@ class LmdbState:
         return None if stored is None else check_value(key, stored)
 
     def put(self, key: bytes, value: bytes) -> None:
-        """Set `key`."""
-        assert 0 < len(key) <= KEY_BYTES_MAX, "a key of a size that no store takes"
+        """Set the value of `key`."""
+        assert 0 < len(key) <= KEY_BYTES_MAX, "the key is empty or too long"
         if key[0] in HOT:
             self.changes += key not in self._hot
             self._hot[key] = value
@@ -141,26 +143,28 @@ class LmdbState:
         self.changes += 1
 
     def delete(self, key: bytes) -> None:
-        """Delete `key`; fine if it is unknown."""
+        """Delete `key`. A missing key is not an error."""
         if 0 < len(key) <= KEY_BYTES_MAX:
             self._hot.pop(key, None)
             self._txn.delete(key, db=self._state)
             self.changes += 1
 
     def first(self, prefix: bytes, start: bytes = b"") -> tuple[bytes, bytes] | None:
-        """Get the record with the smallest key ≥ `prefix + start` that begins with `prefix`."""
+        """Return the record with the smallest key ≥ `prefix + start` that begins with `prefix`."""
         cursor = self._cursor(prefix)
         return _record(cursor, prefix) if seek(cursor, prefix + start) else None
 
     def floor(self, prefix: bytes, end: bytes) -> tuple[bytes, bytes] | None:
-        """Get the record with the greatest key ≤ `prefix + end` that begins with `prefix`."""
+        """Return the record with the greatest key ≤ `prefix + end` that begins with `prefix`."""
         cursor = self._cursor(prefix)
         target = prefix + end
         is_found = (bytes(cursor.key()) == target or cursor.prev()) if seek(cursor, target) else cursor.last()
         return _record(cursor, prefix) if is_found else None
 
     def scan(self, prefix: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
-        """Yield the records whose keys begin with `prefix`, from `prefix + start` on. Do not write meanwhile."""
+        """Yield the records whose keys begin with `prefix`, starting at `prefix + start`. Do not write while
+        iterating.
+        """
         cursor = self._cursor(prefix)
         record = _record(cursor, prefix) if seek(cursor, prefix + start) else None
         while record is not None:
@@ -177,21 +181,21 @@ class LmdbState:
             self._txn.put(key, add_checksum(key, value), db=self._state)
         self._hot.clear()
 
-    def save(self, saved: Saved) -> None:
-        """Make all changes durable. `saved` is what the state knows of the log now. The format follows the level."""
+    def write_checkpoint(self, checkpoint: Checkpoint) -> None:
+        """Make all changes durable, together with `checkpoint` and the store format of the current level."""
         self._write_hot()
-        put_saved(self._txn, self.tables, saved)
+        put_checkpoint(self._txn, self.tables, checkpoint)
         put_format(self._txn, self.tables, format_of(decode_level(self.get(LEVEL_KEY))))
         self._txn.commit()
         self._txn = self.tables.env.begin(write=True, buffers=True)
-        self.saved, self.changes = saved, 0
+        self.checkpoint, self.changes = checkpoint, 0
         self._resident.trim()
 
     def reserve(self, size: int) -> None:
-        """Have `size` bytes of disk behind the last page, so that the file can grow when the disk is full.
+        """Allocate `size` bytes after the last page, so that the database can still grow when the disk is full.
 
-        A save writes changed pages anew before it gives back the old ones, and so needs room even if the state becomes
-        smaller.
+        LMDB is copy-on-write: a checkpoint writes changed pages before it frees the old ones, so it needs space even
+        when the state shrinks.
         """
         end = (self.tables.env.info()["last_pgno"] + 1) * self.page_bytes
         if self.file_bytes < end + size // 2:
@@ -206,7 +210,7 @@ class LmdbState:
         self.reserved_bytes = max(0, self.file_bytes - end)
 
     def close(self) -> None:
-        """Undo what was not saved, and let go of the files. Nothing may read in the background any more."""
+        """Discard changes since the last checkpoint and close the files. All background readers must have finished."""
         self._txn.abort()
         self.tables.env.close()
 
@@ -218,5 +222,5 @@ def _record(cursor: Cursor, prefix: bytes) -> tuple[bytes, bytes] | None:
 
 
 def seek(cursor: Cursor, target: bytes) -> bool:
-    """Go to the first key ≥ `target`. No key is longer than the limit, so what is cut off there makes no difference."""
+    """Move to the first key ≥ `target`. Truncating the target is harmless, because no key exceeds the limit."""
     return cursor.set_range(target[: KEY_BYTES_MAX + 1]) if target else cursor.first()

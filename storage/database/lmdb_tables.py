@@ -1,9 +1,9 @@
-"""The two databases of one LMDB environment. Only this file imports LMDB.
+"""The two databases of the LMDB environment. This is the only module that imports `lmdb`.
 
-    state   key → stored value: the queues
-    meta    name → stored value: what the state says of itself
+    state   key → stored value: the queue state
+    meta    name → stored value: the store's format, identity and checkpoint
 
-Checksums (`storage.database.checksums`) are checked whenever a value is read.
+Checksums (`storage.database.checksums`) are verified whenever a value is read.
 """
 
 from __future__ import annotations
@@ -17,15 +17,15 @@ import msgspec
 
 from trimaran.storage.base.protocols import DamageError, StorageFailure
 from trimaran.storage.database.checksums import add_checksum, check_value
-from trimaran.storage.database.lmdb_pages import is_cut_short
-from trimaran.storage.log.recovery import Saved
+from trimaran.storage.database.lmdb_pages import is_truncated
+from trimaran.storage.log.recovery import Checkpoint
 
 FILE = "data.mdb"
 INCOMING = "incoming-"
-"""Beginning of the names of files that may take its place."""
+"""Name prefix of temporary files that may replace `FILE`."""
 FORMAT_META = b"format"
 IDENTITY_META = b"identity"
-SAVED_META = b"saved"
+CHECKPOINT_META = b"saved"
 
 Error, NoMemoryError = lmdb.Error, lmdb.MemoryError
 _DAMAGE = (
@@ -37,7 +37,7 @@ Database: TypeAlias = "lmdb._Database"
 Cursor: TypeAlias = "lmdb.Cursor[memoryview]"
 
 _encode = msgspec.msgpack.Encoder().encode
-_decode_saved = msgspec.msgpack.Decoder(Saved).decode
+_decode_checkpoint = msgspec.msgpack.Decoder(Checkpoint).decode
 
 
 class Tables(NamedTuple):
@@ -49,13 +49,13 @@ class Tables(NamedTuple):
 
 
 def open_tables(path: Path, map_bytes: int, *, shared: bool) -> Tables:
-    """Open an environment. `shared`: a directory with a reader table; else an existing file used by one thread only.
+    """Open an environment: a directory with a reader table if `shared`, otherwise an existing file for one thread.
 
-    Raises `DamageError` when the file ends before its last page in use: to read there, and be it only for the names of
-    the tables, would end the process by a signal.
+    Raises `DamageError` if the file ends before its last page in use. Reading there, even just for the names of the
+    tables, would kill the process with SIGBUS.
     """
     page = os.sysconf("SC_PAGE_SIZE")
-    # New files get format 0.9, which `lmdb_pages` reads. An existing file selects its engine itself.
+    # Create new files in format 0.9, which `lmdb_pages` can read. For an existing file the engine is detected.
     engine: dict[str, Any] = {} if (path / FILE if shared else path).exists() else {"lib_version": 0}
     env = lmdb.Environment(
         str(path),
@@ -63,10 +63,10 @@ def open_tables(path: Path, map_bytes: int, *, shared: bool) -> Tables:
         subdir=shared,
         lock=shared,
         create=shared,
-        max_dbs=3,  # stores of older releases have one more
+        max_dbs=3,  # a format-2 store has a third database
         max_spare_txns=1,
         mode=0o600,
-        readahead=False,  # of a state much larger than memory single records are needed
+        readahead=False,  # access is random, and the state may be much larger than memory
         sync=True,
         metasync=True,
         **engine,
@@ -79,54 +79,54 @@ def open_tables(path: Path, map_bytes: int, *, shared: bool) -> Tables:
         raise
 
 
-def failure(what: str, error: BaseException) -> StorageFailure:
-    """Turn an error of LMDB or the system into a `StorageFailure`: a `DamageError` if the database is broken."""
+def failure(context: str, error: BaseException) -> StorageFailure:
+    """Wrap an LMDB or system error in a `StorageFailure`, or in a `DamageError` if the database is corrupt."""
     if isinstance(error, StorageFailure):
         return error
     kind = DamageError if isinstance(error, _DAMAGE) else StorageFailure
-    return kind(f"{what}{type(error).__name__}: {error}")
+    return kind(f"{context}{type(error).__name__}: {error}")
 
 
 def _check_length(path: Path, env: lmdb.Environment) -> None:
     last_page, page_bytes = env.info()["last_pgno"], env.stat()["psize"]
-    if is_cut_short(path, last_page, page_bytes):
+    if is_truncated(path, last_page, page_bytes):
         used_bytes = (last_page + 1) * page_bytes
-        raise DamageError(f"{path} is cut short: it has {path.stat().st_size} bytes, {used_bytes} were written")
+        raise DamageError(f"{path} is truncated: it has {path.stat().st_size} bytes, but {used_bytes} were written")
 
 
 def used_bytes(txn: Transaction, database: Database) -> int:
-    """Size of the pages that hold anything of a database."""
+    """Return the size of the pages that a database uses."""
     found = txn.stat(database)
     return (found["branch_pages"] + found["leaf_pages"] + found["overflow_pages"]) * found["psize"]
 
 
 def get_meta(txn: Transaction, tables: Tables, name: bytes) -> bytes | None:
-    """Get the value called `name`, and check it."""
+    """Return the verified value of `name` in the meta database, or None."""
     stored = txn.get(name, db=tables.meta)
     return None if stored is None else check_value(name, stored)
 
 
 def put_meta(txn: Transaction, tables: Tables, name: bytes, value: bytes) -> None:
-    """Set the value called `name`."""
+    """Set the value of `name` in the meta database."""
     txn.put(name, add_checksum(name, value), db=tables.meta)
 
 
 def get_format(txn: Transaction, tables: Tables) -> int:
-    """Read the format of what is here, 0 for nothing yet."""
+    """Return the store format, or 0 for a new store."""
     return int.from_bytes(get_meta(txn, tables, FORMAT_META) or b"", "little")
 
 
 def put_format(txn: Transaction, tables: Tables, number: int) -> None:
-    """Note the format of what is here."""
+    """Record the store format."""
     put_meta(txn, tables, FORMAT_META, number.to_bytes(4, "little"))
 
 
-def get_saved(txn: Transaction, tables: Tables) -> Saved:
-    """Read what the state knows of the log."""
-    found = get_meta(txn, tables, SAVED_META)
-    return Saved() if found is None else _decode_saved(found)
+def get_checkpoint(txn: Transaction, tables: Tables) -> Checkpoint:
+    """Return the description of the log that is stored with the checkpoint."""
+    found = get_meta(txn, tables, CHECKPOINT_META)
+    return Checkpoint() if found is None else _decode_checkpoint(found)
 
 
-def put_saved(txn: Transaction, tables: Tables, saved: Saved) -> None:
-    """Note what the state knows of the log."""
-    put_meta(txn, tables, SAVED_META, _encode(saved))
+def put_checkpoint(txn: Transaction, tables: Tables, checkpoint: Checkpoint) -> None:
+    """Store the description of the log with the checkpoint."""
+    put_meta(txn, tables, CHECKPOINT_META, _encode(checkpoint))

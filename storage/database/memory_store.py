@@ -1,7 +1,7 @@
-"""The store's twin in memory: the same meaning, transactions and crashes included, for tests and simulation.
+"""An in-memory store for tests and simulation, with the same transaction and crash semantics as `DiskStore`.
 
-It loses at a crash exactly what a disk would: `crashed()` is what a process finds that opens the store again. That is
-the log as of the last commit, and the state as of the last save.
+A crash loses exactly what it would on disk. `crashed()` returns the store that a restarted process would find: the log
+as of the last commit, and the state as of the last checkpoint.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ import msgspec
 from isal.isal_zlib import crc32
 
 from trimaran.storage.base.background import Pace
-from trimaran.storage.base.digests import PROMPT, WHOLE, Span, SpanDigest, digest_span
+from trimaran.storage.base.digests import FAST_PACE, WHOLE, Span, SpanDigest, digest_span
 from trimaran.storage.base.protocols import KEY_BYTES_MAX, BodyBatch, DamageError, LogEntry, StorageFailure
 from trimaran.storage.keys import ENTRIES, read_entry_key, u64
 from trimaran.storage.log.format import encode_fingerprint, fingerprint_of
@@ -26,40 +26,40 @@ _K = TypeVar("_K")
 _V = TypeVar("_V")
 
 Entries = dict[int, tuple[int, bytes]]
-"""Term and payload of log entries, by index."""
+"""The term and payload of log entries, by index."""
 
 
-class _Saved(msgspec.Struct):
-    """A saved state."""
+class _Checkpoint(msgspec.Struct):
+    """The state as of a checkpoint."""
 
     records: dict[bytes, bytes] = {}
     applied: tuple[int, int] = (0, 0)
 
 
 class _Contents(msgspec.Struct):
-    """Everything a store holds, at rest."""
+    """Everything that a store persists."""
 
-    saved: _Saved
+    checkpoint: _Checkpoint
     log: Entries = {}
-    own: dict[str, bytes] = {}
+    metadata: dict[str, bytes] = {}
     first_index: int = 1
     last_index: int = 0
     before_term: int = 0
-    """Term of the entry before the first."""
+    """Term of the entry before `first_index`."""
     committed_index: int = 0
-    taken: Entries = {}
-    """Bodies that came from other replicas for a state that has not come yet."""
-    taken_upto: int = 0
-    taken_saved: int = 0
+    imported: Entries = {}
+    """Bodies received from other replicas for a snapshot that is not installed yet."""
+    imported_upto: int = 0
+    min_snapshot_index: int = 0
 
 
 _encode = msgspec.msgpack.Encoder().encode
-_decode_saved = msgspec.msgpack.Decoder(_Saved).decode
+_decode_checkpoint = msgspec.msgpack.Decoder(_Checkpoint).decode
 _decode_entries = msgspec.msgpack.Decoder(Entries).decode
 
 
 class _Table(Generic[_K, _V]):
-    """A dictionary that remembers what was overwritten since the last commit."""
+    """A dictionary with an undo log of the changes since the last commit."""
 
     def __init__(self, values: dict[_K, _V]) -> None:
         self.values = values
@@ -77,7 +77,7 @@ class _Table(Generic[_K, _V]):
         self._overwritten.clear()
 
     def committed(self) -> dict[_K, _V]:
-        """The values as of the last commit."""
+        """Return the values as of the last commit."""
         values = dict(self.values)
         for key, value in self._overwritten.items():
             if value is None:
@@ -88,30 +88,37 @@ class _Table(Generic[_K, _V]):
 
 
 class MemoryStore:
-    """Implements `storage.base.protocols.Store`. `bytes_max` is what `room_bytes` counts down from."""
+    """Implements `storage.base.protocols.Store`. `available_bytes` counts down from `bytes_max`."""
 
     has_lost_data = was_torn = False
     due_s = inf
 
     def __init__(self, *, bytes_max: int = 1 << 40) -> None:
         self._bytes_max = bytes_max
-        self._load(_Contents(_Saved()))
+        self._load(_Contents(_Checkpoint()))
 
     def _load(self, contents: _Contents) -> None:
-        """Take over `contents`, which are nobody else's."""
-        self._state = _Table(contents.saved.records)
-        self._keys = sorted(contents.saved.records)
-        self.applied = self._saved_applied = contents.saved.applied
-        self._log, self._own = _Table(contents.log), _Table(contents.own)
+        """Load `contents` and take ownership of it."""
+        self._state = _Table(contents.checkpoint.records)
+        self._keys = sorted(contents.checkpoint.records)
+        self.applied = self._checkpoint_applied = contents.checkpoint.applied
+        self._log, self._metadata = _Table(contents.log), _Table(contents.metadata)
         self._first_index, self._last_index = contents.first_index, contents.last_index
         self._before_term, self.committed_index = contents.before_term, contents.committed_index
-        self._taken, self._taken_upto, self._taken_saved = contents.taken, contents.taken_upto, contents.taken_saved
+        self._imported, self._imported_upto, self._min_snapshot_index = (
+            contents.imported,
+            contents.imported_upto,
+            contents.min_snapshot_index,
+        )
         self._committed_bounds = self._bounds
         self._unneeded = {index for index in contents.log if index < contents.first_index}
-        """Entries from which a chunk has gone since the last save, or which replication does not need any more."""
+        """Entries that may have become dead: they lost a chunk since the last checkpoint, or left the contiguous
+        log.
+        """
         self._used_bytes = sum(len(payload) for _, payload in contents.log.values())
-        self._used_bytes += sum(len(key) + len(value) for key, value in contents.saved.records.items())
-        self._writing, self._saves = False, True  # the first commit of each life saves, as on the disk
+        self._used_bytes += sum(len(key) + len(value) for key, value in contents.checkpoint.records.items())
+        # As on disk, the first commit after opening writes a checkpoint.
+        self._writing, self._checkpoint_requested = False, True
         self._gone = ""
 
     @property
@@ -119,35 +126,35 @@ class MemoryStore:
         return self._first_index, self._last_index, self._before_term, self.committed_index
 
     def crashed(self) -> MemoryStore:
-        """The store as it is found after a crash now."""
+        """Return the store as it would be found after a crash at this moment."""
         store = type(self)(bytes_max=self._bytes_max)
         store._load(self._committed())
         return store
 
     def _committed(self) -> _Contents:
         return _Contents(
-            self._saved(),
+            self._last_checkpoint(),
             self._log.committed(),
-            self._own.committed(),
+            self._metadata.committed(),
             *self._committed_bounds,
-            dict(self._taken),
-            self._taken_upto,
-            self._taken_saved,
+            dict(self._imported),
+            self._imported_upto,
+            self._min_snapshot_index,
         )
 
-    def _saved(self) -> _Saved:
-        return _Saved(self._state.committed(), self._saved_applied)
+    def _last_checkpoint(self) -> _Checkpoint:
+        return _Checkpoint(self._state.committed(), self._checkpoint_applied)
 
     # --- state --------------------------------------------------------------------------------------------------------
 
     def get(self, key: bytes) -> bytes | None:
-        """Get the value of `key`, or None."""
+        """Return the value of `key`, or None."""
         return self._state.values.get(key)
 
     def put(self, key: bytes, value: bytes) -> None:
-        """Set `key`."""
+        """Set the value of `key`."""
         assert self._writing, "written outside a transaction"
-        assert 0 < len(key) <= KEY_BYTES_MAX, "a key of a size that no store takes"
+        assert 0 < len(key) <= KEY_BYTES_MAX, "the key is empty or too long"
         old = self._state.values.get(key)
         if old is None:
             insort(self._keys, key)
@@ -156,7 +163,7 @@ class MemoryStore:
         self._state.put(key, value)
 
     def delete(self, key: bytes) -> None:
-        """Delete `key`; fine if it is unknown."""
+        """Delete `key`. A missing key is not an error."""
         assert self._writing, "written outside a transaction"
         old = self._state.values.get(key)
         if old is not None:
@@ -167,12 +174,12 @@ class MemoryStore:
                 self._unneeded.add(read_entry_key(key)[0])
 
     def first(self, prefix: bytes, start: bytes = b"") -> tuple[bytes, bytes] | None:
-        """Get the record with the smallest key ≥ `prefix + start` that begins with `prefix`."""
+        """Return the record with the smallest key ≥ `prefix + start` that begins with `prefix`."""
         position = bisect_left(self._keys, prefix + start)
         return self._record(position, prefix) if position < len(self._keys) else None
 
     def floor(self, prefix: bytes, end: bytes) -> tuple[bytes, bytes] | None:
-        """Get the record with the greatest key ≤ `prefix + end` that begins with `prefix`."""
+        """Return the record with the greatest key ≤ `prefix + end` that begins with `prefix`."""
         position = bisect_right(self._keys, prefix + end)
         return self._record(position - 1, prefix) if position else None
 
@@ -181,7 +188,9 @@ class MemoryStore:
         return (key, self._state.values[key]) if key.startswith(prefix) else None
 
     def scan(self, prefix: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
-        """Yield the records whose keys begin with `prefix`, from `prefix + start` on. Do not write meanwhile."""
+        """Yield the records whose keys begin with `prefix`, starting at `prefix + start`. Do not write while
+        iterating.
+        """
         for position in range(bisect_left(self._keys, prefix + start), len(self._keys)):
             record = self._record(position, prefix)
             if record is None:
@@ -189,15 +198,15 @@ class MemoryStore:
             yield record
 
     def read(self, index: int, offset: int, size: int) -> bytes:
-        """Read some bytes of the log entry at `index`. Raises `DamageError` when it is missing."""
+        """Read part of the log entry at `index`. Raises `DamageError` if it is missing."""
         return self._entry(index)[1][offset : offset + size]
 
     def read_checked(self, index: int, offset: int, size: int) -> bytes | None:
-        """Like `read`: nothing is damaged here."""
+        """Same as `read`, because nothing in memory is ever damaged."""
         return self.read(index, offset, size)
 
     def fingerprint(self, index: int) -> bytes:
-        """Get what tells the log entry at `index` from all others. Raises `DamageError` when it is missing."""
+        """Return the fingerprint of the log entry at `index`. Raises `DamageError` if it is missing."""
         return encode_fingerprint(fingerprint_of(index, *self._entry(index)))
 
     def _entry(self, index: int) -> tuple[int, bytes]:
@@ -219,17 +228,17 @@ class MemoryStore:
         return self._last_index
 
     def append(self, index: int, term: int, payload: bytes) -> None:
-        """Add the entry after the last."""
+        """Append an entry."""
         assert self._writing, "written outside a transaction"
-        assert index == self._last_index + 1, "the log has no gaps"
+        assert index == self._last_index + 1, "the log must have no gaps"
         self._log.put(index, (term, bytes(payload)))
         self._used_bytes += len(payload)
         self._last_index = index
 
     def truncate(self, index: int) -> None:
-        """Drop every entry from `index` on."""
+        """Delete the entry at `index` and all later ones."""
         assert self._writing, "written outside a transaction"
-        assert index > self.applied[0], "what is applied is committed, and never taken back"
+        assert index > self.applied[0], "applied entries are committed and cannot be truncated"
         for dropped in range(index, self._last_index + 1):
             self._drop(dropped)
         self._last_index = min(self._last_index, index - 1)
@@ -241,110 +250,110 @@ class MemoryStore:
             self._log.delete(index)
 
     def get_entry(self, index: int) -> LogEntry | None:
-        """Get the entry at `index`, or None if it is not in the contiguous log."""
+        """Return the entry at `index`, or None if it is not in the contiguous log."""
         if not self._first_index <= index <= self._last_index:
             return None
         return LogEntry(index, *self._entry(index))
 
     def term(self, index: int) -> int:
-        """Get the term of an entry from the one before `first_index` on."""
+        """Return the term of an entry. `index` must be at least `first_index - 1`."""
         return self._before_term if index == self._first_index - 1 else self._entry(index)[0]
 
     def keep_from(self, index: int) -> None:
-        """Raise `first_index` towards `index`: nobody will ask for an older entry."""
+        """Advance `first_index` towards `index`, because replication needs no older entry."""
         assert self._writing, "written outside a transaction"
         first = min(index, self.checkpoint_index + 1)
         if first > self._first_index:
             self._unneeded.update(range(self._first_index, first))
             self._before_term, self._first_index = self.term(first - 1), first
 
-    # --- the replica's own --------------------------------------------------------------------------------------------
+    # --- local metadata -----------------------------------------------------------------------------------------------
 
     def meta(self, name: str) -> bytes | None:
-        """Get a small named value of this replica."""
-        return self._own.values.get(name)
+        """Return a local metadata value, or None."""
+        return self._metadata.values.get(name)
 
     def set_meta(self, name: str, value: bytes) -> None:
-        """Set a small named value of this replica. It cannot be had from anybody else, so the state has it, too."""
+        """Set a local metadata value. As on disk, this also requests a checkpoint."""
         assert self._writing, "written outside a transaction"
-        self._own.put(name, value)
+        self._metadata.put(name, value)
         self.request_checkpoint()
 
     # --- ticks --------------------------------------------------------------------------------------------------------
 
     def set_applied(self, index: int, term: int) -> None:
-        """Note that the state has the effects of all entries up to this one."""
+        """Record that all entries up to this one have been applied to the state."""
         assert self._writing, "written outside a transaction"
         self.applied = (index, term)
 
     @property
     def checkpoint_index(self) -> int:
-        """Index of the last entry applied in the saved state."""
-        return self._saved_applied[0]
+        """Index of the last entry applied in the checkpoint."""
+        return self._checkpoint_applied[0]
 
     def begin(self) -> None:
-        """Begin a tick's changes."""
+        """Begin the transaction of a tick."""
         if self._gone:
             raise StorageFailure(self._gone)
         assert not self._writing, "one transaction at a time"
         self._writing = True
 
     def request_checkpoint(self) -> None:
-        """Have the next commit save the state."""
-        self._saves = True
+        """Make the next commit write a checkpoint."""
+        self._checkpoint_requested = True
 
     def commit(self, committed_index: int = 0) -> None:
-        """Make everything since `begin` durable, and save the state if that is due."""
+        """Make the changes since `begin` durable, and write a checkpoint if one is due."""
         assert self._writing, "committed outside a transaction"
         self.committed_index = max(self.committed_index, committed_index)
-        if self._saves or self._is_save_due():
-            self._save()
+        if self._checkpoint_requested or self._is_checkpoint_due():
+            self._checkpoint()
         self._log.commit()
-        self._own.commit()
+        self._metadata.commit()
         self._committed_bounds = self._bounds
         self._writing = False
 
-    def _is_save_due(self) -> bool:
-        """Whether to save the state with this commit: here always, so that little is lost in tests of other things."""
+    def _is_checkpoint_due(self) -> bool:
+        """Whether this commit writes a checkpoint. Always true, unless a test of crash recovery overrides it."""
         return True
 
-    def _save(self) -> None:
+    def _checkpoint(self) -> None:
         self._state.commit()
-        self._saved_applied, self._saves = self.applied, False
+        self._checkpoint_applied, self._checkpoint_requested = self.applied, False
         for index in sorted(self._unneeded):
             if index < self._first_index and self.first(ENTRIES + u64(index)) is None:
                 self._drop(index)
         self._unneeded = {index for index in self._unneeded if index >= self._first_index}
-        if self._taken_upto <= self.checkpoint_index:
-            self._forget_taken()  # it came by the log after all
+        if self._imported_upto <= self.checkpoint_index:
+            self._discard_imported()  # normal replication has overtaken the import
 
     def available_bytes(self) -> int:
         """Estimate how many more bytes fit."""
         return self._bytes_max - self._used_bytes
 
     def close(self) -> None:
-        """The store takes no more writes. What was committed is saved; all else is undone."""
+        """Reject further writes. Committed changes are checkpointed; others are discarded."""
         if not self._gone and not self._writing:
-            self._save()
+            self._checkpoint()
         self._gone = "the store is closed"
 
-    # --- reading all of it --------------------------------------------------------------------------------------------
+    # --- scrubbing ----------------------------------------------------------------------------------------------------
 
-    def start_digest(self, span: Span = WHOLE, pace: Pace = PROMPT) -> MemoryRead:
-        """`span` of the state as it was last saved, read again."""
-        saved = self._saved()
-        records = ((key, saved.records[key]) for key in sorted(saved.records) if key >= span.start)
-        return MemoryRead(digest_span(records, span, saved.applied, lambda _: None))
+    def start_digest(self, span: Span = WHOLE, pace: Pace = FAST_PACE) -> MemoryRead:
+        """Digest `span` of the last checkpoint."""
+        checkpoint = self._last_checkpoint()
+        records = ((key, checkpoint.records[key]) for key in sorted(checkpoint.records) if key >= span.start)
+        return MemoryRead(digest_span(records, span, checkpoint.applied, lambda _: None))
 
     def start_check(self, pace: Pace) -> MemoryRead:
-        """The log, read again."""
+        """Report the size of the log. There is nothing to verify in memory."""
         log = self._log.committed()
         return MemoryRead(SpanDigest((0, 0), b"", b"", len(log), sum(len(payload) for _, payload in log.values())))
 
-    # --- what is given to others, and taken from them -----------------------------------------------------------------
+    # --- snapshots ----------------------------------------------------------------------------------------------------
 
     def start_body_read(self, after: int, size: int) -> MemoryBodyReader:
-        """About `size` bytes of the entries after `after`: all of the contiguous log, and what is needed of others."""
+        """Read about `size` bytes of the entries after `after`: all of the contiguous log, and the live older ones."""
         found: Entries = {}
         first, last, found_bytes = self._first_index, max(after, self.checkpoint_index), 0
         older = (index for index in _needed(self._state.committed()) if after < index < first)
@@ -359,51 +368,54 @@ class MemoryStore:
         )
 
     def start_snapshot(self) -> MemorySnapshot:
-        """A copy of the state as it was last saved."""
-        return MemorySnapshot(self._saved())
+        """Create a snapshot of the last checkpoint."""
+        return MemorySnapshot(self._last_checkpoint())
 
     def start_install(self) -> MemoryInstaller:
-        """Begin to take another replica's state, or go on."""
+        """Start or resume receiving a snapshot."""
         return MemoryInstaller(self)
 
-    def _take(self, bodies: BodyBatch) -> None:
-        self._taken |= _decode_entries(bodies.data)
-        self._taken_upto, self._taken_saved = bodies.upto, max(self._taken_saved, bodies.saved)
+    def _import(self, bodies: BodyBatch) -> None:
+        self._imported |= _decode_entries(bodies.data)
+        self._imported_upto, self._min_snapshot_index = (
+            bodies.upto,
+            max(self._min_snapshot_index, bodies.min_snapshot_index),
+        )
 
-    def _lacks(self, saved: _Saved) -> bool:
-        """Whether a state needs bodies that are not here, or other ones."""
-        for key, seal in saved.records.items():
+    def _lacks_bodies(self, checkpoint: _Checkpoint) -> bool:
+        """Whether a snapshot needs bodies that are missing here or have a different fingerprint."""
+        for key, fingerprint in checkpoint.records.items():
             if key[:1] == ENTRIES:
                 index = read_entry_key(key)[0]
-                found = self._taken.get(index) or self._log.values.get(index)
-                if found is None or encode_fingerprint(fingerprint_of(index, *found)) != seal:
+                found = self._imported.get(index) or self._log.values.get(index)
+                if found is None or encode_fingerprint(fingerprint_of(index, *found)) != fingerprint:
                     return True
         return False
 
-    def _forget_taken(self) -> None:
-        self._taken, self._taken_upto, self._taken_saved = {}, 0, 0
+    def _discard_imported(self) -> None:
+        self._imported, self._imported_upto, self._min_snapshot_index = {}, 0, 0
 
-    def _replace(self, saved: _Saved) -> None:
-        """See `Install.finish`. The store must be opened again, see `crashed`."""
-        assert not self._writing, "a state is installed between transactions"
-        index, term = saved.applied
-        own_log, needed = self._log.committed(), set(_needed(saved.records))
+    def _replace(self, checkpoint: _Checkpoint) -> None:
+        """Implement `SnapshotInstaller.finish`. The store must then be reopened with `crashed`."""
+        assert not self._writing, "a snapshot must be installed between transactions"
+        index, term = checkpoint.applied
+        local_log, needed = self._log.committed(), set(_needed(checkpoint.records))
         first, last, before_term = index + 1, index, term
         if self._first_index - 1 <= index <= self._last_index and self.term(index) == term:
             first, last, before_term = self._first_index, self._last_index, self._before_term
-        log = {each: entry for each, entry in own_log.items() if first <= each <= last or each in needed}
-        log |= {each: entry for each, entry in self._taken.items() if each in needed and not first <= each <= last}
-        self._load(_Contents(saved, log, self._own.committed(), first, last, before_term, max(index, 0)))
-        self._gone = "the store has another replica's state now: open it again"
+        log = {each: entry for each, entry in local_log.items() if first <= each <= last or each in needed}
+        log |= {each: entry for each, entry in self._imported.items() if each in needed and not first <= each <= last}
+        self._load(_Contents(checkpoint, log, self._metadata.committed(), first, last, before_term, max(index, 0)))
+        self._gone = "a snapshot was installed: the store must be reopened"
 
 
 def _needed(records: Iterable[bytes]) -> list[int]:
-    """The log entries in which chunks have their bodies, by the keys of a state."""
+    """Return the indexes of the live log entries, given the keys of a state."""
     return sorted({read_entry_key(key)[0] for key in records if key[:1] == ENTRIES})
 
 
 class MemoryBodyReader:
-    """Implements `storage.base.protocols.BodyReader`; ready at once."""
+    """Implements `storage.base.protocols.BodyReader`. It is ready immediately."""
 
     ready = True
 
@@ -411,30 +423,30 @@ class MemoryBodyReader:
         self.result = result
 
     def close(self) -> None:
-        """Nothing is under way."""
+        """Do nothing: there is no background task."""
 
 
 class MemorySnapshot:
-    """Implements `storage.base.protocols.Copy`; ready at once."""
+    """Implements `storage.base.protocols.Snapshot`. It is ready immediately."""
 
     ready = True
 
-    def __init__(self, saved: _Saved) -> None:
-        encoded = _encode(saved)
+    def __init__(self, checkpoint: _Checkpoint) -> None:
+        encoded = _encode(checkpoint)
         self._data = encoded + crc32(encoded).to_bytes(_CHECKSUM_BYTES, "little")
-        self.applied = saved.applied
+        self.applied = checkpoint.applied
 
     @property
     def size(self) -> int:
-        """Bytes of the copy."""
+        """Size of the snapshot in bytes."""
         return len(self._data)
 
     def read(self, offset: int, size: int) -> bytes:
-        """Read up to `size` bytes from `offset` on."""
+        """Read up to `size` bytes, starting at `offset`."""
         return self._data[offset : offset + size]
 
     def close(self) -> None:
-        """Drop the copy."""
+        """Discard the snapshot."""
         self._data = b""
 
 
@@ -445,79 +457,79 @@ class MemoryInstaller:
         self._store = store
         self._size = 0
         self._data = bytearray()
-        self._saved: _Saved | None = None
+        self._received: _Checkpoint | None = None
         self._applied = (0, 0)
 
     @property
     def bodies_upto(self) -> int:
-        """All bodies of entries up to this one are here that anybody may still need."""
-        return max(self._store.checkpoint_index, self._store._taken_upto)
+        """Index up to which every body that may still be needed is present."""
+        return max(self._store.checkpoint_index, self._store._imported_upto)
 
     @property
     def min_snapshot_index(self) -> int:
-        """Bodies were left out that this entry's state does not need."""
-        return self._store._taken_saved
+        """The oldest acceptable snapshot: bodies that were dead at this index were omitted."""
+        return self._store._min_snapshot_index
 
     is_busy = False
 
     def add(self, bodies: BodyBatch) -> None:
-        """Take in the next bodies."""
+        """Add the next batch of bodies."""
         if bodies.after != self.bodies_upto:
-            raise ValueError(f"bodies after entry {self.bodies_upto} are wanted, not after {bodies.after}")
-        self._store._take(bodies)
+            raise ValueError(f"expected the bodies after entry {self.bodies_upto}, not after {bodies.after}")
+        self._store._import(bodies)
 
     def begin_state(self, size: int) -> None:
-        """Begin to take in a state of `size` bytes."""
-        self._size, self._data, self._saved = size, bytearray(), None
+        """Start receiving a snapshot of `size` bytes."""
+        self._size, self._data, self._received = size, bytearray(), None
 
     def write(self, offset: int, data: bytes) -> None:
-        """Add the state's next piece."""
+        """Append the next chunk of the snapshot."""
         if offset != len(self._data) or offset + len(data) > self._size:
-            raise ValueError("this is not the next piece of the state")
+            raise ValueError("the snapshot chunk is out of order or too long")
         self._data += data
 
     def check(self, applied: tuple[int, int]) -> None:
-        """Check the whole state, which takes no time here."""
+        """Verify the snapshot synchronously."""
         encoded, checksum = bytes(self._data[:-_CHECKSUM_BYTES]), self._data[-_CHECKSUM_BYTES:]
         if len(self._data) != self._size or crc32(encoded) != int.from_bytes(checksum, "little"):
-            raise ValueError("the state is not whole")
+            raise ValueError("the snapshot is incomplete or corrupt")
         if applied[0] < self.min_snapshot_index:
-            raise ValueError("the state is older than one by which bodies were left out")
+            raise ValueError("the snapshot is too old for the received bodies, which omit messages that it needs")
         if applied[0] < self._store.checkpoint_index:
             raise ValueError(
-                f"the state is older than what is here: {applied[0]} is before {self._store.checkpoint_index}"
+                f"the snapshot is older than the local state: {applied[0]} is before {self._store.checkpoint_index}"
             )
-        self._saved, self._applied = _decode_saved(encoded), applied
+        self._received, self._applied = _decode_checkpoint(encoded), applied
 
     @property
     def checked(self) -> bool:
-        """Whether the check is done. Raises `ValueError` when the state is not what it says."""
-        assert self._saved is not None, "nothing is being checked"
-        if self._saved.applied != self._applied:
-            raise ValueError("the state was applied up to another entry than was said")
-        if self._store._lacks(self._saved):
-            self._store._forget_taken()
-            raise ValueError("the state needs bodies that did not come")
+        """Whether verification has finished. Raises `ValueError` if the snapshot is not acceptable."""
+        assert self._received is not None, "check was not called"
+        if self._received.applied != self._applied:
+            raise ValueError("the snapshot does not end at the announced entry")
+        if self._store._lacks_bodies(self._received):
+            self._store._discard_imported()
+            raise ValueError("the snapshot needs bodies that were not received")
         return True
 
     def finish(self) -> None:
-        """Put the state in the place of the store's."""
-        assert self.checked, "only what was checked takes the store's place"
-        assert self._saved is not None
-        self._store._replace(self._saved)
+        """Replace the store's state with the snapshot."""
+        assert self.checked, "the snapshot has not been verified"
+        assert self._received is not None
+        self._store._replace(self._received)
 
     def abandon(self) -> None:
-        """Forget the state. Bodies stay for the next try."""
-        self._data, self._saved = bytearray(), None
+        """Discard the snapshot, but keep the bodies for the next attempt."""
+        self._data, self._received = bytearray(), None
 
     def forget(self) -> None:
-        """Forget the bodies, too."""
+        """Discard both the snapshot and the bodies."""
         self.abandon()
-        self._store._forget_taken()
+        self._store._discard_imported()
 
 
 class MemoryRead:
-    """Implements `storage.base.protocols.BackgroundRead`; ready at once."""
+    """Implements `storage.base.protocols.BackgroundRead`. It is ready immediately."""
 
     ready = True
 
@@ -525,4 +537,4 @@ class MemoryRead:
         self.result = result
 
     def close(self) -> None:
-        """Nothing is under way."""
+        """Do nothing: there is no background task."""

@@ -1,10 +1,9 @@
-"""Records of formats 1 and 2, and what they are now.
+"""Converts the records of store format 2 to the current layout.
 
-Since format 2 messages have options, and queues rules for them: a chunk's blocks name runs of messages, no longer whole
-blocks, and a ready mark is filed under its rank. Since format 3 blocks say where their messages lie, and under a log
-entry each chunk is named that has its bodies there, with the entry's seal.
+Since format 3, a chunk's blocks record where their messages are in the entry. In addition, each chunk has a record
+under the log entry that holds its bodies, with that entry's fingerprint.
 
-The same records in, the same bytes out: replicas compare the digests of their states.
+The conversion must be deterministic, because replicas compare the digests of their states.
 """
 
 from __future__ import annotations
@@ -17,48 +16,38 @@ import msgspec
 from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.block import ROW_BYTES, table
-from trimaran.storage.log.format import Seal, encode_fingerprint
-from trimaran.storage.records import RANK_DEFAULT
+from trimaran.storage.log.format import Fingerprint, encode_fingerprint
 
-_CHUNK, _ENTRY, _QUEUE, _READY = b"c", keys.ENTRIES, b"n", b"r"
-_READY_BYTES = len(_READY + keys.chunk_subject(0, 0))
-"""Size of the key of a ready mark of format 1."""
+_CHUNK, _ENTRY, _QUEUE = b"c", keys.ENTRIES, b"n"
 
 Record = tuple[bytes, bytes]
-Entry = tuple[Seal, memoryview]
-"""A log entry: its seal, and its payload."""
+Entry = tuple[Fingerprint, memoryview]
+"""A log entry's fingerprint and payload."""
 
 
 def convert(old: Iterator[Record], entry: Callable[[int], Entry]) -> Iterator[Record]:
-    """Yield the records of a state as they are now. `entry` gets a log entry by its index. Raises `DamageError`."""
+    """Yield the converted records of a state. `entry` returns a log entry by its index. Raises `DamageError`."""
     for key, value in old:
         kind = key[:1]
         if kind == _CHUNK:
             number, chunk_id = keys.read_chunk_subject(key[1:])
             index, sent_ms, blocks, *rest = msgspec.msgpack.decode(value)
-            seal, payload = entry(index)
+            fingerprint, payload = entry(index)
             chunk = [index, sent_ms, [_block(block, payload) for block in blocks], *rest]
             yield key, records.encode(records.decode_chunk(msgspec.msgpack.encode(chunk)))
-            yield keys.entry_key(index, number, chunk_id), encode_fingerprint(seal)
+            yield keys.entry_key(index, number, chunk_id), encode_fingerprint(fingerprint)
         elif kind == _QUEUE:
             yield key, records.encode(records.decode_queue(value))
-        elif kind == _READY and len(key) == _READY_BYTES:
-            yield keys.ready_key(*_ranked(key)), value
         elif kind != _ENTRY:
             yield key, value
 
 
-def _ranked(key: bytes) -> tuple[int, int, int]:
-    number, chunk_id = keys.read_chunk_subject(key[1:])
-    return number, RANK_DEFAULT, chunk_id
-
-
 def _block(old: list[int], payload: memoryview) -> tuple[int, ...]:
-    offset, total, first, count = old if len(old) == 4 else (old[0], old[1], 0, old[1])
+    offset, total, first, count = old
     try:
         rows = table(payload, total, offset)
     except struct.error:
-        raise DamageError("a chunk names messages that are not where it says") from None
+        raise DamageError("a chunk refers to messages that are not in its log entry") from None
     sizes = [body + properties for body, properties in zip(rows[::3], rows[1::3], strict=True)]
     place = offset + ROW_BYTES * total + sum(sizes[:first])
     return offset, total, first, count, place, sum(sizes[first : first + count])

@@ -1,4 +1,4 @@
-"""Reading a store again in the background, with every checksum."""
+"""Scrubbing: rereads the state or the log in the background and verifies every checksum."""
 
 from __future__ import annotations
 
@@ -8,23 +8,23 @@ from trimaran.storage.base.background import BackgroundTask, Pace, Pause, in_ste
 from trimaran.storage.base.digests import Span, SpanDigest, digest_span
 from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.database.checksums import check_value
-from trimaran.storage.database.lmdb_live_ranges import SavedLiving
-from trimaran.storage.database.lmdb_tables import Error, Tables, Transaction, failure, get_saved
-from trimaran.storage.log.file_index import Home
+from trimaran.storage.database.lmdb_live_ranges import CheckpointLiveRanges
+from trimaran.storage.database.lmdb_tables import Error, Tables, Transaction, failure, get_checkpoint
+from trimaran.storage.log.file_index import LogFile
 from trimaran.storage.log.log import DiskLog
 
 DAMAGED_MAX = 100_000
-"""Damaged entries after which no further file is read until they are mended: each is remembered."""
+"""Number of damaged entries after which a scrub stops reading files, because each index is held in memory."""
 
 
 def start_digest(tables: Tables, span: Span, pace: Pace) -> BackgroundTask[SpanDigest]:
-    """Begin to digest `span` of the state as it was last saved."""
+    """Start digesting `span` of the last checkpoint."""
     txn = tables.env.begin(buffers=True)
-    saved = get_saved(txn, tables)
+    checkpoint = get_checkpoint(txn, tables)
 
     def work(pause: Pause) -> SpanDigest:
         try:
-            return digest_span(_records(txn, tables, span.start), span, (saved.index, saved.term), pause)
+            return digest_span(_records(txn, tables, span.start), span, (checkpoint.index, checkpoint.term), pause)
         except Error as error:
             raise failure("the state cannot be read: ", error) from error
         finally:
@@ -34,7 +34,7 @@ def start_digest(tables: Tables, span: Span, pace: Pace) -> BackgroundTask[SpanD
 
 
 def _records(txn: Transaction, tables: Tables, start: bytes) -> Iterator[tuple[bytes, bytes]]:
-    """Yield the records of the state from the key `start` on. Raises `DamageError`."""
+    """Yield the verified records of the state, starting at the key `start`. Raises `DamageError`."""
     cursor = txn.cursor(db=tables.state)
     if cursor.set_range(start) if start else cursor.first():
         for view, stored in cursor:
@@ -42,22 +42,22 @@ def _records(txn: Transaction, tables: Tables, start: bytes) -> Iterator[tuple[b
             yield key, check_value(key, stored)
 
 
-def start_check(log: DiskLog, living: SavedLiving, pace: Pace) -> BackgroundTask[SpanDigest]:
-    """Begin to read the log's files from the disk. What nobody needs any more may be damaged."""
-    files, end = log.files, log.written_index + 1  # the newest file grows meanwhile
+def start_check(log: DiskLog, live: CheckpointLiveRanges, pace: Pace) -> BackgroundTask[SpanDigest]:
+    """Start verifying the log's files on disk. Damage to dead entries is ignored."""
+    files, end = log.files, log.written_index + 1  # the newest file keeps growing during the scrub
 
     def work(pause: Pause) -> SpanDigest:
         step, cause, damaged = in_steps(pause), "", list[int]()
         for file in files:
             found: Iterable[int]
             try:
-                found, trouble = file.check(pause), ""
+                found, read_error = file.check(pause), ""
             except (DamageError, OSError) as error:
-                found, trouble = _needed(log, living, file, end), f"{file.name} cannot be read: {error}"
+                found, read_error = _needed(log, live, file, end), f"{file.name} cannot be read: {error}"
             for index in found:
-                is_needed = index < end and (index >= log.first_index or living.first(index) == index)
-                if is_needed and log.is_home(file, index):
-                    cause = cause or trouble or f"log entry {index} does not match its checksum"
+                is_needed = index < end and (index >= log.first_index or live.first(index) == index)
+                if is_needed and log.is_read_from(file, index):
+                    cause = cause or read_error or f"log entry {index} does not match its checksum"
                     damaged.append(index)
                 step(0)
             if len(damaged) >= DAMAGED_MAX:
@@ -69,10 +69,10 @@ def start_check(log: DiskLog, living: SavedLiving, pace: Pace) -> BackgroundTask
     return BackgroundTask("store-read", work, pace)
 
 
-def _needed(log: DiskLog, living: SavedLiving, file: Home, end: int) -> Iterator[int]:
-    """Yield the entries before `end` that a consumer or another replica may ask this file for."""
+def _needed(log: DiskLog, live: CheckpointLiveRanges, file: LogFile, end: int) -> Iterator[int]:
+    """Yield the entries before `end` that may be read from `file` for a consumer or for another replica."""
     for first, stop in log.spans():
-        if log.is_home(file, first):
+        if log.is_read_from(file, first):
             recent = max(first, log.first_index)
-            yield from living.indexes(first, min(stop, recent))
+            yield from live.indexes(first, min(stop, recent))
             yield from range(recent, min(stop, end))

@@ -1,1 +1,1 @@
-"""Filters of subscriptions and consumers, and what is put to them."""
+"""Message filters and routing-key patterns, for subscriptions and consumers."""

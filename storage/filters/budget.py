@@ -1,8 +1,8 @@
-"""Budget for strangers' filters in one tick.
+"""The per-tick budget for evaluating user-supplied filters.
 
-Whoever puts messages to filters `spend`s what that took, looks after each message and filter whether it `is_spent`, and
-goes on in another tick then. Steps are counted, so that the same is looked at whenever the same is asked; the clock is
-looked at besides, since machines differ and disks are slow.
+Code that evaluates filters calls `spend` with the cost, checks `is_spent` after each message and filter, and continues
+in a later tick if the budget is exhausted. Cost is counted in steps, so that the same request examines the same
+messages each time. The clock is checked as well, because machines differ and disks can be slow.
 """
 
 from __future__ import annotations
@@ -14,35 +14,35 @@ from trimaran.storage.limits import MATCHING_STEPS_MAX
 
 T = TypeVar("T")
 Resumable = Generator[None, None, T]
-"""Work that is done in pieces: it yields whenever its budget is spent, and goes on with another."""
+"""A computation that yields whenever its budget is exhausted, and is resumed with a new budget."""
 
 READ_BYTES = 32
-"""Bytes of a message that are read and parsed in a step."""
+"""Message bytes that can be read and parsed in one step."""
 
 
 class Budget:
-    """Steps that are left in this tick."""
+    """The steps that remain in this tick."""
 
-    __slots__ = ("_is_over", "left")
+    __slots__ = ("_is_out_of_time", "left")
 
     def __init__(self, steps: int = MATCHING_STEPS_MAX, is_over: Callable[[], bool] = lambda: False) -> None:
-        self.left, self._is_over = steps, is_over
+        self.left, self._is_out_of_time = steps, is_over
 
     def spend(self, steps: int) -> None:
-        """Take off steps that were done."""
+        """Subtract completed steps."""
         self.left -= steps
 
     @property
     def is_spent(self) -> bool:
-        """Whether it is somebody else's turn."""
-        return self.left <= 0 or self._is_over()
+        """Whether the steps or the time are used up, so that the caller must yield."""
+        return self.left <= 0 or self._is_out_of_time()
 
 
-def run_to_completion(pieces: Resumable[T]) -> T:
-    """Do all pieces at once, for who has the time."""
+def run_to_completion(work: Resumable[T]) -> T:
+    """Run a resumable computation to its end without pausing, and return its result."""
     while True:
         try:
-            next(pieces)
+            next(work)
         except StopIteration as done:
             result: T = done.value
             return result

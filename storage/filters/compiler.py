@@ -1,4 +1,4 @@
-"""Compiling a filter from its JSON. Whatever is wrong with it is refused here, with its position."""
+"""Compiles a filter from JSON. Every invalid filter is rejected here, with the position of the error."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from trimaran.storage.filters.conditions import (
     Conditions,
     FilterError,
     Members,
-    checked_text,
-    pointed,
+    checked_string,
+    pointer_token,
     read_conditions,
 )
-from trimaran.storage.filters.fields import nesting, number, without_texts
-from trimaran.storage.filters.filter import AllOf, AnyOf, Check, Filter, FilterScope, KeyCheck, ObjectCheck, shown
+from trimaran.storage.filters.fields import nesting, number, without_strings
+from trimaran.storage.filters.filter import AllOf, AnyOf, Check, Filter, FilterScope, KeyCheck, ObjectCheck, summarize
 from trimaran.storage.limits import (
     FILTER_BYTES_MAX,
     FILTER_COMBINATIONS_MAX,
@@ -28,24 +28,26 @@ from trimaran.storage.limits import (
 
 OR = "$or"
 _JSON_NESTING_MAX = 2 * FILTER_NESTING_MAX + 4
-"""Brackets within brackets in a filter's JSON, before it is parsed: alternatives have two, conditions some more."""
+"""Maximum bracket depth of a filter's JSON, checked before parsing. Each `$or` adds two levels, a condition a few."""
 _INTEGER_CHARACTERS_MAX = 18
-"""Characters of an integer that needs no further look."""
+"""Integers up to this length are converted directly, without further checks."""
 
 
 def compile_filter(policy: bytes | str, on: FilterScope = "attributes") -> Filter:
-    """Compile a filter from its JSON. Raises `FilterError`, and nothing else, whatever the text."""
+    """Compile a filter from JSON. For any invalid input this raises `FilterError`, and no other exception."""
     compiler = _Compiler(on)
     members = _parsed(policy)
     check, combinations = compiler.all_of(members, "", 1, 1)
     if combinations > FILTER_COMBINATIONS_MAX:
-        detail = f"the conditions combine to {combinations}, at most {FILTER_COMBINATIONS_MAX} are allowed"
+        detail = (
+            f"the filter has {combinations} combinations of conditions, at most {FILTER_COMBINATIONS_MAX} are allowed"
+        )
         raise FilterError("", "too_complex", detail, FILTER_COMBINATIONS_MAX)
     return Filter(on, check)
 
 
 class _Compiler:
-    """Counts keys and stars while it compiles."""
+    """Compiles one filter, counting its keys and wildcard stars against the limits."""
 
     def __init__(self, on: FilterScope) -> None:
         self._on = on
@@ -53,26 +55,26 @@ class _Compiler:
         self._stars = 0
 
     def all_of(self, members: Any, position: str, nested: int, level: int) -> tuple[Check, int]:
-        """Compile one object; also how many combinations it has.
+        """Compile one object. Returns its check and its number of combinations.
 
-        Counted as SNS counts: the numbers of conditions of all keys are multiplied, each times its level of nesting;
-        alternatives are added up. `nested` counts alternatives as levels too.
+        Combinations are counted as in SNS: each key's number of conditions is multiplied by its nesting level, the keys
+        are multiplied together, and alternatives are added. Unlike `level`, `nested` also counts each `$or` as a level.
         """
         if type(members) is not Members:
-            raise FilterError(position, "not_an_object", "an object of keys is needed here")
+            raise FilterError(position, "not_an_object", "expected an object")
         if not members:
-            raise FilterError(position, "empty_object", "an empty object asks for nothing; leave it out")
+            raise FilterError(position, "empty_object", "an empty object has no conditions; remove it")
         if nested > FILTER_NESTING_MAX:
-            detail = f"objects stand within each other at most {FILTER_NESTING_MAX} deep"
+            detail = f"objects can be nested at most {FILTER_NESTING_MAX} levels deep"
             raise FilterError(position, "too_deep", detail, FILTER_NESTING_MAX)
         checks: list[Check] = []
         combinations = 1
         seen: set[str] = set()
         for key, value in members:
-            at = f"{position}/{pointed(key)}"
-            checked_text(key, at)
+            at = f"{position}/{pointer_token(key)}"
+            checked_string(key, at)
             if key in seen:
-                raise FilterError(at, "repeated_key", "the key stands twice; put its conditions into one list")
+                raise FilterError(at, "repeated_key", "duplicate key; put its conditions in one list")
             seen.add(key)
             check, count = self._member(key, value, at, nested, level)
             checks.append(check)
@@ -84,14 +86,14 @@ class _Compiler:
             return self._any_of(value, at, nested, level)
         if type(value) is Members:
             if self._on == "attributes":
-                raise FilterError(at, "nested", "attributes have no fields; give a list of conditions")
+                raise FilterError(at, "nested", "attributes cannot be nested; use a list of conditions")
             check, combinations = self.all_of(value, at, nested + 1, level + 1)
             return ObjectCheck(key, check), combinations
         if type(value) is not list:
-            raise FilterError(at, "not_a_list", "a list of conditions is needed here")
+            raise FilterError(at, "not_a_list", "expected a list of conditions")
         conditions = read_conditions(value, at)
         self._count(conditions, at)
-        return KeyCheck(key, conditions, at, shown(value)), conditions.size * level
+        return KeyCheck(key, conditions, at, summarize(value)), conditions.size * level
 
     def _any_of(self, value: Any, at: str, nested: int, level: int) -> tuple[Check, int]:
         if type(value) is not list or len(value) < 2:
@@ -101,7 +103,9 @@ class _Compiler:
         for at_number, alternative in enumerate(value):
             place = f"{at}/{at_number}"
             if type(alternative) is Members and any(key in OPERATORS for key, _ in alternative):
-                raise FilterError(place, "bad_or", f"the keys of {OR} are not named as operators: SNS would misread it")
+                raise FilterError(
+                    place, "bad_or", f"a key in {OR} cannot have an operator's name; SNS would misread it"
+                )
             check, count = self.all_of(alternative, place, nested + 1, level)
             checks.append(check)
             combinations += count
@@ -113,12 +117,12 @@ class _Compiler:
             raise FilterError(at, "too_many_keys", f"at most {FILTER_KEYS_MAX} keys are allowed", FILTER_KEYS_MAX)
         self._stars += conditions.stars
         if self._stars > FILTER_STARS_MAX:
-            detail = f"the wildcards of a filter have at most {FILTER_STARS_MAX} stars"
+            detail = f"a filter's wildcards can have at most {FILTER_STARS_MAX} stars in total"
             raise FilterError(at, "too_many_stars", detail, FILTER_STARS_MAX)
 
 
 def _parsed(policy: bytes | str) -> Any:
-    """Parse the JSON into lists, `Members`, texts, exact numbers and constants."""
+    """Parse the JSON into lists, `Members`, strings, exact numbers and constants."""
     try:
         data = policy if isinstance(policy, bytes) else policy.encode()
         text = data.decode()
@@ -127,15 +131,15 @@ def _parsed(policy: bytes | str) -> Any:
     if len(data) > FILTER_BYTES_MAX:
         detail = f"the filter has {len(data)} bytes, at most {FILTER_BYTES_MAX} are allowed"
         raise FilterError("", "too_large", detail, FILTER_BYTES_MAX)
-    if nesting(without_texts(data)) > _JSON_NESTING_MAX:
-        detail = f"objects stand within each other at most {FILTER_NESTING_MAX} deep"
+    if nesting(without_strings(data)) > _JSON_NESTING_MAX:
+        detail = f"objects can be nested at most {FILTER_NESTING_MAX} levels deep"
         raise FilterError("", "too_deep", detail, FILTER_NESTING_MAX)
     try:
         return json.loads(
             text, object_pairs_hook=Members, parse_int=_number, parse_float=_number, parse_constant=BadNumber
         )
     except ValueError as error:
-        raise FilterError("", "not_json", f"the filter is not JSON: {error}") from None
+        raise FilterError("", "not_json", f"the filter is not valid JSON: {error}") from None
 
 
 def _number(text: str) -> Any:

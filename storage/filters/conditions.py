@@ -1,19 +1,19 @@
-"""One key's conditions in a filter: read from JSON, checked, and compiled to one test on one value.
+"""The conditions on one key of a filter: validated, and compiled into a single test of one value.
 
-    conditions = [condition, …]                        any of them
-    condition  = text | number | true | false | null   the value itself
+    conditions = [condition, …]                          any of them must match
+    condition  = string | number | true | false | null   equality
                | {"exists": true | false}
-               | {"prefix": text}  {"suffix": text}    or {"equals-ignore-case": text} instead of the text
-               | {"equals-ignore-case": text}
-               | {"wildcard": text}                    * is any text, \\* a star, \\\\ a backslash
-               | {"numeric": [">", 0, "<=", 150]}      =, or one or both of > >= and < <=
+               | {"prefix": string}  {"suffix": string}  or {"equals-ignore-case": string} in place of the string
+               | {"equals-ignore-case": string}
+               | {"wildcard": string}                    * is any text, \\* a star, \\\\ a backslash
+               | {"numeric": [">", 0, "<=", 150]}        =, or one or both of > >= and < <=
                | {"cidr": "10.0.0.0/24"}
-               | {"anything-but": values or pattern}   a value, a list of values, or {prefix, suffix, wildcard or
-                                                       equals-ignore-case: text or a list of texts}
+               | {"anything-but": values or pattern}     a value, a list of values, or {prefix, suffix, wildcard or
+                                                         equals-ignore-case: a string or a list of strings}
 
-A test answers for one value that is there; `exists: false` is the business of who looks for the key. Letters are
-ASCII, Latin, Greek and Cyrillic where case does not matter, by a table of our own: Python's tables change with its
-version, and replicas must agree.
+A test applies only to a value that is present; the caller handles `exists: false`. Case-insensitive comparison covers
+ASCII, Latin, Greek and Cyrillic letters. It uses a fixed table, because Python's tables change between versions and all
+replicas must agree.
 """
 
 from __future__ import annotations
@@ -53,18 +53,19 @@ _COMPARISONS: dict[str, Callable[[Any, Any], bool]] = {
     "<": operator.lt,
     "<=": operator.le,
 }
-_AFFIXES_A_STEP = 8
-"""Prefixes or suffixes that are compared in the time of one other step."""
+_AFFIXES_PER_STEP = 8
+"""Number of prefixes or suffixes that can be compared in one step."""
 _ADDRESS_STEPS = 4
-"""Steps that reading an address takes, however many networks it is looked for in."""
-_POINTED_CHARACTERS_MAX = 256
-"""Characters of a key in a position: where a longer one stands is told by its beginning."""
+"""Cost in steps of parsing an IP address and looking it up, regardless of the number of networks."""
+_POINTER_CHARACTERS_MAX = 256
+"""Longer keys are truncated to this length in an error's JSON pointer."""
 
 
 class FilterError(Exception):
-    """A filter that cannot be.
+    """An invalid filter.
 
-    `position` is where, as a JSON pointer into the filter; `code` one word for `reason`; `limit` the number it breaks.
+    `position` is a JSON pointer into the filter. `code` is a machine-readable form of `reason`. `limit` is the limit
+    that was exceeded, if any.
     """
 
     def __init__(self, position: str, code: str, reason: str, limit: int | None = None) -> None:
@@ -76,21 +77,21 @@ class FilterError(Exception):
 
 
 class Members(list[tuple[str, Any]]):
-    """A JSON object as it was written: keys that stand twice are still seen."""
+    """A JSON object as a list of pairs, which preserves duplicate keys."""
 
 
 class BadNumber(NamedTuple):
-    """A number too long to be read, or none at all (NaN, Infinity)."""
+    """A number that is too long to parse, or not finite (NaN, Infinity)."""
 
     text: str
 
 
 class Conditions(NamedTuple):
-    """The compiled conditions of a key.
+    """The compiled conditions of one key.
 
-    `test` answers for a value that is there; `absent` says whether it may be missing. `size` is how many conditions
-    there are, and `stars` how many stars the wildcards have. A test takes about `cost` steps, and `reads` times it may
-    read the whole of a text; `folds`: it makes capitals small.
+    `test` evaluates a value that is present, and `absent` is whether a missing key matches. `size` is the number of
+    conditions, and `stars` the number of stars in wildcards. One test costs about `cost` steps, scans a whole string up
+    to `reads` times, and converts it to lower case `folds` times.
     """
 
     test: Test
@@ -105,7 +106,7 @@ class Conditions(NamedTuple):
 def read_conditions(conditions: list[Any], position: str) -> Conditions:
     """Compile the conditions at `position`. Raises `FilterError`."""
     if not conditions:
-        raise FilterError(position, "empty_array", "an empty list matches nothing; list what is wanted")
+        raise FilterError(position, "empty_array", "an empty list matches nothing; add at least one condition")
     builder = _Builder()
     for number, condition in enumerate(conditions):
         builder.add(condition, f"{position}/{number}")
@@ -114,7 +115,7 @@ def read_conditions(conditions: list[Any], position: str) -> Conditions:
 
 
 class _Builder:
-    """Gathers alternatives, so that many of a kind cost little more than one."""
+    """Groups conditions by kind, so that many of one kind cost little more than one."""
 
     def __init__(self) -> None:
         self.absent = False
@@ -133,12 +134,12 @@ class _Builder:
         self._tests: list[Test] = []
 
     def add(self, condition: Any, position: str) -> None:
-        """Add an alternative."""
+        """Add a condition."""
         if type(condition) is not Members:
             self._value(condition, position)
             return
         name, argument = _single(condition, position)
-        position = f"{position}/{pointed(name)}"
+        position = f"{position}/{pointer_token(name)}"
         match name:
             case "exists":
                 self._exists(argument, position)
@@ -154,11 +155,11 @@ class _Builder:
                 self._pattern(name, argument, position)
 
     def build(self) -> Test:
-        """Build one test for all. Fills in `cost` and `folds`."""
+        """Combine all conditions into one test, and update `cost` and `folds`."""
         tests = list(self._tests)
         folded = [self._folded, self._folded_prefixes, self._folded_suffixes]
         affixes = (self._prefixes, self._suffixes, *folded[1:])
-        self.cost += len(tests) + sum(map(len, affixes)) // _AFFIXES_A_STEP + _ADDRESS_STEPS * bool(self._networks)
+        self.cost += len(tests) + sum(map(len, affixes)) // _AFFIXES_PER_STEP + _ADDRESS_STEPS * bool(self._networks)
         self.folds += sum(map(bool, folded))
         if self._texts:
             tests.insert(0, frozenset(self._texts).__contains__)
@@ -184,7 +185,7 @@ class _Builder:
 
     def _value(self, value: Any, position: str) -> None:
         if type(value) is str:
-            self._texts.add(checked_text(value, position))
+            self._texts.add(checked_string(value, position))
         elif value is None or type(value) is bool:
             self._constants.append(value)
         else:
@@ -197,7 +198,7 @@ class _Builder:
         self.absent |= not wanted
 
     def _pattern(self, name: str, argument: Any, position: str) -> None:
-        text = checked_text(argument, position)
+        text = checked_string(argument, position)
         match name:
             case "prefix":
                 self._prefixes.append(text)
@@ -213,28 +214,28 @@ class _Builder:
                 self._tests.append(wildcard(parts))
             case _:
                 known = ", ".join(sorted(OPERATORS))
-                raise FilterError(position, "unknown_operator", f"there is no such operator; there are {known}")
+                raise FilterError(position, "unknown_operator", f"unknown operator; use one of {known}")
 
     def _affix_ignoring_case(self, name: str, argument: Members, position: str) -> None:
         inner, text = _single(argument, position)
-        position = f"{position}/{pointed(inner)}"
+        position = f"{position}/{pointer_token(inner)}"
         if inner != "equals-ignore-case":
-            raise FilterError(position, "unknown_operator", f"{name} takes a text, or equals-ignore-case and a text")
+            raise FilterError(position, "unknown_operator", f"{name} takes a string or an equals-ignore-case object")
         affixes = self._folded_prefixes if name == "prefix" else self._folded_suffixes
-        affixes.append(fold(checked_text(text, position)))
+        affixes.append(fold(checked_string(text, position)))
 
     def _anything_but(self, argument: Any, position: str) -> None:
         unwanted = _Builder()
         if type(argument) is Members:
             name, patterns = _single(argument, position)
-            position = f"{position}/{pointed(name)}"
+            position = f"{position}/{pointer_token(name)}"
             if name not in ("prefix", "suffix", "wildcard", "equals-ignore-case"):
                 detail = "anything-but takes values, prefix, suffix, wildcard or equals-ignore-case"
                 raise FilterError(position, "unknown_operator", detail)
-            for pattern, at in _listed(patterns, position):
+            for pattern, at in _items_with_positions(patterns, position):
                 unwanted._pattern(name, pattern, at)
         else:
-            for value, at in _listed(argument, position):
+            for value, at in _items_with_positions(argument, position):
                 unwanted._value(value, at)
         test = unwanted.build()
         self.cost += unwanted.cost
@@ -244,51 +245,51 @@ class _Builder:
         self._tests.append(lambda value: not test(value))
 
 
-# --- reading ----------------------------------------------------------------------------------------------------------
+# --- parsing ----------------------------------------------------------------------------------------------------------
 
 
-def checked_text(value: Any, position: str) -> str:
-    """Check a text of a filter. Raises `FilterError`."""
+def checked_string(value: Any, position: str) -> str:
+    """Validate a string in a filter and return it. Raises `FilterError`."""
     if type(value) is not str:
-        raise FilterError(position, "not_text", "a text is needed here")
+        raise FilterError(position, "not_text", "expected a string")
     if len(value) > FILTER_TEXT_CHARACTERS_MAX:
-        detail = f"a text of {len(value)} characters, at most {FILTER_TEXT_CHARACTERS_MAX} are allowed"
+        detail = f"the string has {len(value)} characters, at most {FILTER_TEXT_CHARACTERS_MAX} are allowed"
         raise FilterError(position, "text_too_long", detail, FILTER_TEXT_CHARACTERS_MAX)
-    if not value.isascii() and _in_unicode(value) != value:
-        raise FilterError(position, "not_text", "half a surrogate pair is no character")
+    if not value.isascii() and _without_surrogates(value) != value:
+        raise FilterError(position, "not_text", "the string contains an unpaired surrogate")
     return value
 
 
-def pointed(key: str) -> str:
-    """A key as a part of a JSON pointer."""
-    return _in_unicode(key[:_POINTED_CHARACTERS_MAX].replace("~", "~0").replace("/", "~1"))
+def pointer_token(key: str) -> str:
+    """Escape a key for use in a JSON pointer."""
+    return _without_surrogates(key[:_POINTER_CHARACTERS_MAX].replace("~", "~0").replace("/", "~1"))
 
 
-def _in_unicode(text: str) -> str:
+def _without_surrogates(text: str) -> str:
     return text.encode("utf-8", "replace").decode()
 
 
 def _single(members: Members, position: str) -> tuple[str, Any]:
     if len(members) != 1:
-        raise FilterError(position, "not_one_operator", "a condition has exactly one operator")
+        raise FilterError(position, "not_one_operator", "a condition must have exactly one operator")
     return members[0]
 
 
-def _listed(argument: Any, position: str) -> Iterable[tuple[Any, str]]:
+def _items_with_positions(argument: Any, position: str) -> Iterable[tuple[Any, str]]:
     if type(argument) is not list:
         return [(argument, position)]
     if not argument:
-        raise FilterError(position, "empty_array", "an empty list excludes nothing; list what is not wanted")
+        raise FilterError(position, "empty_array", "an empty list excludes nothing; add at least one value")
     return [(item, f"{position}/{number}") for number, item in enumerate(argument)]
 
 
 def _number(value: Any, position: str) -> Number:
     if type(value) is BadNumber:
-        detail = f"a number has at most {FILTER_NUMBER_CHARACTERS_MAX} characters and four digits of exponent"
+        detail = f"a number can have at most {FILTER_NUMBER_CHARACTERS_MAX} characters and a four-digit exponent"
         raise FilterError(position, "bad_number", detail, FILTER_NUMBER_CHARACTERS_MAX)
     found = exact(value)
     if found is None:
-        raise FilterError(position, "not_a_value", "a text, a number, true, false, null or an operator is needed here")
+        raise FilterError(position, "not_a_value", "expected a string, a number, true, false, null or an operator")
     return found
 
 
@@ -300,9 +301,9 @@ def _numeric(argument: Any, position: str) -> Test:
         sign, limit = argument[at], argument[at + 1]
         allowed = ("<", "<=") if at else ("=", ">", ">=", "<", "<=") if len(argument) == 2 else (">", ">=")
         if sign not in allowed:
-            raise FilterError(f"{position}/{at}", "bad_range", f"one of {' '.join(allowed)} is needed here")
+            raise FilterError(f"{position}/{at}", "bad_range", f"expected one of {' '.join(allowed)}")
         if exact(limit) is None and type(limit) is not BadNumber:
-            raise FilterError(f"{position}/{at + 1}", "not_a_number", "a number is needed here")
+            raise FilterError(f"{position}/{at + 1}", "not_a_number", "expected a number")
         bounds.append((_COMPARISONS[sign], _number(limit, f"{position}/{at + 1}")))
     if len(bounds) == 2 and bounds[0][1] >= bounds[1][1]:
         raise FilterError(f"{position}/3", "empty_range", "the upper bound must be above the lower one")
@@ -310,30 +311,30 @@ def _numeric(argument: Any, position: str) -> Test:
 
 
 def _cidr(argument: Any, position: str) -> Network:
-    text = checked_text(argument, position)
+    text = checked_string(argument, position)
     address_text, slash, mask = text.partition("/")
     address = read_address(address_text)
     if address is None or not slash:
-        raise FilterError(position, "bad_cidr", "a network is needed here, as 10.0.0.0/8 or 2001:db8::/32")
+        raise FilterError(position, "bad_cidr", "expected a network such as 10.0.0.0/8 or 2001:db8::/32")
     bits = 32 if address[0] == 4 else 128
     if not (mask.isascii() and mask.isdecimal() and len(mask) <= 3 and int(mask) <= bits):
-        raise FilterError(position, "bad_cidr", f"the mask is a number from 0 to {bits}", bits)
-    others = (1 << bits - int(mask)) - 1
-    return address[0], address[1] & ~others, address[1] | others
+        raise FilterError(position, "bad_cidr", f"the prefix length must be a number from 0 to {bits}", bits)
+    host_mask = (1 << bits - int(mask)) - 1
+    return address[0], address[1] & ~host_mask, address[1] | host_mask
 
 
 def _parts(pattern: str, position: str) -> list[str]:
-    """Split a pattern at its stars."""
+    """Split a wildcard pattern at its unescaped stars."""
     parts, after_star, characters = [""], False, iter(pattern)
     for at, character in enumerate(characters):
         if character == "*":
             if after_star:
-                raise FilterError(position, "bad_wildcard", f"two stars in a row say no more than one (character {at})")
+                raise FilterError(position, "bad_wildcard", f"consecutive stars are not allowed (character {at})")
             parts.append("")
         elif character == "\\":
             escaped = next(characters, "")
             if escaped not in ("*", "\\"):
-                detail = f"a backslash stands before a star or a backslash (character {at})"
+                detail = f"a backslash must be followed by a star or a backslash (character {at})"
                 raise FilterError(position, "bad_wildcard", detail)
             parts[-1] += escaped
         else:

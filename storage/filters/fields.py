@@ -1,11 +1,11 @@
-"""Fields that filters look at: the attributes of a message, or the members of its body.
+"""The fields that filters examine: a message's attributes, or the members of its JSON body.
 
-Both are maps from names to values: text, numbers, `True`, `False`, `None`, lists of values, and in bodies maps again.
-Numbers are exact: an integer, or a `Decimal` as it was written. An attribute that came as a 64-bit float stands for the
-shortest decimal that reads back as it, 0.1 for 0.1.
+Both are maps from names to values: strings, numbers, `True`, `False`, `None`, lists of values and, in bodies, nested
+maps. Numbers are exact: an integer, or a `Decimal` with the digits as written. A 64-bit float attribute is treated as
+the shortest decimal that round-trips, so 0.1 is exactly 0.1.
 
-Every replica must read the same out of the same bytes, so nothing here depends on a setting, a locale or the depth of
-the stack: what a parser might take here and refuse there is refused before it sees it.
+Every replica must get the same fields from the same bytes, so nothing here depends on settings, the locale or the stack
+depth. Input that a parser might accept on one machine and reject on another is rejected before parsing.
 """
 
 from __future__ import annotations
@@ -28,19 +28,19 @@ from trimaran.storage.limits import (
 from trimaran.storage.properties import AttributeType
 
 Fields = Mapping[str, Any]
-"""Names and values of one message."""
+"""The field names and values of one message."""
 
 _NUMBER = re.compile(r"[+-]?(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][+-]?[0-9]{1,4})?", re.ASCII)
 _NUMBER_CHARACTERS_MAX = FILTER_BODY_DIGITS_MAX
 _BRACKETS = b"{[}]"
-_BUT_BRACKETS = bytes(byte for byte in range(256) if byte not in _BRACKETS)
+_NOT_BRACKETS = bytes(byte for byte in range(256) if byte not in _BRACKETS)
 _STEPS = {ord("{"): 1, ord("["): 1, ord("}"): -1, ord("]"): -1}
 _DIGITS_AS_ZERO = bytes(ord("0") if chr(byte) in "0123456789" else ord(" ") for byte in range(256))
 _TOO_MANY_DIGITS = b"0" * (FILTER_BODY_DIGITS_MAX + 1)
 
 
 class _Properties(msgspec.Struct):
-    """The properties of a message that filters need: attributes, and their types in SQS."""
+    """The message properties that filters need: the attributes and their SQS types."""
 
     a: dict[str, Any] = {}
     t: dict[str, AttributeType] = {}
@@ -48,7 +48,7 @@ class _Properties(msgspec.Struct):
 
 def _decimal(text: str) -> Decimal:
     if ("e" in text or "E" in text) and len(text.lower().partition("e")[2].lstrip("+-")) > 4:
-        raise ValueError("an exponent has at most four digits")
+        raise ValueError("an exponent can have at most four digits")
     return Decimal(text)
 
 
@@ -57,10 +57,11 @@ _decode_json = msgspec.json.Decoder(float_hook=_decimal).decode
 
 
 def attribute_fields(properties: bytes | memoryview) -> Fields:
-    """Read the attributes in a message's encoded properties; none if these are empty or cannot be read.
+    """Extract the attributes from a message's encoded properties. Empty or undecodable properties have none.
 
-    As in SNS, a String.Array is its elements, one value that stands alone, or none if it is no JSON; a Number is exact,
-    and bytes do not exist for filters. What else stands after a dot in a type is a label.
+    As in SNS, a String.Array becomes a list: its elements, a single scalar, or nothing if it is not valid JSON. A
+    Number is exact, and binary attributes are invisible to filters. Any other suffix after a dot in a type is only a
+    label.
     """
     if not properties:
         return {}
@@ -77,8 +78,8 @@ def attribute_fields(properties: bytes | memoryview) -> Fields:
             continue
         if kind.type == "String.Array":
             fields[name] = _elements(text)
-        elif kind.type.startswith("Number") and (exactly := number(text)) is not None:
-            fields[name] = exactly
+        elif kind.type.startswith("Number") and (parsed := number(text)) is not None:
+            fields[name] = parsed
     return fields
 
 
@@ -90,14 +91,14 @@ def _elements(text: str) -> list[Any]:
 
 
 def body_fields(body: bytes | memoryview) -> Fields | None:
-    """Read the members of a body; None if it is no JSON object within the limits `storage.limits.FILTER_BODY_…`."""
+    """Parse a body. Returns None unless it is a JSON object within the `storage.limits.FILTER_BODY_…` limits."""
     found = _json(bytes(body)) if len(body) <= FILTER_BODY_BYTES_MAX else None
     return found if type(found) is dict else None
 
 
 def _json(data: bytes) -> Any:
-    """Parse JSON; None if it cannot be read."""
-    if not _is_tame(data):
+    """Parse JSON, or return None if it is invalid or exceeds the limits."""
+    if not _is_within_limits(data):
         return None
     try:
         return _decode_json(data)
@@ -105,33 +106,33 @@ def _json(data: bytes) -> Any:
         return None
 
 
-def _is_tame(data: bytes) -> bool:
-    """Whether no JSON parser has to go deeper, or to read longer numbers, than every one of them does."""
+def _is_within_limits(data: bytes) -> bool:
+    """Whether the nesting depth and the length of numbers are within what every JSON parser supports."""
     if len(data) <= FILTER_BODY_DIGITS_MAX and data.count(b"{") + data.count(b"[") <= FILTER_BODY_NESTING_MAX:
         return True
-    bare = without_texts(data)
-    if sum(map(bare.count, (b"{", b"[", b"]", b"}"))) > FILTER_BODY_BRACKETS_MAX:
+    stripped = without_strings(data)
+    if sum(map(stripped.count, (b"{", b"[", b"]", b"}"))) > FILTER_BODY_BRACKETS_MAX:
         return False
-    return nesting(bare) <= FILTER_BODY_NESTING_MAX and _TOO_MANY_DIGITS not in bare.translate(_DIGITS_AS_ZERO)
+    return nesting(stripped) <= FILTER_BODY_NESTING_MAX and _TOO_MANY_DIGITS not in stripped.translate(_DIGITS_AS_ZERO)
 
 
-def without_texts(data: bytes) -> bytes:
-    """Cut the strings out of JSON, with a space for each. Right up to the first error, if it is no JSON."""
+def without_strings(data: bytes) -> bytes:
+    """Replace each string in JSON with a space. For invalid JSON the result is correct up to the first error."""
     return b" ".join(without_escapes(data).split(b'"')[::2])
 
 
 def without_escapes(data: bytes) -> bytes:
-    """Cut escaped quotes and backslashes out of JSON: each quote that is left begins or ends a string."""
+    """Remove escaped quotes and backslashes from JSON, so that every remaining quote starts or ends a string."""
     return data.replace(b"\\\\", b"").replace(b'\\"', b"")
 
 
-def nesting(bare: bytes) -> int:
-    """Count how deep objects and arrays stand within each other, in JSON `without_texts`."""
-    return max(accumulate(map(_STEPS.__getitem__, bare.translate(None, _BUT_BRACKETS))), default=0)
+def nesting(stripped: bytes) -> int:
+    """Return the maximum nesting depth of JSON from which the strings were removed (`without_strings`)."""
+    return max(accumulate(map(_STEPS.__getitem__, stripped.translate(None, _NOT_BRACKETS))), default=0)
 
 
 def number(text: str) -> int | Decimal | None:
-    """Read a decimal text as an exact number; None if it is none."""
+    """Parse a decimal string as an exact number, or return None if it is not one."""
     text = text.strip(" ")
     if len(text) > _NUMBER_CHARACTERS_MAX or not _NUMBER.fullmatch(text):
         return None
@@ -139,7 +140,7 @@ def number(text: str) -> int | Decimal | None:
 
 
 def exact(value: object) -> int | Decimal | None:
-    """Make a value an exact number; None if it is none. Booleans are no numbers."""
+    """Convert a value to an exact number, or return None if it is not a number. Booleans are not numbers."""
     if type(value) is int or type(value) is Decimal:
         return value
     if type(value) is float and math.isfinite(value):

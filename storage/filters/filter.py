@@ -1,14 +1,15 @@
-"""Filters: which messages a subscription or a consumer wants. The policy language of SNS and EventBridge.
+"""Filters select messages for a subscription or a consumer, in the policy language of SNS and EventBridge.
 
-A filter is a JSON object. It matches if every key of it does; a key matches if any of its conditions does, on any
-element if the message has an array there; `$or` matches if any of its alternatives does. Within bodies, objects nest:
-what stands in one object of the filter must hold for one object of the message, if there is an array of them.
-docs/filters.md is the whole language, with examples that are run as tests.
+A filter is a JSON object, and matches if all its keys match. A key matches if any of its conditions matches the value
+or, for an array, any element. `$or` matches if any of its alternatives does. Body filters can nest objects. If the
+message has an array of objects there, a single one of them must satisfy the whole nested object. docs/use/filters.md
+describes the language, and its examples run as tests.
 
     {"kind": ["order", {"prefix": "refund."}], "total": [{"numeric": [">=", 100]}], "test": [{"exists": false}]}
 
-A filter is compiled once (`storage.filters.compiler`). Matching is a pure function of its text and the message's bytes,
-with bounded work, because every replica does it on its own: no clock, no locale, no regular expressions of strangers.
+A filter is compiled once (`storage.filters.compiler`). Matching is a pure function of the filter's text and the
+message's bytes, with bounded cost, so that every replica gets the same result. It uses no clock, no locale and no
+user-supplied regular expressions.
 """
 
 from __future__ import annotations
@@ -31,18 +32,18 @@ from trimaran.storage.limits import (
 FilterScope = Literal["attributes", "body"]
 
 _EXPLANATION_STEPS_MAX = 2 * FILTER_STEPS_MAX
-"""Steps that an explanation may take: it looks again at each level."""
+"""Step limit of an explanation, which re-evaluates the checks at each level."""
 _READ_CHARACTERS = 128
-"""Characters that one part of a wildcard is looked for in a step."""
+"""Characters that can be searched for one part of a wildcard in one step."""
 _FOLD_CHARACTERS = 8
-"""Characters, not of ASCII, whose capitals are made small in a step."""
+"""Characters of a non-ASCII string that can be converted to lower case in one step."""
 _SHOWN_CHARACTERS_MAX = 200
-"""Characters of a condition or a value that an explanation repeats."""
+"""Maximum length of a condition or value quoted in an explanation."""
 _MISSING = object()
 
 
-class Miss(NamedTuple):
-    """Why a filter does not match: the key at `position`, a JSON pointer, `wanted` something else than was `found`."""
+class Mismatch(NamedTuple):
+    """Why a filter does not match: at the JSON pointer `position` it `wanted` one thing and `found` another."""
 
     position: str
     wanted: str
@@ -53,9 +54,9 @@ class Miss(NamedTuple):
 
 
 class MatchResult(NamedTuple):
-    """Whether a filter wants a message, and how many steps it took to find out.
+    """Whether a filter matches a message, and the steps that evaluation took.
 
-    given_up: it would have taken too many, so the message counts as not wanted.
+    `given_up` means that evaluation exceeded the step limit, which counts as no match.
     """
 
     matched: bool
@@ -71,66 +72,69 @@ class Filter:
         self._check = check
 
     def fields(self, part: StoredMessage) -> Fields | None:
-        """Read the fields that this and all filters `on` the same look at; None if the body cannot be read."""
+        """Extract the fields that this filter examines, or None if the body cannot be parsed.
+
+        The result can be reused for every filter with the same `on`.
+        """
         return attribute_fields(part.properties) if self.on == "attributes" else body_fields(part.body)
 
     def matches(self, fields: Fields | None) -> bool:
-        """Whether the message with these fields is wanted."""
+        """Whether the filter matches a message with these fields."""
         return self.evaluate(fields).matched
 
     def evaluate(self, fields: Fields | None) -> MatchResult:
-        """Whether the message with these fields is wanted, and what it took to find out."""
+        """Evaluate the filter on a message's fields, and report the cost."""
         if fields is None:
             return MatchResult(False, 1)
-        work = _Work()
+        counter = _StepCounter()
         try:
-            return MatchResult(self._check.holds(fields, work), self._check.cost + FILTER_STEPS_MAX - work.left)
-        except _TooMuchWork:
+            return MatchResult(self._check.matches(fields, counter), self._check.cost + FILTER_STEPS_MAX - counter.left)
+        except _StepLimitError:
             return MatchResult(False, FILTER_STEPS_MAX, given_up=True)
 
-    def explain(self, fields: Fields | None) -> Miss | None:
-        """Find the first key that does not match; None if the filter matches."""
-        return self.explained(fields)[0]
+    def explain(self, fields: Fields | None) -> Mismatch | None:
+        """Describe the first key that does not match, or return None if the filter matches."""
+        return self.explain_with_cost(fields)[0]
 
-    def explained(self, fields: Fields | None) -> tuple[Miss | None, int]:
-        """Explain, and count the steps that it took."""
+    def explain_with_cost(self, fields: Fields | None) -> tuple[Mismatch | None, int]:
+        """Like `explain`, but also return the steps that it took."""
         if fields is None:
-            return Miss("", "a body that is one JSON object of moderate size and depth", "something else"), 1
+            return Mismatch("", "a body that is one JSON object of moderate size and depth", "something else"), 1
         matched, steps, given_up = self.evaluate(fields)
         if given_up:
-            wanted = f"at most {FILTER_STEPS_MAX} steps to look through its arrays and long texts"
-            return Miss("", wanted, "more"), steps
+            wanted = f"at most {FILTER_STEPS_MAX} steps to search its arrays and long strings"
+            return Mismatch("", wanted, "more"), steps
         if matched:
             return None, steps
-        work = _Work(_EXPLANATION_STEPS_MAX)
+        counter = _StepCounter(_EXPLANATION_STEPS_MAX)
         try:
-            miss = self._check.miss(fields, work)
-        except _TooMuchWork:
-            miss = Miss("", "all that the filter asks for", "much, but not that")
-        return miss, steps + _EXPLANATION_STEPS_MAX - max(0, work.left)
+            mismatch = self._check.mismatch(fields, counter)
+        except _StepLimitError:
+            mismatch = Mismatch("", "a match for every key", "a mismatch that is too costly to locate")
+        return mismatch, steps + _EXPLANATION_STEPS_MAX - max(0, counter.left)
 
 
-class _TooMuchWork(Exception):
+class _StepLimitError(Exception):
     pass
 
 
-class _Work:
-    """Steps that a match may still take."""
+class _StepCounter:
+    """The steps that one evaluation has left."""
 
     __slots__ = ("left",)
 
     def __init__(self, steps_max: int = FILTER_STEPS_MAX) -> None:
         self.left = steps_max
 
-    def pay(self, steps: int) -> None:
-        """Raise `_TooMuchWork` when there is not as much left."""
+    def charge(self, steps: int) -> None:
+        """Subtract `steps`. Raises `_StepLimitError` if not enough are left."""
         self.left -= steps
         if self.left < 0:
-            raise _TooMuchWork
+            raise _StepLimitError
 
     def elements(self, array: list[Any], cost: int) -> list[Any]:
-        """The elements of an array and of arrays in it, in order; each is paid for."""
-        self.pay(len(array) * cost)
+        """Flatten nested arrays in order, charging `cost` for each element."""
+        self.charge(len(array) * cost)
         if list not in map(type, array):
             return array
         elements = []
@@ -138,7 +142,7 @@ class _Work:
         while pending:
             item = pending.pop()
             if type(item) is list:
-                self.pay(len(item) * cost)
+                self.charge(len(item) * cost)
                 pending.extend(reversed(item))
             else:
                 elements.append(item)
@@ -146,19 +150,19 @@ class _Work:
 
 
 class Check(Protocol):
-    """A part of a filter. `cost` bounds how many conditions it puts to one object."""
+    """A node of a compiled filter. `cost` bounds the conditions that it evaluates on one object."""
 
     cost: int
 
-    def holds(self, fields: Fields, work: _Work) -> bool:
-        """Whether it holds for an object."""
+    def matches(self, fields: Fields, counter: _StepCounter) -> bool:
+        """Whether the object satisfies this check."""
 
-    def miss(self, fields: Fields, work: _Work) -> Miss | None:
-        """Find what does not hold; None if all does."""
+    def mismatch(self, fields: Fields, counter: _StepCounter) -> Mismatch | None:
+        """Describe why the object fails this check, or return None if it passes."""
 
 
 class KeyCheck:
-    """A key with conditions. An object is no value; an array is its elements."""
+    """A key with conditions. An object counts as a missing value, and an array is tested element by element."""
 
     def __init__(self, key: str, conditions: Conditions, position: str, wanted: str) -> None:
         self._key = key
@@ -167,86 +171,88 @@ class KeyCheck:
         self._position = position
         self._wanted = wanted
 
-    def holds(self, fields: Fields, work: _Work) -> bool:
-        """Whether a value, or one of an array, meets a condition; of a missing key, whether it may be missing."""
+    def matches(self, fields: Fields, counter: _StepCounter) -> bool:
+        """Whether the value, or any of its elements, meets a condition. A missing key matches only `exists: false`."""
         value = fields.get(self._key, _MISSING)
         if type(value) is list:
-            values = [element for element in work.elements(value, self.cost) if type(element) is not dict]
+            values = [element for element in counter.elements(value, self.cost) if type(element) is not dict]
             if self._reads or self._folds:
-                self._pay_for_texts(values, work)
+                self._charge_for_strings(values, counter)
             return any(map(self._test, values)) if values else self._absent
         if value is _MISSING or type(value) is dict:
             return self._absent
         if self._reads or self._folds:
-            self._pay_for_texts([value], work)
+            self._charge_for_strings([value], counter)
         return self._test(value)
 
-    def _pay_for_texts(self, values: list[Any], work: _Work) -> None:
-        """The longer texts are, the longer it takes to look for something in them. Of long ones, a part is folded."""
+    def _charge_for_strings(self, values: list[Any], counter: _StepCounter) -> None:
+        """Charge for searching and case-folding strings, by their length. Only part of a long string is ever folded."""
         texts = [value for value in values if type(value) is str]
         if self._reads:
-            work.pay(self._reads * sum(len(text) // _READ_CHARACTERS for text in texts))
+            counter.charge(self._reads * sum(len(text) // _READ_CHARACTERS for text in texts))
         if self._folds:
             lengths = [min(len(text), FILTER_TEXT_CHARACTERS_MAX) for text in texts if not text.isascii()]
-            work.pay(self._folds * sum(length // _FOLD_CHARACTERS for length in lengths))
+            counter.charge(self._folds * sum(length // _FOLD_CHARACTERS for length in lengths))
 
-    def miss(self, fields: Fields, work: _Work) -> Miss | None:
-        """Name the key, unless it holds."""
-        if self.holds(fields, work):
+    def mismatch(self, fields: Fields, counter: _StepCounter) -> Mismatch | None:
+        """Describe the mismatch at this key, if any."""
+        if self.matches(fields, counter):
             return None
-        return Miss(self._position, self._wanted, shown(fields[self._key]) if self._key in fields else "nothing")
+        return Mismatch(
+            self._position, self._wanted, summarize(fields[self._key]) if self._key in fields else "nothing"
+        )
 
 
 class ObjectCheck:
-    """A key whose fields are checked: of one object there, any of an array, or of none, which then has no fields."""
+    """A key with a nested filter. It applies to the object there, to each object of an array, or else to `{}`."""
 
     def __init__(self, key: str, check: Check) -> None:
         self._key = key
         self._check = check
         self.cost = check.cost
 
-    def _objects(self, fields: Fields, work: _Work) -> Sequence[Fields]:
+    def _objects(self, fields: Fields, counter: _StepCounter) -> Sequence[Fields]:
         value = fields.get(self._key)
         if type(value) is dict:
             return (value,)
         if type(value) is list:
-            objects = [element for element in work.elements(value, self.cost) if type(element) is dict]
+            objects = [element for element in counter.elements(value, self.cost) if type(element) is dict]
             return objects or ({},)
         return ({},)
 
-    def holds(self, fields: Fields, work: _Work) -> bool:
-        """Whether the fields of one of the objects hold."""
-        for found in self._objects(fields, work):  # noqa: SIM110  a generator takes twice as long
-            if self._check.holds(found, work):
+    def matches(self, fields: Fields, counter: _StepCounter) -> bool:
+        """Whether any of the objects satisfies the nested filter."""
+        for found in self._objects(fields, counter):  # noqa: SIM110  a generator takes twice as long
+            if self._check.matches(found, counter):
                 return True
         return False
 
-    def miss(self, fields: Fields, work: _Work) -> Miss | None:
-        """Find what does not hold of the first object, unless another one holds."""
-        objects = self._objects(fields, work)
-        if any(self._check.holds(found, work) for found in objects):
+    def mismatch(self, fields: Fields, counter: _StepCounter) -> Mismatch | None:
+        """Describe the first object's mismatch, unless any object matches."""
+        objects = self._objects(fields, counter)
+        if any(self._check.matches(found, counter) for found in objects):
             return None
-        return self._check.miss(objects[0], work)
+        return self._check.mismatch(objects[0], counter)
 
 
 class AllOf:
-    """Everything in an object of the filter."""
+    """The conjunction of all keys in one object of the filter."""
 
     def __init__(self, checks: list[Check]) -> None:
         self._checks = tuple(checks)
         self.cost = sum(check.cost for check in checks)
 
-    def holds(self, fields: Fields, work: _Work) -> bool:
-        """Whether every check holds."""
+    def matches(self, fields: Fields, counter: _StepCounter) -> bool:
+        """Whether every check matches."""
         for check in self._checks:  # noqa: SIM110  a generator takes twice as long
-            if not check.holds(fields, work):
+            if not check.matches(fields, counter):
                 return False
         return True
 
-    def miss(self, fields: Fields, work: _Work) -> Miss | None:
-        """Find the first check that does not hold."""
-        misses = (check.miss(fields, work) for check in self._checks)
-        return next((miss for miss in misses if miss is not None), None)
+    def mismatch(self, fields: Fields, counter: _StepCounter) -> Mismatch | None:
+        """Describe the first check that fails, if any."""
+        mismatches = (check.mismatch(fields, counter) for check in self._checks)
+        return next((mismatch for mismatch in mismatches if mismatch is not None), None)
 
 
 class AnyOf:
@@ -257,27 +263,27 @@ class AnyOf:
         self._position = position
         self.cost = sum(check.cost for check in checks)
 
-    def holds(self, fields: Fields, work: _Work) -> bool:
-        """Whether an alternative holds."""
+    def matches(self, fields: Fields, counter: _StepCounter) -> bool:
+        """Whether any alternative matches."""
         for check in self._checks:  # noqa: SIM110  a generator takes twice as long
-            if check.holds(fields, work):
+            if check.matches(fields, counter):
                 return True
         return False
 
-    def miss(self, fields: Fields, work: _Work) -> Miss | None:
-        """Explain the first alternative, unless one of them holds."""
-        misses = [check.miss(fields, work) for check in self._checks]
-        if None in misses:
+    def mismatch(self, fields: Fields, counter: _StepCounter) -> Mismatch | None:
+        """Describe the first alternative's mismatch, unless any alternative matches."""
+        mismatches = [check.mismatch(fields, counter) for check in self._checks]
+        if None in mismatches:
             return None
-        return Miss(self._position, f"one of {len(misses)} alternatives", f"none; {misses[0]}")
+        return Mismatch(self._position, f"one of {len(mismatches)} alternatives", f"none; {mismatches[0]}")
 
 
-def shown(value: Any) -> str:
-    """Write a condition or a value as JSON, cut to a length that people read."""
+def summarize(value: Any) -> str:
+    """Format a condition or value as JSON, truncated to a readable length."""
     if type(value) is list and not isinstance(value, Members):
-        text = f"[{', '.join(map(shown, value[:10]))}{', …' if len(value) > 10 else ''}]"
+        text = f"[{', '.join(map(summarize, value[:10]))}{', …' if len(value) > 10 else ''}]"
     elif isinstance(value, Members):
-        text = f"{{{', '.join(f'{json.dumps(key)}: {shown(item)}' for key, item in value)}}}"
+        text = f"{{{', '.join(f'{json.dumps(key)}: {summarize(item)}' for key, item in value)}}}"
     elif type(value) is dict:
         text = "an object"
     elif type(value) is str:

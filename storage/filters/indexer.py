@@ -1,9 +1,9 @@
-"""Finds out which messages match the filters of consumers: at the leader, some in each tick. It proposes what it finds.
+"""Matches messages against consumers' filters on the leader, a few per tick, and proposes the results.
 
-What comes, or was edited, is matched for all filter indexes of its queue; what was there before a filter index, for
-that one, from the first message on. Whole chunks are proposed; what was found out of a part of one is kept here until
-the rest is, and if that takes long, in the queue's record as well. Between any two filters a look may end, and goes on
-there.
+New and edited messages are matched against all filter indexes of their queue. Messages that predate a filter index are
+matched against that index, starting with the oldest. Results are proposed for whole chunks. Partial results for a chunk
+are held in memory until it is finished and, if that takes long, are also stored in the queue's record. A *pass* (one
+call of `Indexer.next`) can stop between any two filters, and the next pass resumes there.
 """
 
 from __future__ import annotations
@@ -30,17 +30,17 @@ from trimaran.storage.records import Chunk, PartlyIndexed, Queue
 from trimaran.storage.work.bitmaps import bits_of, bytes_of
 
 FILTERS_MAX = 1024
-"""Filters that are kept compiled."""
-PARTLY_MAX = 1000
-"""Chunks of which it is kept here how far looks came."""
+"""Maximum number of compiled filters in the cache."""
+PARTIAL_CHUNKS_MAX = 1000
+"""Maximum number of partly matched chunks whose progress is held in memory."""
 
 
 class _OutOfBudgetError(Exception):
-    """Enough was done for one tick."""
+    """The pass has used up its budget."""
 
 
-class _Allowance:
-    """Budget of one look. Something is looked at in any case, so that looks come to an end."""
+class _PassBudget:
+    """The budget of one pass. The first message and filter are always allowed, so that every pass makes progress."""
 
     def __init__(self, budget: Budget) -> None:
         self._budget = budget
@@ -48,7 +48,7 @@ class _Allowance:
         self._begun = self._is_first = False
 
     def read(self, size: int) -> None:
-        """One more message, or run of messages, of so many bytes is to be read. Raises `_OutOfBudgetError`."""
+        """Charge for reading one message, or a run of messages, of `size` bytes. Raises `_OutOfBudgetError`."""
         self._messages -= 1
         self._bytes -= size
         if self._begun and (self._messages < 0 or self._bytes < 0 or self._budget.is_spent):
@@ -58,80 +58,83 @@ class _Allowance:
         self._is_first = True
 
     def match(self) -> None:
-        """One more filter is to be put to the message that was read. Raises `_OutOfBudgetError`."""
+        """Check that one more filter may be evaluated on the current message. Raises `_OutOfBudgetError`."""
         if self._budget.is_spent and not self._is_first:
             raise _OutOfBudgetError
         self._is_first = False
 
     def spend(self, steps: int) -> None:
-        """That took so many steps."""
+        """Charge for completed steps."""
         self._budget.spend(steps)
 
 
 class _Progress:
-    """Progress in a chunk: it is matched up to a position, and there for the first `filters` of the filter indexes."""
+    """Progress through a chunk: messages before `position` are done, and that one is done for `filters` indexes."""
 
     def __init__(self, chunk_id: int, index: int, filter_indexes: list[int]) -> None:
         self.chunk_id, self.index, self.filter_indexes = chunk_id, index, filter_indexes
-        self.position = self.filters = self.looks = 0
+        self.position = self.filters = self.pass_count = 0
         self.matches: dict[int, int] = {}
         self.given_up: dict[int, int] = {}
 
     @classmethod
-    def known(cls, found: PartlyIndexed) -> _Progress:
-        """Go on where an earlier leader was."""
+    def from_record(cls, found: PartlyIndexed) -> _Progress:
+        """Resume from the progress that an earlier leader stored."""
         progress = cls(found.chunk_id, found.index, found.filter_indexes)
         progress.position, progress.given_up = found.position, dict(found.given_up)
-        progress.matches = {number: bits_of(mine) for number, mine in found.matches.items()}
+        progress.matches = {number: bits_of(bitmap) for number, bitmap in found.matches.items()}
         return progress
 
     def record(self) -> PartlyIndexed:
-        """Make the record of it that is written down."""
+        """Build the record that is stored in the queue."""
         before = (1 << self.position) - 1
         matches = {number: bytes_of(bits & before) for number, bits in self.matches.items()}
         return PartlyIndexed(
             self.chunk_id, self.index, self.filter_indexes, self.position, matches, dict(self.given_up)
         )
 
-    def is_of(self, chunk_id: int, index: int, filter_indexes: list[int]) -> bool:
-        """Whether that is what was looked at."""
+    def is_for(self, chunk_id: int, index: int, filter_indexes: list[int]) -> bool:
+        """Whether this progress applies to the given chunk, version and filter indexes."""
         return (self.chunk_id, self.index, self.filter_indexes) == (chunk_id, index, filter_indexes)
 
 
 class Indexer:
-    """Looks at one queue after the other."""
+    """Indexes the queues in round-robin order."""
 
     def __init__(self, state: State) -> None:
         self._state = state
         self._last = 0
-        """The queue that was looked at last."""
+        """Number of the queue that was indexed last."""
         self._progress: dict[tuple[int, bool], _Progress] = {}
-        """The chunks in which looks ended, by queue, and whether they are new there."""
+        """Progress in partly matched chunks, by queue number and by whether the chunk is new or in the backlog."""
         self._filters: dict[int, Filter | None] = {}
 
     @property
     def is_due(self) -> bool:
-        """Whether anything is to be indexed."""
+        """Whether any queue has messages to index."""
         return self._state.first(keys.UNINDEXED) is not None and self._next_queue() is not None
 
     def next(self, budget: Budget) -> StepIndexing | None:
-        """The next step, of the next queue in turn. None: there is nothing to do, or a large chunk needs more time."""
+        """Run one pass on the next queue, and return the operation to propose.
+
+        Returns None if there is nothing to do, or if a large chunk needs more passes.
+        """
         queue = self._next_queue()
         if queue is None:
             return None
         self._last = queue.number
-        allowance = _Allowance(budget)
+        pass_budget = _PassBudget(budget)
         for partly in queue.partly_indexed:
-            self._progress.setdefault((queue.number, partly.index > 0), _Progress.known(partly))
+            self._progress.setdefault((queue.number, partly.index > 0), _Progress.from_record(partly))
         behind = [filter_index.number for filter_index in queue.filter_indexes if filter_index.is_behind]
         matched: list[Matched] = []
         upto = 0
-        looks = [(True, self._new(queue, allowance)), (False, self._old(queue, allowance))]
-        if queue.indexing_step % 2:  # now one first, now the other: neither waits for the other to come to its end
-            looks.reverse()
+        matchers = [(True, self._match_new(queue, pass_budget)), (False, self._match_backlog(queue, pass_budget))]
+        if queue.indexing_step % 2:  # alternate the order, so that neither kind starves the other
+            matchers.reverse()
         try:
-            for is_new, look in looks:
-                for found, seen in look:
+            for is_new, matcher in matchers:
+                for found, seen in matcher:
                     matched.extend(found)
                     upto = max(upto, seen)
                 self._progress.pop((queue.number, is_new), None)
@@ -139,15 +142,15 @@ class Indexer:
             pass
         progress = [known for is_new in (True, False) if (known := self._progress.get((queue.number, is_new)))]
         for known in progress:
-            known.looks += 1
-        if not (matched or upto or any(known.looks % INDEXING_PASSES_MAX == 0 for known in progress)):
+            known.pass_count += 1
+        if not (matched or upto or any(known.pass_count % INDEXING_PASSES_MAX == 0 for known in progress)):
             return None
         return StepIndexing(
             queue.number, queue.indexing_step, matched, behind, upto, [known.record() for known in progress]
         )
 
     def _next_queue(self) -> Queue | None:
-        """The first queue after the last one in which there is something to be indexed."""
+        """Return the next queue, in round-robin order, that has messages to index."""
         for start, end in ((self._last + 1, 1 << 32), (0, self._last + 1)):
             while start < end:
                 found = self._state.first(keys.UNINDEXED, keys.u32(start))
@@ -156,19 +159,19 @@ class Indexer:
                 record = self._state.get(keys.queue_key(number))
                 if record is not None and (queue := records.decode_queue(record)).filter_indexes:
                     return queue
-                start = number + 1  # it was purged, or has no filter index any more: timers clean what is left
+                start = number + 1  # purged, or without filter indexes: timers remove the leftover records
         return None
 
-    def _new(self, queue: Queue, allowance: _Allowance) -> Iterator[tuple[list[Matched], int]]:
-        """Match what has come, or was edited, for all filter indexes."""
+    def _match_new(self, queue: Queue, pass_budget: _PassBudget) -> Iterator[tuple[list[Matched], int]]:
+        """Match new and edited chunks against all filter indexes."""
         numbers = [filter_index.number for filter_index in queue.filter_indexes]
         for key, value in self._state.scan(keys.unindexed_prefix(queue.number), keys.u64(1)):
             chunk_id, index = keys.read_u64(key[5:]), keys.read_u64(value)
             chunk = records.decode_chunk(self._state.get(keys.chunk_key(queue.number, chunk_id)) or b"")
-            yield [self._matched(queue, chunk_id, chunk, index, numbers, allowance)], 0
+            yield [self._match_chunk(queue, chunk_id, chunk, index, numbers, pass_budget)], 0
 
-    def _old(self, queue: Queue, allowance: _Allowance) -> Iterator[tuple[list[Matched], int]]:
-        """Match what was there before, for the filter indexes that lack it. Says each time up to which id that came."""
+    def _match_backlog(self, queue: Queue, pass_budget: _PassBudget) -> Iterator[tuple[list[Matched], int]]:
+        """Match the backlog against the filter indexes that are behind. Each result includes the id reached."""
         behind = [filter_index for filter_index in queue.filter_indexes if filter_index.is_behind]
         if not behind:
             return
@@ -180,59 +183,63 @@ class Indexer:
             chunk, found = records.decode_chunk(value), list[Matched]()
             numbers = [each.number for each in behind if each.indexed_id <= chunk_id < each.until_id]
             if self._state.get(keys.unindexed_key(queue.number, chunk_id)) is not None:
-                allowance.read(0)  # it is matched for all of them anyway
+                pass_budget.read(0)  # `_match_new` will match it against all indexes
             else:
-                found = [self._matched(queue, chunk_id, chunk, 0, numbers, allowance)]
+                found = [self._match_chunk(queue, chunk_id, chunk, 0, numbers, pass_budget)]
             yield [each for each in found if each.matches or each.given_up], chunk_id + chunk.count
         yield [], end
 
-    def _matched(
-        self, queue: Queue, chunk_id: int, chunk: Chunk, index: int, numbers: list[int], allowance: _Allowance
+    def _match_chunk(
+        self, queue: Queue, chunk_id: int, chunk: Chunk, index: int, numbers: list[int], pass_budget: _PassBudget
     ) -> Matched:
-        """Match a chunk. Raises `_OutOfBudgetError`, and goes on from there the next time."""
+        """Match a chunk. On `_OutOfBudgetError` the progress is saved, and the next call resumes from it."""
         name = (queue.number, index > 0)
         progress = self._progress.get(name)
-        if progress is None or not progress.is_of(chunk_id, index, numbers):
+        if progress is None or not progress.is_for(chunk_id, index, numbers):
             progress = _Progress(chunk_id, index, numbers)
         try:
-            self._go_on(queue, chunk_id, chunk, progress, allowance)
+            self._match_remaining(queue, chunk_id, chunk, progress, pass_budget)
         except _OutOfBudgetError:
             if progress.position or progress.filters:
                 self._progress[name] = progress
-            if len(self._progress) > PARTLY_MAX:
+            if len(self._progress) > PARTIAL_CHUNKS_MAX:
                 del self._progress[next(iter(self._progress))]
             raise
         matches = {number: bytes_of(bits) for number, bits in progress.matches.items()}
         return Matched(chunk_id, chunk.count, index, matches, progress.given_up)
 
-    def _go_on(self, queue: Queue, chunk_id: int, chunk: Chunk, progress: _Progress, allowance: _Allowance) -> None:
-        """Match the rest of a chunk. Raises `_OutOfBudgetError` where that ends for now."""
-        for at, part in _living(self._state, chunk, progress.position):
-            if at > progress.position:  # those in between have gone
+    def _match_remaining(
+        self, queue: Queue, chunk_id: int, chunk: Chunk, progress: _Progress, pass_budget: _PassBudget
+    ) -> None:
+        """Match the rest of a chunk, updating `progress`. Raises `_OutOfBudgetError`."""
+        for at, part in _live_messages(self._state, chunk, progress.position):
+            if at > progress.position:  # the messages in between have been removed
                 progress.position, progress.filters = at, 0
-            allowance.read(len(part.data))
+            pass_budget.read(len(part.data))
             view = MessageView(part)
             for number in progress.filter_indexes[progress.filters :]:
-                allowance.match()
+                pass_budget.match()
                 progress.filters += 1
-                filter_ = self._filter(queue, number, allowance)
+                filter_ = self._filter(queue, number, pass_budget)
                 if filter_ is None:
                     continue
-                verdict = _judged(filter_, part, view)
-                allowance.spend(verdict.steps)
+                verdict = _evaluate(filter_, part, view)
+                pass_budget.spend(verdict.steps)
                 if verdict.matched:
                     progress.matches[number] = progress.matches.get(number, 0) | 1 << at
                 if verdict.given_up:
                     progress.given_up[number] = chunk_id + at
             progress.position, progress.filters = at + 1, 0
 
-    def _filter(self, queue: Queue, number: int, allowance: _Allowance) -> Filter | None:
-        """The filter of a filter index; None if this version cannot read it: then it matches nothing."""
+    def _filter(self, queue: Queue, number: int, pass_budget: _PassBudget) -> Filter | None:
+        """Return the compiled filter of an index, or None if this version cannot compile it. It then matches
+        nothing.
+        """
         if number not in self._filters:
             if len(self._filters) >= FILTERS_MAX:
                 self._filters.clear()
             known = records.decode_consumer_filter(self._state.get(keys.filter_key(queue.number, number)) or b"")
-            allowance.spend(len(known.filter))
+            pass_budget.spend(len(known.filter))
             try:
                 self._filters[number] = compile_filter(known.filter, known.filter_on)
             except FilterError:
@@ -240,14 +247,14 @@ class Indexer:
         return self._filters[number]
 
 
-def _judged(filter_: Filter, part: StoredMessage, view: MessageView) -> MatchResult:
+def _evaluate(filter_: Filter, part: StoredMessage, view: MessageView) -> MatchResult:
     if filter_.on == "body" and part.body_bytes > INDEXING_BODY_BYTES_MAX:
         return MatchResult(False, 1)
     return filter_.evaluate(view.fields(filter_))
 
 
-def _living(state: State, chunk: Chunk, position: int) -> Iterator[tuple[int, StoredMessage]]:
-    """The messages that a chunk still has, from a position on."""
+def _live_messages(state: State, chunk: Chunk, position: int) -> Iterator[tuple[int, StoredMessage]]:
+    """Yield the chunk's live messages with their positions, starting at `position`."""
     for segment in chunk.segments:
         first, end = max(position, segment.first), segment.first + segment.count
         if first < end:

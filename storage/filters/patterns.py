@@ -1,13 +1,13 @@
-"""Patterns of routing keys, as in AMQP's topics.
+"""Routing-key patterns, as in AMQP topic exchanges.
 
-A key is words with dots between them; the empty key has none. A pattern is words too, of which `*` stands for exactly
-one word and `#` for any number of them, also none. A pattern without either is one key, `#` alone is every key.
+A routing key is a sequence of words separated by dots; the empty key has no words. In a pattern, `*` matches exactly
+one word and `#` matches zero or more. A pattern without either matches one key, and `#` alone matches every key.
 
     orders.*.paid    orders.de.paid                      not orders.paid, not orders.de.eu.paid
     orders.#         orders, orders.de, orders.de.paid   not reorders
 
-Both ways of matching walk through the key once, keeping all the places in the pattern where it could stand: nothing is
-tried twice, whatever the pattern.
+Both matchers simulate an NFA: they read the key once and track every pattern position that it could have reached. No
+pattern can cause backtracking.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ ONE, ANY = "*", "#"
 
 
 class PatternError(Exception):
-    """A pattern or key that cannot be: `position` is the character where it goes wrong, `limit` what it breaks."""
+    """An invalid pattern or routing key. `position` is the offending character, and `limit` the limit exceeded."""
 
     def __init__(self, position: int, reason: str, limit: int | None = None) -> None:
         super().__init__(f"character {position}: {reason}")
@@ -28,7 +28,7 @@ class PatternError(Exception):
 
 
 def split_routing_key(key: str) -> list[str]:
-    """Split a routing key into its words, and check them. Raises `PatternError`."""
+    """Validate a routing key and split it into words. Raises `PatternError`."""
     if len(key) > ROUTING_CHARACTERS_MAX:
         detail = f"{len(key)} characters, at most {ROUTING_CHARACTERS_MAX} are allowed"
         raise PatternError(ROUTING_CHARACTERS_MAX, detail, ROUTING_CHARACTERS_MAX)
@@ -48,13 +48,13 @@ def split_routing_key(key: str) -> list[str]:
 
 
 def split_pattern(pattern: str) -> list[str]:
-    """Split a pattern into its words, and check them. Raises `PatternError`."""
+    """Validate a pattern and split it into words. Raises `PatternError`."""
     position = 0
     words = split_routing_key(pattern)
     for word in words:
         for at, character in enumerate(word):
             if character in (ONE, ANY) and len(word) > 1:
-                raise PatternError(position + at, f"{character} stands for whole words, alone between dots")
+                raise PatternError(position + at, f"{character} must be a whole word, alone between dots")
         position += len(word) + 1
     return words
 
@@ -64,66 +64,67 @@ def _words(key: str) -> list[str]:
 
 
 class Pattern:
-    """A compiled pattern.
+    """A compiled pattern, matched with a bit-parallel NFA.
 
-    Its words but for `#` are steps; a key stands before a step, or after the last. Bit n of `places` says that it could
-    stand before step n: a word moves on those whose step takes it, and leaves those where a `#` stands.
+    Each word other than `#` is a step. Bit n of `states` means that the key could be just before step n; the highest
+    bit means after the last step. Each word of the key advances the states whose step accepts it, and keeps those at a
+    `#`.
     """
 
     def __init__(self, pattern: str) -> None:
         """Compile a pattern. Raises `PatternError`."""
         steps = 0
-        self._stay = 0
-        self._all_take = 0
-        self._take: dict[str, int] = {}
+        self._loops = 0
+        self._any_word = 0
+        self._by_word: dict[str, int] = {}
         for word in split_pattern(pattern):
             if word == ANY:
-                self._stay |= 1 << steps
+                self._loops |= 1 << steps
                 continue
             if word == ONE:
-                self._all_take |= 1 << steps
+                self._any_word |= 1 << steps
             else:
-                self._take[word] = self._take.get(word, 0) | 1 << steps
+                self._by_word[word] = self._by_word.get(word, 0) | 1 << steps
             steps += 1
         self._end = 1 << steps
 
     def matches(self, key: str) -> bool:
-        """Whether a routing key, checked before, fits."""
-        take, all_take, stay = self._take, self._all_take, self._stay
-        places = 1
+        """Whether a routing key, which must be valid, matches."""
+        by_word, any_word, loops = self._by_word, self._any_word, self._loops
+        states = 1
         for word in _words(key):
-            places = (places & (take.get(word, 0) | all_take)) << 1 | (places & stay)
-            if not places:
+            states = (states & (by_word.get(word, 0) | any_word)) << 1 | (states & loops)
+            if not states:
                 return False
-        return bool(places & self._end)
+        return bool(states & self._end)
 
 
 class _Node:
-    """A place in the tree of all patterns: whose end here, and by which words it goes on. After `#` it also stays."""
+    """A node of the pattern trie. `ends` holds the names of the patterns that end here; a `#` node loops on itself."""
 
-    __slots__ = ("ends", "next", "stays")
+    __slots__ = ("ends", "loops", "next")
 
     def __init__(self, word: str = "") -> None:
-        self.stays = word == ANY
+        self.loops = word == ANY
         self.next: dict[str, _Node] = {}
         self.ends: set[str] = set()
 
 
 class PatternIndex:
-    """Many patterns, each of someone with a name, matched together: those that do not fit cost next to nothing."""
+    """Matches many named patterns in one walk. Patterns that do not match cost almost nothing."""
 
     def __init__(self) -> None:
         self._root = _Node()
 
     def add(self, pattern: str, name: str) -> None:
-        """Add a pattern of `name`. Raises `PatternError`."""
+        """Add a pattern under `name`. Raises `PatternError`."""
         node = self._root
         for word in split_pattern(pattern):
             node = node.next.setdefault(word, _Node(word))
         node.ends.add(name)
 
     def remove(self, pattern: str, name: str) -> None:
-        """Take out a pattern of `name`, which was added before."""
+        """Remove a pattern that was added under `name`."""
         path = [self._root]
         words = split_pattern(pattern)
         for word in words:
@@ -136,24 +137,24 @@ class PatternIndex:
             del node.next[word]
 
     def match(self, key: str) -> list[str]:
-        """List the names that have a pattern which the routing key, checked before, fits: in order, each once."""
-        places: set[_Node] = set()
-        _stand(self._root, places)
+        """Return the sorted, distinct names whose patterns match a routing key, which must be valid."""
+        states: set[_Node] = set()
+        _enter(self._root, states)
         for word in _words(key):
             after: set[_Node] = set()
-            for node in places:
-                if node.stays:
-                    _stand(node, after)
+            for node in states:
+                if node.loops:
+                    _enter(node, after)
                 if (child := node.next.get(word)) is not None:
-                    _stand(child, after)
+                    _enter(child, after)
                 if (child := node.next.get(ONE)) is not None:
-                    _stand(child, after)
-            places = after
-        return sorted(set().union(*(node.ends for node in places)))
+                    _enter(child, after)
+            states = after
+        return sorted(set().union(*(node.ends for node in states)))
 
 
-def _stand(node: _Node | None, places: set[_Node]) -> None:
-    """Stand at a node, and where any number of words, perhaps none, leads from it."""
+def _enter(node: _Node | None, states: set[_Node]) -> None:
+    """Add `node` to `states`, with the nodes that follow it by `#`, which can match zero words."""
     while node is not None:
-        places.add(node)
+        states.add(node)
         node = node.next.get(ANY)

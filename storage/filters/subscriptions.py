@@ -1,11 +1,10 @@
-"""Which subscriptions of a topic want a message: its routing key fits their pattern, and their filter matches.
+"""Finds the subscriptions of a topic that receive a message: those whose pattern and filter both match.
 
-The leader asks when a publish is proposed, and writes the answer into it, so that what replicas do depends neither on
-how JSON is read nor on this code. A pattern or filter that cannot be compiled here (a gateway of another version let it
-in) wants nothing.
+The leader does this when it proposes a publish, and writes the result into the operation. Replicas therefore depend
+neither on the JSON parser nor on this code. A pattern or filter that cannot be compiled here, because a gateway of
+another version accepted it, matches nothing.
 
-All of that is done in pieces (`storage.filters.budget`): a topic may have a thousand subscriptions, and each its
-filter.
+The work is resumable (`storage.filters.budget`), because a topic may have a thousand subscriptions, each with a filter.
 """
 
 from __future__ import annotations
@@ -25,54 +24,54 @@ from trimaran.storage.operations.topics import Verdict
 from trimaran.storage.records import Subscription, Topic
 from trimaran.storage.rules.publish import target_of
 
-_LOOK_AFTER = 500
-"""Steps after which it is looked whether the budget is spent: some tenths of a millisecond."""
+_BUDGET_CHECK_STEPS = 500
+"""Steps between two checks of the budget: a few tenths of a millisecond."""
 _SUBSCRIPTION_BYTES = 1000
-"""Memory that a subscription takes besides its filter."""
+"""Estimated memory of a subscription, excluding its filter."""
 _PATTERN_STEPS = 20
-"""Steps that it takes to read a subscription and its pattern, or to put a routing key to the patterns of a topic."""
+"""Cost in steps of loading a subscription and its pattern, or of matching a routing key against a topic's patterns."""
 
 
 class MatchingTooLongError(Exception):
-    """Matching was given up: it has taken `PUBLISH_STEPS_MAX` steps."""
+    """Matching was aborted after `PUBLISH_STEPS_MAX` steps."""
 
 
 class MessageView:
-    """A message as filters see it; each view of it is made once."""
+    """A message as filters see it. Its attributes and its body are each parsed at most once."""
 
     def __init__(self, part: StoredMessage) -> None:
         self._part = part
         self._views: dict[FilterScope, Fields | None] = {}
 
-    def steps_to_see(self, filter_: Filter) -> int:
-        """Steps that it takes to read what a filter looks at: none if that was done before."""
+    def steps_to_parse(self, filter_: Filter) -> int:
+        """Return the cost in steps of parsing the fields that a filter examines, or 0 if they are cached."""
         return 0 if filter_.on in self._views else 1 + len(self._part.data) // READ_BYTES
 
     def fields(self, filter_: Filter) -> Fields | None:
-        """Read the fields that a filter looks at."""
+        """Return the fields that a filter examines."""
         if filter_.on not in self._views:
             self._views[filter_.on] = filter_.fields(self._part)
         return self._views[filter_.on]
 
 
 class SubscriptionTable:
-    """The subscriptions of a topic, compiled, as they were when it had this `version`."""
+    """The compiled subscriptions of a topic, as of the topic's `version`."""
 
     def __init__(self, version: int) -> None:
         self.version = version
         self.bytes = 0
-        """About what it takes to keep it."""
+        """Estimated memory use."""
         self.subscriptions: dict[str, Subscription] = {}
         self._index = PatternIndex()
         self._filters: dict[str, Filter] = {}
         self._broken: dict[str, str] = {}
 
-    def add(self, subscription: Subscription, known: SubscriptionTable | None) -> int:
-        """Add a subscription. What is `known` of it already is taken from there. Returns how many steps that took."""
+    def add(self, subscription: Subscription, previous: SubscriptionTable | None) -> int:
+        """Add a subscription, reusing its compiled filter from `previous` if unchanged. Returns the cost in steps."""
         name, steps = subscription.name, _PATTERN_STEPS
         self.subscriptions[name] = subscription
         self.bytes += _SUBSCRIPTION_BYTES + len(subscription.filter)
-        old = known._filters.get(name) if known and known.subscriptions.get(name) == subscription else None
+        old = previous._filters.get(name) if previous and previous.subscriptions.get(name) == subscription else None
         try:
             if old is not None:
                 self._filters[name] = old
@@ -85,34 +84,34 @@ class SubscriptionTable:
         return steps
 
     def targets(self, publish: Publish, block: memoryview, budget: Budget) -> Resumable[list[Target]]:
-        """Find which subscriptions want which messages of a publish, in order of name. Its block must be whole.
+        """Find which subscriptions receive which messages of a publish, sorted by name. `block` must be complete.
 
-        Raises `MatchingTooLongError` and `BadChecksumError`.
+        Raises `MatchingTooLongError` or `BadChecksumError`.
         """
-        wanted: dict[str, list[tuple[int, int]]] = {}
-        fitting: dict[str, list[str]] = {}
+        matches: dict[str, list[tuple[int, int]]] = {}
+        routed: dict[str, list[str]] = {}
         total, steps_left = publish.count * (1 + publish.enveloped), PUBLISH_STEPS_MAX
         parts = messages_between(block, total, 0, publish.count) if self._filters else None
         for position in range(publish.count):
             key = publish.routing_keys[position] if publish.routing_keys else ""
             steps = 1
-            if key not in fitting:
-                fitting[key] = self._index.match(key)
+            if key not in routed:
+                routed[key] = self._index.match(key)
                 steps = _PATTERN_STEPS
             message = None if parts is None else MessageView(next(parts))
-            for name in fitting[key]:
+            for name in routed[key]:
                 filter_ = self._filters.get(name)
                 if filter_ is None or message is None:
                     steps += 1
-                    is_wanted = True
+                    is_match = True
                 else:
-                    steps += message.steps_to_see(filter_)
+                    steps += message.steps_to_parse(filter_)
                     verdict = filter_.evaluate(message.fields(filter_))
                     steps += verdict.steps
-                    is_wanted = verdict.matched
-                if is_wanted:
-                    _add(wanted.setdefault(name, []), position)
-                if steps >= _LOOK_AFTER:
+                    is_match = verdict.matched
+                if is_match:
+                    _add(matches.setdefault(name, []), position)
+                if steps >= _BUDGET_CHECK_STEPS:
                     budget.spend(steps)
                     steps_left, steps = steps_left - steps, 0
                     if steps_left < 0:
@@ -123,24 +122,26 @@ class SubscriptionTable:
             steps_left -= steps
             if steps_left < 0:
                 raise MatchingTooLongError
-        return [target_of(self.subscriptions[name], wanted[name]) for name in sorted(wanted)]
+        return [target_of(self.subscriptions[name], matches[name]) for name in sorted(matches)]
 
     def verdicts(self, routing_key: str, part: StoredMessage, budget: Budget) -> Resumable[list[Verdict]]:
-        """Ask each subscription for its verdict on a message, in order of name. The queues are not looked at."""
-        fitting, message = set(self._index.match(routing_key)), MessageView(part)
+        """Report for each subscription, sorted by name, whether a message matches and why not. Queues are not
+        checked.
+        """
+        routed, message = set(self._index.match(routing_key)), MessageView(part)
         verdicts = []
         for name, subscription in sorted(self.subscriptions.items()):
             why, filter_ = "", self._filters.get(name)
             budget.spend(_PATTERN_STEPS)
             if name in self._broken:
-                why = f"it cannot be read here: {self._broken[name]}"
-            elif name not in fitting:
-                why = f"the routing key {routing_key!r} does not fit the pattern {subscription.pattern!r}"
+                why = f"this node cannot compile its pattern or filter: {self._broken[name]}"
+            elif name not in routed:
+                why = f"the routing key {routing_key!r} does not match the pattern {subscription.pattern!r}"
             elif filter_ is not None:
-                budget.spend(message.steps_to_see(filter_))
-                miss, steps = filter_.explained(message.fields(filter_))
+                budget.spend(message.steps_to_parse(filter_))
+                mismatch, steps = filter_.explain_with_cost(message.fields(filter_))
                 budget.spend(steps)
-                why = "" if miss is None else f"the filter does not match: {miss}"
+                why = "" if mismatch is None else f"the filter does not match: {mismatch}"
             if len(why) > VERDICT_CHARACTERS_MAX:
                 why = why[: VERDICT_CHARACTERS_MAX - 1] + "…"
             verdicts.append(Verdict(name, subscription.queue, not why, why))
@@ -157,18 +158,18 @@ def _add(runs: list[tuple[int, int]], position: int) -> None:
 
 
 def find_topic(state: State, name: str) -> Topic | None:
-    """Find a topic by its name."""
+    """Return the topic called `name`, or None."""
     found = state.get(keys.topic_key(name))
     return None if found is None else records.decode_topic(found)
 
 
 def compile_subscriptions(
-    state: State, topic: Topic, budget: Budget, known: SubscriptionTable | None = None
+    state: State, topic: Topic, budget: Budget, previous: SubscriptionTable | None = None
 ) -> Resumable[SubscriptionTable]:
-    """Compile the subscriptions of a topic. Some may change meanwhile: each is as it was when it was read."""
+    """Compile a topic's subscriptions. They may change between resumptions; each is compiled as it was when read."""
     table, prefix, start = SubscriptionTable(topic.version), keys.subscription_prefix(topic.number), b""
     while (found := state.first(prefix, start)) is not None:
-        budget.spend(table.add(records.decode_subscription(found[1]), known))
+        budget.spend(table.add(records.decode_subscription(found[1]), previous))
         start = found[0][len(prefix) :] + b"\0"
         if budget.is_spent:
             yield

@@ -1,6 +1,6 @@
-"""Tests on one value of a message, as the conditions of a filter ask for them.
+"""Predicates on a single value of a message, which implement the conditions of a filter.
 
-Each takes a time that its conditions bound, or that grows with the length of a text and no faster, whatever the text.
+Each runs in a time bounded by its conditions, or at worst linear in the length of the string, for any input.
 """
 
 from __future__ import annotations
@@ -17,16 +17,16 @@ from trimaran.storage.filters.fields import exact
 Test = Callable[[Any], bool]
 Number = int | Decimal
 Network = tuple[int, int, int]
-"""IP version, first and last address."""
+"""IP version, first address and last address."""
 
 _ADDRESS_CHARACTERS_MAX = 45
-"""The longest address: IPv6 that ends in IPv4."""
+"""Length of the longest address: IPv6 with an embedded IPv4 address."""
 _FIND_CHARACTERS_MAX = 8
-"""Characters of a text that `str.find` looks for. With longer ones, texts can be made in which it takes long."""
+"""Longest substring searched with `str.find`. With longer ones, crafted input can make it slow."""
 
 
 def any_of(tests: tuple[Test, ...]) -> Test:
-    """Whether one of several tests holds."""
+    """Build a test that passes if any of `tests` does."""
 
     def test(value: Any) -> bool:
         for one in tests:  # noqa: SIM110  a generator takes twice as long
@@ -38,7 +38,7 @@ def any_of(tests: tuple[Test, ...]) -> Test:
 
 
 def one_of_numbers(numbers: frozenset[Number]) -> Test:
-    """Whether a value is one of these numbers."""
+    """Build a test for equality with any of these numbers."""
 
     def test(value: Any) -> bool:
         found = exact(value)
@@ -48,58 +48,58 @@ def one_of_numbers(numbers: frozenset[Number]) -> Test:
 
 
 def one_of_constants(constants: list[bool | None]) -> Test:
-    """Whether a value is one of `true`, `false` and `null`."""
+    """Build a test for any of these constants: `true`, `false` or `null`."""
     return lambda value: any(value is constant for constant in constants)
 
 
 def starts(prefixes: tuple[str, ...]) -> Test:
-    """Whether a text begins with one of these."""
+    """Build a test for strings that start with any of `prefixes`."""
     return lambda value: type(value) is str and value.startswith(prefixes)
 
 
 def ends(suffixes: tuple[str, ...]) -> Test:
-    """Whether a text ends with one of these."""
+    """Build a test for strings that end with any of `suffixes`."""
     return lambda value: type(value) is str and value.endswith(suffixes)
 
 
 def equals_folded(texts: frozenset[str]) -> Test:
-    """Whether a text is one of these, whatever its case."""
+    """Build a case-insensitive test for equality with any of `texts`."""
     lengths = frozenset(map(len, texts))
     return lambda value: type(value) is str and len(value) in lengths and fold(value) in texts
 
 
 def starts_folded(prefixes: tuple[str, ...]) -> Test:
-    """Whether a text begins with one of these, whatever its case."""
+    """Build a case-insensitive test for strings that start with any of `prefixes`."""
     longest = max(map(len, prefixes))
     return lambda value: type(value) is str and fold(value[:longest]).startswith(prefixes)
 
 
 def ends_folded(suffixes: tuple[str, ...]) -> Test:
-    """Whether a text ends with one of these, whatever its case."""
+    """Build a case-insensitive test for strings that end with any of `suffixes`."""
     longest = max(map(len, suffixes))
     return lambda value: type(value) is str and fold(value[max(0, len(value) - longest) :]).endswith(suffixes)
 
 
 def within(bounds: list[tuple[Callable[[Any, Any], bool], Number]]) -> Test:
-    """Whether a number lies within one or two bounds."""
-    holds, bound = bounds[0]
+    """Build a test for numbers within one or two bounds."""
+    matches, bound = bounds[0]
 
     def test(value: Any) -> bool:
         found = value if type(value) is int else exact(value)
-        return found is not None and holds(found, bound)
+        return found is not None and matches(found, bound)
 
     if len(bounds) == 1:
         return test
-    holds_too, upper = bounds[1]
-    return lambda value: test(value) and holds_too(exact(value), upper)
+    matches_upper, upper = bounds[1]
+    return lambda value: test(value) and matches_upper(exact(value), upper)
 
 
 def inside(networks: list[Network]) -> Test:
-    """Whether a value is an address in one of the networks: it is read once, and looked for among ranges in order."""
+    """Build a test for IP addresses in any of `networks`. It parses the address once and does a binary search."""
     ranges: dict[int, tuple[list[int], list[int]]] = {4: ([], []), 6: ([], [])}
     for version, first, last in sorted(networks, key=lambda each: (each[0], each[1], -each[2])):
         firsts, lasts = ranges[version]
-        if not lasts or first > lasts[-1]:  # else it lies in the one before
+        if not lasts or first > lasts[-1]:  # otherwise the previous network contains it
             firsts.append(first)
             lasts.append(last)
 
@@ -115,7 +115,7 @@ def inside(networks: list[Network]) -> Test:
 
 
 def wildcard(parts: list[str]) -> Test:
-    """Texts with stars between them. Each is looked for once, from left to right: no backtracking is needed."""
+    """Build a test for `parts` separated by stars. Each part is searched once, left to right, without backtracking."""
     first, *rest = parts
     if not rest:
         return lambda value: type(value) is str and value == first
@@ -140,8 +140,10 @@ def wildcard(parts: list[str]) -> Test:
 
 
 def _finder(part: str) -> Callable[[str, int, int], int]:
-    """Where a text begins between two places of another, or -1. Takes a time that grows with the other's length alone:
-    regular expressions look for plain texts by Knuth, Morris and Pratt."""
+    """Build a function that finds `part` between two positions of a string, or returns -1.
+
+    Its time is linear in the string's length, because `re` searches for literals with the Knuth-Morris-Pratt algorithm.
+    """
     if len(part) <= _FIND_CHARACTERS_MAX:
         return lambda value, at, end: value.find(part, at, end)
     search = re.compile(re.escape(part), re.DOTALL).search
@@ -168,20 +170,20 @@ def _case_table() -> dict[int, int]:
         0x38E: 0x3CD,
         0x38F: 0x3CE,
     }
-    del capitals[0xD7], capitals[0x3A2]  # the multiplication sign, and a code that is no letter
+    del capitals[0xD7], capitals[0x3A2]  # the multiplication sign, and an unassigned code point
     return capitals
 
 
-_SMALL_OF = _case_table()
+_LOWERCASE_OF = _case_table()
 
 
 def fold(text: str) -> str:
-    """The text with capitals made small, letter by letter: as long as before."""
-    return text.lower() if text.isascii() else text.translate(_SMALL_OF)
+    """Convert a string to lower case character by character, which preserves its length."""
+    return text.lower() if text.isascii() else text.translate(_LOWERCASE_OF)
 
 
 def read_address(text: str) -> tuple[int, int] | None:
-    """IP version and address as a number, or None if the text is no address."""
+    """Parse an IP address into (version, integer value), or return None if it is invalid."""
     if len(text) > _ADDRESS_CHARACTERS_MAX:
         return None
     try:

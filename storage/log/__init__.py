@@ -1,1 +1,1 @@
-"""The Raft log, and with it the bodies of messages, in append-only files."""
+"""The Raft log, which also holds the message bodies, stored in append-only files."""

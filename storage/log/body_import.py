@@ -1,7 +1,7 @@
-"""Taking: what comes of other replicas' logs, kept in files of its own until a state has come that needs it.
+"""Stores message bodies received during a snapshot transfer in separate files, until the snapshot is installed.
 
-Whatever came stays when the process ends, but for the file that was being written. The log counts these files as homes
-of their entries only when a state says that it was taken with them (`opening`).
+Received bodies survive a restart, except for the file that was being written. These files enter the log's file index
+only when the checkpoint records that their snapshot was installed (`recovery`).
 """
 
 from __future__ import annotations
@@ -11,152 +11,165 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from itertools import count
 
-from trimaran.storage.base.background import FULL, BackgroundTask, Pause
+from trimaran.storage.base.background import UNTHROTTLED, BackgroundTask, Pause
 from trimaran.storage.base.protocols import BodyBatch, SnapshotError
-from trimaran.storage.log.body_export import PartialEntry, decode_given
-from trimaran.storage.log.compacted_file import TAKEN, Kept, KeptWriter, kept_name, open_kept
+from trimaran.storage.log.body_export import PartialEntry, decode_partial_entries
+from trimaran.storage.log.compacted_file import (
+    IMPORTED_SUFFIX,
+    CompactedFile,
+    CompactedFileWriter,
+    compacted_name,
+    open_compacted,
+)
 from trimaran.storage.log.files import File, Files
-from trimaran.storage.log.format import KEPT_ROW_BYTES, PAGE_BYTES, Span
-from trimaran.storage.log.preallocation import SPARE, is_disk_full
+from trimaran.storage.log.format import COMPACTED_ROW_BYTES, PAGE_BYTES, IndexRange
+from trimaran.storage.log.preallocation import SPARE_SUFFIX, is_disk_full
 
-WAITING_MAX = 4
-"""Pieces that wait to be written: more would only fill memory."""
+QUEUED_BATCHES_MAX = 4
+"""Maximum number of batches waiting to be written. More would only use memory."""
 
 
-def write_kept(files: Files, number: int, entries: list[PartialEntry], cover: list[Span]) -> Kept | None:
-    """Write a few entries into a kept file of their own, at once. None if there is no room."""
-    name, file = f"{number:08}.{SPARE}", None
+def write_compacted(
+    files: Files, number: int, entries: list[PartialEntry], coverage: list[IndexRange]
+) -> CompactedFile | None:
+    """Synchronously write a few entries to a new compacted file. Returns None if the disk is full."""
+    name, file = f"{number:08}.{SPARE_SUFFIX}", None
     try:
         file = files.create(name, PAGE_BYTES)
-        writer = KeptWriter(file, number)
-        for given in entries:
-            writer.add(given.index, given.seal, given.parts)
-        size = writer.finish(cover)
+        writer = CompactedFileWriter(file, number)
+        for entry in entries:
+            writer.add(entry.index, entry.fingerprint, entry.fragments)
+        size = writer.finish(coverage)
     except OSError as error:
         if not is_disk_full(error):
             raise
         if file is not None:
             files.remove(name)
         return None
-    files.rename(name, kept_name(number))
+    files.rename(name, compacted_name(number))
     files.sync_names()
-    return open_kept(files, number, size)
+    return open_compacted(files, number, size)
 
 
 @dataclass
-class _Begun:
-    """A file that is being written."""
+class _OpenFile:
+    """The file that is currently being written."""
 
     number: int
     name: str
     file: File
-    writer: KeptWriter
-    cover: list[Span] = field(default_factory=list)
+    writer: CompactedFileWriter
+    coverage: list[IndexRange] = field(default_factory=list)
     written_bytes: int = 0
-    saved: int = 0
+    min_snapshot_index: int = 0
 
 
-class Taking:
-    """The bodies taken so far, in order: the files `taken`, and what is being written."""
+class BodyImport:
+    """The bodies received so far, in index order: the completed files in `imported`, then the data being written."""
 
     def __init__(
         self,
         files: Files,
         numbers: count[int],
-        taken: list[Kept],
+        imported: list[CompactedFile],
         file_bytes: int,
-        give: Callable[[Iterable[tuple[str, int]]], None],
+        recycle: Callable[[Iterable[tuple[str, int]]], None],
     ) -> None:
-        """`give` takes files (name, bytes) that are not needed any more."""
-        self._give = give
+        """`recycle` is called with the (name, size) of files that are no longer needed."""
+        self._recycle = recycle
         self._files, self._numbers, self._file_bytes = files, numbers, file_bytes
-        self.taken = taken
-        self.upto = taken[-1].cover[-1][1] - 1 if taken else 0
-        """The last entry of which all that is needed has come."""
-        self.saved = max((kept.saved for kept in taken), default=0)
-        """A state must not be older than this: what it needs may have been left out."""
-        self._waiting = deque[BodyBatch]()
-        self._work: BackgroundTask[bool] | None = None
-        self._begun: _Begun | None = None
+        self.imported = imported
+        self.upto = imported[-1].coverage[-1][1] - 1 if imported else 0
+        """Index up to which all needed bodies have been received."""
+        self.min_snapshot_index = max((compacted.min_snapshot_index for compacted in imported), default=0)
+        """The oldest acceptable snapshot. Bodies that an older one needs may have been omitted."""
+        self._queued = deque[BodyBatch]()
+        self._writer_task: BackgroundTask[bool] | None = None
+        self._open_file: _OpenFile | None = None
 
     @property
     def is_busy(self) -> bool:
-        """Whether so much waits to be written that nothing should be added."""
-        self._go_on()
-        return len(self._waiting) >= WAITING_MAX
+        """Whether the write queue is full, so that the caller should not add more."""
+        self._poll()
+        return len(self._queued) >= QUEUED_BATCHES_MAX
 
     @property
     def is_done(self) -> bool:
-        """Whether all is written. Raises `SnapshotError` when there was no room, `OSError`."""
-        self._go_on()
-        return self._work is None
+        """Whether everything has been written. Raises `SnapshotError` if the disk is full, or `OSError`."""
+        self._poll()
+        return self._writer_task is None
 
     def add(self, bodies: BodyBatch) -> None:
-        """Take the next bodies. They are written in the background."""
+        """Queue the next batch, to be written in the background."""
         if bodies.upto > bodies.after:
-            self._waiting.append(bodies)
-            self.upto, self.saved = bodies.upto, max(self.saved, bodies.saved)
-            self._go_on()
+            self._queued.append(bodies)
+            self.upto, self.min_snapshot_index = bodies.upto, max(self.min_snapshot_index, bodies.min_snapshot_index)
+            self._poll()
 
     def finish(self) -> None:
-        """Have the last file completed as well."""
-        self._waiting.append(BodyBatch(self.upto, self.upto, 0, b""))
-        self._go_on()
+        """Queue the completion of the last file."""
+        self._queued.append(BodyBatch(self.upto, self.upto, 0, b""))
+        self._poll()
 
-    def _go_on(self) -> None:
-        if self._work is not None and self._work.ready:
-            self._work = None
-        if self._work is None and self._waiting:
-            self._work = BackgroundTask("log-taking", self._write, FULL)
+    def _poll(self) -> None:
+        if self._writer_task is not None and self._writer_task.ready:
+            self._writer_task = None
+        if self._writer_task is None and self._queued:
+            self._writer_task = BackgroundTask("log-import", self._write, UNTHROTTLED)
 
     def _write(self, pause: Pause) -> bool:
         try:
-            while self._waiting:
-                bodies = self._waiting[0]
+            while self._queued:
+                bodies = self._queued[0]
                 if bodies.data:
-                    begun = self._begun = self._begun or self._begin()
-                    for given in decode_given(bodies.data):
-                        begun.written_bytes += begun.writer.add(given.index, given.seal, given.parts) + KEPT_ROW_BYTES
-                    begun.cover.append((bodies.after + 1, bodies.upto + 1))
-                    begun.saved = max(begun.saved, bodies.saved)
-                    begun.file.sync()  # little by little, so that the end of a file takes no longer
+                    open_file = self._open_file = self._open_file or self._begin()
+                    for entry in decode_partial_entries(bodies.data):
+                        open_file.written_bytes += (
+                            open_file.writer.add(entry.index, entry.fingerprint, entry.fragments) + COMPACTED_ROW_BYTES
+                        )
+                    open_file.coverage.append((bodies.after + 1, bodies.upto + 1))
+                    open_file.min_snapshot_index = max(open_file.min_snapshot_index, bodies.min_snapshot_index)
+                    # sync each batch, so that completing the file is no slower than any other step
+                    open_file.file.sync()
                     pause(len(bodies.data))
-                if self._begun is not None and (not bodies.data or self._begun.written_bytes >= self._file_bytes):
-                    self._complete(self._begun)
-                self._waiting.popleft()
+                if self._open_file is not None and (
+                    not bodies.data or self._open_file.written_bytes >= self._file_bytes
+                ):
+                    self._complete(self._open_file)
+                self._queued.popleft()
         except OSError as error:
             if is_disk_full(error):
-                raise SnapshotError(f"there is no room for what others have: {error}") from error
+                raise SnapshotError(f"not enough disk space for the snapshot's message bodies: {error}") from error
             raise
         return True
 
-    def _begin(self) -> _Begun:
+    def _begin(self) -> _OpenFile:
         number = next(self._numbers)
-        name = f"{number:08}.{SPARE}"
+        name = f"{number:08}.{SPARE_SUFFIX}"
         file = self._files.create(name, self._file_bytes)
-        return _Begun(number, name, file, KeptWriter(file, number))
+        return _OpenFile(number, name, file, CompactedFileWriter(file, number))
 
-    def _complete(self, begun: _Begun) -> None:
-        size = begun.writer.finish(begun.cover, begun.saved)
-        self._files.rename(begun.name, kept_name(begun.number, TAKEN))
+    def _complete(self, open_file: _OpenFile) -> None:
+        size = open_file.writer.finish(open_file.coverage, open_file.min_snapshot_index)
+        self._files.rename(open_file.name, compacted_name(open_file.number, IMPORTED_SUFFIX))
         self._files.sync_names()
-        self.taken.append(open_kept(self._files, begun.number, size, TAKEN))
-        self._begun = None
+        self.imported.append(open_compacted(self._files, open_file.number, size, IMPORTED_SUFFIX))
+        self._open_file = None
 
-    def forget(self) -> None:
-        """Give back all that was taken: it is not needed, or not enough."""
+    def discard(self) -> None:
+        """Recycle all imported files, because they are no longer needed or have proved incomplete."""
         self.close()
-        left = [(kept.name, kept.size) for kept in self.taken]
-        if self._begun is not None:
-            left.append((self._begun.name, self._begun.written_bytes))
-            self._begun = None
-        self._give(left)
-        self.taken, self.upto, self.saved = [], 0, 0
+        unused = [(compacted.name, compacted.size) for compacted in self.imported]
+        if self._open_file is not None:
+            unused.append((self._open_file.name, self._open_file.written_bytes))
+            self._open_file = None
+        self._recycle(unused)
+        self.imported, self.upto, self.min_snapshot_index = [], 0, 0
 
     def close(self) -> None:
         """Stop writing."""
-        self._waiting.clear()
-        if self._work is not None:
-            self._work.close()
-            self._work.join()
-            self._work = None
+        self._queued.clear()
+        if self._writer_task is not None:
+            self._writer_task.close()
+            self._writer_task.join()
+            self._writer_task = None

@@ -1,6 +1,6 @@
-"""A kept file: what is needed of older entries, moved together, or taken from another replica.
+"""Compacted files: the live parts of older entries, produced by compaction or repair, or imported from a peer.
 
-It is written once, and is whole before it has its name.
+A compacted file is written once, and is complete before it gets its final name.
 """
 
 from __future__ import annotations
@@ -16,207 +16,221 @@ from trimaran.storage.base.background import Pause, in_steps, no_pause
 from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.log.files import File, Files, read, read_whole
 from trimaran.storage.log.format import (
-    KEPT_ROW_BYTES,
+    COMPACTED_ROW_BYTES,
     PAGE_BYTES,
     RANGE_BYTES,
+    ByteRange,
     CompactedRow,
-    Cover,
-    Part,
-    Range,
-    Seal,
-    Span,
-    Tail,
+    Coverage,
+    Fingerprint,
+    Footer,
+    Fragment,
+    IndexRange,
+    compacted_row_index,
     decode_columns,
-    decode_kept_row,
+    decode_compacted_row,
     decode_ranges,
     decode_record,
     encode_compacted_row,
     encode_fragments,
     encode_record,
-    kept_row_entry,
-    part_crc,
-    up_to_page,
+    fragment_crc,
+    round_up_to_page,
 )
 
-KEPT = "kept"
-TAKEN = "taken"
-"""Ending of the names of files with what came from another replica."""
+COMPACTED_SUFFIX = "kept"
+IMPORTED_SUFFIX = "taken"
+"""Suffix of files that hold bodies imported from another replica."""
 
 
 _ROWS = 1_000
 """Rows read at a time."""
 
 
-def kept_name(number: int, kind: str = KEPT) -> str:
-    """The kept file `number`."""
+def compacted_name(number: int, kind: str = COMPACTED_SUFFIX) -> str:
+    """Return the name of compacted file `number`."""
     return f"{number:08}.{kind}"
 
 
-class Table(NamedTuple):
-    """The parts of an entry: offset and checksum of each, where each begins in the file, and last where they end."""
+class FragmentTable(NamedTuple):
+    """An entry's fragments: their payload offsets, checksums and file positions. `positions` also includes the end."""
 
-    seal: Seal
+    fingerprint: Fingerprint
     starts: Sequence[int]
     crcs: Sequence[int]
-    places: Sequence[int]
+    positions: Sequence[int]
 
 
-class Kept:
-    """Parts of the entries in `cover`. What it does not have of them is dead."""
+class CompactedFile:
+    """Fragments of the entries in `coverage`. Any part of those entries that the file lacks is dead."""
 
-    def __init__(self, files: Files, name: str, size: int, tail: Tail, cover: Cover) -> None:
+    def __init__(self, files: Files, name: str, size: int, footer: Footer, coverage: Coverage) -> None:
         self.name = name
         self.size = size
         self.live_bytes = 0
-        """Bytes that were still needed when a move last counted them: they only become fewer."""
-        self.counted = 0
-        """The number of that move; 0 for none."""
-        self.cover = cover.spans
-        self.saved = cover.saved
+        """Live bytes when compaction last measured the file. The true number can only decrease."""
+        self.measured_by = 0
+        """Number of the compaction that measured it, or 0."""
+        self.coverage = coverage.spans
+        self.min_snapshot_index = coverage.min_snapshot_index
         self._files = files
-        self.number = tail.number
-        self._rows_place, self._count = tail.rows_place, tail.count
+        self.number = footer.number
+        self._rows_position, self._count = footer.rows_position, footer.count
 
-    def fingerprint(self, index: int) -> Seal | None:
-        """The seal of the entry at `index`, or None if it is not here."""
+    def fingerprint(self, index: int) -> Fingerprint | None:
+        """Return the fingerprint of the entry at `index`, or None if the file does not have it."""
         row = self._find(index)
-        return row.seal if row else None
+        return row.fingerprint if row else None
 
-    def seals(self, first: int, end: int) -> Iterator[tuple[int, Seal]]:
-        """Yield those of the entries `first` … `end - 1` of which anything is here, in order, with their seals.
+    def fingerprints(self, first: int, end: int) -> Iterator[tuple[int, Fingerprint]]:
+        """Yield the index and fingerprint of each entry in `first` … `end - 1` that has fragments here, in order.
 
         Raises `DamageError`.
         """
-        begin, stop = self._row_place(first), self._row_place(end)
-        for batch in range(begin, stop, KEPT_ROW_BYTES * _ROWS):
-            rows = read(self._files, self.name, min(KEPT_ROW_BYTES * _ROWS, stop - batch), batch)
-            for place in range(0, len(rows), KEPT_ROW_BYTES):
-                row = decode_kept_row(rows[place : place + KEPT_ROW_BYTES])
+        begin, stop = self._row_position(first), self._row_position(end)
+        for batch in range(begin, stop, COMPACTED_ROW_BYTES * _ROWS):
+            rows = read(self._files, self.name, min(COMPACTED_ROW_BYTES * _ROWS, stop - batch), batch)
+            for position in range(0, len(rows), COMPACTED_ROW_BYTES):
+                row = decode_compacted_row(rows[position : position + COMPACTED_ROW_BYTES])
                 if row is None:
-                    raise DamageError(f"a row of {self.name} is damaged")
-                yield row.entry, row.seal
+                    raise DamageError(f"an index row of {self.name} is damaged")
+                yield row.entry, row.fingerprint
 
     def read(self, index: int, offset: int, size: int) -> bytes:
-        """Bytes of an entry, from within one of the parts that were kept. They are not checked."""
-        _, place, start, _, _ = self._part(index, offset, size)
-        return read(self._files, self.name, size, place + offset - start, index)
+        """Read bytes of an entry, without verifying them. They must lie within one fragment."""
+        _, position, start, _, _ = self._find_fragment(index, offset, size)
+        return read(self._files, self.name, size, position + offset - start, index)
 
-    def checked(self, index: int, ranges: list[Range]) -> tuple[Seal, list[Part]]:
-        """Ranges of an entry, and its seal. The parts in which they lie were held against their checksums."""
-        found: list[Part] = []
+    def checked(self, index: int, ranges: list[ByteRange]) -> tuple[Fingerprint, list[Fragment]]:
+        """Return an entry's fingerprint and the given ranges, after verifying the fragments that contain them."""
+        found: list[Fragment] = []
         start, data = -1, b""
         for offset, size in ranges:
-            if not start <= offset <= start + len(data) - size:  # one part may hold thousands of ranges
-                seal, place, start, length, crc = self._part(index, offset, size)
-                data = read(self._files, self.name, length, place, index)
-                if part_crc(start, data) != crc:
-                    raise DamageError(f"what was kept of log entry {index} does not match its checksum", [index])
+            if not start <= offset <= start + len(data) - size:  # one fragment may hold thousands of ranges
+                fingerprint, position, start, length, crc = self._find_fragment(index, offset, size)
+                data = read(self._files, self.name, length, position, index)
+                if fragment_crc(start, data) != crc:
+                    raise DamageError(f"a compacted fragment of log entry {index} does not match its checksum", [index])
             found.append((offset, data[offset - start : offset - start + size]))
-        return seal, found
+        return fingerprint, found
 
-    def check(self, pause: Pause = no_pause) -> dict[int, Seal]:
-        """Read all of it from the disk. Returns the entries that are damaged, by their seals. Raises `DamageError`."""
-        return check_kept(read_whole(self._files, self.name), self.number, pause)
+    def check(self, pause: Pause = no_pause) -> dict[int, Fingerprint]:
+        """Verify the whole file on disk, and return the fingerprints of damaged entries by index. Raises
+        `DamageError`.
+        """
+        return check_compacted(read_whole(self._files, self.name), self.number, pause)
 
-    def _part(self, index: int, offset: int, size: int) -> tuple[Seal, int, int, int, int]:
-        """The part of an entry in which a range lies: the entry's seal, then place, offset, size and checksum."""
-        found = _table_of(self, index)
-        position = -1 if found is None else bisect_right(found.starts, offset) - 1
-        if found is not None and position >= 0:
-            start, (place, end) = found.starts[position], found.places[position : position + 2]
-            if offset + size <= start + end - place:
-                return found.seal, place, start, end - place, found.crcs[position]
-        raise DamageError(f"bytes {offset} to {offset + size} of log entry {index} were not kept", [index])
+    def _find_fragment(self, index: int, offset: int, size: int) -> tuple[Fingerprint, int, int, int, int]:
+        """Find the fragment that contains a range. Returns (entry fingerprint, position, offset, size, checksum)."""
+        found = _cached_table(self, index)
+        slot = -1 if found is None else bisect_right(found.starts, offset) - 1
+        if found is not None and slot >= 0:
+            start, (position, end) = found.starts[slot], found.positions[slot : slot + 2]
+            if offset + size <= start + end - position:
+                return found.fingerprint, position, start, end - position, found.crcs[slot]
+        raise DamageError(f"bytes {offset} to {offset + size} of log entry {index} are missing", [index])
 
-    def table(self, index: int) -> Table | None:
-        """Read where the parts of an entry lie; None if it is not here."""
+    def table(self, index: int) -> FragmentTable | None:
+        """Read an entry's fragment table, or return None if the file does not have the entry."""
         row = self._find(index)
         if row is None:
             return None
-        table_bytes = row.parts * RANGE_BYTES
-        starts, lengths, crcs = decode_columns(read(self._files, self.name, table_bytes, row.place, index))
-        return Table(row.seal, starts, crcs, array("Q", accumulate(lengths, initial=row.place + table_bytes)))
+        table_bytes = row.fragments * RANGE_BYTES
+        starts, lengths, crcs = decode_columns(read(self._files, self.name, table_bytes, row.position, index))
+        return FragmentTable(
+            row.fingerprint, starts, crcs, array("Q", accumulate(lengths, initial=row.position + table_bytes))
+        )
 
     def _find(self, index: int) -> CompactedRow | None:
-        place = self._row_place(index)
-        if place == self._rows_place + self._count * KEPT_ROW_BYTES:
+        position = self._row_position(index)
+        if position == self._rows_position + self._count * COMPACTED_ROW_BYTES:
             return None
-        row = decode_kept_row(read(self._files, self.name, KEPT_ROW_BYTES, place, index))
+        row = decode_compacted_row(read(self._files, self.name, COMPACTED_ROW_BYTES, position, index))
         if row is None:
-            raise DamageError(f"a row of {self.name} is damaged", [index])
+            raise DamageError(f"an index row of {self.name} is damaged", [index])
         return row if row.entry == index else None
 
-    def _row_place(self, index: int) -> int:
-        """The place of the first row whose entry is not before `index`."""
-        places = range(self._rows_place, self._rows_place + self._count * KEPT_ROW_BYTES, KEPT_ROW_BYTES)
-        position = bisect_left(places, index, key=lambda at: kept_row_entry(read(self._files, self.name, 8, at, index)))
-        return self._rows_place + position * KEPT_ROW_BYTES
+    def _row_position(self, index: int) -> int:
+        """Return the position of the first row whose index is at least `index`."""
+        positions = range(
+            self._rows_position, self._rows_position + self._count * COMPACTED_ROW_BYTES, COMPACTED_ROW_BYTES
+        )
+        slot = bisect_left(
+            positions, index, key=lambda at: compacted_row_index(read(self._files, self.name, 8, at, index))
+        )
+        return self._rows_position + slot * COMPACTED_ROW_BYTES
 
 
-_table_of = lru_cache(maxsize=32)(Kept.table)
-"""An entry may have many thousand parts, and one receive reads a thousand of them."""
+_cached_table = lru_cache(maxsize=32)(CompactedFile.table)
+"""Cached because an entry may have many thousands of fragments, and one receive can read a thousand of them."""
 
 
-class KeptWriter:
-    """Writes a kept file, entry by entry, in order."""
+class CompactedFileWriter:
+    """Writes a compacted file, one entry at a time in index order."""
 
     def __init__(self, file: File, number: int) -> None:
         self._file = file
         self._number = number
-        self._place = 0
+        self._position = 0
         self._rows = bytearray()
 
-    def add(self, index: int, seal: Seal, parts: list[Part]) -> int:
-        """Keep parts of an entry. Returns how many bytes that took."""
-        piece = encode_fragments(parts)
-        self._file.pwritev([piece], self._place)
-        self._rows += encode_compacted_row(CompactedRow(index, seal, self._place, len(parts)))
-        self._place += len(piece)
-        return len(piece)
+    def add(self, index: int, fingerprint: Fingerprint, fragments: list[Fragment]) -> int:
+        """Write an entry's fragments, and return the number of bytes written."""
+        encoded = encode_fragments(fragments)
+        self._file.pwritev([encoded], self._position)
+        self._rows += encode_compacted_row(CompactedRow(index, fingerprint, self._position, len(fragments)))
+        self._position += len(encoded)
+        return len(encoded)
 
-    def finish(self, cover: list[Span], saved: int = 0) -> int:
-        """Write the rest, and make it durable: when it was checked, it may have its name. Returns the file's bytes."""
-        record = encode_record(Cover(cover, saved), self._number, 0)
-        self._file.pwritev([self._rows, record], self._place)
-        tail_place = up_to_page(self._place + len(self._rows) + len(record))
-        tail = Tail(self._number, self._place, len(self._rows) // KEPT_ROW_BYTES)
-        self._file.pwritev([encode_record(tail, self._number, 0)], tail_place)
-        self._file.truncate(tail_place + PAGE_BYTES)
+    def finish(self, coverage: list[IndexRange], min_snapshot_index: int = 0) -> int:
+        """Write the rows, coverage and footer, sync, and return the file's size. The caller then renames the file."""
+        record = encode_record(Coverage(coverage, min_snapshot_index), self._number, 0)
+        self._file.pwritev([self._rows, record], self._position)
+        footer_position = round_up_to_page(self._position + len(self._rows) + len(record))
+        footer = Footer(self._number, self._position, len(self._rows) // COMPACTED_ROW_BYTES)
+        self._file.pwritev([encode_record(footer, self._number, 0)], footer_position)
+        self._file.truncate(footer_position + PAGE_BYTES)
         self._file.sync()
-        return tail_place + PAGE_BYTES
+        return footer_position + PAGE_BYTES
 
 
-def open_kept(files: Files, number: int, size: int, kind: str = KEPT) -> Kept:
-    """The kept file `number`. Raises `DamageError` when it does not say what it has."""
-    name = kept_name(number, kind)
-    return Kept(files, name, size, *_read_end(lambda size, place: read(files, name, size, place), size, number))
+def open_compacted(files: Files, number: int, size: int, kind: str = COMPACTED_SUFFIX) -> CompactedFile:
+    """Open compacted file `number`. Raises `DamageError` if its footer or coverage is damaged."""
+    name = compacted_name(number, kind)
+    return CompactedFile(
+        files, name, size, *_read_trailer(lambda size, position: read(files, name, size, position), size, number)
+    )
 
 
-def check_kept(data: memoryview, number: int, pause: Pause = no_pause) -> dict[int, Seal]:
-    """The entries of which anything is damaged, by their seals. Raises `DamageError` when not even that can be said."""
+def check_compacted(data: memoryview, number: int, pause: Pause = no_pause) -> dict[int, Fingerprint]:
+    """Return the fingerprints of damaged entries by index. Raises `DamageError` if they cannot be identified."""
     step = in_steps(pause)
-    tail, _ = _read_end(lambda size, place: data[place : place + size], len(data), number)
-    found: dict[int, Seal] = {}
-    for place in range(tail.rows_place, tail.rows_place + tail.count * KEPT_ROW_BYTES, KEPT_ROW_BYTES):
-        row = decode_kept_row(data[place : place + KEPT_ROW_BYTES])
+    footer, _ = _read_trailer(lambda size, position: data[position : position + size], len(data), number)
+    found: dict[int, Fingerprint] = {}
+    for position in range(
+        footer.rows_position, footer.rows_position + footer.count * COMPACTED_ROW_BYTES, COMPACTED_ROW_BYTES
+    ):
+        row = decode_compacted_row(data[position : position + COMPACTED_ROW_BYTES])
         if row is None:
-            raise DamageError(f"a row of kept file {number} is damaged")
-        part_place = row.place + row.parts * RANGE_BYTES
-        for start, length, crc in decode_ranges(data[row.place : part_place]):
-            # A table that has become zeros tells of empty parts, which match their checksums.
-            if (row.seal.size and not length) or part_crc(start, data[part_place : part_place + length]) != crc:
-                found[row.entry] = row.seal
-            part_place += length
-            step(min(length, len(data)))  # a damaged length must not pause this for minutes
+            raise DamageError(f"an index row of compacted file {number} is damaged")
+        fragment_position = row.position + row.fragments * RANGE_BYTES
+        for start, length, crc in decode_ranges(data[row.position : fragment_position]):
+            # A zeroed table describes empty fragments, which would match their checksums.
+            if (row.fingerprint.size and not length) or fragment_crc(
+                start, data[fragment_position : fragment_position + length]
+            ) != crc:
+                found[row.entry] = row.fingerprint
+            fragment_position += length
+            step(min(length, len(data)))  # a damaged length must not cause a pause of minutes
     return found
 
 
-def _read_end(pread: Callable[[int, int], bytes | memoryview], size: int, number: int) -> tuple[Tail, Cover]:
-    """The end of a kept file: the place of its rows, and the entries that it covers."""
-    tail = decode_record(Tail, pread(PAGE_BYTES, size - PAGE_BYTES), number, 0)
-    if tail is not None:
-        cover_place = tail.rows_place + tail.count * KEPT_ROW_BYTES
-        cover = decode_record(Cover, pread(size - cover_place, cover_place), number, 0)
-        if cover is not None:
-            return tail, cover
-    raise DamageError(f"the end of kept file {number} is damaged")
+def _read_trailer(pread: Callable[[int, int], bytes | memoryview], size: int, number: int) -> tuple[Footer, Coverage]:
+    """Read the footer and the coverage of a compacted file."""
+    footer = decode_record(Footer, pread(PAGE_BYTES, size - PAGE_BYTES), number, 0)
+    if footer is not None:
+        coverage_position = footer.rows_position + footer.count * COMPACTED_ROW_BYTES
+        coverage = decode_record(Coverage, pread(size - coverage_position, coverage_position), number, 0)
+        if coverage is not None:
+            return footer, coverage
+    raise DamageError(f"the footer of compacted file {number} is damaged")

@@ -1,10 +1,12 @@
-"""Compaction: what is still needed of files that are mostly dead is copied into one, so that they can go.
+"""Compaction: copies the live parts of mostly dead files into one new file, so that the old ones can be released.
 
-A move runs in the background. It reads files that do not change, by a saved state, and writes a file of its own, which
-has its name only when it is whole and durable. Then a tick makes it the home of all that it covers, and the old files,
-which stand for nothing any more, are dropped like any. After a crash in between the bytes are there twice, and either
-will do. A move frees at least what it writes, for a file is moved only when half of it is dead. If there is none like
-that, and room is short, a fifth is enough: messages may be refused until something comes free.
+Compaction runs in the background. It reads immutable files, decides what is live from a checkpoint, and writes a new
+file that gets its final name only when it is complete and durable. A tick then points the file index at the new file,
+and the old files, left without entries, are released as usual. A crash in between leaves two copies of the bytes, and
+either is valid.
+
+A file is normally compacted only when half of it is dead, so compaction frees at least as much as it writes. If there
+is no such file and space is low, a fifth is enough, because messages may be rejected until space is freed.
 """
 
 from __future__ import annotations
@@ -14,96 +16,119 @@ from operator import itemgetter
 
 from trimaran.storage.base.background import Pause, in_steps
 from trimaran.storage.base.protocols import DamageError
-from trimaran.storage.log.compacted_file import Kept, KeptWriter, check_kept, kept_name, open_kept
-from trimaran.storage.log.file_index import Home
+from trimaran.storage.log.compacted_file import (
+    CompactedFile,
+    CompactedFileWriter,
+    check_compacted,
+    compacted_name,
+    open_compacted,
+)
+from trimaran.storage.log.file_index import LogFile
 from trimaran.storage.log.files import Files
-from trimaran.storage.log.format import KEPT_ROW_BYTES, PAGE_BYTES, RANGE_BYTES, Span
-from trimaran.storage.log.live_ranges import Living
+from trimaran.storage.log.format import COMPACTED_ROW_BYTES, PAGE_BYTES, RANGE_BYTES, IndexRange
+from trimaran.storage.log.live_ranges import LiveRanges
 
-ALIVE_MAX = 0.5, 0.8
-"""Share of a file that may be alive if it is moved, and if room is short."""
+LIVE_SHARE_MAX = 0.5, 0.8
+"""Largest live fraction at which a file is compacted: normally, and when space is low."""
 
-LOOKS_MAX = 64
-"""Files whose living bytes are counted in one move: those that were not counted for longest."""
+FILES_MEASURED_MAX = 64
+"""Files whose live bytes one compaction measures. The least recently measured go first."""
 
-MERGE = 16
-"""So many kept files are joined if each is smaller than a segment by as much: what is moved little by little does not
-end in thousands of files, and is seldom copied again."""
+MERGE_FACTOR = 16
+"""Compacted files are merged once this many are each smaller than a segment divided by this number. Gradual compaction
+then does not leave thousands of small files, and data is rarely copied again.
+"""
 
-END_BYTES = 3 * PAGE_BYTES
-"""Bytes of a kept file beside what is kept. One that has little else is not worth moving, or it would be for ever."""
+OVERHEAD_BYTES = 3 * PAGE_BYTES
+"""Fixed overhead of a compacted file. Without this allowance, a tiny file would be compacted again forever."""
 
-_SPAN_BYTES = 20
+_COVERAGE_RANGE_BYTES = 20
 
-Sources = dict[Home, list[Span]]
-"""Files, with the entries for which each stands."""
+Sources = dict[LogFile, list[IndexRange]]
+"""Candidate files, each with the index ranges that it is responsible for."""
 
 
-class Move:
-    """One move."""
+class Compaction:
+    """One compaction run."""
 
     def __init__(
-        self, files: Files, sources: Sources, living: Living, spare: str, size: int, number: int, *, is_short: bool
+        self,
+        files: Files,
+        sources: Sources,
+        live: LiveRanges,
+        spare: str,
+        size: int,
+        number: int,
+        *,
+        is_low_on_space: bool,
     ) -> None:
-        """The kept file is written into `spare`, which has `size` bytes, and gets `number`. `is_short`: room is."""
-        self._alive_max = ALIVE_MAX if is_short else ALIVE_MAX[:1]
+        """The output is written to the preallocated file `spare`, of `size` bytes, and becomes compacted file
+        `number`.
+        """
+        self._live_share_max = LIVE_SHARE_MAX if is_low_on_space else LIVE_SHARE_MAX[:1]
         self._files = files
         self._sources = sources
-        self._living = living
+        self._live = live
         self._number = number
         self.spare = spare
         self.size = size
-        self.held: Set[Home] = sources.keys()
-        """Files that must stay: until it is known which are moved, all."""
-        self.looks_for_all = -(-len(sources) // LOOKS_MAX)
-        """Number of moves after which each file has been counted."""
-        self.kept: Kept | None = None
-        """The new file, once it is whole. There is none if there was nothing to gain."""
+        self.pinned: Set[LogFile] = sources.keys()
+        """Files that must not be released: all candidates, until the inputs have been chosen."""
+        self.runs_per_sweep = -(-len(sources) // FILES_MEASURED_MAX)
+        """Number of runs needed to measure every file once."""
+        self.compacted: CompactedFile | None = None
+        """The new file, once it is complete. None if there was nothing to reclaim."""
 
     def run(self, pause: Pause) -> None:
-        """Copy.
+        """Choose the input files and copy their live bytes.
 
-        Raises `DamageError` when something is not what it was: it must be mended before its file can go. An `OSError`
-        for lack of room ends the move alone, and any other the process.
+        Raises `DamageError` if an input is damaged; it must be repaired before its file can be released. An `OSError`
+        for a full disk ends only this compaction, and any other ends the process.
         """
         step = in_steps(pause)
         chosen = self._choose(step)
-        self.held = frozenset(chosen)
+        self.pinned = frozenset(chosen)
         if not chosen:
             return
-        cover = sorted(((span, home) for home in chosen for span in self._sources[home]), key=itemgetter(0))
-        writer = KeptWriter(self._files.open(self.spare), self._number)
-        for span, home in cover:
-            for index, ranges in self._living.ranges(*span):
-                step(writer.add(index, *home.checked(index, ranges)))
-        self.size = writer.finish([span for span, _ in cover])
-        if check_kept(self._files.read_disk(self.spare), self._number, pause):
-            raise DamageError("the disk does not have what was moved")
-        self._files.rename(self.spare, kept_name(self._number))
+        coverage = sorted(((span, file) for file in chosen for span in self._sources[file]), key=itemgetter(0))
+        writer = CompactedFileWriter(self._files.open(self.spare), self._number)
+        for span, file in coverage:
+            for index, ranges in self._live.ranges(*span):
+                step(writer.add(index, *file.checked(index, ranges)))
+        self.size = writer.finish([span for span, _ in coverage])
+        if check_compacted(self._files.read_disk(self.spare), self._number, pause):
+            raise DamageError("the newly compacted file does not match its checksums when read back")
+        self._files.rename(self.spare, compacted_name(self._number))
         self._files.sync_names()
-        self.kept = open_kept(self._files, self._number, self.size)
+        self.compacted = open_compacted(self._files, self._number, self.size)
 
-    def _choose(self, step: Pause) -> list[Home]:
-        """The thinnest files, as many as fit into one, and small ones. Those that are dead already need no move."""
-        small = {home for home in self._sources if isinstance(home, Kept) and home.size < self.size // MERGE}
-        if len(small) < MERGE:
+    def _choose(self, step: Pause) -> list[LogFile]:
+        """Choose small files and the sparsest files, as many as fit in the output. Fully dead files need no
+        compaction.
+        """
+        small = {
+            file for file in self._sources if isinstance(file, CompactedFile) and file.size < self.size // MERGE_FACTOR
+        }
+        if len(small) < MERGE_FACTOR:
             small.clear()
-        for home in sorted(self._sources, key=lambda home: (home not in small, home.counted))[:LOOKS_MAX]:
+        for file in sorted(self._sources, key=lambda file: (file not in small, file.measured_by))[:FILES_MEASURED_MAX]:
             live_bytes = 0
-            for span in self._sources[home]:
-                for _, ranges in self._living.ranges(*span):
-                    live_bytes += KEPT_ROW_BYTES + sum(RANGE_BYTES + length for _, length in ranges)
+            for span in self._sources[file]:
+                for _, ranges in self._live.ranges(*span):
+                    live_bytes += COMPACTED_ROW_BYTES + sum(RANGE_BYTES + length for _, length in ranges)
                     step(0)
-            home.live_bytes, home.counted = live_bytes, self._number
-        return next(filter(None, (self._thin(alive_max, small) for alive_max in self._alive_max)), [])
+            file.live_bytes, file.measured_by = live_bytes, self._number
+        return next(
+            filter(None, (self._choose_sparse(live_share_max, small) for live_share_max in self._live_share_max)), []
+        )
 
-    def _thin(self, alive_max: float, small: Set[Home]) -> list[Home]:
-        room = self.size - END_BYTES
-        chosen: list[Home] = []
-        for home in sorted(self._sources, key=lambda home: home.live_bytes / home.size):
-            needed = home.live_bytes + _SPAN_BYTES * len(self._sources[home])
-            is_worth_it = home in small or needed + END_BYTES <= home.size * alive_max
-            if home.counted and home.live_bytes and is_worth_it and needed <= room:
-                room -= needed
-                chosen.append(home)
+    def _choose_sparse(self, live_share_max: float, small: Set[LogFile]) -> list[LogFile]:
+        free_bytes = self.size - OVERHEAD_BYTES
+        chosen: list[LogFile] = []
+        for file in sorted(self._sources, key=lambda file: file.live_bytes / file.size):
+            needed = file.live_bytes + _COVERAGE_RANGE_BYTES * len(self._sources[file])
+            is_worthwhile = file in small or needed + OVERHEAD_BYTES <= file.size * live_share_max
+            if file.measured_by and file.live_bytes and is_worthwhile and needed <= free_bytes:
+                free_bytes -= needed
+                chosen.append(file)
         return chosen

@@ -1,4 +1,4 @@
-"""A map from entries to the files that have them, with about one line for each file."""
+"""A map from log indexes to the files that hold them, with roughly one range per file."""
 
 from __future__ import annotations
 
@@ -6,105 +6,111 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
 
 from trimaran.storage.base.protocols import DamageError
-from trimaran.storage.log.compacted_file import Kept
-from trimaran.storage.log.format import Seal
-from trimaran.storage.log.segment import Segment
+from trimaran.storage.log.compacted_file import CompactedFile
+from trimaran.storage.log.format import Fingerprint
+from trimaran.storage.log.segment import LogSegment
 
-Home = Segment | Kept
+LogFile = LogSegment | CompactedFile
 
 END = 1 << 63
 """Greater than any index."""
 
 
-class Homes:
-    """The files of the log, and what each stands for.
+class FileIndex:
+    """The log's files, and the index ranges that each is responsible for.
 
-    Invariant: entries from `firsts[i]` on, up to the next, are in `homes[i]` if they are anywhere. `firsts` ascends
-    from 0, and neighbours differ. One thread changes the map, any may look: both lists are replaced at once.
+    The ranges are two parallel lists. Entries from `firsts[i]` up to `firsts[i + 1]` are in `files[i]`, if they exist
+    at all. `firsts` ascends from 0, and adjacent ranges have different files. One thread modifies the map and any
+    thread may read it, because both lists are replaced atomically.
     """
 
     def __init__(self) -> None:
-        self.files: list[Home] = []
-        """All files, segments in the order of their numbers; also those that stand for nothing any more."""
-        self._lines: tuple[list[int], list[Home | None]] = ([0], [None])
+        self.files: list[LogFile] = []
+        """All files, including those that have no range left. Segments are in numerical order."""
+        self._ranges: tuple[list[int], list[LogFile | None]] = ([0], [None])
 
-    def find(self, index: int) -> Home | None:
-        """The file that has the entry at `index`, if any has."""
-        firsts, homes = self._lines
-        return homes[bisect_right(firsts, index) - 1]
+    def find(self, index: int) -> LogFile | None:
+        """Return the file responsible for the entry at `index`, if any."""
+        firsts, files = self._ranges
+        return files[bisect_right(firsts, index) - 1]
 
-    def fingerprint(self, index: int) -> Seal | None:
-        """The seal of the entry at `index`, or None if no file has it. Raises `DamageError`."""
-        home = self.find(index)
-        return home.fingerprint(index) if home else None
+    def fingerprint(self, index: int) -> Fingerprint | None:
+        """Return the fingerprint of the entry at `index`, or None if no file has it. Raises `DamageError`."""
+        file = self.find(index)
+        return file.fingerprint(index) if file else None
 
-    def seals(self) -> Iterator[tuple[int, Seal]]:
-        """Yield all entries of which anything is there, in order, with their seals. Raises `DamageError`."""
-        for first, end, home in self.spans():
-            yield from home.seals(first, end)
+    def fingerprints(self) -> Iterator[tuple[int, Fingerprint]]:
+        """Yield the index and fingerprint of every entry that is at least partly present, in order.
 
-    def joined(self, taken: list[Kept]) -> Homes:
-        """The map as it will be when a state has come for which `taken` was taken."""
-        joined = Homes()
-        joined._lines = self._lines
-        for kept in taken:
-            joined.add_kept(kept)
+        Raises `DamageError`.
+        """
+        for first, end, file in self.spans():
+            yield from file.fingerprints(first, end)
+
+    def joined(self, imported: list[CompactedFile]) -> FileIndex:
+        """Return the index as it will be after installing the snapshot for which `imported` was received."""
+        joined = FileIndex()
+        joined._ranges = self._ranges
+        for compacted in imported:
+            joined.add_compacted(compacted)
         return joined
 
-    def add_segment(self, segment: Segment) -> None:
-        """From now on all entries from its first on are there, and nowhere else."""
+    def add_segment(self, segment: LogSegment) -> None:
+        """Make `segment` responsible for its first entry and all later ones."""
         self.files.append(segment)
         self._put(segment.first, END, segment)
 
-    def add_kept(self, kept: Kept) -> None:
-        """From now on all entries that it covers are there, and nowhere else."""
-        self.files.append(kept)
-        for first, end in kept.cover:
-            self._put(first, end, kept)
+    def add_compacted(self, compacted: CompactedFile) -> None:
+        """Make a compacted file responsible for all the entries that it covers."""
+        self.files.append(compacted)
+        for first, end in compacted.coverage:
+            self._put(first, end, compacted)
 
     def forget(self, first: int, end: int) -> None:
-        """Entries `first` … `end - 1` are nowhere."""
+        """Record that no file holds the entries `first` … `end - 1`."""
         self._put(first, end, None)
 
-    def _put(self, first: int, end: int, home: Home | None) -> None:
+    def _put(self, first: int, end: int, file: LogFile | None) -> None:
         after = self.find(end)
-        firsts, homes = list(self._lines[0]), list(self._lines[1])
+        firsts, files = list(self._ranges[0]), list(self._ranges[1])
         start, stop = bisect_left(firsts, first), bisect_right(firsts, end)
         firsts[start:stop] = first, end
-        homes[start:stop] = home, after
-        for line in (start + 2, start + 1, start):
-            if 0 < line < len(firsts) and homes[line] is homes[line - 1]:
-                del firsts[line], homes[line]
-        self._lines = firsts, homes
+        files[start:stop] = file, after
+        for slot in (start + 2, start + 1, start):
+            if 0 < slot < len(firsts) and files[slot] is files[slot - 1]:
+                del firsts[slot], files[slot]
+        self._ranges = firsts, files
 
-    def spans(self, index: int = 0) -> Iterator[tuple[int, int, Home]]:
-        """The ranges of entries (first, end), each with its file, from the one on that has `index`."""
-        firsts, homes = self._lines
-        for line in range(bisect_right(firsts, index) - 1, len(firsts) - 1):
-            home = homes[line]
-            if home is not None:
-                yield firsts[line], firsts[line + 1], home
+    def spans(self, index: int = 0) -> Iterator[tuple[int, int, LogFile]]:
+        """Yield (first, end, file) for each range, starting with the one that contains `index`."""
+        firsts, files = self._ranges
+        for slot in range(bisect_right(firsts, index) - 1, len(firsts) - 1):
+            file = files[slot]
+            if file is not None:
+                yield firsts[slot], firsts[slot + 1], file
 
     @property
     def bounds(self) -> list[int]:
-        """The entries at which one file's range ends and another one's begins, from 0 to `END`."""
-        return sorted({*self._lines[0], END})
+        """The boundaries of all ranges, in order, from 0 to `END`."""
+        return sorted({*self._ranges[0], END})
 
-    def unbroken_from(self, since: int) -> int:
-        """The first entry, not before `since`, of the segments that follow one another up to the newest."""
+    def contiguous_start(self, since: int) -> int:
+        """Return the first index, not before `since`, of the unbroken chain of segments that ends with the newest."""
         first, later = END, None
-        for start, _, home in reversed(list(self.spans(since))):
-            if not isinstance(home, Segment) or start < since or (later is not None and not _leads_to(home, later)):
+        for start, _, file in reversed(list(self.spans(since))):
+            if not isinstance(file, LogSegment) or start < since or (later is not None and not _precedes(file, later)):
                 break
-            first, later = start, home
+            first, later = start, file
         return first
 
 
-def _leads_to(segment: Segment, later: Segment) -> bool:
-    """Whether `segment` has the very entry after which `later` begins. If a segment between them is gone, it may have
-    one that was replaced."""
+def _precedes(segment: LogSegment, later: LogSegment) -> bool:
+    """Whether `segment` holds exactly the entry that `later` continues from.
+
+    If a segment between the two is missing, `segment` may instead hold an entry that was later replaced.
+    """
     try:
-        seal = segment.fingerprint(later.first - 1)
+        fingerprint = segment.fingerprint(later.first - 1)
     except DamageError:
         return False
-    return seal is not None and seal.term == later.head.before_term
+    return fingerprint is not None and fingerprint.term == later.header.before_term

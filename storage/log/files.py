@@ -1,7 +1,7 @@
-"""The log's access to the operating system: one folder, and the files in it.
+"""The log's file-system interface: one folder and its files.
 
-`Files` and `File` are all the ways in which the log touches a disk, so that a test can put another in its place, and
-let it fail at every step. `Folder` is the real one.
+The log reaches the disk only through `Files` and `File`, so tests can substitute a disk that fails at any step.
+`Folder` is the real implementation.
 """
 
 from __future__ import annotations
@@ -19,74 +19,75 @@ from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.log.format import PAGE_BYTES
 
 OPEN_MAX = 64
-"""Files that stay open."""
+"""Maximum number of cached open files."""
 
-_PIECE_BYTES = 1 << 20
-_LOST = (errno.EIO, errno.ENODATA, errno.EILSEQ, errno.EREMOTEIO, errno.EBADMSG, errno.EUCLEAN)
-"""Errors that say that the disk has lost what is to be read. No other one may pass for that: a whole log would count as
-empty."""
+_READ_BYTES = 1 << 20
+_MEDIA_ERRORS = (errno.EIO, errno.ENODATA, errno.EILSEQ, errno.EREMOTEIO, errno.EBADMSG, errno.EUCLEAN)
+"""Errors which mean that the disk has lost the data. No other error may be treated as data loss, or an intact log could
+appear empty.
+"""
 
 _BUFFERS_MAX = 1_000
-"""The kernel takes 1,024 buffers in one write."""
+"""The kernel accepts at most 1,024 buffers per write."""
 
 
 class File(Protocol):
-    """An open file. It is closed when nobody refers to it any more, so whoever reads need not fear who drops it."""
+    """An open file. It closes when its last reference is dropped, so removing it does not disturb a reader."""
 
-    def pread(self, size: int, place: int) -> bytes:
-        """Up to `size` bytes from `place` on, perhaps from the page cache."""
+    def pread(self, size: int, position: int) -> bytes:
+        """Read up to `size` bytes at `position`, possibly from the page cache."""
 
-    def pwritev(self, buffers: Sequence[bytes | bytearray | memoryview], place: int) -> None:
-        """Write all buffers, one after the other, from `place` on. They are durable after `sync`."""
+    def pwritev(self, buffers: Sequence[bytes | bytearray | memoryview], position: int) -> None:
+        """Write the buffers consecutively at `position`. They are durable after `sync`."""
 
     def truncate(self, size: int) -> None:
-        """Cut the file to `size` bytes."""
+        """Truncate the file to `size` bytes."""
 
     def evict(self) -> None:
-        """Drop from the page cache what the disk has of the file."""
+        """Evict the file's clean pages from the page cache."""
 
     def sync(self) -> None:
-        """Make everything written durable. After an error nothing is known, and a second try would prove nothing."""
+        """Make all writes durable. After an error the contents are unknown, and a retry would prove nothing."""
 
 
 class Files(Protocol):
-    """A folder that belongs to the log alone."""
+    """A folder that only the log uses."""
 
     def sizes(self) -> dict[str, int]:
-        """The files by name, with their bytes."""
+        """Return the size of each file, by name."""
 
     def create(self, name: str, size: int) -> File:
-        """Make a file of `size` bytes whose blocks are allocated. Raises `OSError` when there is no room."""
+        """Create a file of `size` bytes with its blocks allocated. Raises `OSError` if the disk is full."""
 
     def open(self, name: str) -> File:
-        """The file of that name."""
+        """Open an existing file."""
 
     def read_disk(self, name: str, size: int | None = None) -> memoryview:
-        """A file, or its first `size` bytes, as the disk has it, past the page cache. What cannot be read is zeros."""
+        """Read a file, or its first `size` bytes, bypassing the page cache. Unreadable pages are returned as zeros."""
 
     def rename(self, old: str, new: str) -> None:
-        """Give a file another name. Durable, like `create` and `remove`, after `sync_names`."""
+        """Rename a file. As with `create` and `remove`, the change is durable after `sync_names`."""
 
     def remove(self, name: str) -> None:
         """Remove a file."""
 
     def sync_names(self) -> None:
-        """Make durable which names there are."""
+        """Make the folder's entries durable."""
 
 
-def read(files: Files, name: str, size: int, place: int, *entries: int) -> bytes:
-    """Bytes of a file. An error of reading is damage like any other: to the `entries` for which it was read."""
+def read(files: Files, name: str, size: int, position: int, *entries: int) -> bytes:
+    """Read part of a file. A read error is raised as `DamageError` for `entries`."""
     try:
-        data = files.open(name).pread(size, place)
+        data = files.open(name).pread(size, position)
     except OSError as error:
-        raise DamageError(f"{name} cannot be read at {place}: {error}", entries) from error
+        raise DamageError(f"{name} cannot be read at offset {position}: {error}", entries) from error
     if len(data) < size:
-        raise DamageError(f"{name} is cut short: it ends before {place + size}", entries)
+        raise DamageError(f"{name} is truncated: it ends before offset {position + size}", entries)
     return data
 
 
 def read_whole(files: Files, name: str, size: int | None = None) -> memoryview:
-    """A file, or its first `size` bytes, as the disk has it. What cannot be read is zeros; a missing file is damage."""
+    """Like `Files.read_disk`, but raise `DamageError` if the file is missing or cannot be opened."""
     try:
         return files.read_disk(name, size)
     except OSError as error:
@@ -106,33 +107,33 @@ class FolderFile:
             os.close(self._descriptor)
 
     def allocate(self, size: int) -> None:
-        """Make the file `size` bytes long, with blocks of its own."""
+        """Extend the file to `size` bytes and allocate its blocks."""
         os.posix_fallocate(self._descriptor, 0, size)
 
-    def pread(self, size: int, place: int) -> bytes:
-        """Up to `size` bytes from `place` on, perhaps from the page cache."""
-        return os.pread(self._descriptor, size, place)
+    def pread(self, size: int, position: int) -> bytes:
+        """Read up to `size` bytes at `position`, possibly from the page cache."""
+        return os.pread(self._descriptor, size, position)
 
-    def pwritev(self, buffers: Sequence[bytes | bytearray | memoryview], place: int) -> None:
-        """Write all buffers, one after the other, from `place` on."""
+    def pwritev(self, buffers: Sequence[bytes | bytearray | memoryview], position: int) -> None:
+        """Write the buffers consecutively at `position`."""
         if len(buffers) > _BUFFERS_MAX:
             buffers = [b"".join(buffers)]
-        written = os.pwritev(self._descriptor, buffers, place)
-        if written < sum(map(len, buffers)):  # a disk that is just full: the next call has the error
+        written = os.pwritev(self._descriptor, buffers, position)
+        if written < sum(map(len, buffers)):  # short write: if the disk is full, the next call raises
             rest = memoryview(b"".join(buffers))
             while written < len(rest):
-                written += os.pwrite(self._descriptor, rest[written:], place + written)
+                written += os.pwrite(self._descriptor, rest[written:], position + written)
 
     def truncate(self, size: int) -> None:
-        """Cut the file to `size` bytes."""
+        """Truncate the file to `size` bytes."""
         os.ftruncate(self._descriptor, size)
 
     def evict(self) -> None:
-        """Drop from the page cache what the disk has of the file."""
+        """Evict the file's clean pages from the page cache."""
         os.posix_fadvise(self._descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
 
     def sync(self) -> None:
-        """Make everything written durable."""
+        """Make all writes durable."""
         os.fdatasync(self._descriptor)
 
 
@@ -144,12 +145,12 @@ class Folder:
         self._opened = lru_cache(OPEN_MAX)(lambda name: FolderFile(path / name, os.O_RDWR))
 
     def sizes(self) -> dict[str, int]:
-        """The files by name, with their bytes."""
+        """Return the size of each file, by name."""
         with os.scandir(self._path) as found:
             return {each.name: each.stat().st_size for each in found}
 
     def create(self, name: str, size: int) -> FolderFile:
-        """Make a file of `size` bytes whose blocks are allocated."""
+        """Create a file of `size` bytes with its blocks allocated."""
         file = FolderFile(self._path / name, os.O_RDWR | os.O_CREAT | os.O_EXCL)
         try:
             file.allocate(size)
@@ -159,59 +160,59 @@ class Folder:
         return file
 
     def open(self, name: str) -> FolderFile:
-        """The file of that name."""
+        """Open an existing file."""
         return self._opened(name)
 
     def read_disk(self, name: str, size: int | None = None) -> memoryview:
-        """A file, or its first `size` bytes, as the disk has it, past the page cache. What cannot be read is zeros."""
+        """Read a file, or its first `size` bytes, bypassing the page cache. Unreadable pages are returned as zeros."""
         path = self._path / name
         try:
             return _read_file(path, getattr(os, "O_DIRECT", 0), size)
         except OSError as error:
             if error.errno != errno.EINVAL:
                 raise
-            # Some file systems know no direct reads, and say so when it is opened, or read.
+            # Some file systems do not support O_DIRECT, and fail with EINVAL on open or on read.
             return _read_file(path, 0, size)
 
     def rename(self, old: str, new: str) -> None:
-        """Give a file another name."""
+        """Rename a file."""
         (self._path / old).rename(self._path / new)
         self._opened.cache_clear()
 
     def remove(self, name: str) -> None:
         """Remove a file."""
         (self._path / name).unlink()
-        self._opened.cache_clear()  # an open file would keep its blocks
+        self._opened.cache_clear()  # an open descriptor would keep the blocks allocated
 
     def sync_names(self) -> None:
-        """Make durable which names there are."""
+        """Make the folder's entries durable."""
         sync_directory(self._path)
 
 
 def _read_file(path: Path, flags: int, size: int | None) -> memoryview:
-    """A file, or its first `size` bytes. What the disk cannot read is zeros; any other error is raised."""
+    """Read a file, or its first `size` bytes. Pages with media errors become zeros; other errors are raised."""
     descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC | flags)
     try:
         if not flags:
             os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
         size = os.fstat(descriptor).st_size if size is None else size
-        whole = memoryview(mmap.mmap(-1, max(size, 1)))  # direct reads want aligned memory
-        for place in range(0, size, _PIECE_BYTES):
-            _read(descriptor, whole[place : min(place + _PIECE_BYTES, size)], place)
+        whole = memoryview(mmap.mmap(-1, max(size, 1)))  # O_DIRECT needs aligned memory
+        for position in range(0, size, _READ_BYTES):
+            _read(descriptor, whole[position : min(position + _READ_BYTES, size)], position)
         return whole[:size]
     finally:
         os.close(descriptor)
 
 
-def _read(descriptor: int, into: memoryview, place: int) -> None:
-    """Fill `into` from `place` on; of a piece with bad sectors, the pages that can be read."""
+def _read(descriptor: int, into: memoryview, position: int) -> None:
+    """Fill `into` from `position`. After a media error, retry page by page and skip the unreadable pages."""
     try:
         done = 0
-        while done < len(into) and (read := os.preadv(descriptor, [into[done:]], place + done)):
+        while done < len(into) and (read := os.preadv(descriptor, [into[done:]], position + done)):
             done += read
     except OSError as error:
-        if error.errno not in _LOST:
+        if error.errno not in _MEDIA_ERRORS:
             raise
         for start in range(0, len(into), PAGE_BYTES):
             if len(into) > PAGE_BYTES:
-                _read(descriptor, into[start : start + PAGE_BYTES], place + start)
+                _read(descriptor, into[start : start + PAGE_BYTES], position + start)

@@ -1,23 +1,24 @@
-"""The formats of the log's files: heads, frames, rows and tails, to bytes and back. No I/O.
+"""Encoding and decoding of the log's files. This module does no I/O.
 
-    00000041.log    a segment: what ticks have written, in order
-        head | head | frame | frame | …        and, once another segment follows, | row for each entry | … | tail
-    00000017.kept   what is still needed of older files, moved together
-        piece … | row for each entry | cover | tail
-    00000042.spare  a file written in advance; what is in it means nothing
+    00000041.log    a segment: the frames written by ticks, in order
+        header | header | frame | frame | …    and, once the next segment starts: | one row per entry | … | footer
+    00000017.kept   a compacted file: the live parts of older files
+        fragments of each entry … | one row per entry | coverage | footer
+    00000042.spare  a preallocated file, whose contents are meaningless
 
-    frame = crc u32 | rows u32 | own_bytes u32 | number u64 | first u64 | commit u64
-            | (term u64, size u32, crc u32) for each entry first, first + 1, …
-            | own values that changed | the entries' payloads | zeros up to the next page
-    piece = (offset u32, size u32, crc u32) for each part of an entry that is needed | their bytes
+    frame     = crc u32 | rows u32 | metadata_bytes u32 | number u64 | first u64 | commit u64
+                | (term u64, size u32, crc u32) for each entry first, first + 1, …
+                | changed metadata | the entries' payloads | zeros up to the next page
+    fragments = (offset u32, size u32, crc u32) for each live range of the entry | their bytes
 
-Heads, frames, rows and tails begin at a page, so that no page with anything promised in it is ever written again. All
-numbers are little-endian.
+In a segment, headers, frames, rows and footers start on a page boundary, so a page that holds acknowledged data is
+never rewritten. All numbers are little-endian.
 
-A *seal* is what tells an entry's bytes from all others: term, size, and a CRC-32 over index, term and payload, the one
-that LMDB's journal has. The checksum of a frame covers all but the payloads, which have their seals: a damaged payload
-leaves known whose it was. Checksums in a segment begin with its *salt*, a random number, and with the place they stand
-at. So neither a frame that a message imitates, nor one that the disk has put elsewhere, is taken for one.
+An entry's *fingerprint* identifies its bytes: term, size, and a CRC-32 of index, term and payload (the same checksum as
+in store format 2). A frame's checksum covers everything except the payloads, which their fingerprints cover, so a
+damaged payload can still be attributed to its entry. Checksums in a segment are seeded with the segment's random *salt*
+and with their position in the file. Neither a message that imitates a frame nor a misdirected write can therefore pass
+as a frame.
 """
 
 from __future__ import annotations
@@ -31,152 +32,152 @@ import msgspec
 from isal.isal_zlib import crc32
 
 PAGE_BYTES: Final = 4096
-"""The least that can be written without harm to its neighbours, even if a power cut ends the write."""
+"""The smallest unit that can be written without endangering its neighbours if power fails during the write."""
 
-FRAMES_PLACE: Final = 2 * PAGE_BYTES
-"""The place of the first frame, after two copies of the head."""
+FIRST_FRAME_POSITION: Final = 2 * PAGE_BYTES
+"""Position of the first frame, after the two copies of the header."""
 
-OWN_BYTES_MAX: Final = 3_000
-"""Limit of the replica's own values, so that a head is one page."""
+METADATA_BYTES_MAX: Final = 3_000
+"""Maximum total size of the local metadata, so that a header fits in one page."""
 
 _FRAME = struct.Struct("<IIIQQQ")
 _FRAME_ROW = struct.Struct("<QII")
 _ROW = struct.Struct("<QIII")
-_KEPT_ROW = struct.Struct("<QQIIQI")
-_PLACE = struct.Struct("<QQ")
-_NAME = struct.Struct(">QQ")
+_COMPACTED_ROW = struct.Struct("<QQIIQI")
+_POSITION = struct.Struct("<QQ")
+_NAME_FORMAT = struct.Struct(">QQ")
 _RECORD = struct.Struct("<II")
 _CRC = struct.Struct("<I")
 _RANGE = struct.Struct("<III")
 _ZEROS = bytes(PAGE_BYTES)
 
 ROW_BYTES: Final = _ROW.size + _CRC.size
-KEPT_ROW_BYTES: Final = _KEPT_ROW.size + _CRC.size
+COMPACTED_ROW_BYTES: Final = _COMPACTED_ROW.size + _CRC.size
 RANGE_BYTES: Final = _RANGE.size
 
-Range = tuple[int, int]
-"""Offset and size of some of an entry's bytes."""
+ByteRange = tuple[int, int]
+"""Offset and size of a range of an entry's payload."""
 
-Part = tuple[int, bytes]
-"""Such bytes, with their offset."""
+Fragment = tuple[int, bytes]
+"""Offset and bytes of a range of an entry's payload."""
 
-Span = tuple[int, int]
-"""Entries from the first index on, and before the second."""
+IndexRange = tuple[int, int]
+"""A half-open range of log indexes: (first, end)."""
 
 _T = TypeVar("_T")
 
 
-class Seal(NamedTuple):
-    """Tells an entry's bytes from all others."""
+class Fingerprint(NamedTuple):
+    """Identifies the exact bytes of an entry."""
 
     term: int
     size: int
     crc: int
 
 
-class Head(msgspec.Struct, frozen=True, array_like=True):
-    """The beginning of a segment, written and synced before the file gets its name."""
+class SegmentHeader(msgspec.Struct, frozen=True, array_like=True):
+    """The start of a segment. It is written and synced before the file is renamed to `.log`."""
 
     number: int
-    """That of the file."""
+    """The number in the file's name."""
     salt: int
     first: int
-    """Index of its first entry. Entries from there on that are in older segments were replaced."""
+    """Index of the segment's first entry. It supersedes the entries from this index on in all older segments."""
     before_term: int
-    """Term of the entry before."""
+    """Term of the entry before `first`."""
     since: int
-    """First entry of the contiguous log: what older segments have before it does not belong to that."""
+    """Index at which the log last restarted. Earlier entries in older segments are not part of the contiguous log."""
     frame: int
-    """Number of its first frame. All frames before were durable when this was written."""
-    own: dict[str, bytes]
-    """The replica's own values."""
-    taken: tuple[int, int, int] | None = None
-    """The last state that was taken from another replica (`opening.Taken`), for when the saved state is gone."""
+    """Number of the segment's first frame. All earlier frames were durable when this header was written."""
+    metadata: dict[str, bytes]
+    """All local metadata."""
+    snapshot: tuple[int, int, int] | None = None
+    """The last installed snapshot (`recovery.InstalledSnapshot`), in case the checkpoint is lost."""
 
 
-class Tail(msgspec.Struct, frozen=True, array_like=True):
-    """The last page of a file that is complete."""
+class Footer(msgspec.Struct, frozen=True, array_like=True):
+    """The last page of a completed file."""
 
     number: int
-    rows_place: int
+    rows_position: int
     count: int
 
 
-class Cover(msgspec.Struct, frozen=True, array_like=True):
-    """The entries for which a kept file stands: what it has not of them is dead."""
+class Coverage(msgspec.Struct, frozen=True, array_like=True):
+    """The index ranges that a compacted file is responsible for. Anything in them that the file lacks is dead."""
 
-    spans: list[Span]
-    saved: int = 0
-    """Of what was taken from another replica: a state that needs it must have applied this entry."""
+    spans: list[IndexRange]
+    min_snapshot_index: int = 0
+    """For imported bodies: a snapshot that uses this file must have applied at least this entry."""
 
 
 class Frame(NamedTuple):
-    """A frame as it was read; `end` is where the next one begins."""
+    """A decoded frame. `end` is the position of the next frame."""
 
     number: int
     first: int
     commit: int
-    own: dict[str, bytes]
-    seals: list[Seal]
-    payloads_place: int
+    metadata: dict[str, bytes]
+    fingerprints: list[Fingerprint]
+    payloads_position: int
     end: int
 
 
 class CompactedRow(NamedTuple):
-    """The place of an entry's parts in a kept file."""
+    """The location of an entry's fragments in a compacted file."""
 
     entry: int
-    seal: Seal
-    place: int
-    parts: int
+    fingerprint: Fingerprint
+    position: int
+    fragments: int
 
 
-def up_to_page(size: int) -> int:
-    """`size`, rounded up to whole pages."""
+def round_up_to_page(size: int) -> int:
+    """Round `size` up to a whole number of pages."""
     return -size % PAGE_BYTES + size
 
 
 def entry_crc(index: int, term: int, payload: bytes | memoryview) -> int:
-    """The checksum in an entry's seal."""
-    return crc32(payload, crc32(_NAME.pack(index, term)))
+    """Compute the checksum in an entry's fingerprint."""
+    return crc32(payload, crc32(_NAME_FORMAT.pack(index, term)))
 
 
-def fingerprint_of(index: int, term: int, payload: bytes) -> Seal:
-    """The seal of an entry."""
-    return Seal(term, len(payload), entry_crc(index, term, payload))
+def fingerprint_of(index: int, term: int, payload: bytes) -> Fingerprint:
+    """Compute an entry's fingerprint."""
+    return Fingerprint(term, len(payload), entry_crc(index, term, payload))
 
 
-def encode_fingerprint(seal: Seal) -> bytes:
-    """A seal as the state has it."""
-    return _FRAME_ROW.pack(*seal)
+def encode_fingerprint(fingerprint: Fingerprint) -> bytes:
+    """Encode a fingerprint as it is stored in the state."""
+    return _FRAME_ROW.pack(*fingerprint)
 
 
-def decode_fingerprint(encoded: bytes) -> Seal:
-    """The seal that the state has."""
-    return Seal(*_FRAME_ROW.unpack(encoded))
+def decode_fingerprint(encoded: bytes) -> Fingerprint:
+    """Decode a fingerprint that is stored in the state."""
+    return Fingerprint(*_FRAME_ROW.unpack(encoded))
 
 
-def _salted(salt: int, place: int) -> int:
-    return crc32(_PLACE.pack(salt, place))
+def _salted(salt: int, position: int) -> int:
+    return crc32(_POSITION.pack(salt, position))
 
 
-# --- records: heads, tails and covers ---------------------------------------------------------------------------------
+# --- records: headers, footers and coverage ---------------------------------------------------------------------------
 
 
-def encode_record(record: Head | Tail | Cover, salt: int, place: int) -> bytes:
-    """A record in whole pages."""
+def encode_record(record: SegmentHeader | Footer | Coverage, salt: int, position: int) -> bytes:
+    """Encode a record, padded to whole pages."""
     data = msgspec.msgpack.encode(record)
-    sized = _RECORD.pack(len(data), crc32(data, _salted(salt, place))) + data
-    return sized.ljust(up_to_page(len(sized)), b"\0")
+    sized = _RECORD.pack(len(data), crc32(data, _salted(salt, position))) + data
+    return sized.ljust(round_up_to_page(len(sized)), b"\0")
 
 
-def decode_record(kind: type[_T], data: bytes | memoryview, salt: int, place: int) -> _T | None:
-    """The record with which `data` begins, or None if it is damaged."""
+def decode_record(kind: type[_T], data: bytes | memoryview, salt: int, position: int) -> _T | None:
+    """Decode the record at the start of `data`, or return None if it is damaged."""
     if len(data) < _RECORD.size:
         return None
     size, crc = _RECORD.unpack_from(data)
     encoded = data[_RECORD.size : _RECORD.size + size]
-    if size == 0 or len(encoded) != size or crc32(encoded, _salted(salt, place)) != crc:
+    if size == 0 or len(encoded) != size or crc32(encoded, _salted(salt, position)) != crc:
         return None
     return msgspec.msgpack.decode(encoded, type=kind)
 
@@ -184,106 +185,123 @@ def decode_record(kind: type[_T], data: bytes | memoryview, salt: int, place: in
 # --- frames -----------------------------------------------------------------------------------------------------------
 
 
-def frame_bytes(seals: list[Seal], own: bytes) -> int:
-    """Size of a frame in its file."""
-    return up_to_page(_FRAME.size + len(seals) * _FRAME_ROW.size + len(own) + sum([seal.size for seal in seals]))
+def frame_bytes(fingerprints: list[Fingerprint], metadata: bytes) -> int:
+    """Return the size of a frame on disk."""
+    return round_up_to_page(
+        _FRAME.size
+        + len(fingerprints) * _FRAME_ROW.size
+        + len(metadata)
+        + sum([fingerprint.size for fingerprint in fingerprints])
+    )
 
 
 def encode_frame(
-    salt: int, place: int, number: int, first: int, commit: int, seals: list[Seal], own: bytes
+    salt: int, position: int, number: int, first: int, commit: int, fingerprints: list[Fingerprint], metadata: bytes
 ) -> tuple[bytes, int]:
-    """All of a frame that stands before its payloads, and their place."""
-    rows = b"".join([_FRAME_ROW.pack(*seal) for seal in seals])
-    covered = _FRAME.pack(0, len(seals), len(own), number, first, commit)[_CRC.size :] + rows + own
-    return _CRC.pack(crc32(covered, _salted(salt, place))) + covered, place + _CRC.size + len(covered)
+    """Encode the part of a frame that precedes its payloads. Also returns the position of the payloads."""
+    rows = b"".join([_FRAME_ROW.pack(*fingerprint) for fingerprint in fingerprints])
+    covered = _FRAME.pack(0, len(fingerprints), len(metadata), number, first, commit)[_CRC.size :] + rows + metadata
+    return _CRC.pack(crc32(covered, _salted(salt, position))) + covered, position + _CRC.size + len(covered)
 
 
 def padding(end: int) -> bytes:
-    """The zeros between `end` and the next page."""
+    """Return the zeros that fill the space from `end` to the next page."""
     return _ZEROS[: -end % PAGE_BYTES]
 
 
-def resembles_frame(data: memoryview, place: int, number: int, first: int) -> bool:
-    """Whether the frame with this number and first entry was begun at `place`. One of the two may be damaged."""
-    if len(data) < place + _FRAME.size:
+def resembles_frame(data: memoryview, position: int, number: int, first: int) -> bool:
+    """Whether a frame with this number or first index was started at `position`. Either field may be damaged."""
+    if len(data) < position + _FRAME.size:
         return False
-    *_, found_number, found_first, _ = _FRAME.unpack_from(data, place)
+    *_, found_number, found_first, _ = _FRAME.unpack_from(data, position)
     return bool(found_number == number or found_first == first)
 
 
-def decode_frame(data: memoryview, salt: int, place: int) -> Frame | None:
-    """The frame at `place` of a segment, or None if there is none, or a damaged one. Payloads are not looked at."""
-    if len(data) < place + _FRAME.size:
+def decode_frame(data: memoryview, salt: int, position: int) -> Frame | None:
+    """Decode the frame at `position`, or return None if it is absent or damaged. Payloads are not verified."""
+    if len(data) < position + _FRAME.size:
         return None
-    crc, rows, own_bytes, number, first, commit = _FRAME.unpack_from(data, place)
-    own_place = place + _FRAME.size + rows * _FRAME_ROW.size
-    payloads_place = own_place + own_bytes
-    if payloads_place > len(data) or crc32(data[place + _CRC.size : payloads_place], _salted(salt, place)) != crc:
+    crc, rows, metadata_bytes, number, first, commit = _FRAME.unpack_from(data, position)
+    metadata_position = position + _FRAME.size + rows * _FRAME_ROW.size
+    payloads_position = metadata_position + metadata_bytes
+    if (
+        payloads_position > len(data)
+        or crc32(data[position + _CRC.size : payloads_position], _salted(salt, position)) != crc
+    ):
         return None
-    seals = [Seal(*row) for row in _FRAME_ROW.iter_unpack(data[place + _FRAME.size : own_place])]
-    own = msgspec.msgpack.decode(data[own_place:payloads_place], type=dict[str, bytes]) if own_bytes else {}
-    end = up_to_page(payloads_place + sum(seal.size for seal in seals))
-    return Frame(number, first, commit, own, seals, payloads_place, end)
+    fingerprints = [
+        Fingerprint(*row) for row in _FRAME_ROW.iter_unpack(data[position + _FRAME.size : metadata_position])
+    ]
+    metadata = (
+        msgspec.msgpack.decode(data[metadata_position:payloads_position], type=dict[str, bytes])
+        if metadata_bytes
+        else {}
+    )
+    end = round_up_to_page(payloads_position + sum(fingerprint.size for fingerprint in fingerprints))
+    return Frame(number, first, commit, metadata, fingerprints, payloads_position, end)
 
 
-# --- rows: the places of entries --------------------------------------------------------------------------------------
+# --- rows: the locations of entries -----------------------------------------------------------------------------------
 
 
-def encode_row(salt: int, index: int, seal: Seal, place: int) -> bytes:
-    """A row: seal and place of the entry at `index`."""
-    row = _ROW.pack(*seal, place)
+def encode_row(salt: int, index: int, fingerprint: Fingerprint, position: int) -> bytes:
+    """Encode a segment row: the fingerprint and position of the entry at `index`."""
+    row = _ROW.pack(*fingerprint, position)
     return row + _CRC.pack(crc32(row, _salted(salt, index)))
 
 
-def decode_row(salt: int, index: int, row: bytes) -> tuple[Seal, int] | None:
-    """Seal and place of the entry at `index`, or None if the row is damaged."""
+def decode_row(salt: int, index: int, row: bytes) -> tuple[Fingerprint, int] | None:
+    """Decode the fingerprint and position of the entry at `index`, or return None if the row is damaged."""
     if len(row) != ROW_BYTES or crc32(row[: _ROW.size], _salted(salt, index)) != _CRC.unpack_from(row, _ROW.size)[0]:
         return None
-    term, size, crc, place = _ROW.unpack_from(row)
-    return Seal(term, size, crc), place
+    term, size, crc, position = _ROW.unpack_from(row)
+    return Fingerprint(term, size, crc), position
 
 
 def encode_compacted_row(row: CompactedRow) -> bytes:
-    """A row of a kept file."""
-    packed = _KEPT_ROW.pack(row.entry, *row.seal, row.place, row.parts)
+    """Encode a row of a compacted file."""
+    packed = _COMPACTED_ROW.pack(row.entry, *row.fingerprint, row.position, row.fragments)
     return packed + _CRC.pack(crc32(packed))
 
 
-def decode_kept_row(row: bytes | memoryview) -> CompactedRow | None:
-    """A row of a kept file, or None if it is damaged."""
-    if len(row) != KEPT_ROW_BYTES or crc32(row[: _KEPT_ROW.size]) != _CRC.unpack_from(row, _KEPT_ROW.size)[0]:
+def decode_compacted_row(row: bytes | memoryview) -> CompactedRow | None:
+    """Decode a row of a compacted file, or return None if it is damaged."""
+    if (
+        len(row) != COMPACTED_ROW_BYTES
+        or crc32(row[: _COMPACTED_ROW.size]) != _CRC.unpack_from(row, _COMPACTED_ROW.size)[0]
+    ):
         return None
-    index, term, size, crc, place, parts = _KEPT_ROW.unpack_from(row)
-    return CompactedRow(index, Seal(term, size, crc), place, parts)
+    index, term, size, crc, position, fragments = _COMPACTED_ROW.unpack_from(row)
+    return CompactedRow(index, Fingerprint(term, size, crc), position, fragments)
 
 
-def kept_row_entry(row: bytes) -> int:
-    """The index of a row's entry, with which it begins."""
+def compacted_row_index(row: bytes) -> int:
+    """Return the entry index at the start of a row, without verifying the row."""
     return int.from_bytes(row[:8], "little")
 
 
-# --- pieces: what is kept of an entry ---------------------------------------------------------------------------------
+# --- fragments: the live parts of an entry ----------------------------------------------------------------------------
 
 
-def encode_fragments(parts: list[Part]) -> bytes:
-    """Parts of an entry's payload."""
-    table = [_RANGE.pack(offset, len(data), part_crc(offset, data)) for offset, data in parts]
-    return b"".join((*table, *(data for _, data in parts)))
+def encode_fragments(fragments: list[Fragment]) -> bytes:
+    """Encode fragments of an entry's payload, preceded by their table."""
+    table = [_RANGE.pack(offset, len(data), fragment_crc(offset, data)) for offset, data in fragments]
+    return b"".join((*table, *(data for _, data in fragments)))
 
 
 def decode_ranges(table: bytes | memoryview) -> list[tuple[int, int, int]]:
-    """Offset, size and checksum of each part in a piece, by its table."""
+    """Decode a fragment table into the offset, size and checksum of each fragment."""
     return list(_RANGE.iter_unpack(table))
 
 
 def decode_columns(table: bytes) -> tuple[array[int], array[int], array[int]]:
-    """The offsets, the sizes and the checksums of a piece's parts: far quicker for many thousands."""
+    """Decode a fragment table into arrays of offsets, sizes and checksums. Much faster for thousands of fragments."""
     numbers = array("I", table)
     if sys.byteorder == "big":
         numbers.byteswap()
     return numbers[0::3], numbers[1::3], numbers[2::3]
 
 
-def part_crc(offset: int, data: bytes | memoryview) -> int:
-    """The checksum of a part."""
+def fragment_crc(offset: int, data: bytes | memoryview) -> int:
+    """Compute a fragment's checksum."""
     return crc32(data, offset)

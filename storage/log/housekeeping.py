@@ -1,7 +1,6 @@
-"""Housekeeping: has the log's spares written, drops its dead files, and moves together what is left of others.
+"""Log maintenance: refills the pool of preallocated files, releases dead files, and schedules compaction.
 
-The tick calls `step` after each save of the state, and every second at least. All that takes long runs in background
-tasks.
+The tick calls `step` after each checkpoint, and at least once per second. Slow work runs in background tasks.
 """
 
 from __future__ import annotations
@@ -11,118 +10,131 @@ from math import inf
 from time import monotonic
 
 from trimaran.storage.base.background import BackgroundTask, Pace
-from trimaran.storage.log.compaction import Move
-from trimaran.storage.log.live_ranges import Living
+from trimaran.storage.log.compaction import Compaction
+from trimaran.storage.log.live_ranges import LiveRanges
 from trimaran.storage.log.log import DiskLog
 from trimaran.storage.log.preallocation import is_disk_full
 
-FILLING = Pace(16 << 20, 0.5)
-"""Pace at which spares are written, so that a backlog that grows fast is not written twice."""
+FILL_PACE = Pace(16 << 20, 0.5)
+"""Pace at which preallocated files are zero-filled. It is low so that a fast-growing backlog is not written twice."""
 
-MOVE_BYTES_MIN = 1 << 30
-"""Size of the files from which on it is worth while to look for mostly dead ones, as long as there is room."""
+COMPACTION_BYTES_MIN = 1 << 30
+"""Log size above which compaction looks for mostly dead files even when there is plenty of space."""
 
-SHORT = 5
-"""Room is short when less than a fifth of what the log has in files is left beside it, or less than twice what is kept
-free for acks: below that messages are refused."""
+LOW_SPACE_DIVISOR = 5
+"""Space is low when less than a fifth of the log's size is available, or less than twice the reserve for acks. Below
+the reserve itself, messages are rejected.
+"""
 
-SHARE_LOOKING, SHARE_GAINING, SHARE_SHORT = 0.05, 0.2, 0.5
-"""Share of a core that moves take: while there may be nothing to gain; while a backlog drains, with which they must
-keep up; and when room is short. Waiting does not count, or a busy node would give its room back minutes late."""
+SHARE_SEARCHING, SHARE_RECLAIMING, SHARE_LOW_SPACE = 0.05, 0.2, 0.5
+"""Fraction of a core that compaction may use: while searching for reclaimable space; while it has to keep up with a
+draining backlog; and when space is low. Only CPU time counts, or a busy node would reclaim space minutes late.
+"""
 
-REST_SHORT_S = 10.0
-"""Pause after a round of moves that has looked at all files and found nothing to gain, if room is short, …"""
+BACKOFF_LOW_SPACE_S = 10.0
+"""Delay after a sweep that measured every file and found nothing to reclaim, when space is low."""
 
-REST_S, REST_ROUNDS = 30.0, 4
-"""… and if it is not: so long at least, and so many times what the round took. Looking in vain then takes a hundredth
-of a core, whatever waits, and none while nothing is applied."""
+BACKOFF_S, BACKOFF_FACTOR = 30.0, 4
+"""The same delay when space is not low: at least `BACKOFF_S`, and `BACKOFF_FACTOR` times the sweep's duration.
+Fruitless sweeps then use 1 % of a core whatever the backlog, and none run while no entries are applied.
+"""
 
 
 @dataclass(slots=True)
-class _Round:
-    """Moves in a row that have found nothing to gain. `index`: the saved state's when the first of them began."""
+class _Sweep:
+    """Consecutive compaction runs that reclaimed nothing. `index` is the checkpoint index when the first started."""
 
     index: int
     began_s: float
-    looks: int = 0
+    runs: int = 0
     ended_s: float | None = None
-    """When all files had been looked at."""
+    """The time at which every file had been measured."""
 
 
 class Housekeeping:
-    """Looks after the room of one log."""
+    """Manages the disk space of one log."""
 
-    def __init__(self, log: DiskLog, living: Living, reserve_bytes: int) -> None:
-        """`reserve_bytes`: with less room than this messages are refused."""
-        self._log, self._living, self._reserve_bytes = log, living, reserve_bytes
+    def __init__(self, log: DiskLog, live: LiveRanges, reserve_bytes: int) -> None:
+        """`reserve_bytes` is the available space below which messages are rejected."""
+        self._log, self._live, self._reserve_bytes = log, live, reserve_bytes
         self._filling: BackgroundTask[None] | None = None
-        self._moving: tuple[BackgroundTask[None], Move] | None = None
-        self._round: _Round | None = None
-        self._has_gained = False
-        """Whether a move has gained anything since the last rest."""
+        self._compacting: tuple[BackgroundTask[None], Compaction] | None = None
+        self._sweep: _Sweep | None = None
+        self._has_reclaimed = False
+        """Whether compaction has reclaimed space since the last backoff."""
         self.compacted_bytes = 0
-        """Size of all files that moves have written."""
+        """Total size of the files that compaction has written."""
 
-    def step(self, room_bytes: int) -> None:
-        """Do what is due. `room_bytes`: how much the store may still grow. Raises `OSError`, `DamageError`."""
-        self._log.drop(self._living)
-        self._see_to_spares()
-        self._see_to_move(room_bytes)
+    def step(self, available_bytes: int) -> None:
+        """Do any work that is due. `available_bytes` is how much the store can still grow.
 
-    def _see_to_spares(self) -> None:
+        Raises `OSError` or `DamageError`.
+        """
+        self._log.drop(self._live)
+        self._refill_spares()
+        self._run_compaction(available_bytes)
+
+    def _refill_spares(self) -> None:
         if self._filling is not None and self._filling.ready:
             self._filling = None
         if self._filling is None and not self._log.spares.is_filled:
-            self._filling = BackgroundTask("log-spares", self._log.spares.fill, FILLING)
+            self._filling = BackgroundTask("log-spares", self._log.spares.fill, FILL_PACE)
 
-    def _see_to_move(self, room_bytes: int) -> None:
-        if self._moving is not None:
-            task, move = self._moving
-            if _is_over(task):
-                self._finish(move)
+    def _run_compaction(self, available_bytes: int) -> None:
+        if self._compacting is not None:
+            task, compaction = self._compacting
+            if _has_finished(task):
+                self._finish(compaction)
             return
         used_bytes = self._log.used_bytes
-        is_short = room_bytes < max(used_bytes // SHORT, 2 * self._reserve_bytes)
-        if (is_short or used_bytes > MOVE_BYTES_MIN) and not self._rests(is_short=is_short):
-            found = self._log.start_move(self._living, is_short=is_short)
+        is_low_on_space = available_bytes < max(used_bytes // LOW_SPACE_DIVISOR, 2 * self._reserve_bytes)
+        if (is_low_on_space or used_bytes > COMPACTION_BYTES_MIN) and not self._is_backing_off(
+            is_low_on_space=is_low_on_space
+        ):
+            found = self._log.start_compaction(self._live, is_low_on_space=is_low_on_space)
             if found is not None:
-                if self._round is None or self._round.ended_s is not None:
-                    self._round = _Round(self._living.index, monotonic())
-                share = SHARE_SHORT if is_short else SHARE_GAINING if self._has_gained else SHARE_LOOKING
-                self._moving = (BackgroundTask("log-move", found.run, Pace(inf, share, counts_waits=False)), found)
+                if self._sweep is None or self._sweep.ended_s is not None:
+                    self._sweep = _Sweep(self._live.index, monotonic())
+                share = (
+                    SHARE_LOW_SPACE if is_low_on_space else SHARE_RECLAIMING if self._has_reclaimed else SHARE_SEARCHING
+                )
+                self._compacting = (
+                    BackgroundTask("log-compaction", found.run, Pace(inf, share, counts_waits=False)),
+                    found,
+                )
 
-    def _finish(self, move: Move) -> None:
-        assert self._round is not None
-        self._moving = None
-        self._log.finish_move(move)
-        if move.kept is not None:
-            self.compacted_bytes += move.size
-            self._round, self._has_gained = None, True
+    def _finish(self, compaction: Compaction) -> None:
+        assert self._sweep is not None
+        self._compacting = None
+        self._log.finish_compaction(compaction)
+        if compaction.compacted is not None:
+            self.compacted_bytes += compaction.size
+            self._sweep, self._has_reclaimed = None, True
             return
-        self._round.looks += 1
-        if self._round.looks >= move.looks_for_all:
-            self._round.ended_s, self._has_gained = monotonic(), False
+        self._sweep.runs += 1
+        if self._sweep.runs >= compaction.runs_per_sweep:
+            self._sweep.ended_s, self._has_reclaimed = monotonic(), False
 
-    def _rests(self, *, is_short: bool) -> bool:
-        last = self._round
+    def _is_backing_off(self, *, is_low_on_space: bool) -> bool:
+        last = self._sweep
         if last is None or last.ended_s is None:
             return False
-        rested_s = monotonic() - last.ended_s
-        if is_short:
-            return rested_s < REST_SHORT_S
-        return rested_s < max(REST_S, REST_ROUNDS * (last.ended_s - last.began_s)) or self._living.index == last.index
+        idle_s = monotonic() - last.ended_s
+        if is_low_on_space:
+            return idle_s < BACKOFF_LOW_SPACE_S
+        return idle_s < max(BACKOFF_S, BACKOFF_FACTOR * (last.ended_s - last.began_s)) or self._live.index == last.index
 
     def close(self) -> None:
-        """End what runs, and wait for it."""
-        for task in (self._filling, self._moving and self._moving[0]):
+        """Cancel the background tasks and wait for them."""
+        for task in (self._filling, self._compacting and self._compacting[0]):
             if task is not None:
                 task.close()
                 task.join()
-        self._filling = self._moving = None
+        self._filling = self._compacting = None
 
 
-def _is_over(task: BackgroundTask[None]) -> bool:
-    """Whether a move has ended. That there was no room for it ends the move alone."""
+def _has_finished(task: BackgroundTask[None]) -> bool:
+    """Whether a compaction task has finished. A full disk ends only that compaction; other errors are raised."""
     try:
         return task.ready
     except OSError as error:

@@ -1,4 +1,4 @@
-"""The one question that the log asks the state: which bytes of which entries are still needed."""
+"""The log's only view of the state: which bytes of which entries are still needed."""
 
 from __future__ import annotations
 
@@ -6,21 +6,21 @@ from collections.abc import Iterator
 from typing import Protocol
 
 
-class Living(Protocol):
-    """The saved state, as of one moment. What is not needed in it will never be needed again.
+class LiveRanges(Protocol):
+    """The bytes that the last checkpoint needs. Bytes that it does not need will never be needed again.
 
-    NB: the open transaction must not be asked, for after a crash the state is the saved one.
+    Implementations must not consult the open transaction, because a crash reverts the state to the checkpoint.
     """
 
     @property
     def index(self) -> int:
-        """The last entry that this state has applied."""
+        """Index of the last entry applied in the checkpoint."""
 
     def first(self, index: int) -> int | None:
-        """The first entry from `index` on of which any byte is needed."""
+        """Return the first entry at or after `index` that has live bytes."""
 
     def ranges(self, first: int, end: int) -> Iterator[tuple[int, list[tuple[int, int]]]]:
-        """The entries `first` … `end - 1` of which anything is needed, each with its ranges (offset, size), in order.
+        """Yield each entry in `first` … `end - 1` that has live bytes, with its ranges (offset, size), in order.
 
-        Bytes are read later within one of these ranges.
+        Every later read of the entry falls within one of these ranges.
         """

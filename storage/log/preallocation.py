@@ -1,8 +1,8 @@
-"""Files made in advance: the log's next segments, and its reserve on a full disk.
+"""Preallocated files ("spares"): the log's future segments, and its reserve when the disk is full.
 
-Each has its blocks, so that writing it needs no room. The next one was also written before: then a write changes
-nothing in the file system's own records, and its sync takes a third less time. What is in a spare means nothing: it
-becomes a segment by a new head, under which nothing old in it checks.
+A spare's blocks are already allocated, so writing to it needs no free space. The next spare to be used has also been
+written once. A write then changes no file-system metadata, which makes its sync a third faster. A spare's contents are
+meaningless: it becomes a segment through a new header with a new salt, under which no old frame is valid.
 """
 
 from __future__ import annotations
@@ -14,59 +14,59 @@ from itertools import count
 
 from trimaran.storage.base.background import Pause
 from trimaran.storage.log.files import Files
-from trimaran.storage.log.format import up_to_page
+from trimaran.storage.log.format import round_up_to_page
 
-SPARE = "spare"
+SPARE_SUFFIX = "spare"
 
 _ZEROS = bytes(1 << 20)
 
 
 def is_disk_full(error: OSError) -> bool:
-    """Whether the disk, or this user's share of it, is full."""
+    """Whether the error means that the disk is full or the user's quota is exhausted."""
     return error.errno in (errno.ENOSPC, errno.EDQUOT)
 
 
-class Spares:
-    """The spare files. They are taken and given by the tick's thread, and may be filled in another."""
+class SparePool:
+    """The pool of preallocated files. The tick's thread takes and recycles them; `fill` may run in another thread."""
 
     def __init__(self, files: Files, numbers: count[int], size: int, wanted: int) -> None:
-        """`wanted` spares of `size` bytes shall be there. `numbers` are for names, and come once."""
+        """Maintain `wanted` files of `size` bytes. `numbers` yields unique numbers for their names."""
         self._files = files
         self._names = deque[str]()
-        """Those that were written before come first, …"""
+        """Names of the spares. Those that have been written before come first."""
         self._written = 0
-        """… and there are so many of them."""
-        self._unfit = deque[tuple[str, int]]()
-        """Files of other sizes, with their bytes, that are yet to be removed."""
+        """Number of spares that have been written before."""
+        self._wrong_size = deque[tuple[str, int]]()
+        """Names and sizes of recycled files that have the wrong size and await removal."""
         self._numbers = numbers
         self._size = size
         self._wanted = wanted
 
     @property
     def missing(self) -> int:
-        """Number of spares that are wanted but not there; less than 0 if there are too many. If `fill` does not help,
-        the disk is full."""
+        """How many spares are missing; negative for a surplus. If `fill` cannot replace them, the disk is full."""
         return self._wanted - len(self._names)
 
     @property
     def used_bytes(self) -> int:
-        """Size of all spares, and of what is yet to be removed."""
+        """Total size of the spares and of the files awaiting removal."""
         return min(len(self._names), self._wanted) * self._size + self.surplus_bytes
 
     @property
     def surplus_bytes(self) -> int:
-        """Size of what `fill` will remove."""
-        return max(0, -self.missing) * self._size + sum(size for _, size in tuple(self._unfit))
+        """Total size of the files that `fill` will remove."""
+        return max(0, -self.missing) * self._size + sum(size for _, size in tuple(self._wrong_size))
 
     def take(self, size: int, *, leave: int) -> tuple[str, int]:
-        """Name and bytes of a file of at least `size`, for the caller to write, to sync and to rename.
+        """Return the name and size of a file of at least `size` bytes, for the caller to write, sync and rename.
 
-        If only `leave` spares are there they stay, as long as there is room for a new file. So moving, which makes
-        room, has a file when ticks have used all others. Raises `OSError` when there is neither.
+        The last `leave` spares are used only if a new file cannot be created. Compaction, which frees space, therefore
+        still has a file when ticks have used all the others. Raises `OSError` if there is neither a spare nor free
+        space.
         """
         if size <= self._size and len(self._names) > leave:
             return self._take(), self._size
-        size = max(up_to_page(size), self._size)
+        size = max(round_up_to_page(size), self._size)
         name = self._new_name()
         try:
             self._files.create(name, size)
@@ -80,10 +80,10 @@ class Spares:
         self._written = max(0, self._written - 1)
         return self._names.popleft()
 
-    def give(self, files: Iterable[tuple[str, int]]) -> None:
-        """Make spares of files (name, bytes) that are not needed any more.
+    def recycle(self, files: Iterable[tuple[str, int]]) -> None:
+        """Turn files that are no longer needed, given as (name, size), into spares.
 
-        To remove a file takes some 20 ms, and dozens may come at once: what is too much is left to `fill`.
+        Removing a file takes about 20 ms and dozens may arrive together, so any surplus is left for `fill` to remove.
         """
         reused: list[str] = []
         for name, size in files:
@@ -92,25 +92,24 @@ class Spares:
             if size == self._size:
                 reused.append(new_name)
             else:
-                self._unfit.append((new_name, size))
-        self._files.sync_names()  # before they are written: a crash must not find new contents under an old name
+                self._wrong_size.append((new_name, size))
+        self._files.sync_names()  # before any write: recovery must not find new contents under an old name
         self._names.extendleft(reused)
         self._written += len(reused)
 
     @property
     def is_filled(self) -> bool:
-        """Whether there is nothing to do for `fill`."""
-        return self.missing == 0 and self._written > 0 and not self._unfit
+        """Whether `fill` has nothing to do."""
+        return self.missing == 0 and self._written > 0 and not self._wrong_size
 
     def fill(self, pause: Pause) -> None:
-        """Remove what is too much. Make spares until there are enough, or no room, and write one if none was written
-        before.
+        """Remove surplus files, create missing spares while space allows, and zero-fill one if none has been written.
 
-        That may take seconds: run it in the background.
+        This can take seconds, so run it in the background.
         """
-        while self._unfit:
-            self._files.remove(self._unfit[0][0])
-            self._unfit.popleft()
+        while self._wrong_size:
+            self._files.remove(self._wrong_size[0][0])
+            self._wrong_size.popleft()
             pause(0)
         while self.missing < 0:
             self._files.remove(self._names.pop())
@@ -124,7 +123,7 @@ class Spares:
                     raise
                 return
             self._names.append(name)
-        if not self._written and len(self._names) > 2:  # the others are there meanwhile
+        if not self._written and len(self._names) > 2:  # the others stay available in the meantime
             name = self._names.pop()
             try:
                 self._write(name, pause)
@@ -134,10 +133,10 @@ class Spares:
 
     def _write(self, name: str, pause: Pause) -> None:
         file = self._files.open(name)
-        for place in range(0, self._size, len(_ZEROS)):
-            file.pwritev([_ZEROS[: self._size - place]], place)
+        for position in range(0, self._size, len(_ZEROS)):
+            file.pwritev([_ZEROS[: self._size - position]], position)
             file.sync()
             pause(len(_ZEROS))
 
     def _new_name(self) -> str:
-        return f"{next(self._numbers):08}.{SPARE}"
+        return f"{next(self._numbers):08}.{SPARE_SUFFIX}"

@@ -1,10 +1,12 @@
-"""Dropping files that stand for no entry any more.
+"""Finds log files that no longer hold any needed entry.
 
-A range of entries is forgotten when the saved state needs nothing of it, which is final, has applied all of it, and
-replication will not ask for it. Entries may also have been replaced by a later segment, or moved.
+A range of entries is removed from the file index when the checkpoint has applied all of it and needs none of its bytes
+(which is irreversible), and replication will not ask for it. A file also loses entries when a later segment replaces
+them, or when they are compacted.
 
-A file that is left with nothing goes, unless it is being moved. Entries that it had replaced may still lie in an older
-segment: no start takes them for the log's, since they do not lead to the segments that follow (`Homes.unbroken_from`).
+A file with no entries left is released, unless a compaction is reading it. Entries that it had replaced may still exist
+in an older segment. Recovery never mistakes them for part of the log, because they do not connect to the later segments
+(`FileIndex.contiguous_start`).
 """
 
 from __future__ import annotations
@@ -12,35 +14,38 @@ from __future__ import annotations
 from collections.abc import Set
 from itertools import islice
 
-from trimaran.storage.log.file_index import Home, Homes
-from trimaran.storage.log.live_ranges import Living
+from trimaran.storage.log.file_index import FileIndex, LogFile
+from trimaran.storage.log.live_ranges import LiveRanges
 
 STEPS_MAX = 64
-"""Ranges looked at in one go: each asks the state once."""
+"""Ranges examined per step. Each costs one lookup in the state."""
 
 
-class Dropping:
-    """Goes round the files, some at a time, so that no tick looks at thousands."""
+class Reclaimer:
+    """Cycles through the files a few at a time, so that no tick examines thousands."""
 
-    def __init__(self, homes: Homes) -> None:
-        self._homes = homes
+    def __init__(self, file_index: FileIndex) -> None:
+        self._file_index = file_index
         self._next = 0
-        self.moving: Set[Home] = frozenset()
-        """Files that are being moved."""
+        self.compacting: Set[LogFile] = frozenset()
+        """Files that a running compaction reads."""
 
-    def step(self, living: Living, first_index: int) -> list[Home]:
-        """Forget what is dead among the next ranges, and return the files that may go. They are no homes any more."""
-        limit = min(living.index + 1, first_index)
-        ranges = list(islice(self._homes.spans(self._next), STEPS_MAX))
+    def step(self, live: LiveRanges, first_index: int) -> list[LogFile]:
+        """Remove dead ranges among the next few from the index, and return the files that can be released.
+
+        The returned files are no longer in the index.
+        """
+        limit = min(live.index + 1, first_index)
+        ranges = list(islice(self._file_index.spans(self._next), STEPS_MAX))
         self._next = ranges[-1][1] if len(ranges) == STEPS_MAX and ranges[-1][1] < limit else 0
         for first, end, _ in ranges:
-            if end <= limit and (living.first(first) or end) >= end:
-                self._homes.forget(first, end)
+            if end <= limit and (live.first(first) or end) >= end:
+                self._file_index.forget(first, end)
         return self._take_empty()
 
-    def _take_empty(self) -> list[Home]:
-        needed = {home for _, _, home in self._homes.spans()} | self.moving
-        empty = [file for file in self._homes.files if file not in needed]
+    def _take_empty(self) -> list[LogFile]:
+        needed = {file for _, _, file in self._file_index.spans()} | self.compacting
+        empty = [file for file in self._file_index.files if file not in needed]
         if empty:
-            self._homes.files = [file for file in self._homes.files if file in needed]
+            self._file_index.files = [file for file in self._file_index.files if file in needed]
         return empty

@@ -1,20 +1,21 @@
-"""Recovery: finds out what of the log is whole, what is torn, and what is damaged. Nothing is changed.
+"""Recovery: determines which parts of the log are intact, torn or damaged. It modifies nothing.
 
-Completed segments are taken as they are. The newest is synced, read from the disk and scanned, for that is all that a
-crash can have caught. The next frame begins a segment, whose head says where this one ended. Only while spares are
-missing does it follow the last frame, if all is in order (`Opened.may_go_on`).
+Completed segments are trusted without being read. Only the newest segment can have been affected by a crash, so it is
+synced, read from the disk and scanned. The next frame normally starts a new segment, whose header records where this
+one ended. Frames are appended to the old segment only if preallocated files are missing and recovery found no problem
+(`RecoveredLog.can_append`).
 
-    the last frame does not check, and nothing follows     torn: its sync never returned, and the log ends before it
-    bytes of an entry do not match its seal                damaged, with a name: others can be asked for these bytes
-    a frame is missing, and the saved state has all of it  the same, for the state knows the seals of what it needs
-    a frame is missing otherwise                           `has_lost_data`: the replica cannot say what it has promised
+    the last frame is invalid, and nothing follows    torn: its sync never returned, and the log ends before it
+    a payload does not match its fingerprint          a damaged entry, which can be requested from other replicas
+    a frame is missing, but fully checkpointed        the same, since the state has the fingerprints that it needs
+    any other frame is missing                        `has_lost_data`: the replica cannot tell what it acknowledged
 
-A state that was taken from another replica says so. If this log did not have that state's last entry, it begins anew
-after it: what older segments have from there on counts for nothing, and of what they have before it, what was taken
-takes the place.
+The checkpoint records whether the state came from a snapshot. If the log did not contain the snapshot's last entry, it
+restarts after that entry. Later entries in older segments are then ignored, and for earlier entries the imported files
+take precedence.
 
-That a frame had been durable is shown by any later one, by the head of a later segment, or by the saved state. Only for
-the very last frame there may be no witness, if it was damaged before anything followed.
+Any later frame, the header of a later segment, or the checkpoint proves that a frame was once durable. Only the very
+last frame can lack such a witness, if it was damaged before anything else was written.
 """
 
 from __future__ import annotations
@@ -25,208 +26,241 @@ from dataclasses import dataclass, field
 from itertools import count
 from typing import NamedTuple
 
+import msgspec
+
 from trimaran.storage.base.protocols import DamageError
-from trimaran.storage.log.compacted_file import KEPT, TAKEN, Kept, open_kept
-from trimaran.storage.log.file_index import Homes
+from trimaran.storage.log.compacted_file import COMPACTED_SUFFIX, IMPORTED_SUFFIX, CompactedFile, open_compacted
+from trimaran.storage.log.file_index import FileIndex
 from trimaran.storage.log.files import Files
-from trimaran.storage.log.format import Head, Seal
-from trimaran.storage.log.preallocation import SPARE
-from trimaran.storage.log.segment import LOG, UNKNOWN, Scan, Segment, open_complete, read_head, scan, segment_name
+from trimaran.storage.log.format import Fingerprint, SegmentHeader
+from trimaran.storage.log.preallocation import SPARE_SUFFIX
+from trimaran.storage.log.segment import (
+    SEGMENT_SUFFIX,
+    UNKNOWN,
+    LogSegment,
+    Scan,
+    open_completed,
+    read_header,
+    scan,
+    segment_name,
+)
 
-_NAME = re.compile(rf"(\d+)\.({LOG}|{KEPT}|{TAKEN}|{SPARE})")
+_NAME_FORMAT = re.compile(rf"(\d+)\.({SEGMENT_SUFFIX}|{COMPACTED_SUFFIX}|{IMPORTED_SUFFIX}|{SPARE_SUFFIX})")
 
 
-class Taken(NamedTuple):
-    """A state that was taken from another replica, and with which the log began anew."""
+class InstalledSnapshot(NamedTuple):
+    """An installed snapshot after which the log restarted."""
 
     number: int
-    """Files with smaller numbers were there before."""
+    """A file number. Files with lower numbers predate the installation."""
     last_index: int
-    """The last entry that it had applied."""
+    """Index of the last entry applied in the snapshot."""
     last_term: int
 
 
-@dataclass(frozen=True)
-class Saved:
-    """The saved state's knowledge of the log. It was saved when frame `frame` was durable."""
+class Checkpoint(msgspec.Struct, frozen=True):
+    """The description of the log that is stored with a checkpoint. Frame number `frame` was durable at that time.
+
+    It is encoded as a map, so the stored field names must not change.
+    """
 
     index: int = 0
-    """The last entry that it has applied."""
+    """Index of the last applied entry."""
     term: int = 0
-    """That entry's term."""
+    """Term of that entry."""
     frame: int = 0
-    own: Mapping[str, bytes] = field(default_factory=dict)
-    """The replica's own values as of that frame."""
-    taken: Taken | None = None
-    """The last state that was taken from another replica."""
-    before: tuple[int, int] = (0, 0)
-    """Index and term of the entry after which the contiguous log began. Older ones may be damaged, or mended."""
+    metadata: Mapping[str, bytes] = msgspec.field(default_factory=dict, name="own")
+    """The local metadata as of `frame`."""
+    snapshot: InstalledSnapshot | None = msgspec.field(default=None, name="taken")
+    """The last snapshot after which the log restarted."""
+    before_first: tuple[int, int] = msgspec.field(default=(0, 0), name="before")
+    """The (index, term) of the entry before the contiguous log. Older entries may be damaged or repaired."""
 
 
-NOTHING = Saved()
-"""A state that was never saved."""
+NO_CHECKPOINT = Checkpoint()
+"""The checkpoint of a state that has never been written."""
 
 
 @dataclass
-class Opened:
-    """The log as it was found."""
+class RecoveredLog:
+    """The result of recovery."""
 
     numbers: count[int]
-    """For the names of new files."""
-    homes: Homes = field(default_factory=Homes)
-    newest: Segment | None = None
-    taken_state: Taken | None = None
+    """Yields the numbers of new files."""
+    file_index: FileIndex = field(default_factory=FileIndex)
+    newest: LogSegment | None = None
+    snapshot: InstalledSnapshot | None = None
     since: int = 1
-    """The entry with which the log last began anew."""
+    """Index at which the log last restarted."""
     first_index: int = 1
     before_term: int = 0
-    """Term of the entry before the first."""
+    """Term of the entry before `first_index`."""
     next_index: int = 1
     frame: int = 0
     """Number of the last frame."""
     commit_index: int = 0
-    own: dict[str, bytes] = field(default_factory=dict)
-    damaged: dict[int, Seal] = field(default_factory=dict)
-    """Entries known to be damaged, by their seals; `UNKNOWN` where not even that is left."""
+    metadata: dict[str, bytes] = field(default_factory=dict)
+    damaged: dict[int, Fingerprint] = field(default_factory=dict)
+    """Fingerprints of the damaged entries by index; `UNKNOWN` if the fingerprint is lost too."""
     has_lost_data: bool = False
     was_torn: bool = False
     unreadable: list[str] = field(default_factory=list)
-    """Files that do not even say what they hold. They are left alone."""
-    taken: list[Kept] = field(default_factory=list)
-    """Bodies that came from other replicas for a state that has not come yet."""
+    """Files whose header or footer is damaged, so that their contents are unknown. They are left untouched."""
+    imported: list[CompactedFile] = field(default_factory=list)
+    """Bodies received from other replicas for a snapshot that is not installed yet."""
     unused: list[tuple[str, int]] = field(default_factory=list)
-    """Spares, and what was about to become a segment when the process ended, with their bytes."""
+    """Names and sizes of the preallocated files, and of segments that have a header but no frame."""
 
     @property
-    def may_go_on(self) -> bool:
-        """Whether frames may be appended to the newest segment: all is in order, and its head tells of this log."""
+    def can_append(self) -> bool:
+        """Whether frames may be appended to the newest segment: nothing is wrong, and its header is still current."""
         if self.newest is None or self.has_lost_data or self.was_torn or self.damaged or self.unreadable:
             return False
-        head = self.newest.head
-        return head.since == self.since and (self.taken_state is None or self.taken_state.number < head.number)
+        header = self.newest.header
+        return header.since == self.since and (self.snapshot is None or self.snapshot.number < header.number)
 
 
-def open_log(files: Files, saved: Saved) -> Opened:
-    """Find out what is there."""
+def recover_log(files: Files, checkpoint: Checkpoint) -> RecoveredLog:
+    """Scan the folder and reconstruct the log."""
     sizes = files.sizes()
-    names = sorted((int(parts[1]), parts[2], name) for name in sizes if (parts := _NAME.fullmatch(name)))
-    taken_number = 0 if saved.taken is None else saved.taken.number  # there may be no file any more that had it
-    found = Opened(count(max(names[-1][0] + 1 if names else 1, taken_number)))
-    found.unused = [(name, sizes[name]) for _, kind, name in names if kind == SPARE]
-    _open_kept(files, sizes, names, TAKEN, found.taken.append, found)
-    scans = _open_segments(files, sizes, [number for number, kind, _ in names if kind == LOG], saved, found)
-    has_holes = bool(found.unreadable) or any(scanned.is_cut_short for _, scanned in scans)
-    _open_kept(files, sizes, names, KEPT, found.homes.add_kept, found)
+    names = sorted(
+        (int(fragments[1]), fragments[2], name) for name in sizes if (fragments := _NAME_FORMAT.fullmatch(name))
+    )
+    snapshot_number = 0 if checkpoint.snapshot is None else checkpoint.snapshot.number  # no file may have this number
+    found = RecoveredLog(count(max(names[-1][0] + 1 if names else 1, snapshot_number)))
+    found.unused = [(name, sizes[name]) for _, kind, name in names if kind == SPARE_SUFFIX]
+    _open_compacted_files(files, sizes, names, IMPORTED_SUFFIX, found.imported.append, found)
+    scans = _open_segments(
+        files, sizes, [number for number, kind, _ in names if kind == SEGMENT_SUFFIX], checkpoint, found
+    )
+    has_damaged_files = bool(found.unreadable) or any(scanned.is_truncated for _, scanned in scans)
+    _open_compacted_files(files, sizes, names, COMPACTED_SUFFIX, found.file_index.add_compacted, found)
     for segment, scanned in scans:
-        found.damaged |= {i: seal for i, seal in scanned.damaged.items() if found.homes.find(i) is segment}
-    _bound(saved, found, has_holes)
+        found.damaged |= {
+            i: fingerprint for i, fingerprint in scanned.damaged.items() if found.file_index.find(i) is segment
+        }
+    _set_log_bounds(checkpoint, found, has_damaged_files)
     return found
 
 
-def _open_kept(
+def _open_compacted_files(
     files: Files,
     sizes: dict[str, int],
     names: list[tuple[int, str, str]],
     kind: str,
-    add: Callable[[Kept], None],
-    found: Opened,
+    add: Callable[[CompactedFile], None],
+    found: RecoveredLog,
 ) -> None:
     for number, each, name in names:
         if each == kind:
             try:
-                add(open_kept(files, number, sizes[name], kind))
+                add(open_compacted(files, number, sizes[name], kind))
             except DamageError:
                 found.unreadable.append(name)
 
 
 def _open_segments(
-    files: Files, sizes: dict[str, int], numbers: list[int], saved: Saved, found: Opened
-) -> list[tuple[Segment, Scan]]:
-    """Open the segments, the newest first, since each says where the one before ended. Returns what was scanned."""
-    segments: list[Segment] = []
-    scans: list[tuple[Segment, Scan]] = []
-    newest: Head | None = None
-    durable = saved.frame
+    files: Files, sizes: dict[str, int], numbers: list[int], checkpoint: Checkpoint, found: RecoveredLog
+) -> list[tuple[LogSegment, Scan]]:
+    """Open the segments, and return those that had to be scanned.
+
+    The newest goes first, because each header records where the previous segment ended.
+    """
+    segments: list[LogSegment] = []
+    scans: list[tuple[LogSegment, Scan]] = []
+    newest: SegmentHeader | None = None
+    durable = checkpoint.frame
     for number in reversed(numbers):
         name = segment_name(number)
-        head = read_head(files, number)
-        if head is None:
+        header = read_header(files, number)
+        if header is None:
             found.unreadable.append(name)
             found.has_lost_data = found.has_lost_data or not segments
             continue
-        segment = open_complete(files, head, sizes[name]) if segments else None
+        segment = open_completed(files, header, sizes[name]) if segments else None
         if segment is None:
-            files.open(name).sync()  # what only the page cache has becomes durable, or is not believed
-            scanned = scan(files.read_disk(name), head, durable)
+            files.open(name).sync()  # trust data in the page cache only once it is durable
+            scanned = scan(files.read_disk(name), header, durable)
             found.was_torn |= scanned.is_torn and not segments
-            if not scanned.frames and durable < head.frame:
-                found.unused.append((name, sizes[name]))  # a head without a frame promises nothing
+            if not scanned.frames and durable < header.frame:
+                found.unused.append((name, sizes[name]))  # without a frame, nothing in it was acknowledged
             else:
-                segment = Segment(files, head, sizes[name], scanned.end, scanned.rows, scanned.place)
+                segment = LogSegment(files, header, sizes[name], scanned.end, scanned.rows, scanned.position)
                 scans.append((segment, scanned))
-                newest = newest or head
+                newest = newest or header
         if segment is not None:
             segments.append(segment)
-        durable = head.frame - 1
-    found.taken_state = saved.taken or (Taken(*newest.taken) if newest and newest.taken else None)
-    _settle(list(reversed(segments)), found.taken_state, found)
-    found.own, found.frame = dict(saved.own), saved.frame
+        durable = header.frame - 1
+    found.snapshot = checkpoint.snapshot or (
+        InstalledSnapshot(*newest.snapshot) if newest and newest.snapshot else None
+    )
+    _build_file_index(list(reversed(segments)), found.snapshot, found)
+    found.metadata, found.frame = dict(checkpoint.metadata), checkpoint.frame
     if newest is not None:
-        _read_newest(newest, *scans[0], saved, found)
+        _read_newest(newest, *scans[0], checkpoint, found)
     else:
-        found.has_lost_data = found.has_lost_data or saved.frame > 0
+        found.has_lost_data = found.has_lost_data or checkpoint.frame > 0
     return scans
 
 
-def _settle(segments: list[Segment], taken: Taken | None, found: Opened) -> None:
-    """Make the segments the homes of their entries, and what was taken with a state that of older ones."""
-    older = 0 if taken is None else sum(segment.head.number < taken.number for segment in segments)
+def _build_file_index(segments: list[LogSegment], snapshot: InstalledSnapshot | None, found: RecoveredLog) -> None:
+    """Add the segments to the file index. Files imported for `snapshot` override the segments that predate it."""
+    older = 0 if snapshot is None else sum(segment.header.number < snapshot.number for segment in segments)
     for segment in segments[:older]:
-        found.homes.add_segment(segment)
-    if taken is not None:
-        for kept in found.taken:
-            if kept.number < taken.number:
-                found.homes.add_kept(kept)
-        found.taken = [kept for kept in found.taken if kept.number > taken.number]
+        found.file_index.add_segment(segment)
+    if snapshot is not None:
+        for compacted in found.imported:
+            if compacted.number < snapshot.number:
+                found.file_index.add_compacted(compacted)
+        found.imported = [compacted for compacted in found.imported if compacted.number > snapshot.number]
     for segment in segments[older:]:
-        found.homes.add_segment(segment)
+        found.file_index.add_segment(segment)
 
 
-def _read_newest(head: Head, segment: Segment, scanned: Scan, saved: Saved, found: Opened) -> None:
-    """Take from the newest segment's head and frames what is not in the saved state yet."""
+def _read_newest(
+    header: SegmentHeader, segment: LogSegment, scanned: Scan, checkpoint: Checkpoint, found: RecoveredLog
+) -> None:
+    """Recover from the newest segment's header and frames whatever is newer than the checkpoint."""
     found.newest, found.next_index = segment, segment.end
-    found.has_lost_data = found.has_lost_data or scanned.is_cut_short or scanned.missing_frame > saved.frame
-    if saved.frame < head.frame:
-        found.own, found.frame = dict(head.own), head.frame - 1
+    found.has_lost_data = found.has_lost_data or scanned.is_truncated or scanned.missing_frame > checkpoint.frame
+    if checkpoint.frame < header.frame:
+        found.metadata, found.frame = dict(header.metadata), header.frame - 1
     for frame in scanned.frames:
         if frame.number > found.frame:
-            found.own |= frame.own
+            found.metadata |= frame.metadata
             found.frame = frame.number
         found.commit_index = frame.commit
 
 
-def _bound(saved: Saved, found: Opened, has_holes: bool) -> None:
-    """Settle where the contiguous log begins and ends."""
-    is_older = found.newest is not None and saved.taken is not None and found.newest.head.number < saved.taken.number
-    if found.newest is None or is_older or saved.index >= found.next_index:
-        found.since = found.first_index = found.next_index = saved.index + 1
-        found.before_term = saved.term
+def _set_log_bounds(checkpoint: Checkpoint, found: RecoveredLog, has_damaged_files: bool) -> None:
+    """Determine where the contiguous log starts and ends."""
+    is_older = (
+        found.newest is not None
+        and checkpoint.snapshot is not None
+        and found.newest.header.number < checkpoint.snapshot.number
+    )
+    if found.newest is None or is_older or checkpoint.index >= found.next_index:
+        found.since = found.first_index = found.next_index = checkpoint.index + 1
+        found.before_term = checkpoint.term
     else:
-        found.since = found.newest.head.since
-        found.first_index = found.homes.unbroken_from(found.since)
-        if found.first_index <= saved.before[0] + 1:
-            found.first_index, found.before_term = saved.before[0] + 1, saved.before[1]
+        found.since = found.newest.header.since
+        found.first_index = found.file_index.contiguous_start(found.since)
+        if found.first_index <= checkpoint.before_first[0] + 1:
+            found.first_index, found.before_term = checkpoint.before_first[0] + 1, checkpoint.before_first[1]
         else:
-            found.before_term = _term_before(found.homes, found.first_index)
-    has_unknown = any(saved.index < index and seal == UNKNOWN for index, seal in found.damaged.items())
-    has_gap = saved.index + 1 < found.first_index and has_holes  # without holes, only the state is lost
+            found.before_term = _term_before(found.file_index, found.first_index)
+    has_unknown = any(
+        checkpoint.index < index and fingerprint == UNKNOWN for index, fingerprint in found.damaged.items()
+    )
+    # A gap without damaged files means that only the state was lost.
+    has_gap = checkpoint.index + 1 < found.first_index and has_damaged_files
     found.has_lost_data = found.has_lost_data or has_unknown or has_gap
-    found.commit_index = max(saved.index, min(found.commit_index, found.next_index - 1))
+    found.commit_index = max(checkpoint.index, min(found.commit_index, found.next_index - 1))
 
 
-def _term_before(homes: Homes, index: int) -> int:
-    """The term of the entry before the contiguous log, which begins with a segment, or after a mended entry."""
-    oldest = homes.find(index)
-    assert isinstance(oldest, Segment)
-    seal = None if oldest.first == index else homes.fingerprint(index - 1) or oldest.fingerprint(index - 1)
-    return oldest.head.before_term if seal is None else seal.term
+def _term_before(file_index: FileIndex, index: int) -> int:
+    """Return the term of the entry before the contiguous log, which starts at a segment or after a repaired entry."""
+    oldest = file_index.find(index)
+    assert isinstance(oldest, LogSegment)
+    fingerprint = None if oldest.first == index else file_index.fingerprint(index - 1) or oldest.fingerprint(index - 1)
+    return oldest.header.before_term if fingerprint is None else fingerprint.term

@@ -1,7 +1,7 @@
-"""One segment: frames are appended to it, entries are read from it, and its frames are found again after a crash.
+"""One log segment: appending frames, reading entries, and scanning the frames after a crash.
 
-While a segment is being written, its rows (where each entry lies) are in memory. It is *completed* when the next one
-begins: then the rows stand behind its frames, and a look costs one small read.
+While a segment is being written, its rows (the location of each entry) are kept in memory. It is *completed* when the
+next segment starts: the rows are written after the frames, and a lookup then costs one small read.
 """
 
 from __future__ import annotations
@@ -16,15 +16,15 @@ from trimaran.storage.base.background import Pause, in_steps, no_pause
 from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.log.files import File, Files, read, read_whole
 from trimaran.storage.log.format import (
-    FRAMES_PLACE,
+    FIRST_FRAME_POSITION,
     PAGE_BYTES,
     ROW_BYTES,
+    ByteRange,
+    Fingerprint,
+    Footer,
+    Fragment,
     Frame,
-    Head,
-    Part,
-    Range,
-    Seal,
-    Tail,
+    SegmentHeader,
     decode_frame,
     decode_record,
     decode_row,
@@ -35,171 +35,186 @@ from trimaran.storage.log.format import (
     frame_bytes,
     padding,
     resembles_frame,
-    up_to_page,
+    round_up_to_page,
 )
 
-UNKNOWN = Seal(0, 0, 0)
-"""Stands in the rows for an entry of which nothing is known any more. No entry has it: even that of an empty one of
-term 0 has a checksum."""
+UNKNOWN = Fingerprint(0, 0, 0)
+"""Placeholder for an entry whose fingerprint is lost. No real entry has this value: even an empty entry of term 0 has a
+non-zero checksum.
+"""
 
-ALL = 1 << 63
+ALL_FRAMES = 1 << 63
 """Greater than the number of any frame."""
 
-HEAD_PLACES = (0, PAGE_BYTES)
+HEADER_POSITIONS = (0, PAGE_BYTES)
 
 LATEST_ROWS = 256
-"""Entries whose rows stay decoded: those that are about to be applied, and whose messages are about to be received."""
+"""Number of recent entries whose rows are cached. They are about to be applied, and their messages received."""
 
-LOG = "log"
+SEGMENT_SUFFIX = "log"
 
 
 def segment_name(number: int) -> str:
-    """The file of segment `number`."""
-    return f"{number:08}.{LOG}"
+    """Return the file name of segment `number`."""
+    return f"{number:08}.{SEGMENT_SUFFIX}"
 
 
-class Segment:
-    """Entries `first` … `end - 1`, in the order in which they were appended."""
+class LogSegment:
+    """A file with the entries `first` … `end - 1`, in the order in which they were appended."""
 
-    def __init__(self, files: Files, head: Head, size: int, end: int, rows: bytearray | None, place: int) -> None:
-        """`rows` are in memory until the segment is completed, and `place` is where its frames end; then they are
-        read from `place`."""
-        self.name = segment_name(head.number)
-        self.head = msgspec.structs.replace(head, own={})  # there may be thousands
-        self.first = head.first
+    def __init__(
+        self, files: Files, header: SegmentHeader, size: int, end: int, rows: bytearray | None, position: int
+    ) -> None:
+        """`position` is the end of the frames. `rows` is None for a completed segment, whose rows start at
+        `position`.
+        """
+        self.name = segment_name(header.number)
+        self.header = msgspec.structs.replace(header, metadata={})  # saves memory: there may be thousands of segments
+        self.first = header.first
         self.end = end
         self.size = size
         self.live_bytes = 0
-        """Bytes that were still needed when a move last counted them: they only become fewer."""
-        self.counted = 0
-        """The number of that move; 0 for none."""
+        """Live bytes when compaction last measured the file. The true number can only decrease."""
+        self.measured_by = 0
+        """Number of the compaction that measured it, or 0."""
         self._files = files
         self._rows = rows
-        self._place = place
-        self._latest: dict[int, tuple[Seal, int]] = {}
+        self._position = position
+        self._latest: dict[int, tuple[Fingerprint, int]] = {}
 
     # --- writing ------------------------------------------------------------------------------------------------------
 
     @staticmethod
-    def begin(file: File, head: Head) -> None:
-        """Write the head of a file that is about to become a segment, twice, and make it durable."""
-        file.evict()  # the old contents are cached in large pieces, and each small frame would make a whole one dirty
-        file.pwritev([encode_record(head, 0, place) for place in HEAD_PLACES], 0)
+    def begin(file: File, header: SegmentHeader) -> None:
+        """Write both copies of the header to a file that is about to become a segment, and sync."""
+        file.evict()  # The old contents are cached in large folios, and each small frame would dirty a whole one.
+        file.pwritev([encode_record(header, 0, position) for position in HEADER_POSITIONS], 0)
         file.sync()
 
     @staticmethod
-    def needed_bytes(seals: list[Seal], own: bytes) -> int:
-        """Bytes of a segment that holds nothing but this frame."""
-        return FRAMES_PLACE + frame_bytes(seals, own) + _closing_bytes(len(seals))
+    def needed_bytes(fingerprints: list[Fingerprint], metadata: bytes) -> int:
+        """Return the size of a segment that holds only this frame."""
+        return FIRST_FRAME_POSITION + frame_bytes(fingerprints, metadata) + _trailer_bytes(len(fingerprints))
 
-    def has_room(self, seals: list[Seal], own: bytes) -> bool:
-        """Whether one more frame fits, with the rows that will follow."""
-        closing = _closing_bytes(self.end - self.first + len(seals))
-        return self._place + frame_bytes(seals, own) + closing <= self.size
+    def has_space_for(self, fingerprints: list[Fingerprint], metadata: bytes) -> bool:
+        """Whether one more frame fits, leaving space for the rows and the footer."""
+        trailer = _trailer_bytes(self.end - self.first + len(fingerprints))
+        return self._position + frame_bytes(fingerprints, metadata) + trailer <= self.size
 
-    def append(self, number: int, commit: int, seals: list[Seal], payloads: list[bytes], own: bytes) -> None:
+    def append(
+        self, number: int, commit: int, fingerprints: list[Fingerprint], payloads: list[bytes], metadata: bytes
+    ) -> None:
         """Write one frame. It is durable after `sync`."""
-        assert self._rows is not None, "the segment is complete"
-        before, place = encode_frame(self.head.salt, self._place, number, self.end, commit, seals, own)
-        begun = self._place
-        for seal in seals:
-            self._rows += encode_row(self.head.salt, self.end, seal, place)
-            self._latest[self.end] = (seal, place)
+        assert self._rows is not None, "the segment is already completed"
+        before, position = encode_frame(
+            self.header.salt, self._position, number, self.end, commit, fingerprints, metadata
+        )
+        begun = self._position
+        for fingerprint in fingerprints:
+            self._rows += encode_row(self.header.salt, self.end, fingerprint, position)
+            self._latest[self.end] = (fingerprint, position)
             self._latest.pop(self.end - LATEST_ROWS, None)
             self.end += 1
-            place += seal.size
-        self._files.open(self.name).pwritev([before, *payloads, padding(place)], begun)
-        self._place = up_to_page(place)
+            position += fingerprint.size
+        self._files.open(self.name).pwritev([before, *payloads, padding(position)], begun)
+        self._position = round_up_to_page(position)
 
     def sync(self) -> None:
         """Make all frames durable."""
         self._files.open(self.name).sync()
 
     def complete(self) -> None:
-        """Write the rows behind the frames, and sync. Nothing is appended any more."""
-        assert self._rows is not None, "the segment is complete"
-        file, number = self._files.open(self.name), self.head.number
-        tail_place = self.size - PAGE_BYTES
-        file.pwritev([self._rows], self._place)
-        file.pwritev([encode_record(Tail(number, self._place, self.end - self.first), self.head.salt, 0)], tail_place)
+        """Write the rows and the footer, and sync. Nothing can be appended afterwards."""
+        assert self._rows is not None, "the segment is already completed"
+        file, number = self._files.open(self.name), self.header.number
+        footer_position = self.size - PAGE_BYTES
+        file.pwritev([self._rows], self._position)
+        file.pwritev(
+            [encode_record(Footer(number, self._position, self.end - self.first), self.header.salt, 0)], footer_position
+        )
         file.sync()
         self._rows, self._latest = None, {}
 
     # --- reading ------------------------------------------------------------------------------------------------------
 
-    def fingerprint(self, index: int) -> Seal | None:
-        """The seal of the entry at `index`, or None if it is not here."""
+    def fingerprint(self, index: int) -> Fingerprint | None:
+        """Return the fingerprint of the entry at `index`, or None if the segment does not have it."""
         return self._row(index)[0] if self.first <= index < self.end else None
 
-    def seals(self, first: int, end: int) -> Iterator[tuple[int, Seal]]:
-        """Yield those of the entries `first` … `end - 1` that are here, in order, with their seals."""
+    def fingerprints(self, first: int, end: int) -> Iterator[tuple[int, Fingerprint]]:
+        """Yield the index and fingerprint of each entry in `first` … `end - 1` that is present, in order."""
         for index in range(max(first, self.first), min(end, self.end)):
             with suppress(DamageError):
                 yield index, self._row(index)[0]
 
     def read(self, index: int, offset: int, size: int) -> bytes:
-        """Bytes of an entry that is here. They are not checked."""
+        """Read bytes of an entry in this segment, without verifying them."""
         return read(self._files, self.name, size, self._row(index)[1] + offset, index)
 
-    def entry(self, index: int) -> tuple[Seal, bytes]:
-        """An entry that is here, held against its seal."""
-        seal, place = self._row(index)
-        payload = read(self._files, self.name, seal.size, place, index)
-        if entry_crc(index, seal.term, payload) != seal.crc:
+    def entry(self, index: int) -> tuple[Fingerprint, bytes]:
+        """Read an entry in this segment and verify it against its fingerprint."""
+        fingerprint, position = self._row(index)
+        payload = read(self._files, self.name, fingerprint.size, position, index)
+        if entry_crc(index, fingerprint.term, payload) != fingerprint.crc:
             raise DamageError(f"log entry {index} does not match its checksum", [index])
-        return seal, payload
+        return fingerprint, payload
 
-    def checked(self, index: int, ranges: list[Range]) -> tuple[Seal, list[Part]]:
-        """Ranges of an entry, and its seal. The whole entry was held against that."""
-        seal, payload = self.entry(index)
-        return seal, [(offset, payload[offset : offset + size]) for offset, size in ranges]
+    def checked(self, index: int, ranges: list[ByteRange]) -> tuple[Fingerprint, list[Fragment]]:
+        """Return an entry's fingerprint and the given ranges, after verifying the whole entry."""
+        fingerprint, payload = self.entry(index)
+        return fingerprint, [(offset, payload[offset : offset + size]) for offset, size in ranges]
 
-    def check(self, pause: Pause = no_pause) -> dict[int, Seal]:
-        """Read all frames from the disk. Returns the entries that are damaged, by their seals."""
-        scanned = scan(read_whole(self._files, self.name, self._place), self.head, ALL, pause)
+    def check(self, pause: Pause = no_pause) -> dict[int, Fingerprint]:
+        """Verify all frames on disk, and return the fingerprints of damaged entries by index."""
+        scanned = scan(read_whole(self._files, self.name, self._position), self.header, ALL_FRAMES, pause)
         return scanned.damaged | dict.fromkeys(range(scanned.end, self.end), UNKNOWN)
 
-    def _row(self, index: int) -> tuple[Seal, int]:
+    def _row(self, index: int) -> tuple[Fingerprint, int]:
         if (latest := self._latest.get(index)) is not None:
             return latest
         if index >= self.end:
             raise DamageError(f"log entry {index} is missing", [index])
-        place, rows = (index - self.first) * ROW_BYTES, self._rows  # a background task may read while it is completed
+        position, rows = (
+            (index - self.first) * ROW_BYTES,
+            self._rows,
+        )  # Read `_rows` once: a background task may get here while the segment is being completed.
         if rows is None:
-            row = read(self._files, self.name, ROW_BYTES, self._place + place, index)
+            row = read(self._files, self.name, ROW_BYTES, self._position + position, index)
         else:
-            row = bytes(rows[place : place + ROW_BYTES])
-        found = decode_row(self.head.salt, index, row)
-        if found is None and rows is None:  # the frames have it too
-            self._rows = scan(read_whole(self._files, self.name), self.head, ALL).rows
+            row = bytes(rows[position : position + ROW_BYTES])
+        found = decode_row(self.header.salt, index, row)
+        if found is None and rows is None:  # rebuild the rows from the frames
+            self._rows = scan(read_whole(self._files, self.name), self.header, ALL_FRAMES).rows
             return self._row(index)
         if found is None or found[0] == UNKNOWN:
-            raise DamageError(f"nothing is known any more of log entry {index}", [index])
+            raise DamageError(f"the frame that held log entry {index} is damaged", [index])
         return found
 
 
-def _closing_bytes(entries: int) -> int:
-    """Size of the rows and the tail."""
-    return up_to_page(entries * ROW_BYTES) + PAGE_BYTES
+def _trailer_bytes(entries: int) -> int:
+    """Return the size of the rows and the footer."""
+    return round_up_to_page(entries * ROW_BYTES) + PAGE_BYTES
 
 
-def read_head(files: Files, number: int) -> Head | None:
-    """The head of a segment, or None if both copies are damaged."""
+def read_header(files: Files, number: int) -> SegmentHeader | None:
+    """Read a segment's header, or return None if both copies are damaged."""
     name = segment_name(number)
-    for place in HEAD_PLACES:
+    for position in HEADER_POSITIONS:
         with suppress(DamageError):
-            head = decode_record(Head, read(files, name, PAGE_BYTES, place), 0, place)
-            if head is not None and head.number == number:
-                return head
+            header = decode_record(SegmentHeader, read(files, name, PAGE_BYTES, position), 0, position)
+            if header is not None and header.number == number:
+                return header
     return None
 
 
-def open_complete(files: Files, head: Head, size: int) -> Segment | None:
-    """The segment as it was completed, or None if it was not."""
+def open_completed(files: Files, header: SegmentHeader, size: int) -> LogSegment | None:
+    """Open a completed segment, or return None if it has no valid footer."""
     with suppress(DamageError):
-        tail = decode_record(Tail, read(files, segment_name(head.number), PAGE_BYTES, size - PAGE_BYTES), head.salt, 0)
-        if tail is not None and tail.number == head.number:
-            return Segment(files, head, size, head.first + tail.count, None, tail.rows_place)
+        footer = decode_record(
+            Footer, read(files, segment_name(header.number), PAGE_BYTES, size - PAGE_BYTES), header.salt, 0
+        )
+        if footer is not None and footer.number == header.number:
+            return LogSegment(files, header, size, header.first + footer.count, None, footer.rows_position)
     return None
 
 
@@ -207,82 +222,82 @@ def open_complete(files: Files, head: Head, size: int) -> Segment | None:
 
 
 class Scan(NamedTuple):
-    """The contents of a segment, by its frames."""
+    """The result of scanning a segment's frames."""
 
     frames: list[Frame]
     rows: bytearray
     end: int
     """Index after the last entry."""
-    place: int
-    """The end of the frames in the file."""
-    damaged: dict[int, Seal]
-    """Entries whose bytes are not what was written; `UNKNOWN` where not even the seal is left."""
+    position: int
+    """Position of the end of the frames."""
+    damaged: dict[int, Fingerprint]
+    """Fingerprints of the damaged entries by index; `UNKNOWN` if the fingerprint is lost too."""
     missing_frame: int
-    """Number of the last frame that had been durable and was not found, though a later one was; 0 if there is none."""
-    is_cut_short: bool
-    """Whether entries, or frames that had been durable, are missing at the end."""
+    """Number of the last frame that is missing although a later one was found, or 0."""
+    is_truncated: bool
+    """Whether entries, or frames that were durable, are missing at the end."""
     is_torn: bool
-    """Whether remains of one more frame follow the last."""
+    """Whether the remains of another frame follow the last valid one."""
 
 
-def scan(data: memoryview, head: Head, durable: int, pause: Pause = no_pause) -> Scan:
-    """Find the frames in a segment's bytes. All up to number `durable` are known to have been durable.
+def scan(data: memoryview, header: SegmentHeader, durable: int, pause: Pause = no_pause) -> Scan:
+    """Find the frames in a segment's bytes. Frames up to number `durable` are known to have been durable.
 
-    A frame is written only when the one before is durable. So a frame that does not check is *torn*, its sync never
-    returned, if nothing follows it; and if anything does, it was durable, and the disk has damaged it.
+    A frame is written only after the previous one is durable. An invalid frame with nothing after it is therefore
+    *torn*: its sync never returned. If anything follows it, it was durable and the disk has damaged it since.
     """
     step = in_steps(pause)
-    frames = _frames(data, head, step)
+    frames = _frames(data, header, step)
     if frames:
         durable = max(durable, frames[-1].number - 1)
         if frames[-1].number > durable and _damaged(data, frames[-1]):
-            frames.pop()  # torn: its head came to the disk, some of its payload did not
-    rows, end, number = bytearray(), head.first, head.frame
-    damaged: dict[int, Seal] = {}
+            frames.pop()  # torn: the start of the frame reached the disk, but not all of its payloads
+    rows, end, number = bytearray(), header.first, header.frame
+    damaged: dict[int, Fingerprint] = {}
     missing_frame = 0
     for frame in frames:
         if frame.number > number:
             missing_frame = frame.number - 1
-        while frame.seals and end < frame.first:
-            rows += encode_row(head.salt, end, UNKNOWN, 0)
+        while frame.fingerprints and end < frame.first:
+            rows += encode_row(header.salt, end, UNKNOWN, 0)
             damaged[end] = UNKNOWN
             end += 1
-        place = frame.payloads_place
-        for seal in frame.seals:
-            rows += encode_row(head.salt, end, seal, place)
-            place += seal.size
+        position = frame.payloads_position
+        for fingerprint in frame.fingerprints:
+            rows += encode_row(header.salt, end, fingerprint, position)
+            position += fingerprint.size
             end += 1
         damaged |= _damaged(data, frame)
-        step(frame.end - frame.payloads_place)
+        step(frame.end - frame.payloads_position)
         number = frame.number + 1
-    place = frames[-1].end if frames else FRAMES_PLACE
-    is_cut_short = number <= durable or (bool(frames) and frames[-1].first > end)
+    position = frames[-1].end if frames else FIRST_FRAME_POSITION
+    is_truncated = number <= durable or (bool(frames) and frames[-1].first > end)
     return Scan(
-        frames, rows, end, place, damaged, missing_frame, is_cut_short, resembles_frame(data, place, number, end)
+        frames, rows, end, position, damaged, missing_frame, is_truncated, resembles_frame(data, position, number, end)
     )
 
 
-def _frames(data: memoryview, head: Head, step: Pause) -> list[Frame]:
-    """All frames that check, whatever lies between them."""
+def _frames(data: memoryview, header: SegmentHeader, step: Pause) -> list[Frame]:
+    """Return all valid frames, skipping any invalid pages between them."""
     found: list[Frame] = []
-    place, number, index = FRAMES_PLACE, head.frame, head.first
-    while place < len(data):
+    position, number, index = FIRST_FRAME_POSITION, header.frame, header.first
+    while position < len(data):
         step(0)
-        frame = decode_frame(data, head.salt, place)
+        frame = decode_frame(data, header.salt, position)
         if frame is None or frame.number < number or frame.first < index:
-            place += PAGE_BYTES
+            position += PAGE_BYTES
             continue
         found.append(frame)
-        place, number, index = frame.end, frame.number + 1, frame.first + len(frame.seals)
+        position, number, index = frame.end, frame.number + 1, frame.first + len(frame.fingerprints)
     return found
 
 
-def _damaged(data: memoryview, frame: Frame) -> dict[int, Seal]:
-    """The entries of a frame whose payloads do not match their seals."""
-    found: dict[int, Seal] = {}
-    place = frame.payloads_place
-    for index, seal in enumerate(frame.seals, frame.first):
-        if entry_crc(index, seal.term, data[place : place + seal.size]) != seal.crc:
-            found[index] = seal
-        place += seal.size
+def _damaged(data: memoryview, frame: Frame) -> dict[int, Fingerprint]:
+    """Return the entries of a frame whose payloads do not match their fingerprints."""
+    found: dict[int, Fingerprint] = {}
+    position = frame.payloads_position
+    for index, fingerprint in enumerate(frame.fingerprints, frame.first):
+        if entry_crc(index, fingerprint.term, data[position : position + fingerprint.size]) != fingerprint.crc:
+            found[index] = fingerprint
+        position += fingerprint.size
     return found

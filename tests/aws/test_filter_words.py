@@ -40,4 +40,4 @@ def test_what_has_words_of_its_own() -> None:
     assert check_policy("{", "body").startswith("failed to parse JSON.\n at the filter: ")
     many = {"a": {"b": {"c": ["1", "2", "3", "4"]}}, "d": {"e": ["1", "2", "3"]}, "f": ["1", "2", "3"]}
     assert check_policy(json.dumps(many), "body") == "Filter policy is too complex"
-    assert check_policy(json.dumps({"a": [{"cidr": "x"}]}), "body").startswith("/a/0/cidr: a network is needed here")
+    assert check_policy(json.dumps({"a": [{"cidr": "x"}]}), "body").startswith("/a/0/cidr: expected a network")

@@ -63,13 +63,13 @@ def no_checksums() -> None:
     from unittest.mock import ANY
 
     from trimaran.storage import block
-    from trimaran.storage.database import lmdb_live_ranges, lmdb_state, lmdb_tables, scrubbing, snapshots
+    from trimaran.storage.database import lmdb_live_ranges, lmdb_state, lmdb_tables, scrubbing, snapshot_install
     from trimaran.storage.log import compacted_file, segment
 
-    for module in (lmdb_live_ranges, lmdb_state, lmdb_tables, scrubbing, snapshots):
+    for module in (lmdb_live_ranges, lmdb_state, lmdb_tables, scrubbing, snapshot_install):
         setattr(module, "check_value", lambda key, stored: bytes(stored[4:]))  # noqa: B010
     setattr(segment, "entry_crc", lambda index, term, payload: ANY)  # noqa: B010
-    setattr(compacted_file, "part_crc", lambda offset, data: ANY)  # noqa: B010
+    setattr(compacted_file, "fragment_crc", lambda offset, data: ANY)  # noqa: B010
     setattr(block, "crc32", lambda data, start=0: 0)  # noqa: B010
 
 

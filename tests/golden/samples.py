@@ -147,9 +147,9 @@ def of_log_files() -> dict[str, str]:
     seal = form.fingerprint_of(5, 2, b"payload")
     parts = {
         "entry fingerprint": form.encode_fingerprint(seal),
-        "head": form.encode_record(form.Head(3, salt, 5, 1, 4, 9, {"term": b"\x02"}, (1, 2, 3)), salt, 0),
-        "tail": form.encode_record(form.Tail(3, 12288, 1), salt, place),
-        "cover": form.encode_record(form.Cover([(1, 4), (6, 9)], 8), salt, place),
+        "head": form.encode_record(form.SegmentHeader(3, salt, 5, 1, 4, 9, {"term": b"\x02"}, (1, 2, 3)), salt, 0),
+        "tail": form.encode_record(form.Footer(3, 12288, 1), salt, place),
+        "cover": form.encode_record(form.Coverage([(1, 4), (6, 9)], 8), salt, place),
         "frame": form.encode_frame(salt, place, 9, 5, 4, [seal], b"\x80")[0],
         "row": form.encode_row(salt, 5, seal, place),
         "compacted row": form.encode_compacted_row(form.CompactedRow(5, seal, place, 2)),

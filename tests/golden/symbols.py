@@ -107,9 +107,9 @@ STORED = {
     "record: topic": records.Topic,
     "record: usage": records.Usage,
     "file: identity": identity.Identity,
-    "file: segment head": log_format.Head,
-    "file: segment tail": log_format.Tail,
-    "file: compacted cover": log_format.Cover,
+    "file: segment head": log_format.SegmentHeader,
+    "file: segment tail": log_format.Footer,
+    "file: compacted cover": log_format.Coverage,
 }
 """Types whose bytes are stored. Outcomes are among them: sessions and idempotency records hold them encoded."""
 

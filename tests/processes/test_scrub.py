@@ -115,7 +115,7 @@ async def test_disks_that_rot_are_found_and_repaired_and_nothing_is_lost(tmp_pat
         os.truncate(file, 3 * 4096)  # more than pages at its end that are free
         cluster.nodes[leader].start()
         await repaired(cluster, silent, leader)
-        assert "is cut short" in cluster.nodes[leader].log.read_text()
+        assert "is truncated" in cluster.nodes[leader].log.read_text()
         await cluster.same_digest()
 
         found = await scrubs(cluster, leader)

@@ -32,10 +32,10 @@ pytestmark = [
 HABITS = Habits(producers=2, consumers=2, queues=("q", "f"), fifo_queues=("f",), pause_s=0.05, work_s=0.02)
 HOLD_SNAPSHOT = """
 import os
-from trimaran.storage.database.snapshots import IncomingState
+from trimaran.storage.database.snapshot_install import DiskSnapshotInstaller
 
-checked = IncomingState.checked.fget
-IncomingState.checked = property(lambda install: not os.path.exists({flag!r}) and checked(install))
+checked = DiskSnapshotInstaller.checked.fget
+DiskSnapshotInstaller.checked = property(lambda install: not os.path.exists({flag!r}) and checked(install))
 """
 """A `sitecustomize` module that keeps a node from installing a snapshot while a file exists."""
 

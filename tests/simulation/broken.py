@@ -99,7 +99,7 @@ class TornDisk(Disk):
         store = self.store
         super().stop()
         if store is not None and store._writing:
-            self._rest.saved.records = dict(store._state.values)
+            self._rest.checkpoint.records = dict(store._state.values)
 
 
 def _read_unchecked(store: WornStore, index: int, offset: int, size: int) -> bytes:
@@ -120,7 +120,7 @@ def _flipped(payload: bytes) -> bytes:
 
 def _copy_of_later(store: DiskStore) -> SlowCopy:
     """A copy of the saved state that says it has what is applied since."""
-    saved = store._saved()
+    saved = store._last_checkpoint()
     saved.applied = store.applied
     return SlowCopy(store, saved)
 
@@ -236,7 +236,7 @@ BROKEN: dict[str, Variant] = {
     "never-syncs": Variant(disk=UnsyncedDisk),
     "releases-early": Variant(patches={Outbox: {"send": _send_early}}),
     "installs-unchecked": Variant(
-        patches={DiskStore: {"start_body_read": _give_half}, MemoryStore: {"_lacks": lambda self, saved: False}}
+        patches={DiskStore: {"start_body_read": _give_half}, MemoryStore: {"_lacks_bodies": lambda self, saved: False}}
     ),
     "copies-of-later": Variant(patches={DiskStore: {"start_snapshot": _copy_of_later}}),
     "hears-old-connections": Variant(

@@ -90,15 +90,15 @@ class Disk:
     def meta(self, name: str) -> bytes | None:
         """A durable value, whether anything runs or not."""
         if self.store is not None:
-            return self.store._own.committed().get(name)
-        return None if self._rest is None else self._rest.own.get(name)
+            return self.store._metadata.committed().get(name)
+        return None if self._rest is None else self._rest.metadata.get(name)
 
     @property
     def checkpoint_index(self) -> int:
         """The last entry applied in the saved state, whether anything runs or not."""
         if self.store is not None:
             return self.store.checkpoint_index
-        return 0 if self._rest is None else self._rest.saved.applied[0]
+        return 0 if self._rest is None else self._rest.checkpoint.applied[0]
 
     def flip(self, share: float) -> None:
         """Bits change in a share of the journal's entries. What has no checksum of its own is left as it is."""
@@ -208,7 +208,7 @@ class DiskStore(MemoryStore):
     def _load(self, contents: Any) -> None:
         super()._load(contents)
         self.digest = 0
-        for record in contents.saved.records.items():
+        for record in contents.checkpoint.records.items():
             self.digest ^= hash(record)
 
     def _step(self, *, brings_entries: bool = False) -> None:
@@ -261,7 +261,7 @@ class DiskStore(MemoryStore):
         self._step()
         super().begin()
 
-    def _is_save_due(self) -> bool:
+    def _is_checkpoint_due(self) -> bool:
         return self.checkpoint_index == 0 or self._disk.rng.random() < self._disk.save_chance
 
     def commit(self, committed_index: int = 0) -> None:
@@ -280,7 +280,7 @@ class DiskStore(MemoryStore):
     def start_snapshot(self) -> SlowCopy:
         self._step()
         self._watch.copied(self)
-        return SlowCopy(self, self._saved())
+        return SlowCopy(self, self._last_checkpoint())
 
     def start_body_read(self, after: int, size: int) -> SlowBodies:
         self._step()

@@ -33,7 +33,7 @@ class LaggingStore(MemoryStore):
         super().__init__()
         self._rng = rng
 
-    def _is_save_due(self) -> bool:
+    def _is_checkpoint_due(self) -> bool:
         return self.checkpoint_index == 0 or self._rng.random() < SAVE_CHANCE
 
     def crashed(self) -> LaggingStore:

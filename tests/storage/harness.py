@@ -30,14 +30,14 @@ PIECE_BYTES = 10_000
 class LaggingStore(MemoryStore):
     """Saves the state only when it must."""
 
-    def _is_save_due(self) -> bool:
+    def _is_checkpoint_due(self) -> bool:
         return False
 
 
 class LaggingSaving(CheckpointPolicy):
     """The same for the disk."""
 
-    def changed(self, changes: int, now_s: float) -> None:
+    def record_changes(self, changes: int, now_s: float) -> None:
         pass
 
 
@@ -52,7 +52,7 @@ class Place:
     def _open(self) -> DiskStore:
         store = DiskStore(self.directory, bytes_max=self.bytes_max)
         if self._lags:
-            store._saving = LaggingSaving()
+            store._checkpoint_policy = LaggingSaving()
         return store
 
     def reopen(self) -> Store:

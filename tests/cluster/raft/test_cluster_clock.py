@@ -193,7 +193,7 @@ def test_a_new_leader_goes_on_where_a_majority_has_come_to() -> None:
 
 def test_all_start_anew_with_an_old_state_and_no_lease_is_from_the_future(monkeypatch: pytest.MonkeyPatch) -> None:
     """The last entry tells the time, which the leader has not applied again when it begins to lead."""
-    monkeypatch.setattr(MemoryStore, "_is_save_due", lambda store: store.checkpoint_index == 0)
+    monkeypatch.setattr(MemoryStore, "_is_checkpoint_due", lambda store: store.checkpoint_index == 0)
     trio = MemoryCluster()
     busy(trio)
     for _ in range(100):

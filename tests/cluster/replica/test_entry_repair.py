@@ -270,7 +270,7 @@ def test_a_last_frame_that_was_acknowledged_and_looks_torn_is_missed_by_the_lead
     wrong, crashed = follower(ward), ward.directory / "crashed"
     store = ward.lifecycles[wrong].store
     assert store is not None
-    store._housekeeping.close()  # no file comes or goes while they are copied
+    store._space.housekeeping.close()  # no file comes or goes while they are copied
     with pytest.MonkeyPatch.context() as patch:  # nothing follows the frame
         patch.setattr(disk_store, "time", SimpleNamespace(monotonic=lambda: 0.0))
         ward.do(PutQueue("the very last", QueueSettings()))

@@ -72,7 +72,7 @@ def test_who_is_cut_off_shows_what_it_had_and_how_long_ago_that_was() -> None:
 
 def test_a_replica_that_starts_alone_shows_all_that_it_knew_to_be_committed(monkeypatch: pytest.MonkeyPatch) -> None:
     """Its saved state is older. It waits for no leader to tell it again."""
-    monkeypatch.setattr(MemoryStore, "_is_save_due", lambda store: False)
+    monkeypatch.setattr(MemoryStore, "_is_checkpoint_due", lambda store: False)
     trio, _, (lonely, _other) = started()
     for _ in range(5):
         send(trio)

@@ -26,10 +26,10 @@ from trimaran.cluster.replica.reset import ROUND_S, ResetPoll
 from trimaran.cluster.replica.scrub import ScrubCounters, ScrubSettings
 from trimaran.cluster.replica.side_files import DamageRecord, read_damage_record, write_members
 from trimaran.cluster.replica.stub import RepairStub
-from trimaran.storage.base.disk import DAMAGED_FOLDER, STORE
+from trimaran.storage.base.disk import DAMAGED_FOLDER, STATE, STORE
 from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.block import BadChecksumError, encode_block, messages_in
-from trimaran.storage.database.disk_store import STATE, DiskStore
+from trimaran.storage.database.disk_store import DiskStore
 from trimaran.storage.keys import ACCESS, SHARD_KEY
 from trimaran.storage.operations.access_keys import CreateAccessKey
 from trimaran.storage.operations.entry import encode_item
@@ -581,7 +581,7 @@ def test_a_single_replica_does_not_start_on_a_store_that_cannot_be_opened(tmp_pa
     ward.stop("a")
     path = state_of(ward.path("a"))
     cut_short(path)
-    with pytest.raises(DamageError, match="cut short"):
+    with pytest.raises(DamageError, match="truncated"):
         ward.start("a")
 
 

@@ -90,7 +90,9 @@ def test_a_pass_reads_everything_everywhere_and_the_next_comes_an_interval_later
 
 def test_states_that_are_saved_now_and_then_are_digested_at_the_same_index(monkeypatch: pytest.MonkeyPatch) -> None:
     saves = random.Random(1)
-    monkeypatch.setattr(MemoryStore, "_is_save_due", lambda store: store.checkpoint_index == 0 or saves.random() < 0.03)
+    monkeypatch.setattr(
+        MemoryStore, "_is_checkpoint_due", lambda store: store.checkpoint_index == 0 or saves.random() < 0.03
+    )
     trio = filled()
     for number in range(10):
         trio.do(PutQueue(f"r{number}", QueueSettings()))

@@ -7,7 +7,7 @@ import threading
 import pytest
 
 from trimaran.storage.base import background
-from trimaran.storage.base.background import FULL, PAUSE_S, BackgroundTask, Pace, Pause, StoppedError
+from trimaran.storage.base.background import PAUSE_S, UNTHROTTLED, BackgroundTask, Pace, Pause, StoppedError
 
 
 class Clock:
@@ -32,7 +32,7 @@ class Clock:
 @pytest.mark.parametrize(
     ("pace", "step_s", "step_bytes", "rests_s"),
     [
-        (FULL, 0.01, 1000, PAUSE_S),
+        (UNTHROTTLED, 0.01, 1000, PAUSE_S),
         (Pace(1000, 1.0), 0.0, 50, 0.05),
         (Pace(1e9, 0.1), 0.01, 50, 0.09),
         (Pace(1e9, 0.5), 0.01, 50, 0.01),
@@ -81,13 +81,13 @@ def test_work_ends_when_it_is_told_to_and_tells_what_it_raised() -> None:
     def fail(pause: Pause) -> bool:
         raise ZeroDivisionError
 
-    running = BackgroundTask("work", for_ever, FULL)
+    running = BackgroundTask("work", for_ever, UNTHROTTLED)
     assert not running.ready
     running.close()
     running.join()
     with pytest.raises(StoppedError):
         assert running.ready
-    failed = BackgroundTask("work", fail, FULL)
+    failed = BackgroundTask("work", fail, UNTHROTTLED)
     failed.join()
     with pytest.raises(ZeroDivisionError):
         assert failed.ready

@@ -48,7 +48,7 @@ def test_what_is_made_is_for_this_user_alone(tmp_path: Path) -> None:
 def test_a_folder_that_somebody_else_made_first_is_refused(tmp_path: Path, give_away: Callable[[Path], None]) -> None:
     (tmp_path / "theirs").mkdir()
     give_away(tmp_path / "theirs")
-    with pytest.raises(UnsafeError, match="belongs to another user .* run this as that user, choose another place"):
+    with pytest.raises(UnsafeError, match="belongs to another user .* run this as that user, choose another path"):
         ensure_private_folder(tmp_path / "theirs")
 
 
@@ -71,7 +71,7 @@ def test_a_link_is_replaced_and_what_it_leads_to_is_left_alone(tmp_path: Path) -
     (tmp_path / "precious").write_text("kept")
     (tmp_path / "file").symlink_to(tmp_path / "precious")
     assert not write_atomically(tmp_path / "file", b"x", replace=False)
-    with pytest.raises(UnsafeError, match="it is a link"):
+    with pytest.raises(UnsafeError, match="is a symbolic link"):
         read_private_file(tmp_path / "file")
     assert write_atomically(tmp_path / "file", b"x")
     assert (read_private_file(tmp_path / "file"), (tmp_path / "precious").read_text()) == (b"x", "kept")

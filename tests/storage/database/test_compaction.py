@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.storage.harness import body, keep, let_go, tick
-from trimaran.storage.base.background import FULL
+from trimaran.storage.base.background import UNTHROTTLED
 from trimaran.storage.database.disk_store import DiskStore
 from trimaran.storage.log import compaction, housekeeping
 
@@ -50,7 +50,7 @@ class Backlog:
                 self.store.keep_from(self.store.last_index)
                 self.store.request_checkpoint()
             quiet += 1
-            if (running := self.store._housekeeping._moving) is not None:
+            if (running := self.store._space.housekeeping._compacting) is not None:
                 running[0].join()
                 moves, quiet = moves + 1, 0
                 assert moves < 100, "it never rests"
@@ -60,10 +60,10 @@ class Backlog:
 @pytest.fixture
 def backlog(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Backlog]:
     backlog = Backlog(tmp_path)
-    monkeypatch.setattr(housekeeping, "MOVE_BYTES_MIN", 0)
+    monkeypatch.setattr(housekeeping, "COMPACTION_BYTES_MIN", 0)
     monkeypatch.setattr(housekeeping, "monotonic", lambda: backlog.now_s)
-    monkeypatch.setattr(housekeeping, "Pace", lambda *_, **__: FULL)
-    monkeypatch.setattr(compaction, "LOOKS_MAX", 3)
+    monkeypatch.setattr(housekeeping, "Pace", lambda *_, **__: UNTHROTTLED)
+    monkeypatch.setattr(compaction, "FILES_MEASURED_MAX", 3)
     backlog.fill()
     assert backlog.settle(0)
     assert backlog.store.compacted_bytes == 0
@@ -88,7 +88,7 @@ def test_a_thin_file_is_found_among_more_than_one_move_looks_at(backlog: Backlog
 
 def test_moves_hurry_as_long_as_they_gain(backlog: Backlog, monkeypatch: pytest.MonkeyPatch) -> None:
     shares: list[float] = []
-    monkeypatch.setattr(housekeeping, "Pace", lambda _, share, **__: shares.append(share) or FULL)
+    monkeypatch.setattr(housekeeping, "Pace", lambda _, share, **__: shares.append(share) or UNTHROTTLED)
     backlog.consume(ENTRIES)
     backlog.settle(3600)
     assert shares[-1] > shares[0]
@@ -122,7 +122,7 @@ def test_no_file_goes_before_the_state_is_saved_that_lets_go_of_it(backlog: Back
     with tick(store):
         for index in ENTRIES[: 2 * ENTRIES_IN_A_FILE]:
             let_go(store, index)
-        store._room_s = 0.0  # a look after the room is due, and no save
+        store._housekeeping_due_s = 0.0  # a look after the room is due, and no save
     assert store.file_bytes["log"] == before
     backlog.settle(0)
     assert store.file_bytes["log"] < before

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.storage.harness import KINDS, Place, body, finished, keep, tick
-from trimaran.storage.base.background import FULL
+from trimaran.storage.base.background import UNTHROTTLED
 from trimaran.storage.base.digests import STEP_RECORDS, Span, SpanDigest
 from trimaran.storage.base.protocols import DamageError, Store
 
@@ -195,24 +195,24 @@ def test_a_digest_finds_a_record_that_is_damaged(worn: Place) -> None:
 
 
 def test_a_check_finds_an_entry_that_is_damaged_if_anybody_may_ask_for_it(worn: Place) -> None:
-    assert finished(worn.store.start_check(FULL)).result.records == 2
+    assert finished(worn.store.start_check(UNTHROTTLED)).result.records == 2
     flip(worn.directory, b"message 31")
-    running = worn.store.start_check(FULL)
+    running = worn.store.start_check(UNTHROTTLED)
     running.join()
     with pytest.raises(DamageError, match="log entry 31 does not match its checksum"):
         assert running.ready
     with tick(worn.store) as store:
         store.keep_from(100)
-    assert finished(worn.store.start_check(FULL)).ready
+    assert finished(worn.store.start_check(UNTHROTTLED)).ready
     flip(worn.directory, b"message 40")
-    running = worn.store.start_check(FULL)
+    running = worn.store.start_check(UNTHROTTLED)
     running.join()
     with pytest.raises(DamageError, match="log entry 40 does not match its checksum"):
         assert running.ready
 
 
 def test_a_check_does_not_mind_what_goes_or_was_replaced_meanwhile(worn: Place) -> None:
-    running, index = worn.store.start_check(FULL), 101
+    running, index = worn.store.start_check(UNTHROTTLED), 101
     while not running.ready or index < 200:
         with tick(worn.store) as store:
             store.append(index, 1, b"entry")
@@ -239,7 +239,7 @@ def test_a_file_that_lost_its_end_is_not_read(tmp_path: Path, left_pages: int) -
     program = f"import pathlib; from trimaran.storage.database.disk_store import DiskStore; {opening}"
     ended = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
     assert (ended.returncode, ended.stderr.count("DamageError: ")) == (1, 1), ended
-    assert "is cut short" in ended.stderr
+    assert "is truncated" in ended.stderr
 
 
 def test_a_store_that_is_closed_ends_its_digest(tmp_path: Path) -> None:

@@ -37,18 +37,27 @@ from tests.storage.harness import (
     tick,
     whole,
 )
-from trimaran.storage.base.background import FULL, Pause, no_pause
+from trimaran.storage.base.background import UNTHROTTLED, Pause, no_pause
 from trimaran.storage.base.disk import DirectoryInUseError, UnusableError, WrongIdentityError, set_aside
 from trimaran.storage.base.protocols import BodyBatch, SnapshotError, StorageFailure
 from trimaran.storage.block import ROW_BYTES
-from trimaran.storage.database import checksums, disk_store, lmdb_live_ranges, lmdb_state, lmdb_tables, snapshots
+from trimaran.storage.database import (
+    checksums,
+    disk_space,
+    disk_store,
+    lmdb_live_ranges,
+    lmdb_state,
+    lmdb_tables,
+    snapshot_install,
+    snapshots,
+)
 from trimaran.storage.database.disk_store import DiskStore
 from trimaran.storage.database.formats import FORMAT_MAX, NewerFormatError
-from trimaran.storage.database.lmdb_live_ranges import SavedLiving
+from trimaran.storage.database.lmdb_live_ranges import CheckpointLiveRanges
 from trimaran.storage.database.lmdb_tables import FORMAT_META, open_tables, put_format
 from trimaran.storage.log import body_import, housekeeping, log, reclaim
-from trimaran.storage.log.body_export import encode_given
-from trimaran.storage.log.compaction import Move
+from trimaran.storage.log.body_export import encode_partial_entries
+from trimaran.storage.log.compaction import Compaction
 
 BYTES_MAX = 64 * 1024 * 1024
 ROOT = Path(__file__).parents[3]
@@ -132,7 +141,7 @@ def test_whatever_is_damaged_in_the_log_is_an_error_with_a_name_and_never_a_wron
 ) -> None:
     """A store with files of each kind, of which any page may have a wrong bit, or be the end."""
     monkeypatch.setattr(disk_store, "SEGMENT_BYTES_MIN", 32 * 1024)
-    monkeypatch.setattr(disk_store, "STATE_RESERVE_BYTES_MIN", 32 * 1024)
+    monkeypatch.setattr(disk_space, "STATE_RESERVE_BYTES_MIN", 32 * 1024)
     temporary = quick_directory()
     giver, directory, copy = (Path(temporary.name) / name for name in ("giver", "whole", "damaged"))
     first, store = opened(giver, bytes_max=1 << 22), opened(directory, bytes_max=1 << 22)
@@ -154,10 +163,10 @@ def test_whatever_is_damaged_in_the_log_is_an_error_with_a_name_and_never_a_wron
                 keep(store, index, 50)
             store.keep_from(index - 3)
             store.set_meta("hard", b"%d" % index)
-    move = store._log.start_move(store._living)
-    assert move is not None
-    move.run(no_pause)
-    store._log.finish_move(move)
+    compaction = store._log.start_compaction(store._live)
+    assert compaction is not None
+    compaction.run(no_pause)
+    store._log.finish_compaction(compaction)
     with tick(store):
         store.append(60, 2, b"last")
     wanted = dump(store)
@@ -194,7 +203,9 @@ def outcome(directory: Path, wanted: dict[str, Any]) -> str:
         if store.has_lost_data:
             return "lost"
         assert store.first_index <= store.checkpoint_index + 1
-        finished(store.start_check(FULL))  # the bytes of messages have checksums of their own, which are not read here
+        finished(
+            store.start_check(UNTHROTTLED)
+        )  # the bytes of messages have checksums of their own, which are not read here
         seen = dump(store, wanted["last"][0] - len(wanted["journal"]) + 1)
         # Less of the log may be left for other replicas: what is applied has done its work.
         assert seen == wanted | {"journal": wanted["journal"][-len(seen["journal"]) :]}
@@ -342,7 +353,7 @@ def test_an_entry_that_changes_nothing_is_saved_some_time_as_well(store: DiskSto
         with tick(store):
             store.append(index, 1, b"")
             store.set_applied(index, 1)
-    assert (store.checkpoint_index, store._saving.due_s < inf) == (1, True)
+    assert (store.checkpoint_index, store._checkpoint_policy.due_s < inf) == (1, True)
 
 
 @pytest.mark.parametrize("call", ["fdatasync", "pwritev,pwritev2", "pwrite64"])
@@ -365,7 +376,7 @@ def test_a_store_that_failed_refuses_every_further_call(store: DiskStore, monkey
     def unreadable(path: Path) -> int:
         raise OSError(errno.EIO, "Input/output error")
 
-    monkeypatch.setattr(disk_store, "free_bytes", unreadable)
+    monkeypatch.setattr(disk_space, "free_bytes", unreadable)
     with pytest.raises(StorageFailure, match="Input/output error") as failure:
         store.available_bytes()
     assert isinstance(failure.value.__cause__, OSError)
@@ -422,14 +433,14 @@ def test_a_crash_at_any_line_of_an_installation_leaves_the_old_store_or_the_new(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(disk_store, "SEGMENT_BYTES_MIN", 32 * 1024)
-    monkeypatch.setattr(disk_store, "STATE_RESERVE_BYTES_MIN", 32 * 1024)
+    monkeypatch.setattr(disk_space, "STATE_RESERVE_BYTES_MIN", 32 * 1024)
     monkeypatch.setitem(globals(), "BYTES_MAX", 1 << 20)
     temporary = quick_directory()
     tmp_path = Path(temporary.name)
     follower, pieces = prepared(tmp_path)
     old = dump(follower)
     directory, found = tmp_path / "follower", tmp_path / "found"
-    code = {module.__file__ for module in (snapshots, lmdb_tables, log, body_import)}
+    code = {module.__file__ for module in (snapshot_install, lmdb_tables, log, body_import)}
     moments: list[Path] = []
     seen: set[bytes] = set()
 
@@ -552,9 +563,9 @@ def test_a_state_is_refused_if_anything_is_missing_that_was_said_to_have_come(tm
         leader.append(1, 1, body(b"one"))
         keep(leader, 1, 3)
         leader.set_applied(1, 1)
-    store.start_install().add(BodyBatch(0, 1, 0, encode_given([])))
+    store.start_install().add(BodyBatch(0, 1, 0, encode_partial_entries([])))
     copy = finished(leader.start_snapshot())
-    with pytest.raises(ValueError, match="needs bodies of entry 1, which did not come"):
+    with pytest.raises(ValueError, match="needs the bodies of entry 1, which were not received"):
         install(store, whole(copy), copy.applied)
     assert store.start_install().bodies_upto == 0
     take_all(store, leader)
@@ -576,13 +587,13 @@ def test_it_is_known_after_a_restart_how_new_a_state_must_be_for_what_was_taken(
         leader.keep_from(2)
         leader.request_checkpoint()
     take_bodies(store, leader, 2)
-    store._log.taking.finish()
-    while not store._log.taking.is_done:
+    store._log.body_import.finish()
+    while not store._log.body_import.is_done:
         os.sched_yield()
     store.close()
     store = opened(tmp_path / "store")
     assert store.start_install().bodies_upto == 2
-    with pytest.raises(ValueError, match="older than one by which bodies were left out"):
+    with pytest.raises(ValueError, match="too old for the received bodies"):
         install(store, whole(copy), copy.applied)
     store.close()
     leader.close()
@@ -596,10 +607,10 @@ def test_what_was_taken_goes_when_it_came_by_the_log_after_all(tmp_path: Path, s
         leader.set_applied(1, 1)
     incoming = take_bodies(store, leader, 1)
     leader.close()
-    with pytest.raises(ValueError, match="whole"):
+    with pytest.raises(ValueError, match="incomplete"):
         incoming.check((1, 1))
-    store._log.taking.finish()
-    while not store._log.taking.is_done:
+    store._log.body_import.finish()
+    while not store._log.body_import.is_done:
         os.sched_yield()
     taken = list((tmp_path / "store").rglob("*.taken"))
     assert len(taken) == 1
@@ -692,7 +703,7 @@ def test_a_copy_that_leaves_too_little_room_is_not_made(store: DiskStore, monkey
     monkeypatch.setattr(snapshots, "free_bytes", lambda path: 150_000)
     copy = store.start_snapshot()
     copy.join()
-    with pytest.raises(SnapshotError, match="leaves too little"):
+    with pytest.raises(SnapshotError, match="not enough disk space for a snapshot"):
         assert copy.ready
 
 
@@ -711,7 +722,7 @@ def test_a_state_or_bodies_that_do_not_fit_are_refused_and_the_store_goes_on(
     tmp_path: Path, store: DiskStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     incoming = store.start_install()
-    with pytest.raises(SnapshotError, match="do not fit"):
+    with pytest.raises(SnapshotError, match="not enough space for a snapshot"):
         incoming.begin_state(1 << 60)
     incoming.begin_state(100)
     with monkeypatch.context() as patch:
@@ -773,7 +784,7 @@ def test_acks_go_on_for_ever_in_blocks_that_are_there(monkeypatch: pytest.Monkey
         with tick(store):
             store.request_checkpoint()
     monkeypatch.setattr(os, "posix_fallocate", full)
-    monkeypatch.setattr(disk_store, "free_bytes", lambda path: 0)
+    monkeypatch.setattr(disk_space, "free_bytes", lambda path: 0)
     there_bytes, room_bytes = allocated_bytes(directory), store.available_bytes()
     assert 0 < room_bytes < 4 * 1024 * 1024
     highest = 0
@@ -797,13 +808,13 @@ def test_of_little_room_the_log_gets_its_reserve_before_the_state(
     store: DiskStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The state can do with less by saving oftener, and then does."""
-    there = disk_store.STATE_RESERVE_BYTES_MIN
+    there = disk_space.STATE_RESERVE_BYTES_MIN
     with monkeypatch.context() as patched:
         patched.setattr(store._log.spares, "fill", no_pause)  # there is no room for spares
-        patched.setattr(disk_store, "free_bytes", lambda path: 0)
+        patched.setattr(disk_space, "free_bytes", lambda path: 0)
         with tick(store):
             pass
-        assert (store._state.reserved_bytes, store._saving.room_pages) == (there // 4, there // 4 // 4096)
+        assert (store._state.reserved_bytes, store._checkpoint_policy.free_pages) == (there // 4, there // 4 // 4096)
     while store._state.reserved_bytes < there:
         with tick(store):
             store.request_checkpoint()
@@ -844,16 +855,16 @@ def test_what_is_needed_of_entries_is_found_some_chunks_at_a_time(
                 keep(store, index, 1, ROW_BYTES + place, chunk_id=10 * index + place)
         store.request_checkpoint()
     monkeypatch.setattr(lmdb_live_ranges, "_BATCH", 5)
-    looks, look = list[int](), SavedLiving._entries
+    looks, look = list[int](), CheckpointLiveRanges._entries
 
     def noted(*asked: Any) -> Any:
         found = look(*asked)
         looks.append(sum(map(len, found[0].values())))
         return found
 
-    monkeypatch.setattr(SavedLiving, "_entries", noted)
+    monkeypatch.setattr(CheckpointLiveRanges, "_entries", noted)
     for first, end in ((0, 50), (1, 41), (3, 4), (4, 5), (7, 7), (10, 31)):
-        found = [index for index, _ in store._living.ranges(first, end)]
+        found = [index for index, _ in store._live.ranges(first, end)]
         assert found == [index for index in range(max(first, 1), min(end, 41)) if index % 4]
     assert 5 <= max(looks) <= 7
 
@@ -887,7 +898,7 @@ def test_all_goes_back_to_the_disk_though_nothing_happens_any_more(
 ) -> None:
     """On a disk that was full nothing would ever happen again: messages are refused for as long as there is no room."""
     monkeypatch.setattr(reclaim, "STEPS_MAX", 2)
-    monkeypatch.setattr(disk_store, "ROOM_S", 0.001)
+    monkeypatch.setattr(disk_store, "HOUSEKEEPING_S", 0.001)
     store = opened(tmp_path)
     with tick(store):
         pass
@@ -910,7 +921,7 @@ def test_a_full_disk_that_was_drained_takes_messages_again_though_some_stay_ever
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """However much is kept free for acks."""
-    monkeypatch.setattr(disk_store, "ROOM_S", 0.01)
+    monkeypatch.setattr(disk_store, "HOUSEKEEPING_S", 0.01)
     reserve_bytes = BYTES_MAX // 2
     store, index = opened(tmp_path, reserve_bytes=reserve_bytes), 0
     while store.available_bytes() > reserve_bytes:
@@ -933,12 +944,12 @@ def test_a_full_disk_that_was_drained_takes_messages_again_though_some_stay_ever
 def test_spares_are_no_room_on_a_file_system_that_never_writes_in_place(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, in_place: bool, has_room: bool
 ) -> None:
-    monkeypatch.setattr(disk_store, "writes_in_place", lambda path: in_place)
+    monkeypatch.setattr(disk_space, "writes_in_place", lambda path: in_place)
     store = opened(tmp_path)
     while not store._log.spares.is_filled:
         with tick(store):
             store.request_checkpoint()
-    monkeypatch.setattr(disk_store, "free_bytes", lambda path: 4096)
+    monkeypatch.setattr(disk_space, "free_bytes", lambda path: 4096)
     assert (store.available_bytes() > 0) == has_room
     store.close()
 
@@ -950,7 +961,7 @@ def test_messages_are_refused_while_acks_and_a_move_still_have_a_spare_each(
     while not store._log.spares.is_filled:
         with tick(store):
             store.request_checkpoint()
-    monkeypatch.setattr(disk_store, "free_bytes", lambda path: 0)
+    monkeypatch.setattr(disk_space, "free_bytes", lambda path: 0)
     for _ in range(2):
         store._log.spares.take(1, leave=0)
     assert store.available_bytes() < 2 * store._segment_bytes
@@ -985,12 +996,12 @@ def test_what_is_about_to_be_removed_is_room(store: DiskStore, monkeypatch: pyte
 
 
 def test_a_store_is_closed_and_saved_while_something_is_moved(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    def endless(move: Move, pause: Pause) -> None:
+    def endless(compaction: Compaction, pause: Pause) -> None:
         while True:
             pause(0)
 
-    monkeypatch.setattr(housekeeping, "MOVE_BYTES_MIN", 0)
-    monkeypatch.setattr(Move, "run", endless)
+    monkeypatch.setattr(housekeeping, "COMPACTION_BYTES_MIN", 0)
+    monkeypatch.setattr(Compaction, "run", endless)
     store = opened(tmp_path)
     for index in range(1, 11):
         with tick(store):
@@ -999,7 +1010,7 @@ def test_a_store_is_closed_and_saved_while_something_is_moved(tmp_path: Path, mo
             store.set_applied(index, 1)
             store.keep_from(index)
             store.request_checkpoint()
-    assert store._housekeeping._moving is not None
+    assert store._space.housekeeping._compacting is not None
     with tick(store):
         store.append(11, 1, b"")
         store.set_applied(11, 1)
@@ -1047,12 +1058,12 @@ def test_what_was_set_aside_goes_when_its_room_is_needed(tmp_path: Path, monkeyp
         unlink(path, missing_ok)
 
     monkeypatch.setattr(Path, "unlink", noted)
-    monkeypatch.setattr(disk_store, "free_bytes", lambda path: 1 << 30)
+    monkeypatch.setattr(disk_space, "free_bytes", lambda path: 1 << 30)
     store.available_bytes()
-    assert (aside.exists(), store._clearing) == (True, None)
-    monkeypatch.setattr(disk_store, "free_bytes", lambda path: 1)
+    assert (aside.exists(), store._space._removal) == (True, None)
+    monkeypatch.setattr(disk_space, "free_bytes", lambda path: 1)
     store.available_bytes()
-    while store._clearing is not None:
+    while store._space._removal is not None:
         store.available_bytes()
     assert not aside.exists()
     assert len(removers - {threading.current_thread()}) == len(removers) == 1

@@ -14,15 +14,15 @@ import pytest
 
 from tests.simulation.files import CrashError
 from tests.storage.harness import body, keep, kept, let_go, quick_directory, tick
-from trimaran.storage.base.background import FULL, no_pause
+from trimaran.storage.base.background import UNTHROTTLED, no_pause
 from trimaran.storage.base.protocols import DamageError, Patch
-from trimaran.storage.database import disk_store
+from trimaran.storage.database import disk_space, disk_store
 from trimaran.storage.database.disk_store import DiskStore
 from trimaran.storage.database.lmdb_state import LmdbState
 from trimaran.storage.keys import entry_key
 from trimaran.storage.log.files import Folder, FolderFile
 from trimaran.storage.log.format import PAGE_BYTES
-from trimaran.storage.log.preallocation import Spares
+from trimaran.storage.log.preallocation import SparePool
 
 APPLIED, LAST = 14, 18
 MOVED, LIVING, DEAD, RECENT = 2, 12, 13, 16
@@ -40,9 +40,9 @@ def opened(directory: Path) -> DiskStore:
 def home(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     """Has the store `whole`: with entries that were moved, that are applied, and that are not. Every other lives."""
     monkeypatch.setattr(disk_store, "SEGMENT_BYTES_MIN", 40 * 1024)
-    monkeypatch.setattr(disk_store, "STATE_RESERVE_BYTES_MIN", 32 * 1024)
-    monkeypatch.setattr(disk_store, "PROOF_S", 3600.0)
-    monkeypatch.setattr(Spares, "is_filled", True)
+    monkeypatch.setattr(disk_space, "STATE_RESERVE_BYTES_MIN", 32 * 1024)
+    monkeypatch.setattr(disk_store, "WITNESS_FRAME_S", 3600.0)
+    monkeypatch.setattr(SparePool, "is_filled", True)
     with quick_directory() as directory:
         with closing(opened(Path(directory) / "whole")) as store:
             for index in range(1, LAST + 1):
@@ -54,11 +54,11 @@ def home(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
                             keep(store, index, 2000)
                     store.keep_from(8)
                     store.request_checkpoint()
-            move = store._log.start_move(store._living)
-            assert move is not None
-            move.run(no_pause)
-            store._log.finish_move(move)
-            store._log.drop(store._living)
+            compaction = store._log.start_compaction(store._live)
+            assert compaction is not None
+            compaction.run(no_pause)
+            store._log.finish_compaction(compaction)
+            store._log.drop(store._live)
         shutil.copytree(Path(directory) / "whole", Path(directory) / "giver")
         yield Path(directory)
 
@@ -82,7 +82,7 @@ def worn(home: Path, *indexes: int) -> Path:
 def damaged(store: DiskStore) -> list[int]:
     """The entries that the start and a check have found damaged."""
     found = set(store.damage.entries if store.damage else ())
-    check = store.start_check(FULL)
+    check = store.start_check(UNTHROTTLED)
     check.join()
     try:
         assert check.ready
@@ -148,7 +148,11 @@ def test_mending_may_end_at_every_step(home: Path, giver: DiskStore, monkeypatch
 
         return step
 
-    calls = {Folder: ("create", "rename", "sync_names"), FolderFile: ("pwritev", "sync"), LmdbState: ("save",)}
+    calls = {
+        Folder: ("create", "rename", "sync_names"),
+        FolderFile: ("pwritev", "sync"),
+        LmdbState: ("write_checkpoint",),
+    }
     for kind, names in calls.items():
         for name in names:
             monkeypatch.setattr(kind, name, ending(getattr(kind, name)))
@@ -176,14 +180,14 @@ def test_only_the_very_entry_is_given_and_taken(home: Path, giver: DiskStore, in
         assert giver.read_patch(hole._replace(fingerprint=other)) is None
         patch = giver.read_patch(hole)
         assert patch is not None
-        ((offset, data),) = patch.parts
+        ((offset, data),) = patch.fragments
         wrong = [
             patch._replace(fingerprint=other),
-            patch._replace(parts=[]),
-            patch._replace(parts=[(offset, data[:-1])]),
+            patch._replace(fragments=[]),
+            patch._replace(fragments=[(offset, data[:-1])]),
         ]
         if index == RECENT:
-            wrong.append(patch._replace(parts=[(offset, data[::-1])]))
+            wrong.append(patch._replace(fragments=[(offset, data[::-1])]))
         assert store.apply_patches(wrong) == []
         assert store.apply_patches([patch]) == [index]
 
@@ -216,7 +220,7 @@ def test_nothing_is_dropped_by_a_damaged_key(home: Path) -> None:
     prefix = len(b"e") + 8
     path.write_bytes(path.read_bytes().replace(entry_key(APPLIED, 0, 0)[:prefix], entry_key(99, 0, 0)[:prefix]))
     with closing(opened(directory)) as store, pytest.raises(DamageError, match="checksum"):
-        store._living.first(APPLIED)
+        store._live.first(APPLIED)
 
 
 def test_a_log_that_has_lost_what_replaced_its_end_does_not_go_on_from_the_state(home: Path) -> None:
@@ -228,4 +232,4 @@ def test_a_log_that_has_lost_what_replaced_its_end_does_not_go_on_from_the_state
     max(directory.rglob("*.log")).unlink()
     with closing(opened(directory)) as store:
         assert store.has_lost_data
-        assert "one that it had replaced" in str(store.damage)
+        assert "holds a superseded entry" in str(store.damage)

@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 from trimaran.storage.base.protocols import DamageError
-from trimaran.storage.database.lmdb_pages import is_cut_short
+from trimaran.storage.database.lmdb_pages import is_truncated
 from trimaran.storage.database.lmdb_state import LmdbState
-from trimaran.storage.log.recovery import NOTHING
+from trimaran.storage.log.recovery import NO_CHECKPOINT
 
 PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 
@@ -31,11 +31,11 @@ def pages(state: LmdbState) -> tuple[int, int]:
 def test_a_store_opens_whose_last_pages_were_given_back_in_the_transaction_that_took_them(tmp_path: Path) -> None:
     state = opened(tmp_path)
     state.put(b"kept", b"value")
-    state.save(NOTHING)
+    state.write_checkpoint(NO_CHECKPOINT)
     state.put(b"large", b"x" * 5 * PAGE_BYTES)
     state.delete(b"large")
     state.put(b"kept", b"another")
-    state.save(NOTHING)
+    state.write_checkpoint(NO_CHECKPOINT)
     there, named = pages(state)
     state.close()
     assert there < named, "the store wrote what this test says it does not"
@@ -56,7 +56,7 @@ def test_a_page_in_use_is_missed_whatever_is_free(tmp_path: Path) -> None:
                     state.put(key, b"v" * chance.choice([10, 1_500, 20_000]))
                 else:
                     state.delete(key)
-            state.save(NOTHING)
+            state.write_checkpoint(NO_CHECKPOINT)
         path, (there, named) = directory / "data.mdb", pages(state)
         held = list(state.scan(b"k"))
         state.close()
@@ -64,11 +64,11 @@ def test_a_page_in_use_is_missed_whatever_is_free(tmp_path: Path) -> None:
         verdicts = []
         for kept in reversed(range(there + 1)):
             os.truncate(path, kept * PAGE_BYTES)
-            verdicts.append(is_cut_short(path, named - 1, PAGE_BYTES))
+            verdicts.append(is_truncated(path, named - 1, PAGE_BYTES))
         assert verdicts == sorted(verdicts), "what is cut further is cut short as well"
         spared += (needed := there + 1 - verdicts.index(True)) < named
         path.write_bytes(content[: needed * PAGE_BYTES - 1])
-        with pytest.raises(DamageError, match="is cut short"):
+        with pytest.raises(DamageError, match="is truncated"):
             opened(directory)
         path.write_bytes(content[: needed * PAGE_BYTES])
         with closing(opened(directory)) as state:
@@ -81,7 +81,7 @@ def test_free_pages_that_cannot_be_told_are_no_excuse(tmp_path: Path) -> None:
     state = opened(tmp_path)
     for size in (1, 30_000, 3, 5_000):
         state.put(b"k", b"v" * size)
-        state.save(NOTHING)
+        state.write_checkpoint(NO_CHECKPOINT)
     path, (there, named) = tmp_path / "data.mdb", pages(state)
     state.close()
     content = path.read_bytes()[:-PAGE_BYTES]
@@ -92,4 +92,4 @@ def test_free_pages_that_cannot_be_told_are_no_excuse(tmp_path: Path) -> None:
         itself = struct.pack("<QHHHH100H", number, 0, 1, 216, 0, *[216] * 100) + struct.pack("<HHHH", number, 0, 0, 0)
         for page in (itself, random.Random(number).randbytes(PAGE_BYTES), b"", content[at : at + 12]):
             path.write_bytes(content[:at] + page.ljust(PAGE_BYTES, b"\xff") + content[at + PAGE_BYTES :])
-            assert is_cut_short(path, named - 1, PAGE_BYTES) or number != root
+            assert is_truncated(path, named - 1, PAGE_BYTES) or number != root

@@ -18,22 +18,18 @@ import msgspec
 import pytest
 
 from tests.storage.harness import dump, quick_directory, tick
-from tests.storage.life import SMALL, check_records
+from tests.storage.life import SMALL
 from trimaran.storage import machine, records
 from trimaran.storage.base.disk import UnusableError, WrongIdentityError, set_aside
 from trimaran.storage.base.protocols import DamageError, LogEntry
-from trimaran.storage.block import messages_in
-from trimaran.storage.database import disk_store, migration
+from trimaran.storage.database import disk_space, disk_store, migration
 from trimaran.storage.database.checksums import add_checksum
 from trimaran.storage.database.disk_store import DiskStore
+from trimaran.storage.database.formats import OlderFormatError
 from trimaran.storage.database.memory_store import MemoryStore
 from trimaran.storage.keys import LEVEL_KEY, MIGRATION_KEY, u32, u64
 from trimaran.storage.log.format import entry_crc
 from trimaran.storage.lookup import read_messages
-from trimaran.storage.operations.entry import encode_entry, encode_item
-from trimaran.storage.operations.messages import Browse, MessageList
-from trimaran.storage.operations.receive import Receive, Received
-from trimaran.storage.queries.answer import answer
 
 BYTES_MAX = 1 << 24
 TERM = 3
@@ -42,9 +38,9 @@ TERM = 3
 class Written:
     """What an older release has written: its state, and its journal from the first entry on."""
 
-    def __init__(self, release: int) -> None:
-        found = json.loads((Path(__file__).parent / f"format_{release}.json").read_text())
-        self.release = release
+    def __init__(self, format_number: int = 2) -> None:
+        found = json.loads((Path(__file__).parent / "format_2.json").read_text())
+        self.format_number = format_number
         self.state = [(base64.b64decode(key), base64.b64decode(value)) for key, value in found["state"]]
         self.journal = [base64.b64decode(payload) for payload in found["journal"]]
         self.applied = found.get("applied", len(self.journal))
@@ -52,16 +48,16 @@ class Written:
     def write(self, directory: Path, first_index: int = 1, later: int = 0) -> None:
         """Write it as that release did. `later` entries were not applied yet."""
         directory.mkdir(parents=True, exist_ok=True)
-        living = {key for key, _ in self.state if key[:1] == b"e"}
+        live = {key for key, _ in self.state if key[:1] == b"e"}
         with lmdb.open(str(directory), map_size=1 << 26, max_dbs=3) as env:
             journal, meta, state = (env.open_db(name) for name in (b"journal", b"meta", b"state"))
             with env.begin(write=True) as txn:
                 for index, payload in enumerate([*self.journal, *[b"later"] * later], start=1):
-                    if index >= first_index or b"e" + u64(index) in living:
+                    if index >= first_index or b"e" + u64(index) in live:
                         header = struct.pack("<QI", TERM, entry_crc(index, TERM, payload))
                         txn.put(u64(index), header + payload, db=journal)
                 for name, value in {
-                    b":format": self.release.to_bytes(4, "little"),
+                    b":format": self.format_number.to_bytes(4, "little"),
                     b":first_index": u64(first_index),
                     b":last_index": u64(len(self.journal) + later),
                     b":identity": b"n1",
@@ -93,7 +89,7 @@ def small_limits() -> Iterator[None]:
 @pytest.mark.parametrize("first_index", [1, 2, 20, 29])
 def test_the_state_is_what_the_rules_of_today_make_of_the_same_log(tmp_path: Path, first_index: int) -> None:
     """So it is the same on every replica, whatever each still has of the log."""
-    written = Written(2)
+    written = Written()
     replayed = MemoryStore()
     with tick(replayed):
         for index, payload in enumerate(written.journal, start=1):
@@ -105,7 +101,7 @@ def test_the_state_is_what_the_rules_of_today_make_of_the_same_log(tmp_path: Pat
     written.write(tmp_path, first_index, later=2)
     said: list[tuple[int, int]] = []
     for _ in range(2):
-        store = opened(tmp_path, migrating=lambda *formats: said.append(formats))
+        store = opened(tmp_path, on_migration=lambda *formats: said.append(formats))
         for (key, value), (wanted_key, wanted) in zip(store.scan(b""), replayed.scan(b""), strict=True):
             assert key == wanted_key
             assert value == wanted or is_older(msgspec.msgpack.decode(value), msgspec.msgpack.decode(wanted)), key
@@ -137,37 +133,13 @@ def bodies(store: DiskStore | MemoryStore) -> list[list[bytes]]:
     ]
 
 
-def test_a_store_of_the_first_release_has_every_message_where_it_stood(tmp_path: Path) -> None:
-    Written(1).write(tmp_path)
-    store = opened(tmp_path)
-    check_records(store)
-    found = {}
-    for queue in ("orders", "mails", "empty"):
-        page, block = answer(store, Browse(queue, 0, 100))
-        assert isinstance(page, MessageList)
-        bodies = [bytes(part.body) for part in messages_in(block, len(page.messages))] if page.messages else []
-        found[queue] = [
-            (m.message_id, body, m.state, m.attempts) for m, body in zip(page.messages, bodies, strict=True)
-        ]
-    assert found == {
-        "orders": [
-            (2, b"o2", "leased", 1),
-            (3, b"o3", "delayed", 1),
-            (4, b"o4", "ready", 0),
-            (5, b"o5", "ready", 0),
-            (6, b"o6", "ready", 0),
-        ],
-        "mails": [(1, b"m1", "ready", 0), (2, b"m2", "ready", 0)],
-        "empty": [],
-    }
-    entry = encode_entry(1_700_000_100_000, [encode_item(9, 1, Receive("orders", 10, 0, 333))])
-    with tick(store):
-        store.append(store.last_index + 1, TERM, entry)
-        (applied,) = machine.apply(store, store.last_index, entry).applied
-    assert isinstance(applied.outcome, Received)
-    assert [(each.message_id, each.count) for each in applied.outcome.deliveries] == [(4, 2), (6, 1)]
-    check_records(store)
-    store.close()
+def test_migration_rejects_unreleased_format_1_and_leaves_it_unchanged(tmp_path: Path) -> None:
+    Written(format_number=1).write(tmp_path)
+    before = (tmp_path / "data.mdb").read_bytes()
+    with pytest.raises(OlderFormatError, match="format 1, which this release can neither open nor migrate: empty the"):
+        opened(tmp_path)
+    assert (tmp_path / "data.mdb").read_bytes() == before
+    assert not (tmp_path / "store").exists()
 
 
 # --- what may come between --------------------------------------------------------------------------------------------
@@ -175,10 +147,10 @@ def test_a_store_of_the_first_release_has_every_message_where_it_stood(tmp_path:
 
 def test_a_crash_at_any_line_leaves_the_old_store_or_the_new(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(disk_store, "SEGMENT_BYTES_MIN", 32 * 1024)
-    monkeypatch.setattr(disk_store, "STATE_RESERVE_BYTES_MIN", 32 * 1024)
+    monkeypatch.setattr(disk_space, "STATE_RESERVE_BYTES_MIN", 32 * 1024)
     temporary = quick_directory()
     directory, found = Path(temporary.name) / "whole", Path(temporary.name) / "found"
-    Written(2).write(directory, first_index=20, later=2)
+    Written().write(directory, first_index=20, later=2)
     moments: dict[int, dict[Path, bytes]] = {}
 
     def photograph(frame: FrameType, event: str, _: object) -> Any:
@@ -212,12 +184,12 @@ def test_a_crash_at_any_line_leaves_the_old_store_or_the_new(monkeypatch: pytest
 def test_without_room_nothing_is_changed_and_it_says_how_much_it_takes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    Written(2).write(tmp_path)
+    Written().write(tmp_path)
     before = (tmp_path / "data.mdb").read_bytes()
     with monkeypatch.context() as patched:
         for free in (1000, 600_000):  # too little for the state, and for the bodies
             patched.setattr(migration, "free_bytes", lambda path, free=free: free)
-            with pytest.raises(UnusableError, match=rf"takes \d+ bytes beside it, and {free} are free: make room"):
+            with pytest.raises(UnusableError, match=rf"needs \d+ more bytes, but only {free} are free: free some"):
                 opened(tmp_path)
             assert (tmp_path / "data.mdb").read_bytes() == before
             assert not (tmp_path / "migrating").exists()
@@ -225,22 +197,22 @@ def test_without_room_nothing_is_changed_and_it_says_how_much_it_takes(
 
 
 def test_another_replicas_directory_is_refused_before_anything_is_changed(tmp_path: Path) -> None:
-    Written(2).write(tmp_path)
+    Written().write(tmp_path)
     with pytest.raises(WrongIdentityError, match="belongs to n1, not to n2"):
-        opened(tmp_path, identity="n2", migrating=lambda *formats: pytest.fail("it was migrated"))
+        opened(tmp_path, identity="n2", on_migration=lambda *formats: pytest.fail("it was migrated"))
     opened(tmp_path).close()
 
 
 def test_a_store_that_an_older_release_made_later_is_not_taken_for_this_one(tmp_path: Path) -> None:
-    Written(2).write(tmp_path)
+    Written().write(tmp_path)
     opened(tmp_path).close()
-    Written(2).write(tmp_path)
+    Written().write(tmp_path)
     with pytest.raises(UnusableError, match="an older release was started"):
         opened(tmp_path)
 
 
 def test_a_damaged_store_is_not_migrated_and_can_be_set_aside(tmp_path: Path) -> None:
-    written = Written(2)
+    written = Written()
     written.write(tmp_path)
     path = tmp_path / "data.mdb"
     data = path.read_bytes()
@@ -257,7 +229,7 @@ def test_a_damaged_store_is_not_migrated_and_can_be_set_aside(tmp_path: Path) ->
 
 def test_a_journal_that_lost_its_end_is_not_taken_for_a_shorter_one(tmp_path: Path) -> None:
     """It would be forgotten what this replica has acknowledged, and others have committed by its word."""
-    written = Written(2)
+    written = Written()
     written.write(tmp_path)
     with lmdb.open(str(tmp_path), map_size=1 << 26, max_dbs=3) as env, env.begin(write=True) as txn:
         txn.delete(u64(len(written.journal)), db=env.open_db(b"journal", txn=txn))

@@ -415,7 +415,7 @@ def test_a_state_is_refused_that_is_older_than_what_was_left_out_for_it(place: P
         store.request_checkpoint()
     take_bodies(other.store, place.store, 6)
     for _ in range(2):
-        with pytest.raises(ValueError, match="older|bodies"):
+        with pytest.raises(ValueError, match="too old|bodies"):
             install(other.store, whole(copy), copy.applied)
         other.reopen()
     take_all(other.store, place.store)
@@ -433,7 +433,7 @@ def test_a_state_older_than_what_is_here_is_refused(place: Place, other: Place) 
 def test_bodies_are_taken_in_order_only(place: Place, other: Place) -> None:
     leader(place.store)
     incoming = other.store.start_install()
-    with pytest.raises(ValueError, match="after entry 0 are wanted, not after 2"):
+    with pytest.raises(ValueError, match="after entry 0, not after 2"):
         incoming.add(finished(place.store.start_body_read(2, 100)).result)
 
 
@@ -465,7 +465,7 @@ def test_a_state_that_is_not_what_it_says_changes_nothing(place: Place, other: P
     if fault == "flipped":
         data[len(data) // 2] ^= 1
     incoming.write(0, bytes(data[:-1] if fault == "cut short" else data))
-    with pytest.raises(ValueError, match="state"):
+    with pytest.raises(ValueError, match="snapshot"):
         checked(incoming, {"other index": (4, 1), "other term": (5, 2)}.get(fault, (5, 1)))
     assert dump(other.store) == before
     with tick(other.store) as store:
@@ -481,7 +481,7 @@ def test_pieces_are_taken_in_order_only(place: Place, other: Place) -> None:
     incoming.begin_state(size)
     incoming.write(*pieces[0])
     for wrong in (pieces[0], pieces[2], (37, bytes(size))):
-        with pytest.raises(ValueError, match="piece"):
+        with pytest.raises(ValueError, match="chunk"):
             incoming.write(*wrong)
     for piece in pieces[1:]:
         incoming.write(*piece)
@@ -521,7 +521,7 @@ def test_a_replica_may_take_a_state_right_after_another_one(place: Place, other:
 def test_a_replaced_store_takes_no_writes_until_it_is_opened_again(place: Place, other: Place) -> None:
     leader(place.store)
     take_all(other.store, place.store)
-    with pytest.raises(StorageFailure, match="open it again"):
+    with pytest.raises(StorageFailure, match="must be reopened"):
         other.store.begin()
 
 

@@ -73,7 +73,7 @@ class Twins(RuleBasedStateMachine):
         assert answers[0] == answers[1], (name, arguments)
         return answers[0]
 
-    # --- what is committed ---
+    # --- what is committed --------------------------------------------------------------------------------------------
 
     def add(self, payload: bytes, effect: Effect) -> None:
         self.history.append((self.term, payload, effect))
@@ -100,7 +100,7 @@ class Twins(RuleBasedStateMachine):
     def nothing(self) -> None:
         self.add(b"", lambda store, _: None)
 
-    # --- what a replica does in a tick ---
+    # --- what a replica does in a tick --------------------------------------------------------------------------------
 
     @rule(replica=REPLICAS, entries=WIDE, applied=WIDE)
     def follow(self, replica: int, entries: int, applied: int) -> None:
@@ -145,7 +145,7 @@ class Twins(RuleBasedStateMachine):
         for one, other in zip(*(place.store.scan(prefix, rest) for place in self.replicas[replica]), strict=True):
             assert one == other
 
-    # --- the ends of ticks, and of lives ---
+    # --- the ends of ticks, and of lives ------------------------------------------------------------------------------
 
     @rule(replica=REPLICAS, saves=st.booleans())
     def commit(self, replica: int, saves: bool) -> None:
@@ -165,7 +165,7 @@ class Twins(RuleBasedStateMachine):
         self.same(replica)
         self.both(replica, "begin")
 
-    # --- what goes from one to the other ---
+    # --- what goes from one to the other ------------------------------------------------------------------------------
 
     @contextmanager
     def between_ticks(self) -> Iterator[tuple[int, list[tuple[Place, Place]]]]:
@@ -204,11 +204,11 @@ class Twins(RuleBasedStateMachine):
                 index, term = copy.applied
                 said = {"other term": (index, term + 1), "other index": (index + 1, term)}.get(fault, copy.applied)
                 take_bodies(taker.store, source.store, index)
-                with pytest.raises(ValueError, match=r"state|bodies"):
+                with pytest.raises(ValueError, match=r"snapshot|bodies"):
                     install(taker.store, whole(copy), said)
                 copy.close()
 
-    # --- what holds ---
+    # --- what holds ---------------------------------------------------------------------------------------------------
 
     def same(self, replica: int) -> None:
         stores = [place.store for place in self.replicas[replica]]

@@ -11,7 +11,15 @@ from hypothesis import strategies as st
 from trimaran.api.aws.attributes import keep
 from trimaran.api.aws.digests import Attribute
 from trimaran.storage.filters.compiler import compile_filter
-from trimaran.storage.filters.fields import Fields, attribute_fields, body_fields, exact, nesting, number, without_texts
+from trimaran.storage.filters.fields import (
+    Fields,
+    attribute_fields,
+    body_fields,
+    exact,
+    nesting,
+    number,
+    without_strings,
+)
 from trimaran.storage.properties import Properties, encode_properties
 
 
@@ -110,4 +118,4 @@ def depth(value: Any) -> int:
 
 @given(JSON)
 def test_depth_is_counted_without_parsing(value: Any) -> None:
-    assert nesting(without_texts(json.dumps(value).encode())) == depth(value)
+    assert nesting(without_strings(json.dumps(value).encode())) == depth(value)

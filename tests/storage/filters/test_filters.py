@@ -16,9 +16,9 @@ from trimaran.storage.filters.compiler import compile_filter
 from trimaran.storage.filters.conditions import FilterError
 from trimaran.storage.filters.fields import attribute_fields, body_fields
 from trimaran.storage.filters.filter import Filter, FilterScope
-from trimaran.storage.filters.value_tests import _SMALL_OF, fold
+from trimaran.storage.filters.value_tests import _LOWERCASE_OF, fold
 
-PAGE = (Path(__file__).parents[3] / "docs" / "filters.md").read_text()
+PAGE = (Path(__file__).parents[3] / "docs" / "use" / "filters.md").read_text()
 HEADER = re.compile(r"\| filter \| (attributes|body|refused at) \|")
 ROW = re.compile(r"\| `(.+?)` \| (?:`(.+?)`|the filter) \| (.+) \|")
 
@@ -226,10 +226,10 @@ def test_attributes_that_cannot_be_read_are_none() -> None:
 
 
 def test_case_is_ignored_by_a_table_that_agrees_with_unicode() -> None:
-    for capital, small in _SMALL_OF.items():
+    for capital, small in _LOWERCASE_OF.items():
         assert chr(capital).lower() == chr(small)
     ranges = (*range(0x41, 0x180), *range(0x391, 0x3AC), *range(0x400, 0x430))
-    missing = {chr(code) for code in ranges if chr(code).lower() != chr(code) and code not in _SMALL_OF}
+    missing = {chr(code) for code in ranges if chr(code).lower() != chr(code) and code not in _LOWERCASE_OF}
     assert missing == {"İ"}, "whose small letter takes two"
     assert fold("SLOOP Ärger ΑΎΡΑ ЁЖ") == "sloop ärger αύρα ёж"
 
@@ -379,7 +379,7 @@ def test_combinations_are_counted_as_sns_counts(policy: Any, combinations: int) 
     if combinations <= limits.FILTER_COMBINATIONS_MAX:
         compile_filter(json.dumps(policy), "body")
     else:
-        assert f"combine to {combinations}," in refusal(policy, "body").reason
+        assert f"has {combinations} combinations" in refusal(policy, "body").reason
 
 
 # --- explanations -----------------------------------------------------------------------------------------------------
@@ -413,10 +413,12 @@ def test_explanations(policy: Any, message: Any, told: str) -> None:
 
 
 def test_explanations_are_short() -> None:
-    miss = compile_filter(json.dumps({"a": ["x" * 1000] * 60}), "body").explain({"a": [["y" * 100_000] * 100] * 100})
-    assert miss is not None
-    assert len(miss.wanted) <= 200
-    assert len(miss.found) <= 200
+    mismatch = compile_filter(json.dumps({"a": ["x" * 1000] * 60}), "body").explain(
+        {"a": [["y" * 100_000] * 100] * 100}
+    )
+    assert mismatch is not None
+    assert len(mismatch.wanted) <= 200
+    assert len(mismatch.found) <= 200
 
 
 # --- bounds -----------------------------------------------------------------------------------------------------------
@@ -427,9 +429,9 @@ def test_a_filter_looks_at_so_many_elements_and_no_more() -> None:
     compiled = compile_filter('{"a": [{"numeric": ["<", 1]}]}', "body")
     assert compiled.matches(fits)
     assert not compiled.matches(more)
-    miss = compiled.explain(more)
-    assert miss is not None
-    assert f"{limits.FILTER_STEPS_MAX} steps" in miss.wanted
+    mismatch = compiled.explain(more)
+    assert mismatch is not None
+    assert f"{limits.FILTER_STEPS_MAX} steps" in mismatch.wanted
     through_alternatives = compile_filter(json.dumps({"$or": [{"a": [n]} for n in range(1, 6)]}), "body")
     assert through_alternatives.explain({"a": [0] * (limits.FILTER_STEPS_MAX // 5)}) is not None
     assert not through_alternatives.matches({"a": [0] * (limits.FILTER_STEPS_MAX // 5 + 1)})

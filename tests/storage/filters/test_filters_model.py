@@ -207,12 +207,12 @@ def test_filters_say_what_the_naive_interpreter_says(policy: dict[str, Any], mes
         fields = body_fields(written(message).encode())
         assert fields == message
         assert compiled.matches(fields) == wanted(policy, message)
-        miss = compiled.explain(fields)
-        assert (miss is None) == compiled.matches(fields)
-        if miss is not None:
-            assert miss.position.startswith("/")
+        mismatch = compiled.explain(fields)
+        assert (mismatch is None) == compiled.matches(fields)
+        if mismatch is not None:
+            assert mismatch.position.startswith("/")
             found: Any = policy
-            for step in miss.position[1:].split("/"):
+            for step in mismatch.position[1:].split("/"):
                 found = found[int(step)] if isinstance(found, list) else found[step]
             assert isinstance(found, list), "a position names a key and its conditions"
 

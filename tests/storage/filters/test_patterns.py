@@ -50,7 +50,7 @@ def test_patterns(pattern: str, fits: list[str], does_not: list[str]) -> None:
 
 
 def test_the_page_is_true() -> None:
-    page = (Path(__file__).parents[3] / "docs" / "filters.md").read_text()
+    page = (Path(__file__).parents[3] / "docs" / "use" / "filters.md").read_text()
     rows = re.findall(r"^\| `([^`]+)` \| ((?:`[^`]+` )+)\| ((?:`[^`]+` )*)\|$", page.partition("## Patterns")[2], re.M)
     assert len(rows) == 5
     for pattern, fit, do_not in rows:
@@ -67,9 +67,9 @@ def test_the_page_is_true() -> None:
         ("orders.", 7, "a word is missing"),
         (".orders", 0, "a word is missing"),
         ("orders..paid", 7, "a word is missing"),
-        ("orders.de*", 9, "* stands for whole words"),
-        ("orders.#x.paid", 7, "# stands for whole words"),
-        ("**", 0, "* stands for whole words"),
+        ("orders.de*", 9, "* must be a whole word"),
+        ("orders.#x.paid", 7, "# must be a whole word"),
+        ("**", 0, "* must be a whole word"),
         ("ab\ncd", 2, "control characters"),
         ("ab.c\x7f", 4, "control characters"),
         ("x" * 256, 255, "256 characters, at most 255"),

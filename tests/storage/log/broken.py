@@ -14,15 +14,15 @@ from tests.storage.log.replica import Replica, State
 from trimaran.storage.base.background import Pause
 from trimaran.storage.base.protocols import StorageFailure
 from trimaran.storage.log import body_import, file_index, recovery, segment
-from trimaran.storage.log.compacted_file import KeptWriter
-from trimaran.storage.log.file_index import Home
-from trimaran.storage.log.format import FRAMES_PLACE, Frame, Head, Span, decode_frame
-from trimaran.storage.log.live_ranges import Living
+from trimaran.storage.log.compacted_file import CompactedFileWriter
+from trimaran.storage.log.file_index import LogFile
+from trimaran.storage.log.format import FIRST_FRAME_POSITION, Frame, IndexRange, SegmentHeader, decode_frame
+from trimaran.storage.log.live_ranges import LiveRanges
 from trimaran.storage.log.log import DiskLog
-from trimaran.storage.log.preallocation import Spares
-from trimaran.storage.log.reclaim import Dropping
-from trimaran.storage.log.recovery import Opened, Taken
-from trimaran.storage.log.segment import Scan, Segment
+from trimaran.storage.log.preallocation import SparePool
+from trimaran.storage.log.reclaim import Reclaimer
+from trimaran.storage.log.recovery import InstalledSnapshot, RecoveredLog
+from trimaran.storage.log.segment import LogSegment, Scan
 
 
 class Variant(NamedTuple):
@@ -46,8 +46,14 @@ class Unsynced:
         return (lambda: None) if name.startswith("sync") else getattr(self._whole, name)
 
 
-_sync, _begin, _finish, _give, _step = DiskLog.sync, Segment.begin, KeptWriter.finish, Spares.give, Dropping.step
-_frames, _settle = segment._frames, recovery._settle
+_sync, _begin, _finish, _give, _step = (
+    DiskLog.sync,
+    LogSegment.begin,
+    CompactedFileWriter.finish,
+    SparePool.recycle,
+    Reclaimer.step,
+)
+_frames, _build_file_index = segment._frames, recovery._build_file_index
 
 
 def _forget_to_sync(log: DiskLog) -> None:
@@ -68,54 +74,58 @@ def _save_before_the_sync(replica: Replica) -> None:
     replica.log.sync()
 
 
-def _frames_up_to_the_first_bad_one(data: memoryview, head: Head, step: Pause) -> list[Frame]:
+def _frames_up_to_the_first_bad_one(data: memoryview, head: SegmentHeader, step: Pause) -> list[Frame]:
     found = _frames(data, head, step)
-    places = [FRAMES_PLACE, *(frame.end for frame in found)]
+    places = [FIRST_FRAME_POSITION, *(frame.end for frame in found)]
     for position, frame in enumerate(found):
         if decode_frame(data, head.salt, places[position]) != frame:
             return found[:position]
     return found
 
 
-def _frames_up_to_the_first_bad_payload(data: memoryview, head: Head, step: Pause) -> list[Frame]:
+def _frames_up_to_the_first_bad_payload(data: memoryview, head: SegmentHeader, step: Pause) -> list[Frame]:
     return list(takewhile(lambda frame: not segment._damaged(data, frame), _frames(data, head, step)))
 
 
-def _scan_without_gaps(data: memoryview, head: Head, durable: int) -> Scan:
-    return segment.scan(data, head, durable)._replace(missing_frame=0, is_cut_short=False)
+def _scan_without_gaps(data: memoryview, head: SegmentHeader, durable: int) -> Scan:
+    return segment.scan(data, head, durable)._replace(missing_frame=0, is_truncated=False)
 
 
-def _settle_without_a_state(segments: list[Segment], taken: Taken | None, found: Opened) -> None:
-    _settle(segments, Taken(segment.ALL, 0, 0) if found.taken else taken, found)
+def _settle_without_a_state(
+    segments: list[LogSegment], snapshot: InstalledSnapshot | None, found: RecoveredLog
+) -> None:
+    _build_file_index(segments, InstalledSnapshot(segment.ALL_FRAMES, 0, 0) if found.imported else snapshot, found)
 
 
-def _begin_unsynced(file: MemoryFile, head: Head) -> None:
+def _begin_unsynced(file: MemoryFile, head: SegmentHeader) -> None:
     _begin(Unsynced(file), head)
 
 
-def _begin_without_own_values(file: MemoryFile, head: Head) -> None:
-    _begin(file, msgspec.structs.replace(head, own={}))
+def _begin_without_own_values(file: MemoryFile, head: SegmentHeader) -> None:
+    _begin(file, msgspec.structs.replace(head, metadata={}))
 
 
-def _finish_unsynced(writer: KeptWriter, cover: list[Span]) -> int:
+def _finish_unsynced(writer: CompactedFileWriter, coverage: list[IndexRange]) -> int:
     writer._file = Unsynced(writer._file)
-    return _finish(writer, cover)
+    return _finish(writer, coverage)
 
 
-def _give_unsynced(spares: Spares, files: Iterable[tuple[str, int]]) -> None:
+def _give_unsynced(spares: SparePool, files: Iterable[tuple[str, int]]) -> None:
     whole = spares._files
     spares._files = Unsynced(whole)
     _give(spares, files)
     spares._files = whole
 
 
-def _drop_what_is_being_moved(dropping: Dropping, living: Living, first_index: int) -> list[Home]:
-    dropping.moving = frozenset()
-    return _step(dropping, living, first_index)
+def _drop_what_is_being_moved(reclaimer: Reclaimer, live: LiveRanges, first_index: int) -> list[LogFile]:
+    reclaimer.compacting = frozenset()
+    return _step(reclaimer, live, first_index)
 
 
-def _settle_without_what_was_taken(segments: list[Segment], taken: Taken | None, found: Opened) -> None:
-    _settle(segments, None, found)
+def _settle_without_what_was_taken(
+    segments: list[LogSegment], snapshot: InstalledSnapshot | None, found: RecoveredLog
+) -> None:
+    _build_file_index(segments, None, found)
 
 
 def _read_the_page_cache(files: MemoryFiles, name: str) -> memoryview:
@@ -134,21 +144,26 @@ BROKEN = {
     "takes-a-torn-end-for-whole": Variant(segment, "_damaged", lambda data, frame: {}, lives.crashes),
     "takes-the-middle-for-a-torn-end": Variant(segment, "_frames", _frames_up_to_the_first_bad_payload, lives.damage),
     "overlooks-a-lost-write": Variant(recovery, "scan", _scan_without_gaps, lives.lies),
-    "counts-what-was-taken-without-its-state": Variant(recovery, "_settle", _settle_without_a_state, lives.others),
+    "counts-what-was-taken-without-its-state": Variant(
+        recovery, "_build_file_index", _settle_without_a_state, lives.others
+    ),
     "names-what-was-mended-too-soon": Variant(
-        body_import, "KeptWriter", lambda file, number: KeptWriter(Unsynced(file), number), lives.mending
+        body_import,
+        "CompactedFileWriter",
+        lambda file, number: CompactedFileWriter(Unsynced(file), number),
+        lives.mending,
     ),
     "believes-the-page-cache": Variant(MemoryFiles, "read_disk", _read_the_page_cache, lives.errors),
     "knows-its-salt": Variant(Replica, "salt", lambda replica: 0, lives.imitation),
-    "names-a-segment-too-soon": Variant(Segment, "begin", staticmethod(_begin_unsynced), lives.crashes),
-    "names-a-kept-file-too-soon": Variant(KeptWriter, "finish", _finish_unsynced, lives.crashes),
-    "has-own-values-in-one-place": Variant(Segment, "begin", staticmethod(_begin_without_own_values), lives.crashes),
-    "reuses-what-may-still-have-its-name": Variant(Spares, "give", _give_unsynced, lives.reuse),
-    "drops-by-the-open-transaction": Variant(Replica, "living", _open_state, lives.crashes),
-    "drops-what-is-being-moved": Variant(Dropping, "step", _drop_what_is_being_moved, lives.crashes),
-    "forgets-what-was-taken": Variant(recovery, "_settle", _settle_without_what_was_taken, lives.others),
+    "names-a-segment-too-soon": Variant(LogSegment, "begin", staticmethod(_begin_unsynced), lives.crashes),
+    "names-a-kept-file-too-soon": Variant(CompactedFileWriter, "finish", _finish_unsynced, lives.crashes),
+    "has-own-values-in-one-place": Variant(LogSegment, "begin", staticmethod(_begin_without_own_values), lives.crashes),
+    "reuses-what-may-still-have-its-name": Variant(SparePool, "recycle", _give_unsynced, lives.reuse),
+    "drops-by-the-open-transaction": Variant(Replica, "live_ranges", _open_state, lives.crashes),
+    "drops-what-is-being-moved": Variant(Reclaimer, "step", _drop_what_is_being_moved, lives.crashes),
+    "forgets-what-was-taken": Variant(recovery, "_build_file_index", _settle_without_what_was_taken, lives.others),
     "believes-what-was-replaced": Variant(
-        file_index, "_leads_to", lambda one, later: one.end >= later.first, lives.crashes, 19
+        file_index, "_precedes", lambda one, later: one.end >= later.first, lives.crashes, 19
     ),
 }
 """By name: the rule that is broken."""

@@ -12,8 +12,8 @@ import pytest
 from tests.simulation.files import CrashError, MemoryFiles
 from tests.storage.log.replica import Replica
 from trimaran.storage.base.protocols import DamageError, StorageFailure
-from trimaran.storage.log.format import FRAMES_PLACE, PAGE_BYTES, Seal, encode_frame, entry_crc
-from trimaran.storage.log.preallocation import Spares
+from trimaran.storage.log.format import FIRST_FRAME_POSITION, PAGE_BYTES, Fingerprint, encode_frame, entry_crc
+from trimaran.storage.log.preallocation import SparePool
 from trimaran.storage.log.segment import UNKNOWN
 
 LIVES = 8
@@ -26,7 +26,7 @@ def crashes(seed: int) -> None:
     for _ in range(LIVES):
         replica.files.end_at = replica.files.steps + random.randrange(1, 200)
         with pytest.raises(CrashError):
-            replica.live()
+            replica.run_until_crash()
         while random.random() < 0.3:
             replica.files.restart(power=random.random() < 0.7)
             replica.files.end_at = replica.files.steps + random.randrange(1, 10)
@@ -45,7 +45,7 @@ def full_disk(seed: int) -> None:
         free_bytes, replica.files.free_bytes, replica.is_full = replica.files.free_bytes, 0, True
         replica.files.end_at = replica.files.steps + replica.random.randrange(1, 500)
         with pytest.raises(CrashError):
-            replica.live()
+            replica.run_until_crash()
         replica.restart(power=replica.random.random() < 0.7)
         replica.files.free_bytes, replica.is_full = free_bytes, False
 
@@ -58,7 +58,7 @@ def errors(seed: int) -> None:
         replica.files.fail_at = replica.files.steps + random.randrange(1, 200)
         replica.files.end_at = replica.files.fail_at + 50  # for whoever does not heed the error
         with pytest.raises((StorageFailure, OSError, CrashError)) as ended:
-            replica.live()
+            replica.run_until_crash()
         if ended.type is StorageFailure:
             with pytest.raises(StorageFailure):
                 replica.log.write(0)
@@ -70,8 +70,8 @@ def reuse(seed: int) -> None:
     files = MemoryFiles(Random(seed))
     files.create("00000001.log", PAGE_BYTES)
     files.sync_names()
-    spares = Spares(files, count(2), PAGE_BYTES, 1)
-    spares.give([("00000001.log", PAGE_BYTES)])
+    spares = SparePool(files, count(2), PAGE_BYTES, 1)
+    spares.recycle([("00000001.log", PAGE_BYTES)])
     file = files.open(spares.take(PAGE_BYTES, leave=0)[0])
     file.pwritev([b"new"], 0)
     file.sync()
@@ -152,10 +152,10 @@ def check_honesty(replica: Replica) -> None:
     log, entries = replica.open(), replica.model.entries
     if not log.has_lost_data:
         assert log.last_index == len(entries)
-        assert {name: log.own(name) for name in replica.model.own} == replica.model.own
-    for index, seal in log.damaged.items():
+        assert {name: log.metadata(name) for name in replica.model.metadata} == replica.model.metadata
+    for index, fingerprint in log.damaged.items():
         term, payload = entries[index - 1]
-        assert seal in (UNKNOWN, Seal(term, len(payload), entry_crc(index, term, payload)))
+        assert fingerprint in (UNKNOWN, Fingerprint(term, len(payload), entry_crc(index, term, payload)))
     for index in range(log.first_index, log.last_index + 1):
         with suppress(DamageError):
             logged = log.get_entry(index)
@@ -169,9 +169,9 @@ def imitation(seed: int) -> None:
     for _ in range(LIVES):
         replica.commit()  # begins a segment
         log, entries = replica.log, replica.model.entries
-        begin = FRAMES_PLACE + PAGE_BYTES
+        begin = FIRST_FRAME_POSITION + PAGE_BYTES
         payload = bytearray(5 * PAGE_BYTES)
-        _, payload_place = encode_frame(0, begin, 0, 0, 0, [Seal(0, 0, 0)], b"")
+        _, payload_place = encode_frame(0, begin, 0, 0, 0, [Fingerprint(0, 0, 0)], b"")
         for place in range(begin + PAGE_BYTES, begin + len(payload), PAGE_BYTES):
             frame, _ = encode_frame(0, place, log.frame + 2, len(entries) + 2, 0, [], b"")
             payload[place - payload_place : place - payload_place + len(frame)] = frame

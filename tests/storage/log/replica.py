@@ -8,18 +8,20 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from copy import deepcopy
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from random import Random
 from time import sleep
+
+from msgspec.structs import replace
 
 from tests.simulation.files import MemoryFiles
 from trimaran.storage.base.background import no_pause
 from trimaran.storage.log.body_export import PartialEntry
-from trimaran.storage.log.compaction import Move
+from trimaran.storage.log.compaction import Compaction
 from trimaran.storage.log.files import Files
 from trimaran.storage.log.format import fingerprint_of
 from trimaran.storage.log.log import DiskLog
-from trimaran.storage.log.recovery import Saved
+from trimaran.storage.log.recovery import Checkpoint
 
 SEGMENT_BYTES = 96 * 1024
 
@@ -32,15 +34,15 @@ class Model:
 
     entries: list[tuple[int, bytes]] = field(default_factory=list)
     """Term and payload of each, from index 1 on."""
-    own: dict[str, bytes] = field(default_factory=dict)
+    metadata: dict[str, bytes] = field(default_factory=dict)
 
     def copy(self) -> Model:
-        return Model(list(self.entries), dict(self.own))
+        return Model(list(self.entries), dict(self.metadata))
 
 
 @dataclass
 class State:
-    """What applying has made of the entries. Implements `storage.log.live_ranges.Living`."""
+    """What applying has made of the entries. Implements `storage.log.live_ranges.LiveRanges`."""
 
     index: int = 0
     needed: Needed = field(default_factory=dict)
@@ -67,16 +69,16 @@ class Replica:
         self.promised = Model()
         """As of the last sync: this was acknowledged."""
         self.state, self.saved_state = State(), State()
-        self.saved = Saved()
+        self.checkpoint = Checkpoint()
         self.term = 1
         self.commit_index = 0
-        self.moving: Move | None = None
+        self.compacting: Compaction | None = None
         self.log = self.open()
 
     def open(self) -> DiskLog:
         return DiskLog(
             self.folder,
-            self.saved,
+            self.checkpoint,
             segment_bytes=SEGMENT_BYTES,
             spares=4,
             salt=self.salt,
@@ -88,7 +90,7 @@ class Replica:
 
     # --- what a replica does ------------------------------------------------------------------------------------------
 
-    def live(self) -> None:
+    def run_until_crash(self) -> None:
         """Go on until the disk or the process ends it."""
         while True:
             self.tick()
@@ -105,9 +107,9 @@ class Replica:
         if self.random.random() < 0.3 or self.is_full:
             self.log.keep_from(self.commit_index if self.is_full else self.random.randint(0, self.commit_index))
         if self.random.random() < 0.3 or self.is_full:
-            self.log.drop(self.living())
+            self.log.drop(self.live_ranges())
         if self.random.random() < 0.2:
-            self.move()
+            self.compact()
         if self.random.random() < 0.1:
             self.log.spares.fill(lambda _: None)
 
@@ -116,7 +118,7 @@ class Replica:
         self.log.write(self.commit_index)
         self.log.sync()
 
-    def living(self) -> State:
+    def live_ranges(self) -> State:
         """By what files are dropped and moved."""
         return self.saved_state
 
@@ -135,8 +137,8 @@ class Replica:
             self.log.append(len(entries), self.term, payload)
         if random.random() < 0.1:
             name = random.choice(("hard", "cluster"))
-            self.model.own[name] = random.randbytes(random.randrange(1, 50))
-            self.log.set_own(name, self.model.own[name])
+            self.model.metadata[name] = random.randbytes(random.randrange(1, 50))
+            self.log.set_metadata(name, self.model.metadata[name])
 
     def apply(self) -> None:
         """Apply what is committed, and consume some of what waits."""
@@ -159,22 +161,24 @@ class Replica:
         self.saved_state = deepcopy(self.state)
         index = self.state.index
         term = self.model.entries[index - 1][0] if index else 0
-        self.saved = replace(self.saved, index=index, term=term, frame=self.log.frame, own=dict(self.model.own))
+        self.checkpoint = replace(
+            self.checkpoint, index=index, term=term, frame=self.log.frame, metadata=dict(self.model.metadata)
+        )
 
-    def move(self) -> None:
+    def compact(self) -> None:
         """Begin to move what is left of files that are mostly dead, or end it some ticks later."""
-        if self.moving is None:
-            self.moving = self.log.start_move(self.living())
+        if self.compacting is None:
+            self.compacting = self.log.start_compaction(self.live_ranges())
         else:
-            self.moving.run(lambda _: None)
-            self.log.finish_move(self.moving)
-            self.moving = None
+            self.compacting.run(lambda _: None)
+            self.log.finish_compaction(self.compacting)
+            self.compacting = None
 
     def repair(self) -> None:
         """Give some entry its bytes anew, as if it had been damaged."""
         self.request_checkpoint()
         log, entries = self.log, self.model.entries
-        recent = range(max(self.saved.index + 1, log.first_index), len(entries) + 1)
+        recent = range(max(self.checkpoint.index + 1, log.first_index), len(entries) + 1)
         if recent and self.random.random() < 0.5:
             index = self.random.choice(recent)
             log.rewrite({index: entries[index - 1][1]})
@@ -182,9 +186,11 @@ class Replica:
             index, ranges = self.random.choice(list(self.saved_state.needed.items()))
             term, payload = entries[index - 1]
             log.keep_from(index + 1)
-            self.saved = log.saved(self.saved.index, self.saved.term)
-            parts = [(offset, payload[offset : offset + size]) for offset, size in ranges]
-            assert log.keep([PartialEntry(index, fingerprint_of(index, term, payload), parts)], [(index, index + 1)])
+            self.checkpoint = log.describe_checkpoint(self.checkpoint.index, self.checkpoint.term)
+            fragments = [(offset, payload[offset : offset + size]) for offset, size in ranges]
+            assert log.add_repaired(
+                [PartialEntry(index, fingerprint_of(index, term, payload), fragments)], [(index, index + 1)]
+            )
 
     # --- another replica ----------------------------------------------------------------------------------------------
 
@@ -199,20 +205,22 @@ class Replica:
 
     def take_from(self, giver: Replica) -> None:
         """Take all that the other one has, and then its state in the place of this one's."""
-        taking = self.log.taking
-        while (upto := max(self.saved.index, taking.upto)) < giver.saved.index:
-            taking.add(giver.log.give(giver.living(), upto, self.random.randrange(1, 200_000)).read(no_pause))
-        taking.finish()
-        while not taking.is_done:
+        body_import = self.log.body_import
+        while (upto := max(self.checkpoint.index, body_import.upto)) < giver.checkpoint.index:
+            body_import.add(
+                giver.log.start_export(giver.live_ranges(), upto, self.random.randrange(1, 200_000)).read(no_pause)
+            )
+        body_import.finish()
+        while not body_import.is_done:
             sleep(0)
-        index, term = giver.saved.index, giver.saved.term
-        if index <= self.saved.index:
+        index, term = giver.checkpoint.index, giver.checkpoint.term
+        if index <= self.checkpoint.index:
             return
-        taken = self.saved.taken
-        if not self.log.leads_to(index, term):
-            taken, self.model.entries = self.log.begin_anew(index, term), giver.model.entries[:index]
+        snapshot = self.checkpoint.snapshot
+        if not self.log.contains_entry(index, term):
+            snapshot, self.model.entries = self.log.reset_after(index, term), giver.model.entries[:index]
         self.saved_state = deepcopy(giver.saved_state)
-        self.saved = Saved(index, term, self.log.frame, dict(self.model.own), taken)
+        self.checkpoint = Checkpoint(index, term, self.log.frame, dict(self.model.metadata), snapshot)
         self.promised = self.model.copy()
         self.restart(power=False)
 
@@ -221,7 +229,7 @@ class Replica:
     def restart(self, *, power: bool = True) -> None:
         """End the process, open the log again, and look whether everything promised is there."""
         self.files.restart(power=power)
-        self.log, self.moving = self.open(), None
+        self.log, self.compacting = self.open(), None
         assert not self.log.has_lost_data
         assert not self.log.unreadable
         assert not self.log.damaged
@@ -243,8 +251,8 @@ class Replica:
 
     def holds(self, model: Model) -> bool:
         """Whether the log has exactly the model's entries, as far back as it goes, and its own values."""
-        own = {name: value for name in ("hard", "cluster") if (value := self.log.own(name)) is not None}
-        if self.log.last_index != len(model.entries) or own != model.own:
+        metadata = {name: value for name in ("hard", "cluster") if (value := self.log.metadata(name)) is not None}
+        if self.log.last_index != len(model.entries) or metadata != model.metadata:
             return False
         first = self.log.first_index
         before_term = model.entries[first - 2][0] if first > 1 else 0

@@ -12,7 +12,7 @@ import pytest
 
 from tests.simulation.files import MemoryFiles
 from tests.storage.log.replica import Replica
-from trimaran.storage.base.background import FULL, BackgroundTask
+from trimaran.storage.base.background import UNTHROTTLED, BackgroundTask
 from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.log.files import Files, Folder, read
 
@@ -88,16 +88,16 @@ class BusyReplica(Replica):
     filling: BackgroundTask[None] | None = None
     moved = 0
 
-    def move(self) -> None:
+    def compact(self) -> None:
         if self.filling is None or self.filling.ready:
-            self.filling = BackgroundTask("fill", self.log.spares.fill, FULL)
-        if self.moving is None:
-            self.moving = self.log.start_move(self.living())
-            self.copying = BackgroundTask("move", self.moving.run, FULL) if self.moving else None
+            self.filling = BackgroundTask("fill", self.log.spares.fill, UNTHROTTLED)
+        if self.compacting is None:
+            self.compacting = self.log.start_compaction(self.live_ranges())
+            self.copying = BackgroundTask("move", self.compacting.run, UNTHROTTLED) if self.compacting else None
         elif self.copying is not None and self.copying.ready:
-            self.log.finish_move(self.moving)
-            self.moved += self.moving.kept is not None
-            self.moving = None
+            self.log.finish_compaction(self.compacting)
+            self.moved += self.compacting.compacted is not None
+            self.compacting = None
 
 
 def test_a_replica_lives_on_a_real_disk_and_works_beside_its_ticks(tmp_path: Path) -> None:

@@ -13,7 +13,7 @@ from trimaran.storage.base.background import no_pause
 from trimaran.storage.base.protocols import DamageError, LogEntry, StorageFailure
 from trimaran.storage.log import compacted_file
 from trimaran.storage.log.files import read
-from trimaran.storage.log.format import FRAMES_PLACE
+from trimaran.storage.log.format import FIRST_FRAME_POSITION
 from trimaran.storage.log.log import DiskLog
 
 SEGMENT_BYTES = 256 * 1024
@@ -45,11 +45,11 @@ class Bench:
     def segments(self) -> list[str]:
         return sorted(name for name in self.files.sizes() if name.endswith(".log"))
 
-    def move(self, state: State, *, is_short: bool = False) -> None:
-        move = self.log.start_move(state, is_short=is_short)
-        if move is not None:
-            move.run(lambda _: None)
-            self.log.finish_move(move)
+    def compact(self, state: State, *, is_low_on_space: bool = False) -> None:
+        compaction = self.log.start_compaction(state, is_low_on_space=is_low_on_space)
+        if compaction is not None:
+            compaction.run(lambda _: None)
+            self.log.finish_compaction(compaction)
         self.log.drop(state)
         self.log.spares.fill(no_pause)
 
@@ -80,7 +80,7 @@ def test_a_tick_without_changes_needs_no_frame(bench: Bench) -> None:
     assert not bench.log.has_changes
     for change in (
         lambda: bench.log.append(1, 1, b"one"),
-        lambda: bench.log.set_own("hard", b"value"),
+        lambda: bench.log.set_metadata("hard", b"value"),
         lambda: bench.log.truncate(1),
     ):
         change()
@@ -131,7 +131,7 @@ def test_few_messages_that_stay_hold_no_room(bench: Bench) -> None:
     bench.log.keep_from(500)
     before = bench.log.used_bytes
     for _ in range(5):
-        bench.move(state)
+        bench.compact(state)
     assert before > 20 * SEGMENT_BYTES
     assert bench.log.used_bytes < 7 * SEGMENT_BYTES
     for log in (bench.log, bench.open()):
@@ -165,7 +165,7 @@ def test_what_was_moved_little_by_little_is_joined(bench: Bench) -> None:
         state.index = bench.log.last_index
         state.needed[state.index - 3] = [(0, 20_000)]
         bench.log.keep_from(state.index)
-        bench.move(state)
+        bench.compact(state)
     assert all(bench.log.read(index, 0, 20_000) == bench.payload(index, 20_000) for index in state.needed)
     assert sum(name.endswith(".kept") for name in bench.files.sizes()) < 25
 
@@ -175,10 +175,10 @@ def test_what_was_moved_is_not_moved_again_while_nothing_dies(bench: Bench) -> N
     bench.add(100, 10_000)
     bench.log.keep_from(100)
     state = State(100, {1: [(0, 10)]})
-    bench.move(state)
+    bench.compact(state)
     files = bench.files.sizes().keys()
     assert sum(name.endswith(".kept") for name in files) == 1
-    bench.move(state)
+    bench.compact(state)
     assert {name for name in bench.files.sizes() if name.endswith(".kept")} == {
         name for name in files if name.endswith(".kept")
     }
@@ -189,7 +189,7 @@ def test_an_entry_that_was_kept_in_many_parts_has_its_table_read_once(bench: Ben
     bench.add(10, 100_000)
     bench.log.keep_from(10)
     ranges = [(offset, 10) for offset in range(0, 100_000, 100)]
-    bench.move(State(10, {1: ranges}))
+    bench.compact(State(10, {1: ranges}))
     payload = bench.payload(1, 100_000)
     with patch.object(compacted_file, "read", wraps=read) as reads:
         assert all(bench.log.read(1, offset, size) == payload[offset : offset + size] for offset, size in ranges)
@@ -200,7 +200,7 @@ def test_what_is_mostly_alive_is_not_moved(bench: Bench) -> None:
     bench.add(200, 10_000)
     bench.log.keep_from(200)
     segments = bench.segments()
-    bench.move(State(200, {index: [(0, 8_000)] for index in range(1, 201)}))
+    bench.compact(State(200, {index: [(0, 8_000)] for index in range(1, 201)}))
     assert bench.segments() == segments
 
 
@@ -211,13 +211,13 @@ def test_if_room_is_short_a_fifth_that_is_dead_is_enough(bench: Bench) -> None:
     bench.log.spares.fill(no_pause)
     state = State(200, {index: [(0, 6_500)] for index in range(1, 201)})
     before = bench.log.used_bytes
-    bench.move(state)
+    bench.compact(state)
     assert bench.log.used_bytes == before
     for _ in range(20):
-        bench.move(state, is_short=True)
+        bench.compact(state, is_low_on_space=True)
     assert bench.log.used_bytes < before - 800_000
     files = bench.files.sizes().keys()
-    bench.move(state, is_short=True)
+    bench.compact(state, is_low_on_space=True)
     assert {name for name in bench.files.sizes() if name.endswith(".kept")} == {
         name for name in files if name.endswith(".kept")
     }, "what was moved is not moved for ever"
@@ -227,12 +227,12 @@ def test_nothing_is_moved_whose_bytes_are_damaged(bench: Bench) -> None:
     bench.add(100, 10_000)
     bench.log.keep_from(100)
     state = State(100, {1: [(0, 10)]})
-    bench.files.open("00000001.log").flip(FRAMES_PLACE + 1_000, 0)
-    move = bench.log.start_move(state)
-    assert move is not None
+    bench.files.open("00000001.log").flip(FIRST_FRAME_POSITION + 1_000, 0)
+    compaction = bench.log.start_compaction(state)
+    assert compaction is not None
     with pytest.raises(DamageError):
-        move.run(lambda _: None)
-    bench.log.finish_move(move)
+        compaction.run(lambda _: None)
+    bench.log.finish_compaction(compaction)
     assert bench.log.files[0].check() != {}
 
 
@@ -240,13 +240,13 @@ def test_a_file_that_goes_while_it_is_given_away_is_no_damage(bench: Bench) -> N
     bench.add(100, 10_000)
     bench.log.keep_from(100)
     state = State(100, {1: [(0, 10)], 90: [(0, 10)]})
-    giving = bench.log.give(state, 0, 1_000_000)
+    giving = bench.log.start_export(state, 0, 1_000_000)
     state.needed.clear()
     bench.log.drop(state)
     state.needed = {1: [(0, 10)]}  # as a reader finds it who looked before
     assert giving.read(no_pause).upto == 0, "what follows is for the next piece"
     state.needed.clear()
-    assert bench.log.give(state, 0, 1_000_000).read(no_pause).upto == 100
+    assert bench.log.start_export(state, 0, 1_000_000).read(no_pause).upto == 100
 
 
 def test_a_closed_log_takes_no_more_writes(bench: Bench) -> None:

@@ -10,9 +10,9 @@ from tests.simulation.files import MemoryFile, MemoryFiles
 from tests.storage.log.replica import State
 from trimaran.storage.base.background import no_pause
 from trimaran.storage.base.protocols import DamageError, LogEntry
-from trimaran.storage.log.format import FRAMES_PLACE, PAGE_BYTES, Seal, entry_crc
+from trimaran.storage.log.format import FIRST_FRAME_POSITION, PAGE_BYTES, Fingerprint, entry_crc
 from trimaran.storage.log.log import DiskLog
-from trimaran.storage.log.recovery import NOTHING, Saved, Taken
+from trimaran.storage.log.recovery import NO_CHECKPOINT, Checkpoint, InstalledSnapshot
 from trimaran.storage.log.segment import UNKNOWN
 
 SEGMENT_BYTES = 64 * 1024
@@ -29,14 +29,14 @@ class Bench:
         self.files = MemoryFiles(Random(0))
         self.log = self.open()
 
-    def open(self, saved: Saved = NOTHING) -> DiskLog:
-        return DiskLog(self.files, saved, segment_bytes=SEGMENT_BYTES)
+    def open(self, checkpoint: Checkpoint = NO_CHECKPOINT) -> DiskLog:
+        return DiskLog(self.files, checkpoint, segment_bytes=SEGMENT_BYTES)
 
     def add(self, count: int) -> None:
         for _ in range(count):
             index = self.log.last_index + 1
             self.log.append(index, 1, payload(index))
-            self.log.set_own("hard", payload(index))
+            self.log.set_metadata("hard", payload(index))
             self.log.write(0)
             self.log.sync()
 
@@ -45,7 +45,7 @@ class Bench:
 
     def damage(self, frame: int, place: int = 0) -> None:
         """Flip a bit of the newest segment's frame number `frame`, counted from 0."""
-        self.newest().flip(FRAMES_PLACE + frame * PAGE_BYTES + place, 0)
+        self.newest().flip(FIRST_FRAME_POSITION + frame * PAGE_BYTES + place, 0)
 
 
 @pytest.fixture
@@ -56,19 +56,19 @@ def bench() -> Bench:
 def test_the_last_frame_is_torn_if_nothing_shows_that_it_was_durable(bench: Bench) -> None:
     bench.add(3)
     bench.damage(2)
-    log = bench.open(Saved(2, 1, 2, {"hard": payload(2)}))
-    assert (log.last_index, log.own("hard"), log.has_lost_data) == (2, payload(2), False)
+    log = bench.open(Checkpoint(2, 1, 2, {"hard": payload(2)}))
+    assert (log.last_index, log.metadata("hard"), log.has_lost_data) == (2, payload(2), False)
 
 
 @pytest.mark.parametrize("place", [0, 200])
 def test_the_last_frame_is_damaged_if_the_saved_state_shows_that_it_was_durable(bench: Bench, place: int) -> None:
     bench.add(3)
     bench.damage(2, place)
-    log = bench.open(Saved(1, 1, 3, {"hard": payload(3)}))
-    assert log.own("hard") == payload(3)
+    log = bench.open(Checkpoint(1, 1, 3, {"hard": payload(3)}))
+    assert log.metadata("hard") == payload(3)
     if place:  # only its payload
         assert (log.last_index, log.has_lost_data) == (3, False)
-        assert log.damaged == {3: Seal(1, 100, entry_crc(3, 1, payload(3)))}
+        assert log.damaged == {3: Fingerprint(1, 100, entry_crc(3, 1, payload(3)))}
     else:
         assert (log.last_index, log.has_lost_data) == (2, True)
 
@@ -104,7 +104,7 @@ def test_an_entry_that_is_damaged_has_a_name(bench: Bench) -> None:
     bench.damage(1, 200)
     log = bench.open()
     assert (log.last_index, log.has_lost_data) == (3, False)
-    assert log.damaged == {2: log.fingerprint(2)} == {2: Seal(1, 100, entry_crc(2, 1, payload(2)))}
+    assert log.damaged == {2: log.fingerprint(2)} == {2: Fingerprint(1, 100, entry_crc(2, 1, payload(2)))}
     with pytest.raises(DamageError):
         log.get_entry(2)
 
@@ -112,16 +112,18 @@ def test_an_entry_that_is_damaged_has_a_name(bench: Bench) -> None:
 def test_a_frame_is_missing_and_the_saved_state_has_all_of_it(bench: Bench) -> None:
     bench.add(3)
     bench.damage(1)
-    log = bench.open(Saved(2, 1, 2, {"hard": payload(2)}))
-    assert (log.last_index, log.own("hard"), log.has_lost_data) == (3, payload(3), False)
+    log = bench.open(Checkpoint(2, 1, 2, {"hard": payload(2)}))
+    assert (log.last_index, log.metadata("hard"), log.has_lost_data) == (3, payload(3), False)
     assert log.damaged == {2: UNKNOWN}
 
 
-@pytest.mark.parametrize("saved", [NOTHING, Saved(1, 1, 1, {"hard": payload(1)}), Saved(2, 1, 1, {"hard": payload(1)})])
-def test_a_frame_is_missing_and_nobody_knows_what_was_in_it(bench: Bench, saved: Saved) -> None:
+@pytest.mark.parametrize(
+    "checkpoint", [NO_CHECKPOINT, Checkpoint(1, 1, 1, {"hard": payload(1)}), Checkpoint(2, 1, 1, {"hard": payload(1)})]
+)
+def test_a_frame_is_missing_and_nobody_knows_what_was_in_it(bench: Bench, checkpoint: Checkpoint) -> None:
     bench.add(3)
     bench.damage(1)
-    assert bench.open(saved).has_lost_data
+    assert bench.open(checkpoint).has_lost_data
 
 
 @pytest.mark.parametrize("astray_bytes", [None, 2 * PAGE_BYTES])
@@ -142,7 +144,7 @@ def test_no_salt_can_be_foreseen() -> None:
     one, other = Bench(), Bench()
     one.add(1)
     other.add(1)
-    assert one.newest().cached[FRAMES_PLACE:] != other.newest().cached[FRAMES_PLACE:]
+    assert one.newest().cached[FIRST_FRAME_POSITION:] != other.newest().cached[FIRST_FRAME_POSITION:]
 
 
 def test_a_head_is_there_twice(bench: Bench) -> None:
@@ -173,7 +175,7 @@ def test_what_was_replaced_does_not_come_back_when_the_segment_is_gone_that_repl
         bench.files.open(name).flip(place, 0)
     if is_removed:
         bench.files.remove(name)
-    log = bench.open(Saved(1, 1, 1))
+    log = bench.open(Checkpoint(1, 1, 1))
     assert (log.get_entry(2), log.get_entry(3)) == (None, LogEntry(3, 2, b"another"))
 
 
@@ -192,27 +194,27 @@ def test_a_complete_file_is_checked_up_to_its_last_entry(bench: Bench) -> None:
     """Nothing follows in it that would show that a frame is missing, but its rows tell of the entry."""
     bench.add(20)
     file = bench.log.files[0]
-    last = max(index for index, _ in file.seals(0, 20))
+    last = max(index for index, _ in file.fingerprints(0, 20))
     assert file.check() == {}
-    bench.files.open(file.name).flip(FRAMES_PLACE + (last - 1) * PAGE_BYTES, 0)
+    bench.files.open(file.name).flip(FIRST_FRAME_POSITION + (last - 1) * PAGE_BYTES, 0)
     assert file.check() == {last: UNKNOWN}
 
 
 def test_after_a_state_from_another_replica_the_log_begins_anew(bench: Bench) -> None:
     bench.add(3)
-    log = bench.log = bench.open(Saved(10, 4, 3, {"hard": payload(3)}, Taken(2, 10, 4)))
+    log = bench.log = bench.open(Checkpoint(10, 4, 3, {"hard": payload(3)}, InstalledSnapshot(2, 10, 4)))
     assert (log.first_index, log.last_index, log.term(10), log.has_lost_data) == (11, 10, 4, False)
     log.append(11, 5, b"next")
     log.write(10)
     log.sync()
-    log = bench.open(Saved(10, 4, 3, {"hard": payload(3)}, Taken(2, 10, 4)))
+    log = bench.open(Checkpoint(10, 4, 3, {"hard": payload(3)}, InstalledSnapshot(2, 10, 4)))
     assert (log.first_index, log.last_index, log.term(10), log.get_entry(3)) == (11, 11, 4, None)
 
 
 def test_after_a_state_from_another_replica_an_entry_that_is_not_its_own_is_replaced(bench: Bench) -> None:
     bench.add(5)
-    assert bench.open(Saved(3, 1, 5)).last_index == 5
-    log = bench.open(Saved(3, 2, 5, {}, Taken(2, 3, 2)))
+    assert bench.open(Checkpoint(3, 1, 5)).last_index == 5
+    log = bench.open(Checkpoint(3, 2, 5, {}, InstalledSnapshot(2, 3, 2)))
     assert (log.first_index, log.last_index, log.term(3)) == (4, 3, 2)
 
 
@@ -222,4 +224,4 @@ def test_without_the_state_the_log_still_knows_what_was_promised(bench: Bench) -
     bench.log.drop(State(40))
     log = bench.open()
     assert 1 < log.first_index <= 30
-    assert (log.last_index, log.own("hard"), log.has_lost_data) == (40, payload(40), False)
+    assert (log.last_index, log.metadata("hard"), log.has_lost_data) == (40, payload(40), False)

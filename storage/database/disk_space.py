@@ -1,0 +1,87 @@
+"""A store's disk space: the reserves that keep acks working on a full disk, and the estimate of the space left."""
+
+from __future__ import annotations
+
+from functools import partial
+from pathlib import Path
+
+from trimaran.storage.base.background import UNTHROTTLED, BackgroundTask
+from trimaran.storage.base.disk import DAMAGED_FOLDER, free_bytes, remove_damaged_store, writes_in_place
+from trimaran.storage.database.lmdb_state import LmdbState
+from trimaran.storage.log.housekeeping import Housekeeping
+from trimaran.storage.log.log import SPARES, DiskLog
+
+STATE_RESERVE_BYTES_MIN = 4 * 1024 * 1024
+"""Minimum space reserved for the state. One tick of acks scattered across the state can dirty this many bytes."""
+
+
+class DiskSpace:
+    """Accounts for the space that the log and the state share. Use it only from the tick's thread."""
+
+    def __init__(
+        self,
+        directory: Path,
+        log: DiskLog,
+        state: LmdbState,
+        housekeeping: Housekeeping,
+        bytes_max: int,
+        segment_bytes: int,
+    ) -> None:
+        self._directory, self._log, self._state = directory, log, state
+        self._bytes_max, self._segment_bytes = bytes_max, segment_bytes
+        self._writes_in_place = writes_in_place(directory)
+        self.housekeeping = housekeeping
+        self._removal: BackgroundTask[None] | None = None
+        """The task that deletes a damaged store which was set aside."""
+
+    @property
+    def used_bytes(self) -> int:
+        """Total size of the log's and the state's files."""
+        return self._log.used_bytes + self._state.file_bytes
+
+    def reserve(self) -> None:
+        """Top up the state's reserve.
+
+        When space is freed on a full disk, the log's preallocated files have priority. The state can manage with less
+        by writing checkpoints more often.
+        """
+        size = max(self._segment_bytes, STATE_RESERVE_BYTES_MIN)
+        self._state.reserve(size if self._log.spares.missing <= 0 else size // 4)
+
+    def free_state_pages(self) -> int:
+        """Return the number of pages by which the state can grow."""
+        return (self._state.reserved_bytes + free_bytes(self._directory)) // self._state.page_bytes
+
+    def available_bytes(self) -> int:
+        """Estimate how many more bytes fit, within both `bytes_max` and the disk's free space.
+
+        The reserves count as available, because they exist to be used when nothing else is. The log and the state need
+        space at the same time, so the smaller reserve decides. Files that await removal also count as available.
+
+        If the disk has less free space than the store uses, this starts deleting a damaged store that was set aside.
+        """
+        spares = self._log.spares
+        used, surplus = self._log.used_bytes + self._state.used_bytes, spares.surplus_bytes
+        spare = surplus + min(spares.used_bytes - surplus, SPARES * self._state.reserved_bytes)
+        disk_bytes = free_bytes(self._directory)
+        self._remove_damaged_store_if_needed(disk_bytes)
+        if self._writes_in_place:
+            # Messages must leave one file for the next segment and one for compaction, or the two compete for the last.
+            disk_bytes -= 2 * self._segment_bytes
+        else:
+            # On a copy-on-write file system, overwriting a preallocated file needs its size again before any is freed.
+            disk_bytes -= spare - surplus + SPARES * self._segment_bytes
+        return min(self._bytes_max - used, disk_bytes) + spare
+
+    def _remove_damaged_store_if_needed(self, disk_bytes: int) -> None:
+        if self._removal is not None:
+            self._removal = None if self._removal.ready else self._removal
+        elif disk_bytes < self.used_bytes and (self._directory / DAMAGED_FOLDER).exists():
+            self._removal = BackgroundTask("store-removal", partial(remove_damaged_store, self._directory), UNTHROTTLED)
+
+    def close(self) -> None:
+        """Cancel the background tasks and wait for them."""
+        if self._removal is not None:
+            self._removal.close()
+            self._removal.join()
+        self.housekeeping.close()
