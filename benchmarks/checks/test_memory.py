@@ -12,7 +12,8 @@ from tests.cluster.network.certs import Authority
 from tests.processes.nodes import Cluster
 from tests.processes.test_tls import TlsCluster, attack_wave, attacks, undisturbed_load
 from tests.processes.test_trouble import send_garbage
-from tests.storage.database.test_disk_store import opened, tick
+from tests.storage.database.disk_helpers import opened
+from tests.storage.harness import tick
 from trimaran.cluster.network.wire import FRAME_BYTES_MAX
 from trimaran.storage.database import lmdb_state
 

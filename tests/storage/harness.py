@@ -1,4 +1,4 @@
-"""What the tests of stores share: a place that opens, reopens and crashes either kind of store."""
+"""Shared helpers for store tests: opening, reopening and crashing either kind of store, and snapshot transfers."""
 
 from __future__ import annotations
 
@@ -24,25 +24,25 @@ _Store = TypeVar("_Store", bound=Store)
 _Work = TypeVar("_Work", Snapshot, BackgroundRead, BodyReader)
 
 KINDS = ("memory", "disk")
-PIECE_BYTES = 10_000
+CHUNK_BYTES = 10_000
 
 
 class LaggingStore(MemoryStore):
-    """Saves the state only when it must."""
+    """A memory store that writes a checkpoint only when it must."""
 
     def _is_checkpoint_due(self) -> bool:
         return False
 
 
-class LaggingSaving(CheckpointPolicy):
-    """The same for the disk."""
+class LaggingCheckpointPolicy(CheckpointPolicy):
+    """The same policy for a disk store."""
 
     def record_changes(self, changes: int, now_s: float) -> None:
         pass
 
 
 class Place:
-    """Where one store lives. `store` is the open one. With `lags` its state is saved only when it must."""
+    """One store across restarts; `store` is the open instance. With `lags` it checkpoints only when it must."""
 
     def __init__(self, kind: str, directory: Path, bytes_max: int = 64 * 1024 * 1024, *, lags: bool = False) -> None:
         self.kind, self.directory, self.bytes_max, self._lags = kind, directory, bytes_max, lags
@@ -52,18 +52,18 @@ class Place:
     def _open(self) -> DiskStore:
         store = DiskStore(self.directory, bytes_max=self.bytes_max)
         if self._lags:
-            store._checkpoint_policy = LaggingSaving()
+            store._checkpoint_policy = LaggingCheckpointPolicy()
         return store
 
     def reopen(self) -> Store:
-        """End the process as planned, between or within transactions, and start another."""
+        """Shut down cleanly, between or within transactions, and reopen."""
         self.store.close()
         return self._found()
 
     def crash(self) -> Store:
-        """End the process here and now, and start another: the state is the one that was saved last."""
+        """Crash now and reopen. The state reverts to the last checkpoint."""
         if isinstance(self.store, DiskStore):
-            self.store._fail(RuntimeError("the process ends"))  # so that nothing is saved
+            self.store._fail(RuntimeError("the process ends"))  # prevents the checkpoint on close
             self.store.close()
         return self._found()
 
@@ -76,7 +76,7 @@ class Place:
 
 
 def quick_directory() -> TemporaryDirectory[str]:
-    """A directory in memory where there is one: for long lives, in which what a sync costs is not the question."""
+    """Return a temporary directory, in memory if possible, for long tests that do not depend on real syncs."""
     return TemporaryDirectory(dir="/dev/shm" if os.access("/dev/shm", os.W_OK) else None)
 
 
@@ -100,32 +100,32 @@ def set_applied(store: Store, index: int, term: int) -> None:
     store.set_applied(index, term)
 
 
-# --- messages without the rules ---------------------------------------------------------------------------------------
+# --- messages, bypassing the rules ------------------------------------------------------------------------------------
 
 QUEUE = 7
 
 
 def body(data: bytes) -> bytes:
-    """An entry with one message: what stands before it is like a row of a block."""
+    """Return an entry's payload with one message, after a placeholder for its block row."""
     return bytes(ROW_BYTES) + data
 
 
-def keep(store: Store, index: int, size: int, place: int = ROW_BYTES, chunk_id: int = 0) -> None:
-    """Have a chunk that needs `size` bytes of an entry, from `place` on: the message in a `body`."""
+def add_chunk(store: Store, index: int, size: int, place: int = ROW_BYTES, chunk_id: int = 0) -> None:
+    """Store a chunk that needs `size` bytes of an entry, starting at `place`: by default the message in a `body`."""
     chunk_id = chunk_id or index
     chunk = Chunk(index, 0, [BlockSlice(0, 1, 0, 1, place, size)], struct.pack("<I", size), [Segment(0, 1)])
     store.put(chunk_key(QUEUE, chunk_id), records.encode(chunk))
     store.put(entry_key(index, QUEUE, chunk_id), store.fingerprint(index))
 
 
-def let_go(store: Store, index: int) -> None:
-    """Have that chunk gone."""
+def remove_chunk(store: Store, index: int) -> None:
+    """Delete the chunk of the entry at `index`."""
     store.delete(chunk_key(QUEUE, index))
     store.delete(entry_key(index, QUEUE, index))
 
 
-def kept(store: Store) -> dict[int, bytes]:
-    """What is read for the chunks of each entry: their messages."""
+def live_bodies(store: Store) -> dict[int, bytes]:
+    """Return the message bytes that the chunks refer to, by entry."""
     found = dict[int, bytes]()
     for key, seal in store.scan(b"e"):
         index, number, chunk_id = read_entry_key(key)
@@ -137,11 +137,11 @@ def kept(store: Store) -> dict[int, bytes]:
     return found
 
 
-# --- background work, and what goes to other replicas -----------------------------------------------------------------
+# --- background tasks and snapshot transfers --------------------------------------------------------------------------
 
 
 def finished(work: _Work) -> _Work:
-    """A copy, a digest or bodies, once they are ready."""
+    """Wait for a snapshot, digest or body read to finish, and return it."""
     join = getattr(work, "join", None)
     if join is not None:
         join()
@@ -149,51 +149,51 @@ def finished(work: _Work) -> _Work:
     return work
 
 
-def whole(copy: Snapshot, piece_bytes: int = PIECE_BYTES) -> list[tuple[int, bytes]]:
-    """The copy in pieces, as it travels."""
-    return [(offset, copy.read(offset, piece_bytes)) for offset in range(0, copy.size, piece_bytes)]
+def snapshot_chunks(snapshot: Snapshot, chunk_bytes: int = CHUNK_BYTES) -> list[tuple[int, bytes]]:
+    """Return a snapshot as (offset, data) chunks."""
+    return [(offset, snapshot.read(offset, chunk_bytes)) for offset in range(0, snapshot.size, chunk_bytes)]
 
 
-def take_bodies(store: Store, giver: Store, upto: int, size: int = PIECE_BYTES) -> SnapshotInstaller:
-    """Have a store take what another one has of the entries up to `upto`."""
-    incoming = store.start_install()
-    while incoming.bodies_upto < upto:
-        while incoming.is_busy:
+def transfer_bodies(store: Store, source: Store, upto: int, size: int = CHUNK_BYTES) -> SnapshotInstaller:
+    """Transfer the bodies of the entries up to `upto` from `source` to `store`."""
+    installer = store.start_install()
+    while installer.bodies_upto < upto:
+        while installer.is_busy:
             os.sched_yield()
-        bodies = finished(giver.start_body_read(incoming.bodies_upto, size)).result
+        bodies = finished(source.start_body_read(installer.bodies_upto, size)).result
         assert bodies.upto > bodies.after, "the other store has no more"
-        incoming.add(bodies)
-    return incoming
+        installer.add(bodies)
+    return installer
 
 
-def install(store: Store, pieces: list[tuple[int, bytes]], applied: tuple[int, int]) -> None:
-    """Have a store take a state for which it has all bodies."""
-    incoming = store.start_install()
-    incoming.begin_state(sum(len(data) for _, data in pieces))
-    for offset, data in pieces:
-        incoming.write(offset, data)
-    checked(incoming, applied).finish()
+def install(store: Store, chunks: list[tuple[int, bytes]], applied: tuple[int, int]) -> None:
+    """Install a snapshot in a store that already has all its bodies."""
+    installer = store.start_install()
+    installer.begin_state(sum(len(data) for _, data in chunks))
+    for offset, data in chunks:
+        installer.write(offset, data)
+    checked(installer, applied).finish()
 
 
-def take_all(store: Store, giver: Store) -> None:
-    """Have a store take bodies and state of another one."""
-    take_bodies(store, giver, giver.checkpoint_index)
-    copy = finished(giver.start_snapshot())
-    take_bodies(store, giver, copy.applied[0])
-    install(store, whole(copy), copy.applied)
-    copy.close()
+def transfer_snapshot(store: Store, source: Store) -> None:
+    """Transfer the bodies and a snapshot from `source`, and install them."""
+    transfer_bodies(store, source, source.checkpoint_index)
+    snapshot = finished(source.start_snapshot())
+    transfer_bodies(store, source, snapshot.applied[0])
+    install(store, snapshot_chunks(snapshot), snapshot.applied)
+    snapshot.close()
 
 
-def checked(incoming: SnapshotInstaller, applied: tuple[int, int]) -> SnapshotInstaller:
-    """The state, once it is checked."""
-    incoming.check(applied)
-    while not incoming.checked:
+def checked(installer: SnapshotInstaller, applied: tuple[int, int]) -> SnapshotInstaller:
+    """Verify the received snapshot, and wait for the result."""
+    installer.check(applied)
+    while not installer.checked:
         os.sched_yield()
-    return incoming
+    return installer
 
 
 def dump(store: Store, since: int = 0) -> dict[str, Any]:
-    """All that can be seen of a store. Of the log, what it has from entry `since` on."""
+    """Return everything observable about a store, with the log from entry `since` on."""
     first, last = max(store.first_index, since), store.last_index
     journal: list[LogEntry | None] = [store.get_entry(index) for index in range(first, last + 1)]
     return {
@@ -201,7 +201,7 @@ def dump(store: Store, since: int = 0) -> dict[str, Any]:
         "journal": journal,
         "applied": store.applied,
         "saved": store.checkpoint_index,
-        "kept": kept(store),
+        "kept": live_bodies(store),
         "state": list(store.scan(b"")),
         "meta": {name: store.meta(name) for name in ("hard", "born")},
     }

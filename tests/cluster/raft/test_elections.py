@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.cluster.raft.harness import EngineHarness
-from tests.storage.harness import install, whole
+from tests.storage.harness import install, snapshot_chunks
 from trimaran.cluster.raft.messages import AckReminder, Admit, PreVote, PreVoteResponse, RequestVote, TimeoutNow, Vote
 from trimaran.cluster.raft.tuning import Tuning
 
@@ -229,7 +229,7 @@ def test_a_founder_is_born_by_another_replicas_state() -> None:
     source = settled()
     source.tick(("b", source.append((2, 1), term=1, commit=2)))
     copy = source.store.start_snapshot()
-    install(harness.store, whole(copy), copy.applied)
+    install(harness.store, snapshot_chunks(copy), copy.applied)
     again = EngineHarness(store=harness.store.crashed())
     assert again.engine.initialized
 

@@ -11,7 +11,7 @@ import pytest
 from tests.cluster.raft.harness import EngineHarness, payload
 from tests.simulation.broken_engines import engine_with
 from tests.simulation.world import Violation, World
-from tests.storage.harness import install, whole
+from tests.storage.harness import install, snapshot_chunks
 from trimaran.cluster.raft.engine import Engine
 from trimaran.cluster.raft.journal import BrokenInvariantError
 from trimaran.cluster.raft.leader import LeaderRole, NotLeaderError
@@ -125,7 +125,7 @@ def test_it_outlives_the_entry_that_made_it() -> None:
 def test_it_travels_with_the_state() -> None:
     source = following(WITH_D, FOUR, commit=3)
     copy, store = source.store.start_snapshot(), EngineHarness("abcd").store
-    install(store, whole(copy), copy.applied)
+    install(store, snapshot_chunks(copy), copy.applied)
     assert EngineHarness("abcd", store=store.crashed()).engine.membership == FOUR
 
 

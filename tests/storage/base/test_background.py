@@ -1,4 +1,4 @@
-"""Work beside the ticks keeps to its pace, and ends when it is told to."""
+"""Background tasks keep to their pace, and stop when they are cancelled."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from trimaran.storage.base.background import PAUSE_S, UNTHROTTLED, BackgroundTas
 
 
 class Clock:
-    """Time that only passes where the story says so: in a step, and in a pause."""
+    """A fake clock that advances only during a step or a pause."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.now_s = 1000.0
@@ -19,7 +19,7 @@ class Clock:
         monkeypatch.setattr(background.time, "monotonic", lambda: self.now_s)
         monkeypatch.setattr(background.time, "thread_time", lambda: self.now_s / 10)  # the rest of a step is waiting
         real = threading.Event.wait
-        # Without a timeout it is a thread that waits for another to have started.
+        # A wait without a timeout comes from `Thread.start`.
         fake = lambda event, timeout=None: real(event) if timeout is None else self.wait(timeout)  # noqa: E731
         monkeypatch.setattr(threading.Event, "wait", fake)
 
@@ -39,7 +39,7 @@ class Clock:
         (Pace(1e9, 0.1, counts_waits=False), 0.01, 50, 0.009),
     ],
 )
-def test_work_keeps_to_its_pace(
+def test_background_task_keeps_to_its_pace(
     monkeypatch: pytest.MonkeyPatch, pace: Pace, step_s: float, step_bytes: int, rests_s: float
 ) -> None:
     clock = Clock(monkeypatch)
@@ -57,7 +57,7 @@ def test_work_keeps_to_its_pace(
     assert running.result == pytest.approx(100 * (step_s + rests_s), rel=0.02)
 
 
-def test_work_that_was_kept_waiting_does_not_hurry_for_ever(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_background_task_does_not_burst_after_a_long_stall(monkeypatch: pytest.MonkeyPatch) -> None:
     clock = Clock(monkeypatch)
 
     def work(pause: Pause) -> bool:
@@ -73,7 +73,7 @@ def test_work_that_was_kept_waiting_does_not_hurry_for_ever(monkeypatch: pytest.
     assert sum(wait_s for wait_s in clock.waits if wait_s > PAUSE_S) == pytest.approx(5.0, abs=1.1)
 
 
-def test_work_ends_when_it_is_told_to_and_tells_what_it_raised() -> None:
+def test_background_task_stops_when_cancelled_and_reraises_errors() -> None:
     def for_ever(pause: Pause) -> bool:
         while True:
             pause(1)

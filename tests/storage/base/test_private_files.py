@@ -1,4 +1,4 @@
-"""Folders and files of one's own, on a machine that others use too."""
+"""Private folders and files on a machine with other users."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ NOBODY = 65_534
 
 @pytest.fixture
 def give_away(monkeypatch: pytest.MonkeyPatch) -> Callable[[Path], None]:
-    """Makes something another user's; who is not root becomes another user himself."""
+    """Make a path appear to belong to another user. Without root, fake the process's user id instead."""
 
     def give(path: Path) -> None:
         if os.geteuid() == 0:
@@ -28,7 +28,7 @@ def give_away(monkeypatch: pytest.MonkeyPatch) -> Callable[[Path], None]:
 
 @pytest.fixture(autouse=True)
 def open_umask() -> Iterator[None]:
-    """Nothing here may lean on the umask."""
+    """Clear the umask, so that no test can depend on it."""
     before = os.umask(0)
     yield
     os.umask(before)
@@ -38,21 +38,21 @@ def mode(path: Path) -> int:
     return path.stat().st_mode & 0o777
 
 
-def test_what_is_made_is_for_this_user_alone(tmp_path: Path) -> None:
+def test_created_folders_and_files_are_private(tmp_path: Path) -> None:
     ensure_private_folder(tmp_path / "a" / "b")
     assert write_atomically(tmp_path / "a" / "c" / "file", b"x")
     assert [mode(tmp_path / name) for name in ("a", "a/b", "a/c", "a/c/file")] == [0o700, 0o700, 0o700, 0o600]
     ensure_private_folder(tmp_path / "a" / "b")
 
 
-def test_a_folder_that_somebody_else_made_first_is_refused(tmp_path: Path, give_away: Callable[[Path], None]) -> None:
+def test_folder_of_another_user_is_rejected(tmp_path: Path, give_away: Callable[[Path], None]) -> None:
     (tmp_path / "theirs").mkdir()
     give_away(tmp_path / "theirs")
     with pytest.raises(UnsafeError, match="belongs to another user .* run this as that user, choose another path"):
         ensure_private_folder(tmp_path / "theirs")
 
 
-def test_a_link_that_somebody_else_made_is_refused(tmp_path: Path, give_away: Callable[[Path], None]) -> None:
+def test_symlink_of_another_user_is_rejected(tmp_path: Path, give_away: Callable[[Path], None]) -> None:
     (tmp_path / "ours").mkdir(mode=0o700)
     (tmp_path / "link").symlink_to(tmp_path / "ours")
     ensure_private_folder(tmp_path / "link")
@@ -61,13 +61,13 @@ def test_a_link_that_somebody_else_made_is_refused(tmp_path: Path, give_away: Ca
         ensure_private_folder(tmp_path / "link")
 
 
-def test_a_folder_where_everybody_may_write_is_refused(tmp_path: Path) -> None:
+def test_world_writable_folder_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "open").mkdir()
     with pytest.raises(UnsafeError, match="chmod o-w"):
         ensure_private_folder(tmp_path / "open")
 
 
-def test_a_link_is_replaced_and_what_it_leads_to_is_left_alone(tmp_path: Path) -> None:
+def test_atomic_write_replaces_a_symlink_and_not_its_target(tmp_path: Path) -> None:
     (tmp_path / "precious").write_text("kept")
     (tmp_path / "file").symlink_to(tmp_path / "precious")
     assert not write_atomically(tmp_path / "file", b"x", replace=False)
@@ -78,7 +78,7 @@ def test_a_link_is_replaced_and_what_it_leads_to_is_left_alone(tmp_path: Path) -
     assert {path.name for path in tmp_path.iterdir()} == {"precious", "file"}, "nothing else is left"
 
 
-def test_a_file_that_somebody_else_put_there_is_not_read(tmp_path: Path, give_away: Callable[[Path], None]) -> None:
+def test_file_of_another_user_is_not_read(tmp_path: Path, give_away: Callable[[Path], None]) -> None:
     write_atomically(tmp_path / "file", b"x")
     give_away(tmp_path / "file")
     with pytest.raises(UnsafeError, match="belongs to another user"):

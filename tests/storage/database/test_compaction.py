@@ -1,4 +1,4 @@
-"""When the log is compacted: whenever that gives room back, and not while nothing happens."""
+"""Compaction runs whenever it can reclaim space, and not while the store is idle."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.storage.harness import body, keep, let_go, tick
+from tests.storage.harness import add_chunk, body, remove_chunk, tick
 from trimaran.storage.base.background import UNTHROTTLED
 from trimaran.storage.database.disk_store import DiskStore
 from trimaran.storage.log import compaction, housekeeping
@@ -27,24 +27,24 @@ class Backlog:
         for index in ENTRIES:
             with tick(self.store):
                 self.store.append(index, 1, body(bytes(BODY_BYTES)))
-                keep(self.store, index, BODY_BYTES)
+                add_chunk(self.store, index, BODY_BYTES)
         self.consume([])
 
     def consume(self, entries: Iterable[int]) -> None:
-        """Let go of `entries`, but for one in each file."""
+        """Delete the messages of `entries`, except for one in each file."""
         store = self.store
         with tick(store):
             for index in entries:
                 if index % ENTRIES_IN_A_FILE:
-                    let_go(store, index)
+                    remove_chunk(store, index)
             store.append(store.last_index + 1, 1, b"")
             store.set_applied(store.last_index, 1)
             store.request_checkpoint()
 
     def settle(self, seconds: float) -> int:
-        """Let time pass, tick until no more moves begin, and return how many did."""
+        """Advance the clock, tick until no more compactions start, and return how many did."""
         self.now_s += seconds
-        moves = quiet = 0
+        compactions = quiet = 0
         while quiet < 3:
             with tick(self.store):
                 self.store.keep_from(self.store.last_index)
@@ -52,9 +52,9 @@ class Backlog:
             quiet += 1
             if (running := self.store._space.housekeeping._compacting) is not None:
                 running[0].join()
-                moves, quiet = moves + 1, 0
-                assert moves < 100, "it never rests"
-        return moves
+                compactions, quiet = compactions + 1, 0
+                assert compactions < 100, "it never rests"
+        return compactions
 
 
 @pytest.fixture
@@ -71,7 +71,7 @@ def backlog(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Backlog
     backlog.store.close()
 
 
-def test_files_shrink_with_a_backlog_though_each_has_a_message_left(backlog: Backlog) -> None:
+def test_compaction_shrinks_a_drained_backlog_with_a_message_left_in_each_file(backlog: Backlog) -> None:
     before = backlog.store.file_bytes["log"]
     backlog.consume(ENTRIES)
     backlog.settle(3600)
@@ -80,13 +80,13 @@ def test_files_shrink_with_a_backlog_though_each_has_a_message_left(backlog: Bac
 
 
 @pytest.mark.parametrize("file", [0, 5, 10])
-def test_a_thin_file_is_found_among_more_than_one_move_looks_at(backlog: Backlog, file: int) -> None:
+def test_compaction_finds_a_sparse_file_beyond_one_run(backlog: Backlog, file: int) -> None:
     backlog.consume(ENTRIES[file * ENTRIES_IN_A_FILE :][:ENTRIES_IN_A_FILE])
     backlog.settle(3600)
     assert backlog.store.compacted_bytes > 0
 
 
-def test_moves_hurry_as_long_as_they_gain(backlog: Backlog, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_compaction_speeds_up_while_it_reclaims_space(backlog: Backlog, monkeypatch: pytest.MonkeyPatch) -> None:
     shares: list[float] = []
     monkeypatch.setattr(housekeeping, "Pace", lambda _, share, **__: shares.append(share) or UNTHROTTLED)
     backlog.consume(ENTRIES)
@@ -97,16 +97,16 @@ def test_moves_hurry_as_long_as_they_gain(backlog: Backlog, monkeypatch: pytest.
     assert shares[-1] == shares[0]
 
 
-def test_files_are_not_looked_at_again_at_once(backlog: Backlog) -> None:
+def test_compaction_backs_off_after_a_fruitless_sweep(backlog: Backlog) -> None:
     backlog.consume([])
     assert backlog.settle(1) == 0
 
 
-def test_files_are_not_looked_at_again_while_nothing_happens(backlog: Backlog) -> None:
+def test_compaction_stays_idle_while_nothing_is_applied(backlog: Backlog) -> None:
     assert backlog.settle(3600) == 0
 
 
-def test_what_is_dead_does_not_count_as_living_though_its_file_stays(backlog: Backlog) -> None:
+def test_live_bytes_exclude_dead_data_in_files_that_remain(backlog: Backlog) -> None:
     store, dead = backlog.store, ENTRIES[:-ENTRIES_IN_A_FILE:ENTRIES_IN_A_FILE]
     before = store.live_bytes
     assert len(ENTRIES) * BODY_BYTES < before < store.file_bytes["log"]
@@ -115,14 +115,14 @@ def test_what_is_dead_does_not_count_as_living_though_its_file_stays(backlog: Ba
     assert ((before - store.live_bytes) // BODY_BYTES, store.compacted_bytes) == (len(dead), 0)
 
 
-def test_no_file_goes_before_the_state_is_saved_that_lets_go_of_it(backlog: Backlog) -> None:
-    """A crash brings back the saved state, which has the messages still."""
+def test_files_are_released_only_after_a_checkpoint(backlog: Backlog) -> None:
+    """A crash reverts to the checkpoint, which still has the messages."""
     store = backlog.store
     before = store.file_bytes["log"]
     with tick(store):
         for index in ENTRIES[: 2 * ENTRIES_IN_A_FILE]:
-            let_go(store, index)
-        store._housekeeping_due_s = 0.0  # a look after the room is due, and no save
+            remove_chunk(store, index)
+        store._housekeeping_due_s = 0.0  # housekeeping is due, but no checkpoint
     assert store.file_bytes["log"] == before
     backlog.settle(0)
     assert store.file_bytes["log"] < before

@@ -1,4 +1,4 @@
-"""Digests of the state: the same for the same state, on either store, and for nothing else."""
+"""State digests are equal exactly when the states are, on either store. Scrubbing detects damage."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.storage.harness import KINDS, Place, body, finished, keep, tick
+from tests.storage.harness import KINDS, Place, add_chunk, body, finished, tick
 from trimaran.storage.base.background import UNTHROTTLED
 from trimaran.storage.base.digests import STEP_RECORDS, Span, SpanDigest
 from trimaran.storage.base.protocols import DamageError, Store
@@ -31,14 +31,14 @@ def fill(store: Store, message: bytes = b"body") -> None:
     with tick(store):
         store.append(1, 1, body(message))
         store.append(2, 1, b"no message")
-        keep(store, 1, 4)
+        add_chunk(store, 1, 4)
         for number in range(STEP_RECORDS + 10):
             store.put(b"q%d" % number, b"queue")
         store.set_applied(2, 1)
         store.request_checkpoint()
 
 
-def test_both_stores_have_the_same_digest_of_the_same_state(tmp_path: Path) -> None:
+def test_digest_is_equal_on_both_stores(tmp_path: Path) -> None:
     found = []
     for kind in KINDS:
         place = Place(kind, tmp_path / kind)
@@ -73,7 +73,7 @@ def moved_border(store: Store) -> None:
 
 
 @pytest.mark.parametrize("change", [other_value, other_key, fewer, more, moved_border])
-def test_whatever_differs_makes_another_digest(place: Place, change: Callable[[Store], None]) -> None:
+def test_digest_changes_with_any_record(place: Place, change: Callable[[Store], None]) -> None:
     fill(place.store)
     before = digest(place.store)
     with tick(place.store):
@@ -82,7 +82,7 @@ def test_whatever_differs_makes_another_digest(place: Place, change: Callable[[S
     assert digest(place.store).digest != before.digest
 
 
-def test_another_body_makes_another_digest(place: Place, tmp_path: Path) -> None:
+def test_digest_changes_with_a_message_body(place: Place, tmp_path: Path) -> None:
     fill(place.store)
     other = Place(place.kind, tmp_path / "b")
     fill(other.store, b"bodY")
@@ -90,8 +90,8 @@ def test_another_body_makes_another_digest(place: Place, tmp_path: Path) -> None
     other.close()
 
 
-def test_what_is_no_state_makes_no_difference(place: Place) -> None:
-    """Replicas differ in how much of the log they still hold, and in what is their own."""
+def test_digest_ignores_the_log_and_local_metadata(place: Place) -> None:
+    """Replicas differ in how much of the log they still hold, and in their local metadata."""
     fill(place.store)
     before = digest(place.store)
     with tick(place.store):
@@ -101,7 +101,7 @@ def test_what_is_no_state_makes_no_difference(place: Place) -> None:
     assert digest(place.store) == before
 
 
-def test_a_digest_is_of_the_last_save_when_it_was_begun(place: Place) -> None:
+def test_digest_reads_the_checkpoint_at_its_start(place: Place) -> None:
     fill(place.store)
     before = digest(place.store)
     running = place.store.start_digest()
@@ -130,7 +130,7 @@ def spans(store: Store, records_max: int) -> list[SpanDigest]:
 
 
 @pytest.mark.parametrize("records_max", [1, 7, STEP_RECORDS, STEP_RECORDS + 12, 10_000])
-def test_spans_cover_the_state_once(place: Place, records_max: int) -> None:
+def test_digest_spans_cover_the_state_exactly_once(place: Place, records_max: int) -> None:
     fill(place.store)
     whole = digest(place.store)
     found = spans(place.store, records_max)
@@ -140,7 +140,7 @@ def test_spans_cover_the_state_once(place: Place, records_max: int) -> None:
     assert (found[0].digest == whole.digest) == (len(found) == 1)
 
 
-def test_a_span_differs_where_the_state_does(place: Place) -> None:
+def test_digest_differs_only_in_the_changed_span(place: Place) -> None:
     fill(place.store)
     before = spans(place.store, 50)
     with tick(place.store):
@@ -150,23 +150,23 @@ def test_a_span_differs_where_the_state_does(place: Place) -> None:
     assert sum(a.digest != b.digest for a, b in zip(before, after, strict=True)) == 1
 
 
-def test_an_empty_state_has_a_digest(place: Place) -> None:
+def test_digest_of_an_empty_state(place: Place) -> None:
     assert [span.records for span in spans(place.store, 5)] == [0]
 
 
-# --- what is damaged --------------------------------------------------------------------------------------------------
+# --- damage -----------------------------------------------------------------------------------------------------------
 
 
 @pytest.fixture
-def worn(tmp_path: Path) -> Iterator[Place]:
-    """A store whose first segment is complete: 99 entries that somebody may ask for, one in ten with a message."""
+def damaged_store(tmp_path: Path) -> Iterator[Place]:
+    """A store whose first segment is complete, with 99 entries in the contiguous log. Every tenth has a message."""
     place = Place("disk", tmp_path)
     with tick(place.store) as store:
         store.put(b"q7", b"queue")
         for index in range(1, 100):
             store.append(index, 1, body(b"message %02d" % index))
             if index % 10 == 0:
-                keep(store, index, len(b"message 00"))
+                add_chunk(store, index, len(b"message 00"))
         store.set_applied(99, 1)
     place.reopen()
     with tick(place.store) as store:
@@ -186,35 +186,35 @@ def flip(directory: Path, data: bytes) -> None:
     pytest.fail(f"{data!r} is nowhere")
 
 
-def test_a_digest_finds_a_record_that_is_damaged(worn: Place) -> None:
-    flip(worn.directory, b"queue")
-    running = worn.store.start_digest()
+def test_digest_detects_a_damaged_record(damaged_store: Place) -> None:
+    flip(damaged_store.directory, b"queue")
+    running = damaged_store.store.start_digest()
     running.join()
     with pytest.raises(DamageError, match="b'q7' does not match its checksum"):
         assert running.ready
 
 
-def test_a_check_finds_an_entry_that_is_damaged_if_anybody_may_ask_for_it(worn: Place) -> None:
-    assert finished(worn.store.start_check(UNTHROTTLED)).result.records == 2
-    flip(worn.directory, b"message 31")
-    running = worn.store.start_check(UNTHROTTLED)
+def test_scrub_detects_damage_only_in_needed_entries(damaged_store: Place) -> None:
+    assert finished(damaged_store.store.start_check(UNTHROTTLED)).result.records == 2
+    flip(damaged_store.directory, b"message 31")
+    running = damaged_store.store.start_check(UNTHROTTLED)
     running.join()
     with pytest.raises(DamageError, match="log entry 31 does not match its checksum"):
         assert running.ready
-    with tick(worn.store) as store:
+    with tick(damaged_store.store) as store:
         store.keep_from(100)
-    assert finished(worn.store.start_check(UNTHROTTLED)).ready
-    flip(worn.directory, b"message 40")
-    running = worn.store.start_check(UNTHROTTLED)
+    assert finished(damaged_store.store.start_check(UNTHROTTLED)).ready
+    flip(damaged_store.directory, b"message 40")
+    running = damaged_store.store.start_check(UNTHROTTLED)
     running.join()
     with pytest.raises(DamageError, match="log entry 40 does not match its checksum"):
         assert running.ready
 
 
-def test_a_check_does_not_mind_what_goes_or_was_replaced_meanwhile(worn: Place) -> None:
-    running, index = worn.store.start_check(UNTHROTTLED), 101
+def test_scrub_tolerates_concurrent_appends_and_released_files(damaged_store: Place) -> None:
+    running, index = damaged_store.store.start_check(UNTHROTTLED), 101
     while not running.ready or index < 200:
-        with tick(worn.store) as store:
+        with tick(damaged_store.store) as store:
             store.append(index, 1, b"entry")
             store.set_applied(index, 1)
             store.keep_from(index)
@@ -223,17 +223,17 @@ def test_a_check_does_not_mind_what_goes_or_was_replaced_meanwhile(worn: Place) 
 
 
 @pytest.mark.parametrize("left_pages", [2, 3, -1])
-def test_a_file_that_lost_its_end_is_not_read(tmp_path: Path, left_pages: int) -> None:
-    """To read a page that is not there any more would end the process by a signal: also that which names the tables.
+def test_truncated_lmdb_file_is_rejected_without_a_signal(tmp_path: Path, left_pages: int) -> None:
+    """Reading a missing page, even the one that lists the tables, would kill the process with SIGBUS.
 
-    It is tried in a process of its own, which must not end so.
+    The store is opened in a subprocess, which must fail with an exception instead.
     """
     place = Place("disk", tmp_path)
     fill(place.store)
     place.close()
     path = tmp_path / "store" / "state" / "data.mdb"
     with path.open("r+b") as file:
-        used_bytes = len(path.read_bytes().rstrip(b"\0"))  # behind that is what is reserved
+        used_bytes = len(path.read_bytes().rstrip(b"\0"))  # the rest is the reserve
         file.truncate(4096 * (left_pages if left_pages > 0 else used_bytes // 4096 + left_pages))
     opening = f"DiskStore(pathlib.Path({str(tmp_path)!r}), bytes_max={place.bytes_max})"
     program = f"import pathlib; from trimaran.storage.database.disk_store import DiskStore; {opening}"
@@ -242,7 +242,7 @@ def test_a_file_that_lost_its_end_is_not_read(tmp_path: Path, left_pages: int) -
     assert "is truncated" in ended.stderr
 
 
-def test_a_store_that_is_closed_ends_its_digest(tmp_path: Path) -> None:
+def test_closing_the_store_cancels_its_digest(tmp_path: Path) -> None:
     place = Place("disk", tmp_path)
     fill(place.store)
     running = place.store.start_digest()

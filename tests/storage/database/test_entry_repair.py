@@ -1,4 +1,4 @@
-"""Holes: whatever a disk does to the log, a store is made whole by another one, or says that it is lost."""
+"""Entry repair: after any damage to the log, a store is either repaired from a peer or reports data loss."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from tests.simulation.files import CrashError
-from tests.storage.harness import body, keep, kept, let_go, quick_directory, tick
+from tests.storage.harness import add_chunk, body, live_bodies, quick_directory, remove_chunk, tick
 from trimaran.storage.base.background import UNTHROTTLED, no_pause
 from trimaran.storage.base.protocols import DamageError, Patch
 from trimaran.storage.database import disk_space, disk_store
@@ -25,7 +25,7 @@ from trimaran.storage.log.format import PAGE_BYTES
 from trimaran.storage.log.preallocation import SparePool
 
 APPLIED, LAST = 14, 18
-MOVED, LIVING, DEAD, RECENT = 2, 12, 13, 16
+COMPACTED, LIVE, DEAD, RECENT = 2, 12, 13, 16
 
 
 def mark(index: int) -> bytes:
@@ -38,7 +38,7 @@ def opened(directory: Path) -> DiskStore:
 
 @pytest.fixture
 def home(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
-    """Has the store `whole`: with entries that were moved, that are applied, and that are not. Every other lives."""
+    """A directory with the intact store `whole`: compacted, applied and unapplied entries. Even entries are live."""
     monkeypatch.setattr(disk_store, "SEGMENT_BYTES_MIN", 40 * 1024)
     monkeypatch.setattr(disk_space, "STATE_RESERVE_BYTES_MIN", 32 * 1024)
     monkeypatch.setattr(disk_store, "WITNESS_FRAME_S", 3600.0)
@@ -51,7 +51,7 @@ def home(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
                     if index <= APPLIED:
                         store.set_applied(index, index)
                         if index % 2 == 0:
-                            keep(store, index, 2000)
+                            add_chunk(store, index, 2000)
                     store.keep_from(8)
                     store.request_checkpoint()
             compaction = store._log.start_compaction(store._live)
@@ -59,28 +59,28 @@ def home(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
             compaction.run(no_pause)
             store._log.finish_compaction(compaction)
             store._log.drop(store._live)
-        shutil.copytree(Path(directory) / "whole", Path(directory) / "giver")
+        shutil.copytree(Path(directory) / "whole", Path(directory) / "source")
         yield Path(directory)
 
 
 @pytest.fixture
-def giver(home: Path) -> Iterator[DiskStore]:
-    with closing(opened(home / "giver")) as store:
+def source(home: Path) -> Iterator[DiskStore]:
+    with closing(opened(home / "source")) as store:
         yield store
 
 
-def worn(home: Path, *indexes: int) -> Path:
+def damaged_store(home: Path, *indexes: int) -> Path:
     """A copy of the store in which these entries are damaged."""
-    shutil.rmtree(home / "worn", ignore_errors=True)
-    shutil.copytree(home / "whole", home / "worn")
+    shutil.rmtree(home / "damaged-copy", ignore_errors=True)
+    shutil.copytree(home / "whole", home / "damaged-copy")
     for index in indexes:
-        for path in (home / "worn/store/log").iterdir():
+        for path in (home / "damaged-copy/store/log").iterdir():
             path.write_bytes(path.read_bytes().replace(mark(index), b"rot!", 1))
-    return home / "worn"
+    return home / "damaged-copy"
 
 
 def damaged(store: DiskStore) -> list[int]:
-    """The entries that the start and a check have found damaged."""
+    """Return the entries that recovery and a scrub find damaged."""
     found = set(store.damage.entries if store.damage else ())
     check = store.start_check(UNTHROTTLED)
     check.join()
@@ -91,37 +91,37 @@ def damaged(store: DiskStore) -> list[int]:
     return sorted(found)
 
 
-def mend(store: DiskStore, giver: DiskStore, indexes: list[int]) -> None:
-    patches = [giver.read_patch(store.damaged_entry(index)) or Patch(index, b"", []) for index in indexes]
+def repair(store: DiskStore, source: DiskStore, indexes: list[int]) -> None:
+    patches = [source.read_patch(store.damaged_entry(index)) or Patch(index, b"", []) for index in indexes]
     assert sorted(store.apply_patches(patches)) == indexes
 
 
-def check_is_whole(directory: Path, giver: DiskStore) -> None:
+def check_is_whole(directory: Path, source: DiskStore) -> None:
     with closing(opened(directory)) as store:
         assert (store.has_lost_data, store.damage, damaged(store), store.last_index) == (False, None, [], LAST)
-        assert kept(store) == kept(giver)
+        assert live_bodies(store) == live_bodies(source)
         assert store.term(store.first_index - 1) == store.first_index - 1 <= APPLIED
-        assert all(store.get_entry(index) == giver.get_entry(index) for index in range(store.first_index, LAST + 1))
+        assert all(store.get_entry(index) == source.get_entry(index) for index in range(store.first_index, LAST + 1))
 
 
-HARMS: dict[str, Callable[[bytes, bytes], bytes]] = {
+DAMAGE_KINDS: dict[str, Callable[[bytes, bytes], bytes]] = {
     "rot in the beginning": lambda page, other: page[:9] + bytes([page[9] ^ 1]) + page[10:],
     "rot in the middle": lambda page, other: page[:999] + bytes([page[999] ^ 1]) + page[1000:],
     "torn": lambda page, other: page[:512].ljust(PAGE_BYTES, b"\0"),
     "lost": lambda page, other: bytes(PAGE_BYTES),
     "misdirected": lambda page, other: other,
 }
-"""What a page becomes, given the one before it."""
+"""Each function returns the damaged page, given the page and its predecessor."""
 
 
-@pytest.mark.parametrize("harm", HARMS)
-def test_any_page_is_mended_or_the_store_says_that_it_is_lost(home: Path, giver: DiskStore, harm: str) -> None:
+@pytest.mark.parametrize("harm", DAMAGE_KINDS)
+def test_any_damaged_page_is_repaired_or_reported_as_data_loss(home: Path, source: DiskStore, harm: str) -> None:
     outcomes = Counter[str]()
     for path in [*home.glob("whole/store/log/*.log"), *home.glob("whole/store/log/*.kept")]:
         data = path.read_bytes()
         pages = [data[place : place + PAGE_BYTES] for place in range(0, len(data), PAGE_BYTES)]
         for number, page in enumerate(pages):
-            directory, harmed = worn(home), HARMS[harm](page, pages[number - 1])
+            directory, harmed = damaged_store(home), DAMAGE_KINDS[harm](page, pages[number - 1])
             (directory / "store/log" / path.name).write_bytes(b"".join([*pages[:number], harmed, *pages[number + 1 :]]))
             with closing(opened(directory)) as store:
                 if store.has_lost_data:
@@ -129,13 +129,13 @@ def test_any_page_is_mended_or_the_store_says_that_it_is_lost(home: Path, giver:
                     continue
                 found = damaged(store)
                 outcomes[path.suffix] += len(found)
-                mend(store, giver, found)
-            check_is_whole(directory, giver)
+                repair(store, source, found)
+            check_is_whole(directory, source)
     assert outcomes[".log"] > 0
     assert outcomes[".kept"] > 0
 
 
-def test_mending_may_end_at_every_step(home: Path, giver: DiskStore, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_repair_survives_a_crash_at_every_step(home: Path, source: DiskStore, monkeypatch: pytest.MonkeyPatch) -> None:
     left = 0
 
     def ending(call: Callable[..., Any]) -> Callable[..., Any]:
@@ -157,28 +157,28 @@ def test_mending_may_end_at_every_step(home: Path, giver: DiskStore, monkeypatch
         for name in names:
             monkeypatch.setattr(kind, name, ending(getattr(kind, name)))
     for steps in count(1):
-        directory = worn(home, MOVED, LIVING, RECENT, LAST)
+        directory = damaged_store(home, COMPACTED, LIVE, RECENT, LAST)
         with closing(opened(directory)) as store:
             left = steps
             with suppress(CrashError):
-                mend(store, giver, [MOVED, LIVING, RECENT])
+                repair(store, source, [COMPACTED, LIVE, RECENT])
             is_through, left = left > 0, 0
         with closing(opened(directory)) as store:
             assert not is_through or damaged(store) == [LAST]
-            mend(store, giver, damaged(store))
-        check_is_whole(directory, giver)
+            repair(store, source, damaged(store))
+        check_is_whole(directory, source)
         if is_through:
             break
     assert steps > 15
 
 
-@pytest.mark.parametrize("index", [LIVING, RECENT])
-def test_only_the_very_entry_is_given_and_taken(home: Path, giver: DiskStore, index: int) -> None:
-    with closing(opened(worn(home, index))) as store:
+@pytest.mark.parametrize("index", [LIVE, RECENT])
+def test_patch_must_match_the_exact_entry(home: Path, source: DiskStore, index: int) -> None:
+    with closing(opened(damaged_store(home, index))) as store:
         hole, other = store.damaged_entry(index), store.fingerprint(index - 1)
         assert store.read_patch(hole) is None, "nothing damaged is given"
-        assert giver.read_patch(hole._replace(fingerprint=other)) is None
-        patch = giver.read_patch(hole)
+        assert source.read_patch(hole._replace(fingerprint=other)) is None
+        patch = source.read_patch(hole)
         assert patch is not None
         ((offset, data),) = patch.fragments
         wrong = [
@@ -192,30 +192,30 @@ def test_only_the_very_entry_is_given_and_taken(home: Path, giver: DiskStore, in
         assert store.apply_patches([patch]) == [index]
 
 
-def test_an_entry_without_a_living_message_needs_nobody(home: Path, giver: DiskStore) -> None:
-    directory = worn(home, LIVING - 1)
+def test_repair_of_a_dead_entry_needs_no_peer(home: Path, source: DiskStore) -> None:
+    directory = damaged_store(home, LIVE - 1)
     with closing(opened(directory)) as store:
-        assert damaged(store) == [LIVING - 1]
-        assert store.apply_patches([Patch(LIVING - 1, b"", [])]) == [LIVING - 1]
-    check_is_whole(directory, giver)
-    check_is_whole(worn(home, DEAD), giver)  # in the newest file: the start sees to it
+        assert damaged(store) == [LIVE - 1]
+        assert store.apply_patches([Patch(LIVE - 1, b"", [])]) == [LIVE - 1]
+    check_is_whole(directory, source)
+    check_is_whole(damaged_store(home, DEAD), source)  # in the newest segment, so recovery handles it
 
 
-def test_the_damage_does_not_come_back_when_what_was_mended_is_dropped(home: Path, giver: DiskStore) -> None:
-    directory = worn(home, LIVING)
+def test_damage_does_not_return_when_a_repaired_entry_is_released(home: Path, source: DiskStore) -> None:
+    directory = damaged_store(home, LIVE)
     with closing(opened(directory)) as store:
-        mend(store, giver, [LIVING])
-        for each in (store, giver):
+        repair(store, source, [LIVE])
+        for each in (store, source):
             with tick(each):
-                let_go(each, LIVING)
+                remove_chunk(each, LIVE)
                 each.request_checkpoint()
     assert len(list(directory.rglob("*.kept"))) == 1
-    check_is_whole(directory, giver)
+    check_is_whole(directory, source)
 
 
-def test_nothing_is_dropped_by_a_damaged_key(home: Path) -> None:
-    """It would tell that an entry is dead."""
-    directory = worn(home)
+def test_damaged_key_does_not_release_live_entries(home: Path) -> None:
+    """A damaged key would make a live entry appear dead."""
+    directory = damaged_store(home)
     path = directory / "store/state/data.mdb"
     prefix = len(b"e") + 8
     path.write_bytes(path.read_bytes().replace(entry_key(APPLIED, 0, 0)[:prefix], entry_key(99, 0, 0)[:prefix]))
@@ -223,8 +223,8 @@ def test_nothing_is_dropped_by_a_damaged_key(home: Path) -> None:
         store._live.first(APPLIED)
 
 
-def test_a_log_that_has_lost_what_replaced_its_end_does_not_go_on_from_the_state(home: Path) -> None:
-    directory = worn(home)
+def test_log_that_lost_its_superseding_segment_does_not_continue_from_the_checkpoint(home: Path) -> None:
+    directory = damaged_store(home)
     with closing(opened(directory)) as store, tick(store):
         store.truncate(RECENT)
         store.append(RECENT, 99, b"of a later leader")

@@ -1,4 +1,4 @@
-"""A file that ends before its last page is whole as long as all that is missing is free."""
+"""An LMDB file that ends before its last page is intact if all the missing pages are free."""
 
 from __future__ import annotations
 
@@ -24,11 +24,11 @@ def opened(folder: Path) -> LmdbState:
 
 
 def pages(state: LmdbState) -> tuple[int, int]:
-    """How many pages the file has, and should have by what it calls its last."""
+    """Return the number of pages in the file, and the number that LMDB records."""
     return state.file_bytes // PAGE_BYTES, state.tables.env.info()["last_pgno"] + 1
 
 
-def test_a_store_opens_whose_last_pages_were_given_back_in_the_transaction_that_took_them(tmp_path: Path) -> None:
+def test_state_opens_when_its_last_pages_were_freed_and_never_written(tmp_path: Path) -> None:
     state = opened(tmp_path)
     state.put(b"kept", b"value")
     state.write_checkpoint(NO_CHECKPOINT)
@@ -43,17 +43,17 @@ def test_a_store_opens_whose_last_pages_were_given_back_in_the_transaction_that_
         assert state.get(b"kept") == b"another"
 
 
-def test_a_page_in_use_is_missed_whatever_is_free(tmp_path: Path) -> None:
-    """The end is cut off random lives, page by page: what can be spared can be, and nothing else."""
-    chance, spared = random.Random(1), 0
+def test_truncation_is_detected_exactly_when_a_used_page_is_missing(tmp_path: Path) -> None:
+    """Truncate random databases page by page. Only free pages may be missing."""
+    rng, spared = random.Random(1), 0
     for life in range(5):
         directory = tmp_path / str(life)
         state = opened(directory)
         for _ in range(60):
-            for _ in range(chance.choice([1, 5, 60])):
-                key = b"k%d" % chance.randrange(200)
-                if chance.random() < 0.5:
-                    state.put(key, b"v" * chance.choice([10, 1_500, 20_000]))
+            for _ in range(rng.choice([1, 5, 60])):
+                key = b"k%d" % rng.randrange(200)
+                if rng.random() < 0.5:
+                    state.put(key, b"v" * rng.choice([10, 1_500, 20_000]))
                 else:
                     state.delete(key)
             state.write_checkpoint(NO_CHECKPOINT)
@@ -76,8 +76,8 @@ def test_a_page_in_use_is_missed_whatever_is_free(tmp_path: Path) -> None:
     assert spared, "no life ended in free pages"
 
 
-def test_free_pages_that_cannot_be_told_are_no_excuse(tmp_path: Path) -> None:
-    """Whatever stands where they are listed: nonsense ends neither in another error nor never."""
+def test_corrupt_free_list_counts_as_truncation(tmp_path: Path) -> None:
+    """Garbage in the free list must cause neither another exception nor an endless loop."""
     state = opened(tmp_path)
     for size in (1, 30_000, 3, 5_000):
         state.put(b"k", b"v" * size)

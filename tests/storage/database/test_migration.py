@@ -1,4 +1,4 @@
-"""Stores of older releases open: every message stands where it stood, after a crash at any moment, too."""
+"""Migration from store format 2 preserves every message, even if it is interrupted at any point."""
 
 from __future__ import annotations
 
@@ -35,8 +35,8 @@ BYTES_MAX = 1 << 24
 TERM = 3
 
 
-class Written:
-    """What an older release has written: its state, and its journal from the first entry on."""
+class Format2Store:
+    """The state and the complete journal that the format-2 release wrote."""
 
     def __init__(self, format_number: int = 2) -> None:
         found = json.loads((Path(__file__).parent / "format_2.json").read_text())
@@ -46,7 +46,7 @@ class Written:
         self.applied = found.get("applied", len(self.journal))
 
     def write(self, directory: Path, first_index: int = 1, later: int = 0) -> None:
-        """Write it as that release did. `later` entries were not applied yet."""
+        """Write the store in that release's layout, with `later` extra entries that are not applied yet."""
         directory.mkdir(parents=True, exist_ok=True)
         live = {key for key, _ in self.state if key[:1] == b"e"}
         with lmdb.open(str(directory), map_size=1 << 26, max_dbs=3) as env:
@@ -75,21 +75,21 @@ def opened(directory: Path, **options: Any) -> DiskStore:
 
 @pytest.fixture
 def small_limits() -> Iterator[None]:
-    """Those with which the fixture of format 2 was written."""
+    """Apply the limits with which the format-2 fixture was written."""
     with ExitStack() as patches:
         for name, value in {**SMALL, "rules.queues.QUEUES_MAX": 4}.items():
             patches.enter_context(patch(f"trimaran.storage.{name}", value))
         yield
 
 
-# --- what comes out ---------------------------------------------------------------------------------------------------
+# --- results ----------------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.usefixtures("small_limits")
 @pytest.mark.parametrize("first_index", [1, 2, 20, 29])
-def test_the_state_is_what_the_rules_of_today_make_of_the_same_log(tmp_path: Path, first_index: int) -> None:
-    """So it is the same on every replica, whatever each still has of the log."""
-    written = Written()
+def test_migrated_state_equals_a_replay_of_the_same_log(tmp_path: Path, first_index: int) -> None:
+    """The state is therefore equal on every replica, however much of the log each still has."""
+    written = Format2Store()
     replayed = MemoryStore()
     with tick(replayed):
         for index, payload in enumerate(written.journal, start=1):
@@ -99,9 +99,9 @@ def test_the_state_is_what_the_rules_of_today_make_of_the_same_log(tmp_path: Pat
         dedups = [records.decode_dedup(value).until_ms for _, value in replayed.scan(b"u")]
         replayed.put(MIGRATION_KEY, records.encode(records.Migration(len(written.journal), max(dedups, default=0))))
     written.write(tmp_path, first_index, later=2)
-    said: list[tuple[int, int]] = []
+    reported: list[tuple[int, int]] = []
     for _ in range(2):
-        store = opened(tmp_path, on_migration=lambda *formats: said.append(formats))
+        store = opened(tmp_path, on_migration=lambda *formats: reported.append(formats))
         for (key, value), (wanted_key, wanted) in zip(store.scan(b""), replayed.scan(b""), strict=True):
             assert key == wanted_key
             assert value == wanted or is_older(msgspec.msgpack.decode(value), msgspec.msgpack.decode(wanted)), key
@@ -111,15 +111,15 @@ def test_the_state_is_what_the_rules_of_today_make_of_the_same_log(tmp_path: Pat
         assert store.first_index == last + 1, "no replica may replay entries that the old rules have applied"
         assert bodies(store) == bodies(replayed)
         store.close()
-    assert said == [(2, 8)]
+    assert reported == [(2, 8)]
     assert {path.name for path in tmp_path.iterdir()} == {"store", "owner.lock"}
 
 
 def is_older(record: Any, wanted: Any) -> bool:
-    """Whether a record lacks nothing but fields that came later, which have defaults."""
+    """Whether a record differs only by lacking newer fields, which have defaults."""
     if isinstance(record, list) and isinstance(wanted, list):
         return len(record) <= len(wanted) and all(map(is_older, record, wanted))
-    if isinstance(record, bytes) and isinstance(wanted, bytes) and record != wanted:  # a remembered outcome
+    if isinstance(record, bytes) and isinstance(wanted, bytes) and record != wanted:  # a stored outcome
         return is_older(msgspec.msgpack.decode(record), msgspec.msgpack.decode(wanted))
     return bool(record == wanted)
 
@@ -134,7 +134,7 @@ def bodies(store: DiskStore | MemoryStore) -> list[list[bytes]]:
 
 
 def test_migration_rejects_unreleased_format_1_and_leaves_it_unchanged(tmp_path: Path) -> None:
-    Written(format_number=1).write(tmp_path)
+    Format2Store(format_number=1).write(tmp_path)
     before = (tmp_path / "data.mdb").read_bytes()
     with pytest.raises(OlderFormatError, match="format 1, which this release can neither open nor migrate: empty the"):
         opened(tmp_path)
@@ -142,26 +142,26 @@ def test_migration_rejects_unreleased_format_1_and_leaves_it_unchanged(tmp_path:
     assert not (tmp_path / "store").exists()
 
 
-# --- what may come between --------------------------------------------------------------------------------------------
+# --- failures ---------------------------------------------------------------------------------------------------------
 
 
-def test_a_crash_at_any_line_leaves_the_old_store_or_the_new(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_migration_is_atomic_under_a_crash_at_any_line(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(disk_store, "SEGMENT_BYTES_MIN", 32 * 1024)
     monkeypatch.setattr(disk_space, "STATE_RESERVE_BYTES_MIN", 32 * 1024)
     temporary = quick_directory()
     directory, found = Path(temporary.name) / "whole", Path(temporary.name) / "found"
-    Written().write(directory, first_index=20, later=2)
+    Format2Store().write(directory, first_index=20, later=2)
     moments: dict[int, dict[Path, bytes]] = {}
 
-    def photograph(frame: FrameType, event: str, _: object) -> Any:
+    def record_files(frame: FrameType, event: str, _: object) -> Any:
         if frame.f_code.co_filename != migration.__file__:
             return None
         files = {path.relative_to(directory): path.read_bytes() for path in directory.rglob("*.*")}
         moments.setdefault(hash(tuple(sorted(files.items()))), files)
-        return photograph
+        return record_files
 
     before = sys.gettrace()
-    sys.settrace(photograph)
+    sys.settrace(record_files)
     try:
         store = opened(directory, bytes_max=1 << 21)
     finally:
@@ -181,10 +181,10 @@ def test_a_crash_at_any_line_leaves_the_old_store_or_the_new(monkeypatch: pytest
     temporary.cleanup()
 
 
-def test_without_room_nothing_is_changed_and_it_says_how_much_it_takes(
+def test_migration_without_space_changes_nothing_and_reports_the_need(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    Written().write(tmp_path)
+    Format2Store().write(tmp_path)
     before = (tmp_path / "data.mdb").read_bytes()
     with monkeypatch.context() as patched:
         for free in (1000, 600_000):  # too little for the state, and for the bodies
@@ -196,23 +196,23 @@ def test_without_room_nothing_is_changed_and_it_says_how_much_it_takes(
     opened(tmp_path).close()
 
 
-def test_another_replicas_directory_is_refused_before_anything_is_changed(tmp_path: Path) -> None:
-    Written().write(tmp_path)
+def test_migration_checks_the_identity_before_changing_anything(tmp_path: Path) -> None:
+    Format2Store().write(tmp_path)
     with pytest.raises(WrongIdentityError, match="belongs to n1, not to n2"):
         opened(tmp_path, identity="n2", on_migration=lambda *formats: pytest.fail("it was migrated"))
     opened(tmp_path).close()
 
 
-def test_a_store_that_an_older_release_made_later_is_not_taken_for_this_one(tmp_path: Path) -> None:
-    Written().write(tmp_path)
+def test_migration_rejects_a_store_that_an_older_release_created_afterwards(tmp_path: Path) -> None:
+    Format2Store().write(tmp_path)
     opened(tmp_path).close()
-    Written().write(tmp_path)
+    Format2Store().write(tmp_path)
     with pytest.raises(UnusableError, match="an older release was started"):
         opened(tmp_path)
 
 
-def test_a_damaged_store_is_not_migrated_and_can_be_set_aside(tmp_path: Path) -> None:
-    written = Written()
+def test_migration_rejects_a_damaged_store_which_can_be_set_aside(tmp_path: Path) -> None:
+    written = Format2Store()
     written.write(tmp_path)
     path = tmp_path / "data.mdb"
     data = path.read_bytes()
@@ -227,9 +227,9 @@ def test_a_damaged_store_is_not_migrated_and_can_be_set_aside(tmp_path: Path) ->
     assert (tmp_path / "damaged" / "data.mdb").exists()
 
 
-def test_a_journal_that_lost_its_end_is_not_taken_for_a_shorter_one(tmp_path: Path) -> None:
-    """It would be forgotten what this replica has acknowledged, and others have committed by its word."""
-    written = Written()
+def test_migration_rejects_a_truncated_journal(tmp_path: Path) -> None:
+    """The replica would forget entries that it has acknowledged, and that were committed on that basis."""
+    written = Format2Store()
     written.write(tmp_path)
     with lmdb.open(str(tmp_path), map_size=1 << 26, max_dbs=3) as env, env.begin(write=True) as txn:
         txn.delete(u64(len(written.journal)), db=env.open_db(b"journal", txn=txn))

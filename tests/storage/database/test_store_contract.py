@@ -1,4 +1,4 @@
-"""Both stores mean the same: an ordered map, a log, ticks and saves, and what goes from one replica to another."""
+"""The contract of both stores: the ordered map, the log, commits, checkpoints and snapshots."""
 
 from __future__ import annotations
 
@@ -12,19 +12,19 @@ import pytest
 from tests.storage.harness import (
     KINDS,
     Place,
+    add_chunk,
     body,
     checked,
     dump,
     finished,
     install,
-    keep,
-    kept,
-    let_go,
+    live_bodies,
     quick_directory,
-    take_all,
-    take_bodies,
+    remove_chunk,
+    snapshot_chunks,
     tick,
-    whole,
+    transfer_bodies,
+    transfer_snapshot,
 )
 from trimaran.storage.base.protocols import KEY_BYTES_MAX, LogEntry, StorageFailure, Store
 
@@ -46,7 +46,7 @@ def other(place: Place, tmp_path: Path) -> Iterator[Place]:
 # --- the ordered map --------------------------------------------------------------------------------------------------
 
 
-def test_a_value_is_what_was_put_last(place: Place) -> None:
+def test_get_returns_the_last_value_put(place: Place) -> None:
     with tick(place.store) as store:
         assert store.get(b"k") is None
         store.put(b"k", b"1")
@@ -91,14 +91,14 @@ def test_first_floor_and_scan_agree_with_a_sorted_list(place: Place) -> None:
         assert place.store.floor(prefix, rest) == (earlier[-1] if earlier else None), (prefix, rest)
 
 
-def test_an_empty_map_has_no_first_and_no_floor(place: Place) -> None:
+def test_empty_map_has_no_first_and_no_floor(place: Place) -> None:
     assert place.store.first(b"") is None
     assert place.store.floor(b"", b"\xff") is None
     assert list(place.store.scan(b"")) == []
 
 
 @pytest.mark.parametrize("key", [b"", b"k" * (KEY_BYTES_MAX + 1), b"k" * 10_000])
-def test_a_key_no_store_takes_is_never_found_and_never_put(place: Place, key: bytes) -> None:
+def test_invalid_key_is_never_found_and_cannot_be_put(place: Place, key: bytes) -> None:
     with tick(place.store) as store:
         assert store.get(key) is None
         store.delete(key)
@@ -119,16 +119,16 @@ def test_scans_may_be_nested(place: Place) -> None:
     assert [(a, b) for a, b, _, _ in found] == [(b"a1", b"b1"), (b"a1", b"b2"), (b"a2", b"b1"), (b"a2", b"b2")]
 
 
-# --- ticks and saves --------------------------------------------------------------------------------------------------
+# --- commits and checkpoints ------------------------------------------------------------------------------------------
 
 
 def first_tick(store: Store) -> None:
-    """The first commit of each life saves the state."""
+    """Run the first commit after opening, which always writes a checkpoint."""
     with tick(store):
         pass
 
 
-def test_a_crash_leaves_the_log_as_of_the_last_commit_and_the_state_as_of_the_last_save(place: Place) -> None:
+def test_crash_keeps_the_committed_log_and_the_checkpointed_state(place: Place) -> None:
     with tick(place.store) as store:
         for index in (1, 2, 3):
             store.append(index, 1, b"entry")
@@ -158,7 +158,7 @@ def test_a_crash_leaves_the_log_as_of_the_last_commit_and_the_state_as_of_the_la
     ]
 
 
-def test_a_planned_end_saves_what_was_committed_and_undoes_the_rest(place: Place) -> None:
+def test_close_checkpoints_committed_changes_and_discards_the_rest(place: Place) -> None:
     first_tick(place.store)
     with tick(place.store) as store:
         store.put(b"k", b"v")
@@ -174,8 +174,8 @@ def test_a_planned_end_saves_what_was_committed_and_undoes_the_rest(place: Place
 
 
 @pytest.mark.parametrize("why", ["asked", "own value"])
-def test_a_state_is_saved_when_it_is_asked_for_and_with_an_own_value(place: Place, why: str) -> None:
-    """An own value cannot be had from anybody else: so it is in two places, with a state that knows it."""
+def test_checkpoint_is_written_on_request_and_when_metadata_changes(place: Place, why: str) -> None:
+    """No other replica can restore local metadata, so the checkpoint holds a second copy."""
     first_tick(place.store)
     with tick(place.store) as store:
         store.append(1, 1, b"one")
@@ -190,7 +190,7 @@ def test_a_state_is_saved_when_it_is_asked_for_and_with_an_own_value(place: Plac
     assert (store.get(b"k"), store.meta("hard")) == (b"v", None if why == "asked" else b"mine")
 
 
-def test_it_is_known_again_up_to_where_entries_were_committed(place: Place) -> None:
+def test_commit_index_survives_a_crash(place: Place) -> None:
     with tick(place.store) as store:
         for index in range(1, 6):
             store.append(index, 1, b"entry")
@@ -200,7 +200,7 @@ def test_it_is_known_again_up_to_where_entries_were_committed(place: Place) -> N
     assert place.crash().committed_index == 4
 
 
-def test_nothing_is_written_outside_a_transaction(place: Place) -> None:
+def test_writes_outside_a_transaction_are_rejected(place: Place) -> None:
     for write in (
         lambda store: store.put(b"k", b"v"),
         lambda store: store.delete(b"k"),
@@ -218,7 +218,7 @@ def test_nothing_is_written_outside_a_transaction(place: Place) -> None:
         place.store.begin()
 
 
-def test_a_transaction_sees_its_own_writes_and_so_does_the_next(place: Place) -> None:
+def test_transaction_and_its_successor_see_its_writes(place: Place) -> None:
     with tick(place.store) as store:
         store.put(b"a", b"1")
         assert store.first(b"") == (b"a", b"1")
@@ -237,17 +237,17 @@ def test_a_transaction_sees_its_own_writes_and_so_does_the_next(place: Place) ->
 
 
 def filled(store: Store, count: int, live: tuple[int, ...] = ()) -> None:
-    """Entries 1 … `count`, all applied. Those that are `live` have a message that somebody may still receive."""
+    """Append and apply entries 1 … `count`. Those in `live` have a live message."""
     with tick(store):
         for index in range(1, count + 1):
             store.append(index, 1, body(b"%d" % index))
         for index in live:
-            keep(store, index, len(b"%d" % index))
+            add_chunk(store, index, len(b"%d" % index))
         store.set_applied(count, 1)
         store.request_checkpoint()
 
 
-def test_an_empty_log_begins_at_one(place: Place) -> None:
+def test_empty_log_starts_at_one(place: Place) -> None:
     assert (place.store.first_index, place.store.last_index, place.store.term(0)) == (1, 0, 0)
     assert place.store.get_entry(0) is None
     assert place.store.get_entry(1) is None
@@ -268,7 +268,7 @@ def test_entries_are_appended_in_order_only(place: Place) -> None:
     ]
 
 
-def test_a_truncated_tail_is_replaced(place: Place) -> None:
+def test_truncated_tail_is_replaced(place: Place) -> None:
     with tick(place.store) as store:
         for index in range(1, 6):
             store.append(index, 1, b"%d" % index)
@@ -284,7 +284,7 @@ def test_a_truncated_tail_is_replaced(place: Place) -> None:
         place.crash()
 
 
-def test_a_truncation_past_the_end_changes_nothing(place: Place) -> None:
+def test_truncation_past_the_end_changes_nothing(place: Place) -> None:
     filled(place.store, 2)
     with tick(place.store) as store:
         store.truncate(3)
@@ -292,23 +292,23 @@ def test_a_truncation_past_the_end_changes_nothing(place: Place) -> None:
     assert place.store.last_index == 2
 
 
-def test_what_is_applied_is_never_truncated(place: Place) -> None:
+def test_applied_entries_cannot_be_truncated(place: Place) -> None:
     filled(place.store, 5)
     with tick(place.store) as store, pytest.raises(AssertionError):
         store.truncate(5)
 
 
-def test_bodies_stay_when_nobody_asks_for_their_entries_any_more(place: Place) -> None:
+def test_bodies_stay_readable_after_leaving_the_contiguous_log(place: Place) -> None:
     filled(place.store, 6, live=(2, 3))
     with tick(place.store) as store:
         store.keep_from(5)
     assert (place.store.first_index, place.store.term(4)) == (5, 1)
     assert [place.store.get_entry(index) for index in (2, 4)] == [None, None]
-    assert kept(place.store) == {2: b"2", 3: b"3"}
-    assert kept(place.crash()) == {2: b"2", 3: b"3"}
+    assert live_bodies(place.store) == {2: b"2", 3: b"3"}
+    assert live_bodies(place.crash()) == {2: b"2", 3: b"3"}
 
 
-def test_the_log_always_leads_on_from_the_saved_state(place: Place) -> None:
+def test_log_always_continues_from_the_checkpoint(place: Place) -> None:
     filled(place.store, 4)
     with tick(place.store) as store:
         for index in range(5, 11):
@@ -324,11 +324,11 @@ def test_the_log_always_leads_on_from_the_saved_state(place: Place) -> None:
     ]
 
 
-# --- what another replica takes ---------------------------------------------------------------------------------------
+# --- snapshots --------------------------------------------------------------------------------------------------------
 
 
 def leader(store: Store) -> None:
-    """Entries 1 … 6, applied up to 5, kept from 3 on; of entry 2 there is a message."""
+    """Write entries 1 … 6, applied up to 5, with the contiguous log from 3 and a live message in entry 2."""
     filled(store, 5, live=(2,))
     with tick(store):
         store.append(6, 1, body(b"6"))
@@ -338,199 +338,197 @@ def leader(store: Store) -> None:
         store.set_meta("born", b"leader's")
 
 
-def test_a_replica_takes_bodies_and_state_and_keeps_its_own_values(place: Place, other: Place) -> None:
+def test_snapshot_install_replaces_the_state_and_keeps_local_metadata(place: Place, other: Place) -> None:
     leader(place.store)
     with tick(other.store) as store:
         store.put(b"old", b"follower's")
         store.set_meta("hard", b"follower's")
-    take_all(other.store, place.store)
+    transfer_snapshot(other.store, place.store)
     store = other.reopen()
     assert (store.first_index, store.last_index, store.applied, store.term(5)) == (6, 5, (5, 1), 1)
-    assert (kept(store), store.get(b"queue"), store.get(b"old")) == ({2: b"2"}, b"leader's", None)
+    assert (live_bodies(store), store.get(b"queue"), store.get(b"old")) == ({2: b"2"}, b"leader's", None)
     assert (store.meta("hard"), store.meta("born")) == (b"follower's", None)
     with tick(store):
         store.append(6, 2, b"on")
     store = other.crash()
-    assert (store.get_entry(6), kept(store)) == (LogEntry(6, 2, b"on"), {2: b"2"})
+    assert (store.get_entry(6), live_bodies(store)) == (LogEntry(6, 2, b"on"), {2: b"2"})
 
 
 @pytest.mark.parametrize(
     ("terms", "stays"),
     [
         ([1, 1, 1, 1, 1, 2, 2], [6, 7]),  # holds entry 5 as the leader has it: what follows is kept
-        ([1, 1, 1, 1, 2, 2, 2], []),  # another entry 5: all that follows is worthless
+        ([1, 1, 1, 1, 2, 2, 2], []),  # a different entry 5: everything after it is discarded
         ([1, 1, 1], []),  # does not reach entry 5
         ([1, 1, 1, 1, 1], []),
     ],
 )
-def test_the_log_after_a_state_is_kept_if_it_leads_on(
+def test_snapshot_install_keeps_the_log_tail_if_it_matches(
     place: Place, other: Place, terms: list[int], stays: list[int]
 ) -> None:
     leader(place.store)
     with tick(other.store) as store:
         for index, term in enumerate(terms, start=1):
             store.append(index, term, body(b"%d" % index))
-    take_all(other.store, place.store)
+    transfer_snapshot(other.store, place.store)
     for ended in (other.reopen, other.crash):
         store = ended()
-        assert (store.last_index, store.applied, kept(store)) == (5 + len(stays), (5, 1), {2: b"2"})
+        assert (store.last_index, store.applied, live_bodies(store)) == (5 + len(stays), (5, 1), {2: b"2"})
         assert [store.get_entry(index) for index in stays] == [
             LogEntry(index, terms[index - 1], body(b"%d" % index)) for index in stays
         ]
 
 
-def test_bodies_come_in_pieces_and_from_several_replicas_over_crashes_of_all(
-    place: Place, other: Place, tmp_path: Path
-) -> None:
+def test_body_transfer_resumes_from_several_replicas_across_crashes(place: Place, other: Place, tmp_path: Path) -> None:
     live = tuple(range(1, 40, 3))
-    givers = [place, Place(place.kind, tmp_path / "c", lags=True)]
-    for giver in givers:
-        filled(giver.store, 40, live)
+    sources = [place, Place(place.kind, tmp_path / "c", lags=True)]
+    for source in sources:
+        filled(source.store, 40, live)
     for number, upto in enumerate((5, 17, 30)):
-        incoming = take_bodies(other.store, givers[number % 2].store, upto, size=1)
-        assert incoming.bodies_upto >= upto
-        givers[number % 2].crash()
+        installer = transfer_bodies(other.store, sources[number % 2].store, upto, size=1)
+        assert installer.bodies_upto >= upto
+        sources[number % 2].crash()
         other.crash()
-    take_all(other.store, givers[0].store)
-    assert kept(other.reopen()) == {index: b"%d" % index for index in live}
-    givers[1].close()
+    transfer_snapshot(other.store, sources[0].store)
+    assert live_bodies(other.reopen()) == {index: b"%d" % index for index in live}
+    sources[1].close()
 
 
-def test_a_state_that_needs_bodies_which_did_not_come_is_refused(place: Place, other: Place) -> None:
+def test_snapshot_with_missing_bodies_is_rejected(place: Place, other: Place) -> None:
     leader(place.store)
-    copy = finished(place.store.start_snapshot())
+    snapshot = finished(place.store.start_snapshot())
     with pytest.raises(ValueError, match="bodies"):
-        install(other.store, whole(copy), copy.applied)
-    take_all(other.store, place.store)
-    assert kept(other.reopen()) == {2: b"2"}
+        install(other.store, snapshot_chunks(snapshot), snapshot.applied)
+    transfer_snapshot(other.store, place.store)
+    assert live_bodies(other.reopen()) == {2: b"2"}
 
 
-def test_a_state_is_refused_that_is_older_than_what_was_left_out_for_it(place: Place, other: Place) -> None:
-    """What was dead when the bodies were given may be alive in a state from before."""
+def test_snapshot_older_than_the_received_bodies_is_rejected(place: Place, other: Place) -> None:
+    """Bodies that were dead when they were exported may be live in an older snapshot."""
     leader(place.store)
-    copy = finished(place.store.start_snapshot())
+    snapshot = finished(place.store.start_snapshot())
     with tick(place.store) as store:
-        let_go(store, 2)
+        remove_chunk(store, 2)
         store.set_applied(6, 1)
         store.request_checkpoint()
-    take_bodies(other.store, place.store, 6)
+    transfer_bodies(other.store, place.store, 6)
     for _ in range(2):
         with pytest.raises(ValueError, match="too old|bodies"):
-            install(other.store, whole(copy), copy.applied)
+            install(other.store, snapshot_chunks(snapshot), snapshot.applied)
         other.reopen()
-    take_all(other.store, place.store)
-    assert kept(other.reopen()) == {}
+    transfer_snapshot(other.store, place.store)
+    assert live_bodies(other.reopen()) == {}
 
 
-def test_a_state_older_than_what_is_here_is_refused(place: Place, other: Place) -> None:
+def test_snapshot_older_than_the_local_state_is_rejected(place: Place, other: Place) -> None:
     leader(place.store)
     filled(other.store, 6)
-    copy = finished(place.store.start_snapshot())
+    snapshot = finished(place.store.start_snapshot())
     with pytest.raises(ValueError, match="5 is before 6"):
-        install(other.store, whole(copy), copy.applied)
+        install(other.store, snapshot_chunks(snapshot), snapshot.applied)
 
 
-def test_bodies_are_taken_in_order_only(place: Place, other: Place) -> None:
+def test_bodies_are_accepted_in_order_only(place: Place, other: Place) -> None:
     leader(place.store)
-    incoming = other.store.start_install()
+    installer = other.store.start_install()
     with pytest.raises(ValueError, match="after entry 0, not after 2"):
-        incoming.add(finished(place.store.start_body_read(2, 100)).result)
+        installer.add(finished(place.store.start_body_read(2, 100)).result)
 
 
-def test_a_copy_is_of_the_last_save(place: Place, other: Place) -> None:
+def test_snapshot_is_of_the_last_checkpoint(place: Place, other: Place) -> None:
     leader(place.store)
-    take_bodies(other.store, place.store, 5)
+    transfer_bodies(other.store, place.store, 5)
     with tick(place.store) as store:
         store.put(b"queue", b"not saved")
         store.set_applied(6, 1)
-    copy = place.store.start_snapshot()
+    snapshot = place.store.start_snapshot()
     with tick(place.store) as store:
         store.put(b"queue", b"later")
         store.request_checkpoint()
-    assert finished(copy).applied == (5, 1)
-    install(other.store, whole(copy), (5, 1))
+    assert finished(snapshot).applied == (5, 1)
+    install(other.store, snapshot_chunks(snapshot), (5, 1))
     assert other.reopen().get(b"queue") == b"leader's"
-    copy.close()
+    snapshot.close()
 
 
 @pytest.mark.parametrize("fault", ["cut short", "flipped", "other index", "other term"])
-def test_a_state_that_is_not_what_it_says_changes_nothing(place: Place, other: Place, fault: str) -> None:
+def test_invalid_snapshot_changes_nothing(place: Place, other: Place, fault: str) -> None:
     leader(place.store)
     filled(other.store, 2)
     before = dump(other.store)
-    copy = finished(place.store.start_snapshot())
-    data = bytearray(copy.read(0, copy.size))
-    incoming = take_bodies(other.store, place.store, 5)
-    incoming.begin_state(len(data))
+    snapshot = finished(place.store.start_snapshot())
+    data = bytearray(snapshot.read(0, snapshot.size))
+    installer = transfer_bodies(other.store, place.store, 5)
+    installer.begin_state(len(data))
     if fault == "flipped":
         data[len(data) // 2] ^= 1
-    incoming.write(0, bytes(data[:-1] if fault == "cut short" else data))
+    installer.write(0, bytes(data[:-1] if fault == "cut short" else data))
     with pytest.raises(ValueError, match="snapshot"):
-        checked(incoming, {"other index": (4, 1), "other term": (5, 2)}.get(fault, (5, 1)))
+        checked(installer, {"other index": (4, 1), "other term": (5, 2)}.get(fault, (5, 1)))
     assert dump(other.store) == before
     with tick(other.store) as store:
         store.append(3, 1, b"goes on")
     assert other.reopen().last_index == 3
 
 
-def test_pieces_are_taken_in_order_only(place: Place, other: Place) -> None:
+def test_snapshot_chunks_are_accepted_in_order_only(place: Place, other: Place) -> None:
     leader(place.store)
-    pieces = whole(finished(place.store.start_snapshot()), piece_bytes=37)
-    size = sum(len(data) for _, data in pieces)
-    incoming = take_bodies(other.store, place.store, 5)
-    incoming.begin_state(size)
-    incoming.write(*pieces[0])
-    for wrong in (pieces[0], pieces[2], (37, bytes(size))):
+    chunks = snapshot_chunks(finished(place.store.start_snapshot()), chunk_bytes=37)
+    size = sum(len(data) for _, data in chunks)
+    installer = transfer_bodies(other.store, place.store, 5)
+    installer.begin_state(size)
+    installer.write(*chunks[0])
+    for wrong in (chunks[0], chunks[2], (37, bytes(size))):
         with pytest.raises(ValueError, match="chunk"):
-            incoming.write(*wrong)
-    for piece in pieces[1:]:
-        incoming.write(*piece)
-    checked(incoming, (5, 1)).finish()
+            installer.write(*wrong)
+    for chunk in chunks[1:]:
+        installer.write(*chunk)
+    checked(installer, (5, 1)).finish()
     assert other.reopen().get(b"queue") == b"leader's"
 
 
-def test_an_abandoned_state_leaves_nothing(place: Place, other: Place) -> None:
+def test_abandoned_snapshot_leaves_nothing(place: Place, other: Place) -> None:
     leader(place.store)
     filled(other.store, 2)
     before = dump(other.store)
-    incoming = other.store.start_install()
-    incoming.begin_state(100)
-    incoming.write(0, b"x" * 50)
-    incoming.abandon()
-    incoming.abandon()
+    installer = other.store.start_install()
+    installer.begin_state(100)
+    installer.write(0, b"x" * 50)
+    installer.abandon()
+    installer.abandon()
     assert dump(other.store) == before
     assert not list(other.directory.rglob("incoming*"))
-    take_all(other.store, place.store)
+    transfer_snapshot(other.store, place.store)
     assert other.reopen().get(b"queue") == b"leader's"
 
 
-def test_a_replica_may_take_a_state_right_after_another_one(place: Place, other: Place) -> None:
+def test_snapshots_can_be_installed_back_to_back(place: Place, other: Place) -> None:
     leader(place.store)
     with tick(other.store) as store:
         store.append(1, 0, b"nobody's")
-    take_all(other.store, place.store)
+    transfer_snapshot(other.store, place.store)
     other.reopen()
     with tick(place.store) as store:
         store.set_applied(6, 1)
         store.request_checkpoint()
-    take_all(other.store, place.store)
+    transfer_snapshot(other.store, place.store)
     store = other.reopen()
-    assert (store.applied, store.last_index, kept(store)) == ((6, 1), 6, {2: b"2"})
+    assert (store.applied, store.last_index, live_bodies(store)) == ((6, 1), 6, {2: b"2"})
 
 
-def test_a_replaced_store_takes_no_writes_until_it_is_opened_again(place: Place, other: Place) -> None:
+def test_store_must_be_reopened_after_a_snapshot_install(place: Place, other: Place) -> None:
     leader(place.store)
-    take_all(other.store, place.store)
+    transfer_snapshot(other.store, place.store)
     with pytest.raises(StorageFailure, match="must be reopened"):
         other.store.begin()
 
 
-# --- room -------------------------------------------------------------------------------------------------------------
+# --- disk space -------------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_full_store_is_emptied_and_filled_again(kind: str) -> None:
-    """Sends are refused by room; acks always fit; whatever lies scattered, all of the room comes back."""
+def test_full_store_is_emptied_and_filled_again(kind: str) -> None:
+    """Sends stop at the reserve, acks always fit, and the space is reclaimed however scattered the messages are."""
     directory = quick_directory()
     small = Place(kind, Path(directory.name) / "small", bytes_max=12 * 1024 * 1024)
     reserve = 1024 * 1024
@@ -543,7 +541,7 @@ def test_a_full_store_is_emptied_and_filled_again(kind: str) -> None:
                 index += 1
                 size = sizes[(index + cycle) % len(sizes)]
                 store.append(index, 1, body(bytes(size)))
-                keep(store, index, size)
+                add_chunk(store, index, size)
                 store.set_applied(index, 1)
                 sent.append(index)
         assert len(sent) > 10
@@ -552,7 +550,7 @@ def test_a_full_store_is_emptied_and_filled_again(kind: str) -> None:
                 with tick(small.store) as store:
                     index += 1
                     store.append(index, 1, b"ack")
-                    let_go(store, acked)
+                    remove_chunk(store, acked)
                     store.set_applied(index, 1)
                     store.keep_from(index)
                     store.request_checkpoint()

@@ -1,7 +1,7 @@
-"""Both stores step by step through the same lives, crashes and installs included: they look the same all the way.
+"""The disk and memory stores stay indistinguishable through the same operations, crashes and snapshot installs.
 
-Two replicas follow one history of committed entries, each on both kinds of store. An entry says what applying it does
-to the state, as with the real rules: so replicas that have applied the same have the same.
+Two replicas follow one history of committed entries, each on both kinds of store. Each entry defines its effect on the
+state, as with the real rules, so replicas that have applied the same entries have the same state.
 """
 
 from __future__ import annotations
@@ -18,16 +18,16 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 from tests.storage.harness import (
     KINDS,
     Place,
+    add_chunk,
     body,
     dump,
     finished,
     install,
-    keep,
-    let_go,
     quick_directory,
-    take_all,
-    take_bodies,
-    whole,
+    remove_chunk,
+    snapshot_chunks,
+    transfer_bodies,
+    transfer_snapshot,
 )
 from trimaran.storage.base.protocols import Store
 
@@ -37,13 +37,13 @@ VALUES = st.binary(max_size=6) | st.just(b"x" * 5000)
 SIZES = st.integers(0, 40) | st.sampled_from([5000, 70_000])
 WIDE = st.integers(0, 30)
 REPLICAS = st.integers(0, 1)
-BYTES_MAX = 8 * 1024 * 1024  # little, so that files are moved
+BYTES_MAX = 8 * 1024 * 1024  # small, so that compaction runs
 
 Effect = Callable[[Store, int], None]
 
 
-class Twins(RuleBasedStateMachine):
-    """Writes of one tick gather until `commit`; `crash` may come at any time. What is not applied may be taken back."""
+class StorePairs(RuleBasedStateMachine):
+    """Writes accumulate until `commit`, and `crash` can happen at any time. Unapplied entries may be truncated."""
 
     @initialize()
     def begin_life(self) -> None:
@@ -68,12 +68,12 @@ class Twins(RuleBasedStateMachine):
         return self.replicas[replica][0].store
 
     def both(self, replica: int, name: str, *arguments: object) -> object:
-        """Call both stores of a replica; they answer alike."""
+        """Call a method on both stores of a replica, and check that the results are equal."""
         answers = [getattr(place.store, name)(*arguments) for place in self.replicas[replica]]
         assert answers[0] == answers[1], (name, arguments)
         return answers[0]
 
-    # --- what is committed --------------------------------------------------------------------------------------------
+    # --- the committed history ----------------------------------------------------------------------------------------
 
     def add(self, payload: bytes, effect: Effect) -> None:
         self.history.append((self.term, payload, effect))
@@ -88,23 +88,23 @@ class Twins(RuleBasedStateMachine):
 
     @rule(size=SIZES, share=st.sampled_from([1, 2, 7]))
     def send(self, size: int, share: int) -> None:
-        """A message that lies somewhere in its entry."""
+        """Add a message at some offset within its entry."""
         data = bytes([len(self.history) % 251]) * size
-        self.add(body(data), lambda store, index: keep(store, index, size // share, 12 + size - size // share))
+        self.add(body(data), lambda store, index: add_chunk(store, index, size // share, 12 + size - size // share))
 
     @rule(sent=WIDE)
     def ack(self, sent: int) -> None:
-        self.add(b"ack", lambda store, _: let_go(store, sent))
+        self.add(b"ack", lambda store, _: remove_chunk(store, sent))
 
     @rule()
     def nothing(self) -> None:
         self.add(b"", lambda store, _: None)
 
-    # --- what a replica does in a tick --------------------------------------------------------------------------------
+    # --- within a tick ------------------------------------------------------------------------------------------------
 
     @rule(replica=REPLICAS, entries=WIDE, applied=WIDE)
     def follow(self, replica: int, entries: int, applied: int) -> None:
-        """Take some entries of the history, in the place of what is there instead, and apply some."""
+        """Append some entries of the history, replacing conflicting ones, and apply some."""
         store = self.memory(replica)
         for index in range(store.applied[0] + 1, min(store.applied[0] + entries, len(self.history)) + 1):
             term, payload, _ = self.history[index - 1]
@@ -121,7 +121,7 @@ class Twins(RuleBasedStateMachine):
 
     @rule(replica=REPLICAS, size=SIZES)
     def disagree(self, replica: int, size: int) -> None:
-        """Append what nobody will commit."""
+        """Append an entry that will never be committed."""
         self.term += 2
         self.both(replica, "append", self.memory(replica).last_index + 1, self.term - 1, bytes(size))
 
@@ -145,7 +145,7 @@ class Twins(RuleBasedStateMachine):
         for one, other in zip(*(place.store.scan(prefix, rest) for place in self.replicas[replica]), strict=True):
             assert one == other
 
-    # --- the ends of ticks, and of lives ------------------------------------------------------------------------------
+    # --- commits and restarts -----------------------------------------------------------------------------------------
 
     @rule(replica=REPLICAS, saves=st.booleans())
     def commit(self, replica: int, saves: bool) -> None:
@@ -165,11 +165,13 @@ class Twins(RuleBasedStateMachine):
         self.same(replica)
         self.both(replica, "begin")
 
-    # --- what goes from one to the other ------------------------------------------------------------------------------
+    # --- snapshots ----------------------------------------------------------------------------------------------------
 
     @contextmanager
     def between_ticks(self) -> Iterator[tuple[int, list[tuple[Place, Place]]]]:
-        """The replica that is behind, and its stores, each with the one that can give it what is missing."""
+        """Yield the replica that is behind, and each of its stores paired with the other replica's store of that
+        kind.
+        """
         for replica in (0, 1):
             self.both(replica, "commit")
         behind = int(self.memory(0).checkpoint_index > self.memory(1).checkpoint_index)
@@ -180,39 +182,41 @@ class Twins(RuleBasedStateMachine):
 
     @rule(upto=WIDE, size=SIZES)
     def take_some(self, upto: int, size: int) -> None:
-        """Bodies alone change nothing, however much of them came."""
+        """Receiving any amount of bodies without a snapshot changes nothing."""
         with self.between_ticks() as (_, pairs):
-            for place, giver in pairs:
-                take_bodies(place.store, giver.store, min(upto, giver.store.checkpoint_index), size)
+            for place, source in pairs:
+                transfer_bodies(place.store, source.store, min(upto, source.store.checkpoint_index), size)
 
     @rule()
     def take_everything(self) -> None:
         with self.between_ticks() as (_, pairs):
-            for place, giver in pairs:
-                take_all(place.store, giver.store)
+            for place, source in pairs:
+                transfer_snapshot(place.store, source.store)
                 place.reopen()
 
     @rule(fault=st.sampled_from(["other term", "other index", "older"]))
     def refuse(self, fault: str) -> None:
-        """A state that is not what it was said to be, or older than what is there."""
+        """Offer a snapshot that differs from its description, or is older than the local state."""
         with self.between_ticks() as (_, pairs):
-            for place, giver in pairs:
-                if fault == "older" and place.store.checkpoint_index == giver.store.checkpoint_index:
+            for place, source in pairs:
+                if fault == "older" and place.store.checkpoint_index == source.store.checkpoint_index:
                     continue
-                taker, source = (giver, place) if fault == "older" else (place, giver)
-                copy = finished(source.store.start_snapshot())
-                index, term = copy.applied
-                said = {"other term": (index, term + 1), "other index": (index + 1, term)}.get(fault, copy.applied)
-                take_bodies(taker.store, source.store, index)
+                receiver, sender = (source, place) if fault == "older" else (place, source)
+                snapshot = finished(sender.store.start_snapshot())
+                index, term = snapshot.applied
+                reported = {"other term": (index, term + 1), "other index": (index + 1, term)}.get(
+                    fault, snapshot.applied
+                )
+                transfer_bodies(receiver.store, sender.store, index)
                 with pytest.raises(ValueError, match=r"snapshot|bodies"):
-                    install(taker.store, whole(copy), said)
-                copy.close()
+                    install(receiver.store, snapshot_chunks(snapshot), reported)
+                snapshot.close()
 
-    # --- what holds ---------------------------------------------------------------------------------------------------
+    # --- invariants ---------------------------------------------------------------------------------------------------
 
     def same(self, replica: int) -> None:
         stores = [place.store for place in self.replicas[replica]]
-        since = max(store.first_index for store in stores)  # a crash may leave more of the log than was wanted
+        since = max(store.first_index for store in stores)  # a crash may restore an earlier first_index
         seen = [dump(store, since) for store in stores]
         assert seen[0] == seen[1]
         assert all(self.history[index - 1][1][12:].endswith(data) for index, data in seen[0]["kept"].items())
@@ -224,5 +228,5 @@ class Twins(RuleBasedStateMachine):
             assert store.first_index <= store.checkpoint_index + 1 <= store.last_index + 1
 
 
-TestTwins = Twins.TestCase
-TestTwins.settings = settings(max_examples=50, stateful_step_count=40, deadline=None)
+TestStorePairs = StorePairs.TestCase
+TestStorePairs.settings = settings(max_examples=50, stateful_step_count=40, deadline=None)

@@ -24,7 +24,7 @@ from trimaran.storage.properties import Properties, encode_properties
 
 
 def sqs_fields(**attributes: tuple[str, str | bytes]) -> Fields:
-    """Fields of attributes that came through SQS or SNS, as the gateway keeps them."""
+    """Return the fields of attributes sent through SQS or SNS, as the gateway stores them."""
     values, types = keep({name: Attribute(*attribute) for name, attribute in attributes.items()})
     return attribute_fields(encode_properties(Properties(attributes=values, types=types)))
 
@@ -53,20 +53,20 @@ def sqs_fields(**attributes: tuple[str, str | bytes]) -> Fields:
         ("String.Array", "[" * 65 + "]" * 65, []),
     ],
 )
-def test_types_of_sqs(data_type: str, text: str, value: Any) -> None:
+def test_sqs_attribute_types(data_type: str, text: str, value: Any) -> None:
     found = sqs_fields(name=(data_type, text))
     assert found == {"name": value}
     assert (exact(found["name"]) is None) == isinstance(value, str | list)
 
 
-def test_bytes_do_not_exist_for_filters() -> None:
+def test_binary_attributes_are_invisible_to_filters() -> None:
     fields = sqs_fields(a=("Binary", b"\0"), b=("Binary.png", b"\0"), c=("String", "x"))
     assert fields == {"c": "x"}
     assert attribute_fields(encode_properties(Properties(attributes={"a": b"\0", "b": 1}))) == {"b": 1}
     assert compile_filter('{"a": [{"exists": false}]}').matches(fields)
 
 
-def test_an_array_matches_if_any_element_does() -> None:
+def test_array_matches_if_any_element_does() -> None:
     fields = sqs_fields(store=("String.Array", '["value1", "value2"]'))
     assert compile_filter('{"store": ["value2"]}').matches(fields)
     assert compile_filter('{"store": [{"anything-but": "value1"}]}').matches(fields)
@@ -76,17 +76,17 @@ def test_an_array_matches_if_any_element_does() -> None:
 @pytest.mark.parametrize(
     "text", ["1_000", "NaN", "Infinity", "0x10", "٣", "1e99999", "", " ", "+", ".", "1e", "1" * 641]
 )
-def test_what_is_no_number(text: str) -> None:
+def test_invalid_numbers(text: str) -> None:
     assert number(text) is None
 
 
-def test_what_is_a_number() -> None:
+def test_valid_numbers() -> None:
     assert [exact(value) for value in (True, None, "1", b"1", float("inf"))] == [None] * 5
     assert [exact(value) for value in (1, Decimal("1.0"), 1.0)] == [1, 1, 1]
 
 
 @given(st.decimals(allow_nan=False, allow_infinity=False, min_value=-(10**30), max_value=10**30))
-def test_a_number_is_what_was_written(value: Decimal) -> None:
+def test_numbers_keep_their_written_value(value: Decimal) -> None:
     assert number(str(value)) == value
     fields = body_fields(b'{"a": %b}' % str(value).encode())
     assert fields is not None
@@ -94,7 +94,7 @@ def test_a_number_is_what_was_written(value: Decimal) -> None:
 
 
 @given(st.floats(allow_nan=False, allow_infinity=False))
-def test_a_float_is_the_shortest_decimal_that_reads_back_as_it(value: float) -> None:
+def test_float_is_its_shortest_round_trip_decimal(value: float) -> None:
     found = exact(value)
     assert isinstance(found, Decimal)
     assert float(found) == value
@@ -117,5 +117,5 @@ def depth(value: Any) -> int:
 
 
 @given(JSON)
-def test_depth_is_counted_without_parsing(value: Any) -> None:
+def test_nesting_depth_is_counted_without_parsing(value: Any) -> None:
     assert nesting(without_strings(json.dumps(value).encode())) == depth(value)

@@ -1,4 +1,4 @@
-"""Filters: the language as docs/filters.md tells it, what is refused and where, explanations, and bounds."""
+"""The filter language as docs/use/filters.md describes it, invalid filters, explanations and cost limits."""
 
 import json
 import re
@@ -36,7 +36,7 @@ def rows(kind: str) -> list[tuple[str, str, str]]:
 
 
 def wants(policy: Any, message: Any, on: FilterScope = "attributes") -> bool:
-    """Whether the message is wanted; both go the whole way through their encodings."""
+    """Whether the filter matches the message, after both have gone through their real encodings."""
     text = policy if isinstance(policy, str) else json.dumps(policy)
     body = message if isinstance(message, bytes) else json.dumps(message).encode()
     properties = b"" if on == "body" else msgspec.msgpack.encode({"a": message})
@@ -53,31 +53,31 @@ def refusal(policy: Any, on: FilterScope = "attributes") -> FilterError:
     return caught.value
 
 
-# --- the page ---------------------------------------------------------------------------------------------------------
+# --- examples in the documentation ------------------------------------------------------------------------------------
 
 
-def test_the_page_has_examples() -> None:
+def test_docs_have_all_examples() -> None:
     assert (len(rows("attributes")), len(rows("body")), len(rows("refused at"))) == (46, 19, 12)
 
 
 @pytest.mark.parametrize(("policy", "message", "answer"), rows("attributes"))
-def test_the_page_is_true_of_attributes(policy: str, message: str, answer: str) -> None:
+def test_docs_attribute_examples(policy: str, message: str, answer: str) -> None:
     assert wants(policy, json.loads(message)) == {"yes": True, "no": False}[answer]
 
 
 @pytest.mark.parametrize(("policy", "message", "answer"), rows("body"))
-def test_the_page_is_true_of_bodies(policy: str, message: str, answer: str) -> None:
+def test_docs_body_examples(policy: str, message: str, answer: str) -> None:
     assert wants(policy, message.encode(), "body") == {"yes": True, "no": False}[answer]
 
 
 @pytest.mark.parametrize(("policy", "position", "reason"), rows("refused at"))
-def test_the_page_is_true_of_refusals(policy: str, position: str, reason: str) -> None:
+def test_docs_invalid_filter_examples(policy: str, position: str, reason: str) -> None:
     error = refusal(policy)
     assert error.position == position
     assert error.reason.startswith(reason)
 
 
-def test_the_page_tells_the_limits() -> None:
+def test_docs_state_the_limits() -> None:
     told = set(map(int, re.findall(r"^\| (\d+) \|", PAGE, re.M)))
     assert told == {
         limits.FILTER_BYTES_MAX,
@@ -97,7 +97,7 @@ def test_the_page_tells_the_limits() -> None:
         assert f" {limit} " in PAGE.replace("\n", " ")
 
 
-# --- what SNS and EventBridge do, beyond the page ---------------------------------------------------------------------
+# --- further behaviour of SNS and EventBridge -------------------------------------------------------------------------
 
 S3 = {"Records": {"s3": {"object": {"key": [{"prefix": "auto-"}]}}, "eventName": [{"prefix": "ObjectCreated:"}]}}
 PUT = {"eventName": "ObjectCreated:Put", "s3": {"object": {"key": "auto-1.xml"}}}
@@ -178,7 +178,7 @@ HOME = {"eventName": "ObjectCreated:Put", "s3": {"object": {"key": "home-1.xml"}
         ({"a": [{"wildcard": "\\\\*\\*"}]}, {"a": "\\n*"}, True),
     ],
 )
-def test_bodies(policy: Any, message: Any, answer: bool) -> None:
+def test_body_filters(policy: Any, message: Any, answer: bool) -> None:
     assert wants(policy, message, "body") == answer
 
 
@@ -206,12 +206,12 @@ def test_bodies(policy: Any, message: Any, answer: bool) -> None:
         b'{"a": "' + b"x" * limits.FILTER_BODY_BYTES_MAX + b'"}',
     ],
 )
-def test_what_is_no_object_within_limits_matches_nothing(body: bytes) -> None:
+def test_invalid_or_oversized_body_matches_nothing(body: bytes) -> None:
     assert body_fields(body) is None
     assert not wants({"b": [{"exists": False}]}, body, "body")
 
 
-def test_the_limits_of_a_body_are_where_they_are_said_to_be() -> None:
+def test_body_limits_are_exact() -> None:
     assert body_fields(b'{"a": ' + b"9" * 640 + b"}") == {"a": 10**640 - 1}
     assert body_fields(b'{"a": ' + b"[" * 63 + b"]" * 63 + b"}") is not None
     text = b"x" * (limits.FILTER_BODY_BYTES_MAX - 9)
@@ -220,12 +220,12 @@ def test_the_limits_of_a_body_are_where_they_are_said_to_be() -> None:
     assert body_fields(b'{"a": "%b%b\\\\"}' % (digits, brackets)) is not None, "in a text they are only characters"
 
 
-def test_attributes_that_cannot_be_read_are_none() -> None:
+def test_undecodable_attributes_count_as_empty() -> None:
     assert attribute_fields(b"\xc1") == attribute_fields(b"") == {}
     assert attribute_fields(msgspec.msgpack.encode({"b": True, "z": 1, "a": {"k": 1.5}})) == {"k": 1.5}
 
 
-def test_case_is_ignored_by_a_table_that_agrees_with_unicode() -> None:
+def test_case_folding_table_agrees_with_unicode() -> None:
     for capital, small in _LOWERCASE_OF.items():
         assert chr(capital).lower() == chr(small)
     ranges = (*range(0x41, 0x180), *range(0x391, 0x3AC), *range(0x400, 0x430))
@@ -234,7 +234,7 @@ def test_case_is_ignored_by_a_table_that_agrees_with_unicode() -> None:
     assert fold("SLOOP Ärger ΑΎΡΑ ЁЖ") == "sloop ärger αύρα ёж"
 
 
-# --- what is refused --------------------------------------------------------------------------------------------------
+# --- invalid filters --------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -294,7 +294,7 @@ def test_case_is_ignored_by_a_table_that_agrees_with_unicode() -> None:
         ({"$or": [{"a": [1]}, {"$or": [{"a": [1]}, {"b": [{"prefix": 1}]}]}]}, "/$or/1/$or/1/b/0/prefix", "not_text"),
     ],
 )
-def test_refusals(policy: Any, position: str, code: str) -> None:
+def test_invalid_filters(policy: Any, position: str, code: str) -> None:
     error = refusal(policy, "body")
     assert (error.position, error.code) == (position, code)
 
@@ -375,7 +375,7 @@ SOURCES = ["aws.cloudwatch", "aws.events", "aws.test", "aws.test2"]
         ({"key_a": {"key_b": {"key_c": [*"abcd"]}}, "key_d": {"key_e": [*"abc"]}, "x": [1, 2, 3]}, 216),
     ],
 )
-def test_combinations_are_counted_as_sns_counts(policy: Any, combinations: int) -> None:
+def test_combinations_are_counted_as_in_sns(policy: Any, combinations: int) -> None:
     if combinations <= limits.FILTER_COMBINATIONS_MAX:
         compile_filter(json.dumps(policy), "body")
     else:
@@ -424,7 +424,7 @@ def test_explanations_are_short() -> None:
 # --- bounds -----------------------------------------------------------------------------------------------------------
 
 
-def test_a_filter_looks_at_so_many_elements_and_no_more() -> None:
+def test_step_limit_bounds_array_elements() -> None:
     fits, more = ({"a": [0] * count} for count in (limits.FILTER_STEPS_MAX // 2, limits.FILTER_STEPS_MAX // 2 + 1))
     compiled = compile_filter('{"a": [{"numeric": ["<", 1]}]}', "body")
     assert compiled.matches(fits)
@@ -446,7 +446,7 @@ def test_a_filter_looks_at_so_many_elements_and_no_more() -> None:
         ({"anything-but": {"prefix": ["b"] * 800}}, 103),
     ],
 )
-def test_conditions_cost_what_they_take(condition: Any, cost: int) -> None:
+def test_condition_costs(condition: Any, cost: int) -> None:
     compiled = compile_filter(json.dumps({"a": [condition, "a"]}))
     most = limits.FILTER_STEPS_MAX // cost
     assert compiled.matches({"a": ["a"] * most})
@@ -454,7 +454,7 @@ def test_conditions_cost_what_they_take(condition: Any, cost: int) -> None:
 
 
 def costly() -> list[tuple[str, Filter, bytes]]:
-    """Filters and bodies that try to cost as much as they can."""
+    """Filters and bodies with the highest possible cost."""
     wildcards = [{"wildcard": f"*{'a' * 49}b{'a' * 49}{n}*"} for n in range(limits.FILTER_STARS_MAX // 2)]
     prefixes = [{"prefix": "a" * n} for n in range(20, 170)]
     butts = [{"anything-but": {"prefix": ["a" * n for n in range(1, 300)]}}]
@@ -494,19 +494,19 @@ def costly() -> list[tuple[str, Filter, bytes]]:
 
 
 CALLS_MAX = 5 * limits.FILTER_STEPS_MAX
-"""The dearest step, a range put to a number, calls four functions."""
+"""The most expensive step, testing a number against a range, makes four function calls."""
 
 
 @pytest.mark.parametrize(
     ("name", "compiled", "body"), costly(), ids=lambda value: value if isinstance(value, str) else ""
 )
-def test_the_worst_is_bounded(name: str, compiled: Filter, body: bytes) -> None:
+def test_worst_case_cost_is_bounded(name: str, compiled: Filter, body: bytes) -> None:
     assert len(body) <= limits.FILTER_BODY_BYTES_MAX
     assert calls(lambda: compiled.matches(body_fields(body))) < CALLS_MAX
     compiled.explain(body_fields(body))
 
 
-def test_numbers_of_attributes_are_those_that_were_written() -> None:
+def test_numeric_attributes_keep_their_written_value() -> None:
     assert wants('{"a": [0.1]}', {"a": 0.1})
     assert wants('{"a": [1e23]}', {"a": 1e23})
     assert not wants('{"a": [0.3]}', {"a": 0.1 + 0.2})

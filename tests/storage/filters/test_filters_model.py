@@ -1,4 +1,4 @@
-"""Filters beside a naive interpreter of their language: slow, short, and plainly what docs/filters.md says."""
+"""Compares filters with a naive interpreter that follows docs/use/filters.md literally."""
 
 import fnmatch
 import ipaddress
@@ -102,7 +102,7 @@ def compare(sign: str, value: Any, bound: Any) -> bool:
     )
 
 
-# --- what is generated ------------------------------------------------------------------------------------------------
+# --- generators -------------------------------------------------------------------------------------------------------
 
 TEXTS = st.text(alphabet="abA.Bä\n", max_size=4)
 NUMBERS = st.integers(-3, 3) | st.decimals(-3, 3, places=1) | st.sampled_from([10**25, 10**25 + 1])
@@ -198,7 +198,7 @@ def compiled_or_refused(policy: Any, on: FilterScope) -> Filter | FilterError:
 @given(POLICIES, st.lists(MESSAGES, min_size=1, max_size=5))
 @example({"a": {"b": [{"exists": False}], "c": [1]}}, [{"a": [{"b": 1}, {"c": 1}]}])
 @example({"a": [{"wildcard": "a*a"}]}, [{"a": "a"}])
-def test_filters_say_what_the_naive_interpreter_says(policy: dict[str, Any], messages: list[dict[str, Any]]) -> None:
+def test_filters_agree_with_the_naive_interpreter(policy: dict[str, Any], messages: list[dict[str, Any]]) -> None:
     compiled = compiled_or_refused(written(policy), "body")
     if isinstance(compiled, FilterError):
         assert compiled.code in ("too_many_stars", "too_complex", "too_deep")
@@ -219,7 +219,7 @@ def test_filters_say_what_the_naive_interpreter_says(policy: dict[str, Any], mes
 
 @settings(max_examples=200, deadline=None)
 @given(st.lists(st.text("ab", max_size=3), min_size=1, max_size=5), st.text("ab", max_size=3), st.integers(0, 20))
-def test_wildcards_are_those_of_file_names(parts: list[str], between: str, missing: int) -> None:
+def test_wildcards_agree_with_fnmatch(parts: list[str], between: str, missing: int) -> None:
     pattern = re.sub(r"\*+", "*", "*".join(parts))
     value = between.join(parts)
     compiled = compile_filter(json.dumps({"k": [{"wildcard": pattern}]}))
@@ -228,7 +228,7 @@ def test_wildcards_are_those_of_file_names(parts: list[str], between: str, missi
 
 
 @given(st.text(max_size=8), st.text(max_size=4))
-def test_affixes_are_wildcards_with_one_star(value: str, text: str) -> None:
+def test_prefix_and_suffix_equal_wildcards_with_one_star(value: str, text: str) -> None:
     escaped = text.replace("\\", "\\\\").replace("*", "\\*")
     for name, pattern in (("prefix", escaped + "*"), ("suffix", "*" + escaped)):
         plain, starred = (
@@ -240,7 +240,7 @@ def test_affixes_are_wildcards_with_one_star(value: str, text: str) -> None:
 
 
 @given(ADDRESSES | st.ip_addresses().map(str), st.ip_addresses(), st.integers(0, 128))
-def test_networks_are_those_of_the_standard_library(value: str, network: Any, mask: int) -> None:
+def test_cidr_agrees_with_the_standard_library(value: str, network: Any, mask: int) -> None:
     cidr = f"{network}/{min(mask, network.max_prefixlen)}"
     compiled = compile_filter(json.dumps({"ip": [{"cidr": cidr}]}))
     assert compiled.matches({"ip": value}) == holds({"cidr": cidr}, value)
@@ -271,7 +271,7 @@ NOISE = st.recursive(
     st.sampled_from(["attributes", "body"]),
     MESSAGES,
 )
-def test_compiling_raises_nothing_but_its_error(policy: Any, on: Any, message: dict[str, Any]) -> None:
+def test_compiling_raises_only_filter_error(policy: Any, on: Any, message: dict[str, Any]) -> None:
     compiled = compiled_or_refused(policy, on)
     if isinstance(compiled, FilterError):
         assert compiled.position == "" or compiled.position.startswith("/")
@@ -281,7 +281,7 @@ def test_compiling_raises_nothing_but_its_error(policy: Any, on: Any, message: d
     assert (compiled.explain(message) is None) == compiled.matches(message)
 
 
-def test_compiling_takes_bounded_time_whatever_is_asked() -> None:
+def test_compiling_has_bounded_cost() -> None:
     random.seed(7)
     size = limits.FILTER_BYTES_MAX
     pieces = ['{"a":', "[", '{"anything-but":[', '"x"', ",", "]", "}", '\\"', '"', "1e9", "*", '{"$or":[', '{"b":[1]}']

@@ -49,7 +49,7 @@ def test_patterns(pattern: str, fits: list[str], does_not: list[str]) -> None:
         assert index.match(key) == [], key
 
 
-def test_the_page_is_true() -> None:
+def test_docs_pattern_examples() -> None:
     page = (Path(__file__).parents[3] / "docs" / "use" / "filters.md").read_text()
     rows = re.findall(r"^\| `([^`]+)` \| ((?:`[^`]+` )+)\| ((?:`[^`]+` )*)\|$", page.partition("## Patterns")[2], re.M)
     assert len(rows) == 5
@@ -76,7 +76,7 @@ def test_the_page_is_true() -> None:
         (".".join("x" * 33), 64, "33 words, at most 32"),
     ],
 )
-def test_refusals_name_the_character(pattern: str, position: int, reason: str) -> None:
+def test_invalid_pattern_reports_the_position(pattern: str, position: int, reason: str) -> None:
     with pytest.raises(PatternError) as caught:
         Pattern(pattern)
     assert caught.value.position == position
@@ -96,7 +96,7 @@ def test_limits() -> None:
     assert caught.value.position == 2
 
 
-def test_a_name_comes_once_and_in_order_whatever_the_order_of_adding() -> None:
+def test_index_returns_sorted_distinct_names() -> None:
     patterns = [("a.#", "b"), ("a.*", "c"), ("#", "a"), ("a.b", "b"), ("x", "d")]
     for order in (patterns, patterns[::-1]):
         index = PatternIndex()
@@ -105,7 +105,7 @@ def test_a_name_comes_once_and_in_order_whatever_the_order_of_adding() -> None:
         assert index.match("a.b") == ["a", "b", "c"]
 
 
-def test_what_is_removed_is_gone_and_leaves_nothing_behind() -> None:
+def test_index_removal_leaves_no_nodes() -> None:
     index = index_of("a.#", "a.#.b", "a.*.c")
     index.add("a.#", "other")
     index.remove("a.#", "a.#")
@@ -135,7 +135,7 @@ KEYS = st.lists(st.sampled_from("abc*#"), max_size=7)
 @settings(max_examples=300)
 @given(st.lists(PATTERNS, min_size=1, max_size=6), st.lists(KEYS, min_size=1, max_size=6), st.data())
 @example([["#", "a", "#"]], [["#", "a"]], None)
-def test_patterns_say_what_the_naive_interpreter_says(
+def test_patterns_agree_with_the_naive_interpreter(
     patterns: list[list[str]], keys: list[list[str]], data: st.DataObject | None
 ) -> None:
     named = {str(number): ".".join(words) for number, words in enumerate(patterns)}
@@ -152,7 +152,7 @@ def test_patterns_say_what_the_naive_interpreter_says(
         assert index.match(key) == [name for name in expected if name not in gone]
 
 
-def test_the_worst_patterns_are_bounded() -> None:
+def test_worst_case_pattern_cost_is_bounded() -> None:
     key = ".".join("a" * ROUTING_WORDS_MAX)
     hopeless = Pattern(".".join(["#", "a"] * 15 + ["#", "b"]))
     index = PatternIndex()

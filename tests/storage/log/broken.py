@@ -1,4 +1,4 @@
-"""Variants of the log that break one rule each, to show that its tests would notice."""
+"""Variants of the log that each break one rule, to prove that the tests detect it."""
 
 from __future__ import annotations
 
@@ -26,14 +26,14 @@ from trimaran.storage.log.segment import LogSegment, Scan
 
 
 class Variant(NamedTuple):
-    """What is put in the place of what, and in which lives it shows."""
+    """Replaces the attribute `name` of `target` with `replacement`. `scenario` must then fail."""
 
-    place: Any
+    target: Any
     name: str
-    instead: Callable[..., Any]
-    lives: Callable[[int], None]
+    replacement: Callable[..., Any]
+    scenario: Callable[[int], None]
     seed: int = 0
-    """With which seed to begin, so that nobody has to wait."""
+    """The first seed to try, chosen so that the failure appears quickly."""
 
 
 class Unsynced:
@@ -46,7 +46,7 @@ class Unsynced:
         return (lambda: None) if name.startswith("sync") else getattr(self._whole, name)
 
 
-_sync, _begin, _finish, _give, _step = (
+_sync, _begin, _finish, _recycle, _step = (
     DiskLog.sync,
     LogSegment.begin,
     CompactedFileWriter.finish,
@@ -68,7 +68,7 @@ def _sync_again(log: DiskLog) -> None:
         _sync(log)
 
 
-def _save_before_the_sync(replica: Replica) -> None:
+def _checkpoint_before_sync(replica: Replica) -> None:
     replica.log.write(replica.commit_index)
     replica.request_checkpoint()
     replica.log.sync()
@@ -91,7 +91,7 @@ def _scan_without_gaps(data: memoryview, head: SegmentHeader, durable: int) -> S
     return segment.scan(data, head, durable)._replace(missing_frame=0, is_truncated=False)
 
 
-def _settle_without_a_state(
+def _index_without_a_snapshot(
     segments: list[LogSegment], snapshot: InstalledSnapshot | None, found: RecoveredLog
 ) -> None:
     _build_file_index(segments, InstalledSnapshot(segment.ALL_FRAMES, 0, 0) if found.imported else snapshot, found)
@@ -101,7 +101,7 @@ def _begin_unsynced(file: MemoryFile, head: SegmentHeader) -> None:
     _begin(Unsynced(file), head)
 
 
-def _begin_without_own_values(file: MemoryFile, head: SegmentHeader) -> None:
+def _begin_without_metadata(file: MemoryFile, head: SegmentHeader) -> None:
     _begin(file, msgspec.structs.replace(head, metadata={}))
 
 
@@ -110,19 +110,19 @@ def _finish_unsynced(writer: CompactedFileWriter, coverage: list[IndexRange]) ->
     return _finish(writer, coverage)
 
 
-def _give_unsynced(spares: SparePool, files: Iterable[tuple[str, int]]) -> None:
+def _recycle_unsynced(spares: SparePool, files: Iterable[tuple[str, int]]) -> None:
     whole = spares._files
     spares._files = Unsynced(whole)
-    _give(spares, files)
+    _recycle(spares, files)
     spares._files = whole
 
 
-def _drop_what_is_being_moved(reclaimer: Reclaimer, live: LiveRanges, first_index: int) -> list[LogFile]:
+def _release_during_compaction(reclaimer: Reclaimer, live: LiveRanges, first_index: int) -> list[LogFile]:
     reclaimer.compacting = frozenset()
     return _step(reclaimer, live, first_index)
 
 
-def _settle_without_what_was_taken(
+def _index_without_imported_bodies(
     segments: list[LogSegment], snapshot: InstalledSnapshot | None, found: RecoveredLog
 ) -> None:
     _build_file_index(segments, None, found)
@@ -137,33 +137,33 @@ def _open_state(replica: Replica) -> State:
 
 
 BROKEN = {
-    "answers-before-the-sync": Variant(DiskLog, "sync", _forget_to_sync, lives.crashes),
-    "tries-a-sync-again": Variant(DiskLog, "sync", _sync_again, lives.errors),
-    "saves-before-the-sync": Variant(Replica, "commit", _save_before_the_sync, lives.crashes),
-    "takes-rot-for-a-torn-end": Variant(segment, "_frames", _frames_up_to_the_first_bad_one, lives.damage, 15),
-    "takes-a-torn-end-for-whole": Variant(segment, "_damaged", lambda data, frame: {}, lives.crashes),
-    "takes-the-middle-for-a-torn-end": Variant(segment, "_frames", _frames_up_to_the_first_bad_payload, lives.damage),
-    "overlooks-a-lost-write": Variant(recovery, "scan", _scan_without_gaps, lives.lies),
-    "counts-what-was-taken-without-its-state": Variant(
-        recovery, "_build_file_index", _settle_without_a_state, lives.others
+    "acknowledges-before-sync": Variant(DiskLog, "sync", _forget_to_sync, lives.crashes),
+    "retries-a-failed-sync": Variant(DiskLog, "sync", _sync_again, lives.errors),
+    "checkpoints-before-sync": Variant(Replica, "commit", _checkpoint_before_sync, lives.crashes),
+    "treats-corruption-as-a-torn-write": Variant(segment, "_frames", _frames_up_to_the_first_bad_one, lives.damage, 15),
+    "accepts-a-torn-write": Variant(segment, "_damaged", lambda data, frame: {}, lives.crashes),
+    "stops-at-a-damaged-payload": Variant(segment, "_frames", _frames_up_to_the_first_bad_payload, lives.damage),
+    "overlooks-a-lost-write": Variant(recovery, "scan", _scan_without_gaps, lives.lost_writes),
+    "uses-imported-bodies-without-their-snapshot": Variant(
+        recovery, "_build_file_index", _index_without_a_snapshot, lives.snapshots
     ),
-    "names-what-was-mended-too-soon": Variant(
+    "renames-a-repair-file-before-sync": Variant(
         body_import,
         "CompactedFileWriter",
         lambda file, number: CompactedFileWriter(Unsynced(file), number),
-        lives.mending,
+        lives.entry_repair,
     ),
-    "believes-the-page-cache": Variant(MemoryFiles, "read_disk", _read_the_page_cache, lives.errors),
-    "knows-its-salt": Variant(Replica, "salt", lambda replica: 0, lives.imitation),
-    "names-a-segment-too-soon": Variant(LogSegment, "begin", staticmethod(_begin_unsynced), lives.crashes),
-    "names-a-kept-file-too-soon": Variant(CompactedFileWriter, "finish", _finish_unsynced, lives.crashes),
-    "has-own-values-in-one-place": Variant(LogSegment, "begin", staticmethod(_begin_without_own_values), lives.crashes),
-    "reuses-what-may-still-have-its-name": Variant(SparePool, "recycle", _give_unsynced, lives.reuse),
-    "drops-by-the-open-transaction": Variant(Replica, "live_ranges", _open_state, lives.crashes),
-    "drops-what-is-being-moved": Variant(Reclaimer, "step", _drop_what_is_being_moved, lives.crashes),
-    "forgets-what-was-taken": Variant(recovery, "_build_file_index", _settle_without_what_was_taken, lives.others),
-    "believes-what-was-replaced": Variant(
+    "trusts-the-page-cache": Variant(MemoryFiles, "read_disk", _read_the_page_cache, lives.errors),
+    "uses-a-predictable-salt": Variant(Replica, "salt", lambda replica: 0, lives.forged_frames),
+    "renames-a-segment-before-sync": Variant(LogSegment, "begin", staticmethod(_begin_unsynced), lives.crashes),
+    "renames-a-compacted-file-before-sync": Variant(CompactedFileWriter, "finish", _finish_unsynced, lives.crashes),
+    "omits-metadata-from-headers": Variant(LogSegment, "begin", staticmethod(_begin_without_metadata), lives.crashes),
+    "recycles-before-the-rename-is-durable": Variant(SparePool, "recycle", _recycle_unsynced, lives.reuse),
+    "releases-files-before-the-checkpoint": Variant(Replica, "live_ranges", _open_state, lives.crashes),
+    "releases-files-during-compaction": Variant(Reclaimer, "step", _release_during_compaction, lives.crashes),
+    "ignores-imported-bodies": Variant(recovery, "_build_file_index", _index_without_imported_bodies, lives.snapshots),
+    "accepts-superseded-entries": Variant(
         file_index, "_precedes", lambda one, later: one.end >= later.first, lives.crashes, 19
     ),
 }
-"""By name: the rule that is broken."""
+"""The variants, named after the bug."""

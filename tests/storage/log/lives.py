@@ -1,4 +1,4 @@
-"""What a replica's disk may go through. Each raises when the log has lost or made up anything."""
+"""Fault scenarios for a replica's disk. Each raises if the log loses or invents data."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ from trimaran.storage.log.format import FIRST_FRAME_POSITION, PAGE_BYTES, Finger
 from trimaran.storage.log.preallocation import SparePool
 from trimaran.storage.log.segment import UNKNOWN
 
-LIVES = 8
+RESTARTS = 8
 
 
 def crashes(seed: int) -> None:
-    """Every life ends in the middle of some step, by a power cut or alone; sometimes so does the next start."""
+    """Crash at a random step, with or without power loss, and sometimes again during recovery."""
     replica = Replica(seed)
     random = replica.random
-    for _ in range(LIVES):
+    for _ in range(RESTARTS):
         replica.files.end_at = replica.files.steps + random.randrange(1, 200)
         with pytest.raises(CrashError):
             replica.run_until_crash()
@@ -36,9 +36,9 @@ def crashes(seed: int) -> None:
 
 
 def full_disk(seed: int) -> None:
-    """Every life ends on a disk that is full: until then acks go on, in blocks that the log has already."""
+    """Fill the disk before each crash. Acks must continue in the blocks that the log already has."""
     replica = Replica(seed)
-    for _ in range(LIVES):
+    for _ in range(RESTARTS):
         for _ in range(replica.random.randrange(1, 30)):
             replica.tick()
         replica.log.spares.fill(lambda _: None)
@@ -51,12 +51,12 @@ def full_disk(seed: int) -> None:
 
 
 def errors(seed: int) -> None:
-    """Every life ends with an error of the disk, and then perhaps a power cut."""
+    """End each run with a disk error, sometimes followed by power loss."""
     replica = Replica(seed)
     random = replica.random
-    for _ in range(LIVES):
+    for _ in range(RESTARTS):
         replica.files.fail_at = replica.files.steps + random.randrange(1, 200)
-        replica.files.end_at = replica.files.fail_at + 50  # for whoever does not heed the error
+        replica.files.end_at = replica.files.fail_at + 50  # ends a variant that ignores the error
         with pytest.raises((StorageFailure, OSError, CrashError)) as ended:
             replica.run_until_crash()
         if ended.type is StorageFailure:
@@ -66,7 +66,7 @@ def errors(seed: int) -> None:
 
 
 def reuse(seed: int) -> None:
-    """A file that is not needed any more is written again, and then the power fails."""
+    """Write to a recycled file, and then lose power."""
     files = MemoryFiles(Random(seed))
     files.create("00000001.log", PAGE_BYTES)
     files.sync_names()
@@ -80,12 +80,12 @@ def reuse(seed: int) -> None:
 
 
 def damage(seed: int) -> None:
-    """Any bit of the disk changes. What is there then is right; what is not has a name, or the log says it is lost."""
+    """Flip a random bit. Data that is returned must be right, and anything else reported as damaged or lost."""
     replica = Replica(seed)
     random = replica.random
     for _ in range(random.randrange(5, 60)):
         replica.tick()
-    replica.log.write(replica.commit_index)  # so that the last frame with anything in it has a witness
+    replica.log.write(replica.commit_index)  # a witness for the last frame with data
     replica.log.sync()
     for _ in range(10):
         replica.folder = files = deepcopy(replica.files)
@@ -94,11 +94,11 @@ def damage(seed: int) -> None:
         file = files.open(random.choice([newest, random.choice(names)]))
         page = random.randrange(0, len(file.durable), PAGE_BYTES)
         file.flip(page + random.choice((random.randrange(64), random.randrange(PAGE_BYTES))), random.randrange(8))
-        check_honesty(replica)
+        check_reports_are_true(replica)
 
 
-def lies(seed: int) -> None:
-    """The disk says that it has a frame, and has lost it or put it elsewhere. The log is right, or says it is lost."""
+def lost_writes(seed: int) -> None:
+    """Lose or misdirect a synced frame. The log must be right, or report data loss."""
     replica = Replica(seed)
     random, files = replica.random, replica.files
     for _ in range(random.randrange(1, 20)):
@@ -112,13 +112,13 @@ def lies(seed: int) -> None:
     replica.commit()  # a witness
     files.restart(power=True)
     if not replica.open().has_lost_data:
-        check_honesty(replica)
+        check_reports_are_true(replica)
 
 
-def mending(seed: int) -> None:
-    """Entries are mended among all else that happens, and the power fails at any step."""
+def entry_repair(seed: int) -> None:
+    """Repair entries during normal operation, and lose power at a random step."""
     replica = Replica(seed)
-    for _ in range(LIVES):
+    for _ in range(RESTARTS):
         replica.files.end_at = replica.files.steps + replica.random.randrange(1, 300)
         with suppress(CrashError):
             while True:
@@ -128,18 +128,18 @@ def mending(seed: int) -> None:
         replica.restart()
 
 
-def others(seed: int) -> None:
-    """A replica that is far behind takes what another one has, again and again, and may end at any step of that."""
-    giver, replica = Replica(seed), Replica(seed + 1)
+def snapshots(seed: int) -> None:
+    """Repeatedly install snapshots in a replica that is far behind, crashing at random steps."""
+    source, replica = Replica(seed), Replica(seed + 1)
     random = replica.random
-    for _ in range(LIVES):
+    for _ in range(RESTARTS):
         for _ in range(random.randrange(1, 40)):
-            giver.tick()
+            source.tick()
         replica.disagree()
         if random.random() < 0.7:
             replica.files.end_at = replica.files.steps + random.randrange(1, 60)
         try:
-            replica.take_from(giver)
+            replica.install_snapshot_from(source)
         except CrashError:
             replica.restart(power=random.random() < 0.7)
         else:
@@ -147,8 +147,8 @@ def others(seed: int) -> None:
         replica.check()
 
 
-def check_honesty(replica: Replica) -> None:
-    """Open the log, and see that it says nothing wrong."""
+def check_reports_are_true(replica: Replica) -> None:
+    """Open the log, and check that everything it reports is true."""
     log, entries = replica.open(), replica.model.entries
     if not log.has_lost_data:
         assert log.last_index == len(entries)
@@ -163,10 +163,10 @@ def check_honesty(replica: Replica) -> None:
             assert (logged.term, logged.payload) == entries[index - 1]
 
 
-def imitation(seed: int) -> None:
-    """Each message is full of what could be frames, and comes to the disk in part."""
+def forged_frames(seed: int) -> None:
+    """Write messages that imitate frames, and let only part of each reach the disk."""
     replica = Replica(seed)
-    for _ in range(LIVES):
+    for _ in range(RESTARTS):
         replica.commit()  # begins a segment
         log, entries = replica.log, replica.model.entries
         begin = FIRST_FRAME_POSITION + PAGE_BYTES

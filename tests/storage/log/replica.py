@@ -1,7 +1,7 @@
-"""A replica without a cluster, on the real log and a disk in memory, that knows what it has promised.
+"""A simulated replica that runs the real log on an in-memory disk, and tracks what it has acknowledged.
 
-It does by chance all that a replica does with its log: appends, takes back, applies, saves its state, consumes, drops
-and moves. Whatever the disk does meanwhile, `restart` holds what is found against the naive model: a list of entries.
+It randomly does everything that a replica does with its log: append, truncate, apply, checkpoint, consume, release
+files and compact. After any disk fault, `restart` compares the recovered log with a naive model, a list of entries.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ Needed = dict[int, list[tuple[int, int]]]
 
 @dataclass
 class Model:
-    """All that the log shall hold."""
+    """The expected contents of the log."""
 
     entries: list[tuple[int, bytes]] = field(default_factory=list)
     """Term and payload of each, from index 1 on."""
@@ -42,7 +42,7 @@ class Model:
 
 @dataclass
 class State:
-    """What applying has made of the entries. Implements `storage.log.live_ranges.LiveRanges`."""
+    """The state that results from applying entries. Implements `storage.log.live_ranges.LiveRanges`."""
 
     index: int = 0
     needed: Needed = field(default_factory=dict)
@@ -55,20 +55,20 @@ class State:
 
 
 class Replica:
-    """One replica, through any number of lives."""
+    """One replica, across any number of restarts."""
 
     def __init__(self, seed: int, folder: Files | None = None) -> None:
         self.random = Random(seed)
         self.files = MemoryFiles(self.random)
         self.folder: Files = folder or self.files
-        """Where the log is."""
+        """The folder that holds the log."""
         self.is_full = False
-        """Whether only acks are taken."""
+        """Whether the disk is full, so that only acks are accepted."""
         self.model = Model()
-        """As of the open tick."""
-        self.promised = Model()
-        """As of the last sync: this was acknowledged."""
-        self.state, self.saved_state = State(), State()
+        """The model, including the open tick."""
+        self.acknowledged = Model()
+        """The model as of the last sync, which has been acknowledged."""
+        self.state, self.checkpointed_state = State(), State()
         self.checkpoint = Checkpoint()
         self.term = 1
         self.commit_index = 0
@@ -85,21 +85,21 @@ class Replica:
         )
 
     def salt(self) -> int:
-        """A number that nobody knows before."""
+        """Return an unpredictable salt."""
         return self.random.getrandbits(63)
 
-    # --- what a replica does ------------------------------------------------------------------------------------------
+    # --- normal operation ---------------------------------------------------------------------------------------------
 
     def run_until_crash(self) -> None:
-        """Go on until the disk or the process ends it."""
+        """Run ticks until a crash or a disk error."""
         while True:
             self.tick()
 
     def tick(self) -> None:
-        """One tick, and what is done between two."""
+        """Run one tick, and the work between ticks."""
         self.change()
         self.commit()
-        self.promised = self.model.copy()
+        self.acknowledged = self.model.copy()
         self.commit_index = self.random.randint(self.commit_index, len(self.model.entries))
         self.apply()
         if self.random.random() < 0.3 or self.is_full:
@@ -119,11 +119,11 @@ class Replica:
         self.log.sync()
 
     def live_ranges(self) -> State:
-        """By what files are dropped and moved."""
-        return self.saved_state
+        """Return the state that decides which files are released and compacted."""
+        return self.checkpointed_state
 
     def change(self) -> None:
-        """Append, take back, and change own values."""
+        """Append, truncate, and change metadata."""
         random, entries = self.random, self.model.entries
         if random.random() < (0.02 if self.is_full else 0.1) and len(entries) > self.commit_index:
             self.term += 1
@@ -141,7 +141,7 @@ class Replica:
             self.log.set_metadata(name, self.model.metadata[name])
 
     def apply(self) -> None:
-        """Apply what is committed, and consume some of what waits."""
+        """Apply the committed entries, and consume some messages."""
         random, state = self.random, self.state
         for index in range(state.index + 1, self.commit_index + 1):
             size = len(self.model.entries[index - 1][1])
@@ -157,8 +157,8 @@ class Replica:
                     del state.needed[index]
 
     def request_checkpoint(self) -> None:
-        """Make the state durable, which knows up to where the log was."""
-        self.saved_state = deepcopy(self.state)
+        """Make the state durable, with the log's position."""
+        self.checkpointed_state = deepcopy(self.state)
         index = self.state.index
         term = self.model.entries[index - 1][0] if index else 0
         self.checkpoint = replace(
@@ -166,7 +166,7 @@ class Replica:
         )
 
     def compact(self) -> None:
-        """Begin to move what is left of files that are mostly dead, or end it some ticks later."""
+        """Start a compaction, or finish the one that an earlier tick started."""
         if self.compacting is None:
             self.compacting = self.log.start_compaction(self.live_ranges())
         else:
@@ -175,15 +175,15 @@ class Replica:
             self.compacting = None
 
     def repair(self) -> None:
-        """Give some entry its bytes anew, as if it had been damaged."""
+        """Repair a random entry as if it had been damaged."""
         self.request_checkpoint()
         log, entries = self.log, self.model.entries
         recent = range(max(self.checkpoint.index + 1, log.first_index), len(entries) + 1)
         if recent and self.random.random() < 0.5:
             index = self.random.choice(recent)
             log.rewrite({index: entries[index - 1][1]})
-        elif self.saved_state.needed:
-            index, ranges = self.random.choice(list(self.saved_state.needed.items()))
+        elif self.checkpointed_state.needed:
+            index, ranges = self.random.choice(list(self.checkpointed_state.needed.items()))
             term, payload = entries[index - 1]
             log.keep_from(index + 1)
             self.checkpoint = log.describe_checkpoint(self.checkpoint.index, self.checkpoint.term)
@@ -192,65 +192,65 @@ class Replica:
                 [PartialEntry(index, fingerprint_of(index, term, payload), fragments)], [(index, index + 1)]
             )
 
-    # --- another replica ----------------------------------------------------------------------------------------------
+    # --- snapshots ----------------------------------------------------------------------------------------------------
 
     def disagree(self) -> None:
-        """Append what nobody will commit."""
+        """Append entries that will never be committed."""
         for _ in range(self.random.randrange(4)):
             self.model.entries.append((self.term, self.random.randbytes(self.random.randrange(20_000))))
             self.log.append(len(self.model.entries), *self.model.entries[-1])
         self.term += 1
         self.commit()
-        self.promised = self.model.copy()
+        self.acknowledged = self.model.copy()
 
-    def take_from(self, giver: Replica) -> None:
-        """Take all that the other one has, and then its state in the place of this one's."""
+    def install_snapshot_from(self, source: Replica) -> None:
+        """Import the bodies of `source`, and install its state."""
         body_import = self.log.body_import
-        while (upto := max(self.checkpoint.index, body_import.upto)) < giver.checkpoint.index:
+        while (upto := max(self.checkpoint.index, body_import.upto)) < source.checkpoint.index:
             body_import.add(
-                giver.log.start_export(giver.live_ranges(), upto, self.random.randrange(1, 200_000)).read(no_pause)
+                source.log.start_export(source.live_ranges(), upto, self.random.randrange(1, 200_000)).read(no_pause)
             )
         body_import.finish()
         while not body_import.is_done:
             sleep(0)
-        index, term = giver.checkpoint.index, giver.checkpoint.term
+        index, term = source.checkpoint.index, source.checkpoint.term
         if index <= self.checkpoint.index:
             return
         snapshot = self.checkpoint.snapshot
         if not self.log.contains_entry(index, term):
-            snapshot, self.model.entries = self.log.reset_after(index, term), giver.model.entries[:index]
-        self.saved_state = deepcopy(giver.saved_state)
+            snapshot, self.model.entries = self.log.reset_after(index, term), source.model.entries[:index]
+        self.checkpointed_state = deepcopy(source.checkpointed_state)
         self.checkpoint = Checkpoint(index, term, self.log.frame, dict(self.model.metadata), snapshot)
-        self.promised = self.model.copy()
+        self.acknowledged = self.model.copy()
         self.restart(power=False)
 
-    # --- what must hold -----------------------------------------------------------------------------------------------
+    # --- invariants ---------------------------------------------------------------------------------------------------
 
     def restart(self, *, power: bool = True) -> None:
-        """End the process, open the log again, and look whether everything promised is there."""
+        """Crash, reopen the log, and check that everything acknowledged is there."""
         self.files.restart(power=power)
         self.log, self.compacting = self.open(), None
         assert not self.log.has_lost_data
         assert not self.log.unreadable
         assert not self.log.damaged
         if not self.holds(self.model):
-            self.model = self.promised.copy()  # the frame that was being written is gone, all of it
-        self.promised = self.model.copy()
+            self.model = self.acknowledged.copy()  # the frame in flight was lost entirely
+        self.acknowledged = self.model.copy()
         self.check()
-        self.state = deepcopy(self.saved_state)
+        self.state = deepcopy(self.checkpointed_state)
         self.commit_index = max(self.state.index, self.log.commit_index)
         assert self.commit_index <= len(self.model.entries)
 
     def check(self) -> None:
         """The log holds what the model has, and every range that the state needs."""
         assert self.holds(self.model)
-        for index, ranges in self.saved_state.needed.items():
+        for index, ranges in self.checkpointed_state.needed.items():
             payload = self.model.entries[index - 1][1]
             for offset, size in ranges:
                 assert self.log.read(index, offset, size) == payload[offset : offset + size]
 
     def holds(self, model: Model) -> bool:
-        """Whether the log has exactly the model's entries, as far back as it goes, and its own values."""
+        """Whether the log has exactly the model's metadata and, from `first_index` on, its entries."""
         metadata = {name: value for name in ("hard", "cluster") if (value := self.log.metadata(name)) is not None}
         if self.log.last_index != len(model.entries) or metadata != model.metadata:
             return False

@@ -1,4 +1,4 @@
-"""The folder on a real disk and the one in memory do the same."""
+"""The real folder and its in-memory substitute behave the same."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def files(request: pytest.FixtureRequest, tmp_path: Path) -> Files:
     return Folder(tmp_path) if request.param == "folder" else MemoryFiles(Random(0))
 
 
-def test_a_file_is_written_read_and_cut(files: Files) -> None:
+def test_file_is_written_read_and_truncated(files: Files) -> None:
     file = files.create("a", 8192)
     file.pwritev([b"one", memoryview(b"two"), bytearray(b"three")], 4096)
     file.pwritev([b"%d," % number for number in range(2_000)], 8192)  # more than the kernel takes at once
@@ -35,7 +35,7 @@ def test_a_file_is_written_read_and_cut(files: Files) -> None:
     assert files.open("a").pread(10, 4096) == b"one"
 
 
-def test_a_file_keeps_its_contents_under_another_name_and_for_whoever_has_it_open(files: Files) -> None:
+def test_file_keeps_its_contents_after_rename_and_while_open_after_removal(files: Files) -> None:
     files.create("a", 4096).pwritev([b"here"], 0)
     files.rename("a", "b")
     assert files.open("b").pread(4, 0) == b"here"
@@ -46,22 +46,22 @@ def test_a_file_keeps_its_contents_under_another_name_and_for_whoever_has_it_ope
     assert file.pread(4, 0) == b"here"
 
 
-def test_the_kernel_is_asked_to_evict_all_of_a_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_evict_covers_the_whole_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     advised: list[tuple[int, ...]] = []
     monkeypatch.setattr(os, "posix_fadvise", lambda descriptor, *advice: advised.append(advice))
     Folder(tmp_path).create("a", 4096).evict()
     assert advised == [(0, 0, os.POSIX_FADV_DONTNEED)]
 
 
-def test_an_error_of_reading_is_damage(tmp_path: Path) -> None:
+def test_read_error_is_reported_as_damage(tmp_path: Path) -> None:
     with pytest.raises(DamageError):
         read(Folder(tmp_path), "missing", 1, 0)
 
 
-def test_what_the_disk_has_lost_is_zeros_and_any_other_error_is_none_of_its_contents(
+def test_media_errors_read_as_zeros_and_other_errors_are_raised(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A log whose bytes count as zeros is taken for empty."""
+    """A log that reads as zeros would appear empty."""
     files, preadv = Folder(tmp_path), os.preadv
     files.create("a", 3 * 4096).pwritev([b"here".ljust(4096) * 3], 0)
     problem = errno.EIO
@@ -82,7 +82,7 @@ def test_what_the_disk_has_lost_is_zeros_and_any_other_error_is_none_of_its_cont
 
 
 class BusyReplica(Replica):
-    """Moves and fills spares in threads, beside its ticks."""
+    """Compacts and preallocates in background threads while ticks continue."""
 
     copying: BackgroundTask[None] | None = None
     filling: BackgroundTask[None] | None = None
@@ -100,7 +100,7 @@ class BusyReplica(Replica):
             self.compacting = None
 
 
-def test_a_replica_lives_on_a_real_disk_and_works_beside_its_ticks(tmp_path: Path) -> None:
+def test_log_works_on_a_real_disk_with_background_compaction(tmp_path: Path) -> None:
     replica = BusyReplica(3, Folder(tmp_path))
     while replica.moved < 3:
         for _ in range(50):

@@ -1,4 +1,4 @@
-"""Whatever happens, whenever: what was synced is found again, and what was not is whole or gone."""
+"""Under any fault at any time, synced data is recovered, and an unsynced frame is complete or absent."""
 
 from collections.abc import Callable
 from itertools import count
@@ -7,41 +7,51 @@ import pytest
 
 from tests.simulation.files import CrashError
 from tests.storage.log.broken import BROKEN, Variant
-from tests.storage.log.lives import crashes, damage, errors, full_disk, imitation, lies, mending, others, reuse
+from tests.storage.log.lives import (
+    crashes,
+    damage,
+    entry_repair,
+    errors,
+    forged_frames,
+    full_disk,
+    lost_writes,
+    reuse,
+    snapshots,
+)
 from tests.storage.log.replica import Replica
 
 SEEDS_MAX = 100
-SHORT_LIFE_SEED, SHORT_LIFE_TICKS = 5, 13
+SHORT_RUN_SEED, SHORT_RUN_TICKS = 5, 13
 
 
 @pytest.mark.parametrize(
-    ("lives", "seeds"),
+    ("scenario", "seeds"),
     [
         (crashes, 12),
         (errors, 10),
         (full_disk, 5),
         (damage, 10),
-        (imitation, 5),
+        (forged_frames, 5),
         (reuse, 5),
-        (others, 12),
-        (lies, 20),
-        (mending, 8),
+        (snapshots, 12),
+        (lost_writes, 20),
+        (entry_repair, 8),
     ],
 )
-def test_what_was_synced_is_found_again(lives: Callable[[int], None], seeds: int) -> None:
+def test_synced_data_is_recovered(scenario: Callable[[int], None], seeds: int) -> None:
     for seed in range(seeds):
-        lives(seed)
+        scenario(seed)
 
 
 @pytest.mark.parametrize("power", [True, False])
-def test_a_life_may_end_at_every_step(power: bool) -> None:
-    """One short life with all that there is: entries taken back, files dropped, written again and moved."""
+def test_recovery_after_a_crash_at_every_step(power: bool) -> None:
+    """One short run that includes truncation, released and recycled files, and compaction."""
     for steps in count(1):
-        replica = Replica(SHORT_LIFE_SEED)
+        replica = Replica(SHORT_RUN_SEED)
         replica.files.end_at = replica.files.steps + steps
         try:
             names = set(replica.files.sizes())
-            for _ in range(SHORT_LIFE_TICKS):
+            for _ in range(SHORT_RUN_TICKS):
                 replica.tick()
                 names |= set(replica.files.sizes())
         except CrashError:
@@ -56,11 +66,11 @@ def test_a_life_may_end_at_every_step(power: bool) -> None:
 
 
 @pytest.mark.parametrize("variant", BROKEN.values(), ids=BROKEN)
-def test_a_broken_rule_is_noticed(variant: Variant, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(variant.place, variant.name, variant.instead)
+def test_broken_variant_is_detected(variant: Variant, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(variant.target, variant.name, variant.replacement)
     for seed in range(variant.seed, variant.seed + SEEDS_MAX):
         try:
-            variant.lives(seed)
+            variant.scenario(seed)
         except Exception:
             return
-    pytest.fail("nobody noticed")
+    pytest.fail("the broken variant was not detected")
