@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from tests.simulation.files import MemoryFile, MemoryFiles
-from tests.storage.log import lives
+from tests.storage.log import scenarios
 from tests.storage.log.replica import Replica, State
 from trimaran.storage.base.background import Pause
 from trimaran.storage.base.protocols import StorageFailure
@@ -137,33 +137,39 @@ def _open_state(replica: Replica) -> State:
 
 
 BROKEN = {
-    "acknowledges-before-sync": Variant(DiskLog, "sync", _forget_to_sync, lives.crashes),
-    "retries-a-failed-sync": Variant(DiskLog, "sync", _sync_again, lives.errors),
-    "checkpoints-before-sync": Variant(Replica, "commit", _checkpoint_before_sync, lives.crashes),
-    "treats-corruption-as-a-torn-write": Variant(segment, "_frames", _frames_up_to_the_first_bad_one, lives.damage, 15),
-    "accepts-a-torn-write": Variant(segment, "_damaged", lambda data, frame: {}, lives.crashes),
-    "stops-at-a-damaged-payload": Variant(segment, "_frames", _frames_up_to_the_first_bad_payload, lives.damage),
-    "overlooks-a-lost-write": Variant(recovery, "scan", _scan_without_gaps, lives.lost_writes),
+    "acknowledges-before-sync": Variant(DiskLog, "sync", _forget_to_sync, scenarios.crashes),
+    "retries-a-failed-sync": Variant(DiskLog, "sync", _sync_again, scenarios.errors),
+    "checkpoints-before-sync": Variant(Replica, "commit", _checkpoint_before_sync, scenarios.crashes),
+    "treats-corruption-as-a-torn-write": Variant(
+        segment, "_frames", _frames_up_to_the_first_bad_one, scenarios.damage, 15
+    ),
+    "accepts-a-torn-write": Variant(segment, "_damaged", lambda data, frame: {}, scenarios.crashes),
+    "stops-at-a-damaged-payload": Variant(segment, "_frames", _frames_up_to_the_first_bad_payload, scenarios.damage),
+    "overlooks-a-lost-write": Variant(recovery, "scan", _scan_without_gaps, scenarios.lost_writes),
     "uses-imported-bodies-without-their-snapshot": Variant(
-        recovery, "_build_file_index", _index_without_a_snapshot, lives.snapshots
+        recovery, "_build_file_index", _index_without_a_snapshot, scenarios.snapshots
     ),
     "renames-a-repair-file-before-sync": Variant(
         body_import,
         "CompactedFileWriter",
         lambda file, number: CompactedFileWriter(Unsynced(file), number),
-        lives.entry_repair,
+        scenarios.entry_repair,
     ),
-    "trusts-the-page-cache": Variant(MemoryFiles, "read_disk", _read_the_page_cache, lives.errors),
-    "uses-a-predictable-salt": Variant(Replica, "salt", lambda replica: 0, lives.forged_frames),
-    "renames-a-segment-before-sync": Variant(LogSegment, "begin", staticmethod(_begin_unsynced), lives.crashes),
-    "renames-a-compacted-file-before-sync": Variant(CompactedFileWriter, "finish", _finish_unsynced, lives.crashes),
-    "omits-metadata-from-headers": Variant(LogSegment, "begin", staticmethod(_begin_without_metadata), lives.crashes),
-    "recycles-before-the-rename-is-durable": Variant(SparePool, "recycle", _recycle_unsynced, lives.reuse),
-    "releases-files-before-the-checkpoint": Variant(Replica, "live_ranges", _open_state, lives.crashes),
-    "releases-files-during-compaction": Variant(Reclaimer, "step", _release_during_compaction, lives.crashes),
-    "ignores-imported-bodies": Variant(recovery, "_build_file_index", _index_without_imported_bodies, lives.snapshots),
+    "trusts-the-page-cache": Variant(MemoryFiles, "read_disk", _read_the_page_cache, scenarios.errors),
+    "uses-a-predictable-salt": Variant(Replica, "salt", lambda replica: 0, scenarios.forged_frames),
+    "renames-a-segment-before-sync": Variant(LogSegment, "begin", staticmethod(_begin_unsynced), scenarios.crashes),
+    "renames-a-compacted-file-before-sync": Variant(CompactedFileWriter, "finish", _finish_unsynced, scenarios.crashes),
+    "omits-metadata-from-headers": Variant(
+        LogSegment, "begin", staticmethod(_begin_without_metadata), scenarios.crashes
+    ),
+    "recycles-before-the-rename-is-durable": Variant(SparePool, "recycle", _recycle_unsynced, scenarios.reuse),
+    "releases-files-before-the-checkpoint": Variant(Replica, "live_ranges", _open_state, scenarios.crashes),
+    "releases-files-during-compaction": Variant(Reclaimer, "step", _release_during_compaction, scenarios.crashes),
+    "ignores-imported-bodies": Variant(
+        recovery, "_build_file_index", _index_without_imported_bodies, scenarios.snapshots
+    ),
     "accepts-superseded-entries": Variant(
-        file_index, "_precedes", lambda one, later: one.end >= later.first, lives.crashes, 19
+        file_index, "_precedes", lambda one, later: one.end >= later.first, scenarios.crashes, 19
     ),
 }
 """The variants, named after the bug."""

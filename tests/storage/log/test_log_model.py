@@ -7,7 +7,8 @@ import pytest
 
 from tests.simulation.files import CrashError
 from tests.storage.log.broken import BROKEN, Variant
-from tests.storage.log.lives import (
+from tests.storage.log.replica import Replica
+from tests.storage.log.scenarios import (
     crashes,
     damage,
     entry_repair,
@@ -18,7 +19,6 @@ from tests.storage.log.lives import (
     reuse,
     snapshots,
 )
-from tests.storage.log.replica import Replica
 
 SEEDS_MAX = 100
 SHORT_RUN_SEED, SHORT_RUN_TICKS = 5, 13
