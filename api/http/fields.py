@@ -33,4 +33,4 @@ Duplicate = Annotated[bool, said("true: it was sent before; else this is missing
 QueueName = Annotated[str, said(pattern=r"^[A-Za-z0-9_-]{1,80}(\.fifo)?$")]
 TopicName = Annotated[str, said(pattern=r"^[A-Za-z0-9_-]+(\.fifo)?$", maxLength=256)]
 RoutingKey = Annotated[str, said(maxLength=ROUTING_CHARACTERS_MAX)]
-Filter = Annotated[dict[str, Any] | None, said("In the language of docs/filters.md; null: everything.")]
+Filter = Annotated[dict[str, Any] | None, said("In the language of docs/use/filters.md; null: everything.")]

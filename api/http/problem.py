@@ -309,7 +309,7 @@ REFUSALS: dict[str, tuple[int, str, str]] = {
     refusals.REDRIVE_FILTER: (
         400,
         "The filter cannot be read",
-        "Run the same version on all nodes; see docs/filters.md.",
+        "Run the same version on all nodes; see docs/use/filters.md.",
     ),
     refusals.UPGRADE_NOT_FINISHED: (
         409,
