@@ -202,7 +202,7 @@ class BodiesHeader(msgspec.Struct, array_like=True, frozen=True, tag=1):
 class StateHeader(msgspec.Struct, array_like=True, frozen=True, tag=2):
     """Describes the state that a chunk belongs to: `size` bytes, with `(index, index_term)` as its last applied entry.
 
-    `format` is the store format (`storage.database.migrations`).
+    `format` is the store format (`storage.database.formats`).
     """
 
     size: int

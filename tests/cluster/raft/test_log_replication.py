@@ -97,7 +97,7 @@ def test_a_long_journal_is_applied_in_portions() -> None:
 def test_the_log_goes_only_up_to_what_is_saved(monkeypatch: pytest.MonkeyPatch) -> None:
     harness = EngineHarness(tuning=SHORT)
     harness.connect("b", "c")
-    monkeypatch.setattr(harness.store, "_is_save_due", lambda: False)
+    monkeypatch.setattr(harness.store, "_is_checkpoint_due", lambda: False)
     harness.tick(("b", harness.append(START, term=1)))
     harness.tick(("b", harness.append(START, *((1, str(n)) for n in range(5)), term=1, commit=4)))
     harness.tick()
