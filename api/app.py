@@ -12,19 +12,20 @@ from aiohttp import web
 from aiohttp.typedefs import Middleware
 
 from trimaran.api.access.audit import AUDIT, Audit
-from trimaran.api.access.authentication import KEYS, KeyRing, admit
+from trimaran.api.access.authentication import authentication_middleware
+from trimaran.api.access.key_cache import KEYS, KeyCache
 from trimaran.api.access.sealing import SealFile
-from trimaran.api.access.sign_ins import SIGN_INS, SignIns
+from trimaran.api.access.sign_ins import SIGN_INS, FailedSignIns
 from trimaran.api.admin import metrics
 from trimaran.api.aws import endpoint
 from trimaran.api.aws.shared_state import SharedState
 from trimaran.api.console.pages import OPEN, add_console
-from trimaran.api.http.decoder import BESIDE, Beside
+from trimaran.api.http.decoder import DECODER, DecoderProcess
 from trimaran.api.http.drain import DRAIN, LINGER_S, Drain
 from trimaran.api.http.hot_path import Shortcuts
 from trimaran.api.http.https import Certificate, HttpsPort
 from trimaran.api.http.meter import METER, Meter, measured
-from trimaran.api.http.problem import tell_problems
+from trimaran.api.http.problem import problem_middleware
 from trimaran.api.http.public_url import PUBLIC_URL, PublicUrl
 from trimaran.api.http.request import SETTINGS, HttpSettings
 from trimaran.api.http.server import GuardedRunner, GuardedServer
@@ -42,27 +43,29 @@ from trimaran.cluster.runtime.process import forever
 _OPENAPI = document(ROUTES)
 
 
-MIDDLEWARES = (endpoint.face, measured, tell_problems, admit(ChainMap(RIGHTS, OPEN)))
+MIDDLEWARES = (endpoint.face, measured, problem_middleware, authentication_middleware(ChainMap(RIGHTS, OPEN)))
 """The steps of every request on its way to a handler."""
 
 
-def application(client: ClusterClient, settings: HttpSettings, around: Sequence[Middleware] = ()) -> web.Application:
-    """The application: every route of this node. `around`: what requests pass before all else."""
-    app = web.Application(middlewares=(*around, *MIDDLEWARES), client_max_size=settings.request_bytes_max)
+def application(
+    client: ClusterClient, settings: HttpSettings, outer_middlewares: Sequence[Middleware] = ()
+) -> web.Application:
+    """The application: every route of this node. `outer_middlewares`: what requests pass before all else."""
+    app = web.Application(middlewares=(*outer_middlewares, *MIDDLEWARES), client_max_size=settings.request_bytes_max)
     app[CLIENT] = client
-    app[BESIDE] = beside = Beside()
-    app.on_cleanup.append(lambda _: beside.close())
+    app[DECODER] = decoder = DecoderProcess()
+    app.on_cleanup.append(lambda _: decoder.close())
     app[AUDIT] = audit = Audit(client)
-    app.on_cleanup.append(lambda _: audit.hand_in())
+    app.on_cleanup.append(lambda _: audit.flush())
     app[DRAIN] = Drain()
-    app[KEYS] = KeyRing(client, SealFile(settings.seal_key), settings.request_timeout_ms)
+    app[KEYS] = KeyCache(client, SealFile(settings.seal_key), settings.request_timeout_ms)
     app[SETTINGS] = settings
     app[endpoint.SHARED] = SharedState(client, settings.request_timeout_ms)
     app[TABLES] = QueueTables()
     app[STUCK] = stuck_cache()
     app[HISTORY] = history = FlowHistory(settings.flow_file)
     app.on_cleanup.append(lambda _: history.close())
-    app[SIGN_INS] = SignIns()
+    app[SIGN_INS] = FailedSignIns()
     app[METER] = Meter(settings.gateway)
     app[metrics.CACHE] = metrics.Cache()
     app[PUBLIC_URL] = public = PublicUrl(settings.public_url)
@@ -82,19 +85,22 @@ class HttpServer:
         client: ClusterClient,
         settings: HttpSettings,
         certificate: Certificate | None = None,
-        around: Sequence[Middleware] = (),
+        outer_middlewares: Sequence[Middleware] = (),
     ) -> None:
         """With a `certificate`, HTTPS is served, and nothing else."""
-        app = application(client, settings, around)
+        app = application(client, settings, outer_middlewares)
         self._drain, self.meter, self.tables = app[DRAIN], app[METER], app[TABLES]
         self.keys = app[KEYS]
         # What stands around the middlewares wants to see every request.
-        shortcuts = Shortcuts((lambda _: None) if around else shortcut_for, settings.request_bytes_max)
+        shortcuts = Shortcuts((lambda _: None) if outer_middlewares else shortcut_for, settings.request_bytes_max)
         self._runner = GuardedRunner(app, settings, self._drain, self.meter, shortcuts)
         self._certificate = certificate
-        self._patience = {"handshake_s": settings.header_timeout_ms / 1000, "unread_s": settings.body_timeout_ms / 1000}
+        self._tls_timeouts = {
+            "handshake_s": settings.header_timeout_ms / 1000,
+            "unread_s": settings.body_timeout_ms / 1000,
+        }
         self._port: HttpsPort | None = None
-        self._minding: asyncio.Task[None] | None = None
+        self._certificate_watch: asyncio.Task[None] | None = None
 
     async def start(self, host: str, port: int) -> int:
         """Listen; several gateways may share the address. Returns the port. Raises `OSError`."""
@@ -102,8 +108,8 @@ class HttpServer:
         self.meter.process.start()
         if self._certificate is not None:
             assert self._runner.server is not None
-            self._port = HttpsPort(self._runner.server, self._certificate, **self._patience)
-            self._minding = forever(self._certificate.watch())
+            self._port = HttpsPort(self._runner.server, self._certificate, **self._tls_timeouts)
+            self._certificate_watch = forever(self._certificate.watch())
             return await self._port.listen(host, port, shared=True)
         site = web.TCPSite(self._runner, host, port, reuse_port=hasattr(socket, "SO_REUSEPORT"), backlog=1024)
         await site.start()
@@ -113,8 +119,8 @@ class HttpServer:
         """Stop listening, answer what waits, let what is under way end, and close. See `api.http.drain`."""
         for site in list(self._runner.sites):
             await site.stop()
-        if self._port is not None and self._minding is not None:
-            self._minding.cancel()
+        if self._port is not None and self._certificate_watch is not None:
+            self._certificate_watch.cancel()
             await self._port.close(LINGER_S)
         self._drain.begin()
         if isinstance(self._runner.server, GuardedServer) and self._runner.server.clients:

@@ -16,7 +16,7 @@ from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.operations.entry import Management, Operation
 
-GATHER_S = 0.5
+FLUSH_INTERVAL_S = 0.5
 """Time for which records are gathered. Equal ones become one, so that repeated requests cannot fill the log."""
 REFUSED_MAX = 20
 """Different refusals of one access key within so long; of others it is told how many there were, and not on what: names
@@ -53,14 +53,14 @@ class Audit:
 
     def __init__(self, client: ClusterClient) -> None:
         self._client = client
-        self._gathered: Counter[ChangeRecord] = Counter()
+        self._pending: Counter[ChangeRecord] = Counter()
         self._parts: dict[ChangeRecord, str] = {}
         self._refused: Counter[str] = Counter()
         """Number of different refusals, by access key."""
         self._timer: asyncio.TimerHandle | None = None
         self._tasks: set[asyncio.Task[None]] = set()
 
-    def note(self, request: web.BaseRequest, status: int, refusal: str = "") -> None:
+    def record(self, request: web.BaseRequest, status: int, refusal: str = "") -> None:
         """Note what became of a request, if it was to change something."""
         change = request.get(CHANGE)
         if change is None:
@@ -68,34 +68,34 @@ class Audit:
         second_ms = int(time.time()) * 1000  # alike within a second are one
         on, part, address = change.on[:NAME_CHARACTERS_MAX], change.part[:NAME_CHARACTERS_MAX], request.remote or ""
         record = ChangeRecord(second_ms, "", change.key, address, change.what, on, status, refusal)
-        if refusal and record not in self._gathered:
+        if refusal and record not in self._pending:
             if self._refused[change.key] >= REFUSED_MAX:
                 record, part = msgspec.structs.replace(record, on="…"), ""
             else:
                 self._refused[change.key] += 1
-        self._gathered[record] += 1
+        self._pending[record] += 1
         self._parts[record] = part
         if self._timer is None:
-            self._timer = asyncio.get_running_loop().call_later(GATHER_S, self._begin)
+            self._timer = asyncio.get_running_loop().call_later(FLUSH_INTERVAL_S, self._start_flush)
 
-    def _begin(self) -> None:
-        task = asyncio.ensure_future(self.hand_in())
+    def _start_flush(self) -> None:
+        task = asyncio.ensure_future(self.flush())
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    async def hand_in(self) -> None:
+    async def flush(self) -> None:
         """Hand in what there is now."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        gathered, parts, self._gathered, self._parts = self._gathered, self._parts, Counter(), {}
+        pending, parts, self._pending, self._parts = self._pending, self._parts, Counter(), {}
         self._refused.clear()
-        if gathered:
+        if pending:
             records = [
                 msgspec.structs.replace(record, times=count)
                 if count > 1 or not parts[record]
                 else msgspec.structs.replace(record, on=f"{record.on}/{parts[record]}")
-                for record, count in gathered.items()
+                for record, count in pending.items()
             ]
             with suppress(ClusterError):  # without its replica the node ends soon
                 await self._client.append_audit_records(records, timeout_ms=TIMEOUT_MS)

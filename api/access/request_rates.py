@@ -42,13 +42,13 @@ class Throttle:
         self._quotas, self._nodes, self._monotonic = quotas, nodes, monotonic
         self._used_until_s: dict[str, float] = {}
         """Up to when each quota is used up."""
-        self._node_count, self._looked_s = 1, -inf
+        self._node_count, self._counted_s = 1, -inf
 
     def excess(self, owner: str, names: frozenset[str]) -> Excess | None:
         """Count a request of an access key that has to do with what has these names; or say why it may not be."""
         now_s, used_s = self._monotonic(), dict[str, float]()
-        if now_s >= self._looked_s + COUNT_NODES_S:
-            self._node_count, self._looked_s = self._nodes(), now_s
+        if now_s >= self._counted_s + COUNT_NODES_S:
+            self._node_count, self._counted_s = self._nodes(), now_s
         for quota in self._quotas:
             pattern = quota.pattern
             if not (pattern == owner if is_for_key(pattern) else any(matches(pattern, name) for name in names)):

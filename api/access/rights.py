@@ -123,13 +123,13 @@ ROLES: dict[str, frozenset[Right]] = {
     "manager": _VIEWER | _PRODUCER | _CONSUMER | {Right.MANAGE},
     ADMIN: _ALL,
 }
-TOLD_BY_THE_NODE = frozenset({Right.OBSERVE, Right.INSPECT})
+NODE_LOCAL_RIGHTS = frozenset({Right.OBSERVE, Right.INSPECT})
 """Rights to ask for what a node answers by itself, and also when it does not reach the cluster."""
 
-CHANGING = frozenset({Right.MANAGE, Right.ADMINISTER})
+AUDITED_RIGHTS = frozenset({Right.MANAGE, Right.ADMINISTER})
 """Rights to change more than messages that flow: what is asked for by them is in the audit log."""
 
-NAMED = ("queue", "topic", "schedule", "producer", "consumer")
+NAMED_RESOURCES = ("queue", "topic", "schedule", "producer", "consumer")
 """Names in paths that the patterns of a key are matched with."""
 
 

@@ -23,8 +23,8 @@ KEY_BYTES = 32
 SEAL_KEY = "seal.key"
 """The name of the file, by default."""
 REMEDY = f"make one with `trimaran keys seal-key {SEAL_KEY}`, and restart every node with --seal-key {SEAL_KEY}"
-_FORM = b"\x01"
-_WHICH_BYTES, _NONCE_BYTES = 4, 12
+_FORMAT = b"\x01"
+_FINGERPRINT_BYTES, _NONCE_BYTES = 4, 12
 _log = structlog.get_logger()
 
 
@@ -44,17 +44,17 @@ class Sealer:
     def seal(self, key_id: str, secret: str) -> bytes:
         """The secret of this access key, sealed."""
         nonce = os.urandom(_NONCE_BYTES)
-        return _FORM + self.fingerprint + nonce + self._cipher.encrypt(nonce, secret.encode(), key_id.encode())
+        return _FORMAT + self.fingerprint + nonce + self._cipher.encrypt(nonce, secret.encode(), key_id.encode())
 
     def has_sealed(self, sealed: bytes) -> bool:
         """Whether a sealed secret carries the fingerprint of this seal key."""
-        return sealed.startswith(_FORM + self.fingerprint)
+        return sealed.startswith(_FORMAT + self.fingerprint)
 
     def open(self, key_id: str, sealed: bytes) -> str:
         """The secret of this access key. Raises `SealError`."""
         from cryptography.exceptions import InvalidTag
 
-        head = len(_FORM) + _WHICH_BYTES
+        head = len(_FORMAT) + _FINGERPRINT_BYTES
         nonce, content = sealed[head : head + _NONCE_BYTES], sealed[head + _NONCE_BYTES :]
         if not self.has_sealed(sealed):
             raise SealError(
@@ -104,7 +104,7 @@ def _version(path: Path) -> tuple[int, ...] | None:
 
 def fingerprint(key: bytes) -> bytes:
     """Identify a seal key. These 32 bits of a hash do not help to guess its 256 random bits."""
-    return hashlib.sha256(b"trimaran seal key" + key).digest()[:_WHICH_BYTES]
+    return hashlib.sha256(b"trimaran seal key" + key).digest()[:_FINGERPRINT_BYTES]
 
 
 def read(path: Path) -> bytes:

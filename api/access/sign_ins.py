@@ -12,7 +12,7 @@ from collections import Counter
 
 from aiohttp import web
 
-from trimaran.api.http.memory_budget import hold_of
+from trimaran.api.http.memory_budget import reservation_of
 from trimaran.api.http.meter import METER
 from trimaran.cluster.runtime.process import RateLimitedWarning
 
@@ -20,30 +20,30 @@ FORGET_S = 60.0
 """How long failures are remembered, at most."""
 REMEMBERED_MAX = 10_000
 """Addresses and ids that are remembered: they are for strangers to choose."""
-STEP_S, LATEST_S = 0.02, 2.0
+DELAY_STEP_S, DELAY_MAX_S = 0.02, 2.0
 """How much later the answer is for each failure of the last minute, by the same address or key; and at most."""
 
 
-class SignIns:
+class FailedSignIns:
     """The failures of the last minute, by address and by key."""
 
     def __init__(self) -> None:
         self._failures: Counter[str] = Counter()
         self._since_s = time.monotonic()
-        self._rarely = RateLimitedWarning("sign-ins failed")
+        self._warning = RateLimitedWarning("sign-ins failed")
 
     async def failed(self, request: web.Request, key_id: str) -> None:
         """Count a failed sign-in with this key. Returns when it may be answered."""
-        address, shown = hold_of(request).address, key_id[:40].encode(errors="replace").decode()
-        request.app[METER].refused("failed-sign-in")
-        self._rarely.warn(address=address, key=shown)
+        address, shown = reservation_of(request).address, key_id[:40].encode(errors="replace").decode()
+        request.app[METER].record_refusal("failed-sign-in")
+        self._warning.warn(address=address, key=shown)
         now_s = time.monotonic()
         if now_s - self._since_s > FORGET_S or len(self._failures) > REMEMBERED_MAX:
             self._failures.clear()
             self._since_s = now_s
         named = (f"from {address}", f"of {shown}")
         self._failures.update(named)
-        await asyncio.sleep(min(LATEST_S, STEP_S * max(self._failures[name] - 1 for name in named)))
+        await asyncio.sleep(min(DELAY_MAX_S, DELAY_STEP_S * max(self._failures[name] - 1 for name in named)))
 
 
-SIGN_INS = web.AppKey("sign_ins", SignIns)
+SIGN_INS = web.AppKey("sign_ins", FailedSignIns)

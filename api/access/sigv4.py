@@ -33,7 +33,7 @@ _DATE_CHARACTERS = 8
 _STAMP_SHAPE = re.compile(r"\d{8}T\d{6}Z", re.ASCII)
 _MUST_BE_SIGNED = ("host", "x-amz-target")
 """Without them a signature could be carried to another server, or to another action."""
-_MEANT = re.compile("idempotency-key|(ce|trimaran)-.*", re.ASCII)
+_SEMANTIC_HEADER = re.compile("idempotency-key|(ce|trimaran)-.*", re.ASCII)
 """Headers by which the native API is told what to do: whoever adds one to a signed request would change it."""
 _PARTS = ("Credential", "Signature", "SignedHeaders")
 
@@ -175,8 +175,8 @@ def verify(
     _check_time(claim, now)
     headers = request.named()
     for name in headers:
-        must_be = name in _MUST_BE_SIGNED or (native and _is_meant(name, headers))
-        if must_be and name not in claim.signed_headers:
+        must_be_signed = name in _MUST_BE_SIGNED or (native and _is_semantic(name, headers))
+        if must_be_signed and name not in claim.signed_headers:
             raise _mismatch(f"'{name}' must be a 'SignedHeader' in the AWS Authorization.")
     claimed = claim.signature.encode("utf-8", "replace")
     candidates = _canonical_requests(request, headers, claim.signed_headers, native)
@@ -187,9 +187,9 @@ def verify(
         )
 
 
-def _is_meant(name: str, headers: Mapping[str, Sequence[str]]) -> bool:
+def _is_semantic(name: str, headers: Mapping[str, Sequence[str]]) -> bool:
     """Whether the header has a say in what is done. That an event's data is of a type is kept with it."""
-    return _MEANT.fullmatch(name) is not None or (name == "content-type" and "ce-specversion" in headers)
+    return _SEMANTIC_HEADER.fullmatch(name) is not None or (name == "content-type" and "ce-specversion" in headers)
 
 
 def check_service(claim: Claim, service: str) -> None:

@@ -9,14 +9,16 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
-from trimaran.api.access.authentication import KEYS, identify, is_local
+from trimaran.api.access.authentication import identify
+from trimaran.api.access.checks import is_local
+from trimaran.api.access.key_cache import KEYS
 from trimaran.api.access.rights import Right
 from trimaran.api.access.seal_check import check_against_keys
 from trimaran.api.http.drain import DRAIN
 from trimaran.api.http.legacy import LEGACY
 from trimaran.api.http.problem import SERVER, Problem
 from trimaran.api.http.public_url import PUBLIC_URL
-from trimaran.api.http.request import answer, choice
+from trimaran.api.http.request import choice, respond
 from trimaran.api.native.submit import CLIENT
 from trimaran.api.openapi.route import Route, in_query
 from trimaran.api.overview.problems import ProblemFoundOut, problem_out
@@ -42,7 +44,7 @@ class HealthOut(msgspec.Struct):
 
 async def get_health(request: web.Request) -> web.Response:
     """Whether this node is alive. No I/O."""
-    return answer(request, HealthOut("alive"))
+    return respond(request, HealthOut("alive"))
 
 
 async def get_readiness(request: web.Request) -> web.Response:
@@ -68,19 +70,19 @@ async def get_readiness(request: web.Request) -> web.Response:
         shown = status if await _may_see_cluster(request) else _anonymous(status)
         health.warnings, health.nodes = shown.warnings, shown.nodes
     if not troubles:
-        return answer(request, health)
+        return respond(request, health)
     health.outcome = "not_done"
-    response = answer(request, health, 503)
+    response = respond(request, health, 503)
     response.headers["Retry-After"] = "1"
     return response
 
 
 async def _seal_key_troubles(request: web.Request) -> list[str]:
     """Check the seal key now. The replica's report follows only a second later, and a new node must not seem ready."""
-    ring = request.config_dict[KEYS]
+    cache = request.config_dict[KEYS]
     try:
         async with asyncio.timeout(IDENTIFY_TIMEOUT_S):
-            trouble = check_against_keys(ring.seal_file, (await ring.known(here=True)).keys.values())
+            trouble = check_against_keys(cache.seal_file, (await cache.current(local=True)).keys.values())
     except TimeoutError:
         return []
     return [] if trouble is None else [f"shard 0: {trouble}"]
@@ -116,7 +118,7 @@ async def get_root(request: web.Request) -> web.Response:
     if "text/html" in request.headers.get("Accept", ""):
         return web.Response(status=303, headers={"Location": f"{prefix}/console", "Server": SERVER})
     links = {"console": f"{prefix}/console", "description": f"{prefix}/openapi.json", "ready": f"{prefix}/readyz"}
-    return answer(request, {"name": "trimaran", **links})
+    return respond(request, {"name": "trimaran", **links})
 
 
 _PARAMETERS = [

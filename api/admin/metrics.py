@@ -22,7 +22,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Histo
 from prometheus_client.registry import Collector
 
 from trimaran import __version__
-from trimaran.api.access.authentication import GRANT, admitted
+from trimaran.api.access.authentication import GRANT, authorize
 from trimaran.api.access.rights import Right
 from trimaran.api.http.meter import METER, Meter
 from trimaran.api.http.negotiation import quality
@@ -48,7 +48,7 @@ FRESH_S = 1.0
 TIMEOUT_MS = 2000
 """How long a replica may take to tell its numbers: an answer that says that it is silent says more than none."""
 
-HAND_IN_S = 5.0
+REPORT_INTERVAL_S = 5.0
 """How old the numbers of the gateways that were not asked may be."""
 
 _EDGES = [*(repr(bound) for bound in LATENCY_S), "+Inf"]
@@ -319,12 +319,12 @@ class Cache:
         self._patterns, self._text, self._read_s = patterns, text, time.monotonic()
 
 
-async def hand_in(client: ClusterClient, meter: Meter) -> None:
+async def report_periodically(client: ClusterClient, meter: Meter) -> None:
     """Tell the node's replica this gateway's numbers, again and again, for when another gateway is asked."""
     while True:
         with suppress(ClusterError):
             await client.metrics(meter.name, meter.read(client.in_flight), timeout_ms=TIMEOUT_MS)
-        await asyncio.sleep(HAND_IN_S)
+        await asyncio.sleep(REPORT_INTERVAL_S)
 
 
 CACHE = web.AppKey("metrics_cache", Cache)
@@ -333,12 +333,12 @@ CACHE = web.AppKey("metrics_cache", Cache)
 async def get_metrics(request: web.Request) -> web.Response:
     """Read what is measured on this node, in Prometheus's text format."""
     app = request.config_dict
-    kept, patterns = app[CACHE], admitted(request, ListQueues(), here=True).patterns
-    async with kept.lock:
-        text = kept.get(patterns)
+    cache, patterns = app[CACHE], authorize(request, ListQueues(), local=True).patterns
+    async with cache.lock:
+        text = cache.get(patterns)
         if text is None:
             text = await _read(request)
-            kept.put(patterns, text)
+            cache.put(patterns, text)
     headers = {"Content-Type": CONTENT_TYPE_PLAIN_0_0_4, "Cache-Control": "no-store", "Server": SERVER}
     if quality(request.headers.get("Accept-Encoding", ""), "gzip", "*") > 0:
         text, headers["Content-Encoding"] = await asyncio.to_thread(gzip.compress, text, 1), "gzip"

@@ -8,9 +8,9 @@ import msgspec
 from aiohttp import web
 
 from trimaran.api.access.rights import Right
-from trimaran.api.http.fields import said
+from trimaran.api.http.fields import describe
 from trimaran.api.http.problem import Problem, invalid, out_of_range, refused
-from trimaran.api.http.request import SETTINGS, Wish, answer, read
+from trimaran.api.http.request import SETTINGS, RequestBody, read, respond
 from trimaran.api.native.submit import CLIENT, submit
 from trimaran.api.openapi.route import Route
 from trimaran.cluster.client.status import Status
@@ -23,11 +23,11 @@ RESYNC_VOTERS_MIN = 3
 """A replica pauses while it installs a snapshot, so the others must be a majority without it."""
 
 
-class LevelIn(Wish):
+class LevelIn(RequestBody):
     """The level to raise the cluster to."""
 
     level: Annotated[
-        int, said("At most the lowest level_max in GET /v1/cluster.", minimum=LEVEL_MIN, maximum=LEVEL_NUMBER_MAX)
+        int, describe("At most the lowest level_max in GET /v1/cluster.", minimum=LEVEL_MIN, maximum=LEVEL_NUMBER_MAX)
     ]
 
 
@@ -37,17 +37,19 @@ class LevelOut(msgspec.Struct):
     level: int
 
 
-class ResyncIn(Wish):
+class ResyncIn(RequestBody):
     """The node whose state is kept."""
 
-    source: Annotated[str, said("The name of a member.")]
+    source: Annotated[str, describe("The name of a member.")]
 
 
 class ResyncOut(msgspec.Struct):
     """A resync that has started."""
 
     source: str
-    nodes: Annotated[list[str], said("The nodes that are replacing their states. Each is not ready until it is done.")]
+    nodes: Annotated[
+        list[str], describe("The nodes that are replacing their states. Each is not ready until it is done.")
+    ]
 
 
 async def raise_level(request: web.Request) -> web.Response:
@@ -71,7 +73,7 @@ async def raise_level(request: web.Request) -> web.Response:
     if wanted < level:
         detail, remedy = f"The cluster is at level {level}.", "To go back, restore copies of the data directories."
         raise Problem(409, "level-cannot-be-lowered", "The level cannot be lowered", detail, remedy=remedy)
-    return answer(request, LevelOut(level))
+    return respond(request, LevelOut(level))
 
 
 def _not_ready(status: Status, level: int) -> Problem:
@@ -88,7 +90,7 @@ async def start_resync(request: web.Request) -> web.Response:
     _check_resync(status, source)
     nodes = [node.name for node in status.nodes if node.name != source]
     await app[CLIENT].resync(nodes, source, timeout_ms=app[SETTINGS].request_timeout_ms)
-    return answer(request, ResyncOut(source, nodes), 202)
+    return respond(request, ResyncOut(source, nodes), 202)
 
 
 def _check_resync(status: Status, source: str) -> None:

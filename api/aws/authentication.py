@@ -13,12 +13,13 @@ from typing import NamedTuple
 from aiohttp import web
 
 from trimaran.api.access import sigv4
-from trimaran.api.access.authentication import KEYS, http_request, is_local, refuse_sign_in
+from trimaran.api.access.checks import delay_failed_sign_in, http_request, is_local
+from trimaran.api.access.key_cache import KEYS
 from trimaran.api.access.rights import Grant, Need
 from trimaran.api.access.sigv4 import Claim, SignatureError
 from trimaran.api.aws.errors import AwsError, common, sns, sqs
 from trimaran.api.aws.names import HOME
-from trimaran.api.http.memory_budget import hold_of
+from trimaran.api.http.memory_budget import reservation_of
 from trimaran.api.http.request import read_bytes
 from trimaran.storage.operations.entry import Operation
 
@@ -36,7 +37,7 @@ async def authenticate(request: web.Request, services: Sequence[str]) -> tuple[S
     Raises `AwsError`, `SignatureError`, `Problem` and `ClusterError`.
     """
     ring = request.app[KEYS]
-    known = await ring.known()
+    known = await ring.current()
     if not known.keys:
         if is_local(request):
             return Sender(Grant(None, None, known.throttle), None), await read_bytes(request)
@@ -51,17 +52,17 @@ async def authenticate(request: web.Request, services: Sequence[str]) -> tuple[S
         raise common("MissingAuthenticationTokenException", "Request is missing Authentication Token")
     key = await ring.find(claim.access_key_id, known)
     if key is None:
-        await refuse_sign_in(request, known, claim.access_key_id, key)
+        await delay_failed_sign_in(request, known, claim.access_key_id, key)
         raise common("InvalidClientTokenIdException", "The security token included in the request is invalid.")
-    hold_of(request).claim(key.id)
+    reservation_of(request).claim(key.id)
     body = await read_bytes(request)
     service = claim.service if claim.service in services else services[0]
     try:
         sigv4.verify(claim, asked._replace(body=body), key.secret, service, datetime.now(UTC))
     except SignatureError:
-        await refuse_sign_in(request, known, key.id, key)
+        await delay_failed_sign_in(request, known, key.id, key)
         raise
-    hold_of(request).pass_to(key.id)
+    reservation_of(request).transfer_to(key.id)
     return Sender(Grant(key, None, known.throttle), claim), body
 
 

@@ -21,8 +21,8 @@ from aiohttp import web
 
 from trimaran.api.access import sigv4
 from trimaran.api.access.audit import AUDIT, CHANGE, Change, changed_by
-from trimaran.api.access.authentication import KEYS
-from trimaran.api.access.foreign_pages import first
+from trimaran.api.access.cross_site import first_value
+from trimaran.api.access.key_cache import KEYS
 from trimaran.api.access.rights import Grant, Right
 from trimaran.api.access.sigv4 import SignatureError
 from trimaran.api.aws import protocols, query
@@ -36,9 +36,9 @@ from trimaran.api.aws.shared_state import SharedState
 from trimaran.api.aws.sns import actions as sns
 from trimaran.api.aws.sns.signing import CERTIFICATE_PATH
 from trimaran.api.aws.sqs import actions as sqs
-from trimaran.api.http.decoder import AT_ONCE_BYTES, BESIDE, takes_long
+from trimaran.api.http.decoder import DECODER, INLINE_BYTES, is_slow_to_decode
 from trimaran.api.http.drain import DRAIN
-from trimaran.api.http.memory_budget import UNCOUNTED_BYTES, check_room, hold_of, make_room
+from trimaran.api.http.memory_budget import UNCOUNTED_BYTES, check_capacity, reservation_of, reserve_for_reply
 from trimaran.api.http.meter import PROBLEM, UNROUTED, measure
 from trimaran.api.http.problem import SERVER, Problem
 from trimaran.api.http.request import SETTINGS
@@ -105,13 +105,13 @@ async def _answer(request: web.Request) -> web.Response:
             action = dialect.known(content.get("Action", ""), of_a_queue=is_queue_path(request.path))
             check_harmless(request, sender, action)
         request[ACTION] = f"{dialect.service.name.upper()} {action}"
-        if isinstance(content, bytes) and takes_long(content, in_json=True):
+        if isinstance(content, bytes) and is_slow_to_decode(content, in_json=True):
             kind = dialect.service.shapes[action][0]
-            wish = await request.app[BESIDE].read(request, kind, protocols.read_json, content, action)
+            wish = await request.app[DECODER].read(request, kind, protocols.read_json, content, action)
         else:
             wish = dialect.read(action, content)
         told = await _act(request, sender.grant, body, dialect, action, wish)
-        if hold_of(request).size > AT_ONCE_BYTES:  # messages: Python lets the loop go on between any two of them
+        if reservation_of(request).size > INLINE_BYTES:  # messages: Python lets the loop go on between any two of them
             rendered = await asyncio.to_thread(dialect.answer, action, told, request_id)
         else:
             rendered = dialect.answer(action, told, request_id)
@@ -133,7 +133,7 @@ async def _answer(request: web.Request) -> web.Response:
     response = web.Response(status=rendered.status, body=rendered.body, headers=headers)
     if refusal is not None:
         response[PROBLEM] = refusal.shape
-    request.app[AUDIT].note(request, response.status, "" if refusal is None else refusal.shape)
+    request.app[AUDIT].record(request, response.status, "" if refusal is None else refusal.shape)
     del refusal  # its traceback holds this frame: as a circle, the body would wait for the garbage collector
     return response
 
@@ -166,8 +166,8 @@ async def _parameters(request: web.Request, body: bytes) -> dict[str, str]:
     """Return the parameters of a query request; one sent to a queue's own path is about that queue."""
     path, asked = request.rel_url.raw_path, request.raw_path.partition("?")[2]
     given = query.parameters(asked.encode("utf-8", "surrogateescape"))
-    if len(body) > AT_ONCE_BYTES:
-        given |= await request.app[BESIDE].read(request, dict[str, str], query.parameters, body)
+    if len(body) > INLINE_BYTES:
+        given |= await request.app[DECODER].read(request, dict[str, str], query.parameters, body)
     else:
         given |= query.parameters(body)
     if path != "/":
@@ -199,8 +199,8 @@ def base_url(request: web.Request) -> str:
         return settings.public_url.rstrip("/")
     scheme, host = request.scheme, request.headers.get("Host", "")
     if settings.trust_forwarded:
-        scheme = first(request.headers.get("X-Forwarded-Proto", scheme))
-        host = first(request.headers.get("X-Forwarded-Host", host))
+        scheme = first_value(request.headers.get("X-Forwarded-Proto", scheme))
+        host = first_value(request.headers.get("X-Forwarded-Host", host))
     if not is_host(host) or scheme not in ("http", "https"):
         address = request.transport.get_extra_info("sockname") if request.transport is not None else None
         scheme, host = request.scheme, "{}:{}".format(*address[:2]) if address else "localhost"
@@ -260,12 +260,12 @@ def _submit(request: web.Request, grant: Grant, service: str, action: str) -> Su
             request[CHANGE] = Change(grant.owner, f"{service.upper()} {action}", changed)
         operation = admitted(grant, operation, service, action)
         if isinstance(operation, Receive):
-            check_room(hold_of(request))
+            check_capacity(reservation_of(request))
         reply = await carry_out(operation, block, once)
-        if await app[KEYS].withhold(grant, operation, reply.outcome):
+        if await app[KEYS].withhold_if_revoked(grant, operation, reply.outcome):
             raise common("InvalidClientTokenIdException", "The security token included in the request is invalid.")
         if len(reply.block) > UNCOUNTED_BYTES:
-            make_room(hold_of(request), reply, client, operation if once is None else None)
+            reserve_for_reply(reservation_of(request), reply, client, operation if once is None else None)
         return reply
 
     async def carry_out(operation: Operation, block: bytes, once: Once | None) -> Reply:

@@ -14,7 +14,9 @@ import time
 
 from aiohttp import web
 
-from trimaran.api.access.authentication import KEYS, identify, is_on_this_machine
+from trimaran.api.access.authentication import identify
+from trimaran.api.access.checks import is_on_this_machine
+from trimaran.api.access.key_cache import KEYS
 from trimaran.api.access.rights import AccessKey, Grant, Right
 from trimaran.api.http.public_url import PUBLIC_URL
 
@@ -35,7 +37,7 @@ class SignInNeededError(Exception):
 async def recognize(request: web.Request) -> Grant:
     """Find out who looks. Raises `SignInNeededError`, `Problem` and `ClusterError`."""
     ring = request.app[KEYS]
-    known = await ring.known(here=True)
+    known = await ring.current(local=True)
     if not known.keys and is_on_this_machine(request):
         return Grant(None, known.error, known.throttle)
     if "Authorization" in request.headers or not known.keys:

@@ -6,7 +6,7 @@ from urllib.parse import parse_qsl
 
 from aiohttp import web
 
-from trimaran.api.http.decoder import AT_ONCE_BYTES, BESIDE
+from trimaran.api.http.decoder import DECODER, INLINE_BYTES
 from trimaran.api.http.problem import invalid
 from trimaran.api.http.request import read_bytes
 from trimaran.storage.limits import OPERATION_BYTES_MAX
@@ -20,9 +20,9 @@ STRANGERS_BYTES_MAX = 16 * 1024
 async def read_form(request: web.Request, *, is_known: bool) -> dict[str, str]:
     """The fields of the form that a request brings. Raises `Problem` and `ClusterError`."""
     data = await read_bytes(request, OPERATION_BYTES_MAX if is_known else STRANGERS_BYTES_MAX)
-    if len(data) <= AT_ONCE_BYTES // 4:  # each escaped character takes a microsecond
+    if len(data) <= INLINE_BYTES // 4:  # each escaped character takes a microsecond
         return fields_of(data)
-    return await request.app[BESIDE].read(request, dict[str, str], fields_of, data)
+    return await request.app[DECODER].read(request, dict[str, str], fields_of, data)
 
 
 def fields_of(data: bytes) -> dict[str, str]:

@@ -16,7 +16,7 @@ from aiohttp import web
 from trimaran.api.console import words
 from trimaran.api.console.visit import Page, Visit, path_of
 from trimaran.api.http.problem import Problem, invalid
-from trimaran.api.http.request import WISH_BYTES_MAX, parse, too_large
+from trimaran.api.http.request import REQUEST_BODY_BYTES_MAX, parse, too_large
 from trimaran.api.input.queue_settings import parse_queue_setting
 from trimaran.api.native.queues import check_settings
 from trimaran.storage.settings import QueueSettings
@@ -72,8 +72,8 @@ async def act(visit: Visit) -> web.Response:
     name, do = visit.named["queue"], visit.form.get("do")
     if do in ("purge", "delete"):
         return await _destroy(visit, name)
-    if sum(map(len, visit.form.values())) > WISH_BYTES_MAX:
-        raise too_large(WISH_BYTES_MAX)
+    if sum(map(len, visit.form.values())) > REQUEST_BODY_BYTES_MAX:
+        raise too_large(REQUEST_BODY_BYTES_MAX)
     queue = await visit.look(path_of(name))
     if do == "edit":
         return await _show_form(visit, queue)

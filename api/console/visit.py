@@ -19,8 +19,8 @@ from jinja2 import Environment, FileSystemLoader, StrictUndefined
 from multidict import CIMultiDict, CIMultiDictProxy
 from yarl import URL
 
-from trimaran.api.access.authentication import GRANT, let_in
-from trimaran.api.access.foreign_pages import refuse_foreign
+from trimaran.api.access.authentication import GRANT, authorize_and_handle
+from trimaran.api.access.cross_site import reject_cross_site
 from trimaran.api.access.rights import AccessKey, Need, Right
 from trimaran.api.console import words
 from trimaran.api.console.access import SignInNeededError, recognize
@@ -138,7 +138,7 @@ class Visit:
         resource = match.route.resource
         if resource is None:  # the router takes no braces in a name
             raise invalid("name", "nothing can be called so", "Use A-Z a-z 0-9 _ and -.")
-        response = await let_in(request, app[RIGHTS][method, resource.canonical], match.handler)
+        response = await authorize_and_handle(request, app[RIGHTS][method, resource.canonical], match.handler)
         assert isinstance(response, web.Response)
         return msgspec.msgpack.decode(response.body) if response.body else None  # type: ignore[arg-type]
 
@@ -229,7 +229,7 @@ def _handler(
         visit = Visit(request)
         try:
             if request.method == "POST":
-                refuse_foreign(request)
+                reject_cross_site(request)
             if not is_open:
                 request[GRANT] = await recognize(request)
             if request.method == "POST":

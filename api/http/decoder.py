@@ -21,13 +21,13 @@ from weakref import WeakValueDictionary
 import msgspec
 from aiohttp import web
 
-from trimaran.api.http.memory_budget import hold_of
+from trimaran.api.http.memory_budget import reservation_of
 from trimaran.api.http.problem import Problem, too_deep
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.runtime.process import python
 from trimaran.storage.limits import BATCH_MESSAGES_MAX
 
-AT_ONCE_BYTES = 128 * 1024
+INLINE_BYTES = 128 * 1024
 """Up to so much is decoded at once, whatever it is: 30 ms at worst."""
 PLAIN_BYTES = 4 * 1024 * 1024
 """JSON up to this size as well, if it has few values: its text takes some ms for each MiB."""
@@ -65,13 +65,13 @@ class _Batch(msgspec.Struct):
 _outline = msgspec.msgpack.Decoder(_Batch).decode
 
 
-def takes_long(data: bytes, *, in_json: bool) -> bool:
+def is_slow_to_decode(data: bytes, *, in_json: bool) -> bool:
     """Whether decoding this may take longer than others can wait."""
-    if len(data) <= AT_ONCE_BYTES:
+    if len(data) <= INLINE_BYTES:
         return False
     if in_json:
         return len(data) > PLAIN_BYTES or len(data.translate(None, _OTHER_BYTES)) > VALUES_MAX
-    return len(data) > OUTLINE_BYTES or len(data) - _body_bytes(data) > AT_ONCE_BYTES
+    return len(data) > OUTLINE_BYTES or len(data) - _body_bytes(data) > INLINE_BYTES
 
 
 def _body_bytes(packed: bytes) -> int:
@@ -83,32 +83,32 @@ def _body_bytes(packed: bytes) -> int:
     return sum([len(message.body) for message in messages if memoryview(message.body)[0] in _STRINGS])
 
 
-class Beside:
+class DecoderProcess:
     """The process. It begins with the first work, and anew if it has ended."""
 
     def __init__(self) -> None:
         self._process: asyncio.subprocess.Process | None = None
-        self._turn = asyncio.Lock()
-        self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        self._lock = asyncio.Lock()
+        self._account_locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
     async def read(
-        self, request: web.Request, kind: type[_T], function: Callable[..., Any], data: bytes, *more: str
+        self, request: web.Request, kind: type[_T], function: Callable[..., Any], data: bytes, *extra: str
     ) -> _T:
         """Decode the data into a `kind` by `function`, a module's own. Raises what it raises, and `ClusterError`.
 
         It may raise a `Problem`, a `Refusal`, and errors of msgspec.
         """
-        asked = msgspec.msgpack.encode([f"{function.__module__}:{function.__qualname__}", *more])
-        turn = self._turns.setdefault(hold_of(request).party, asyncio.Lock())
-        async with turn:
+        call = msgspec.msgpack.encode([f"{function.__module__}:{function.__qualname__}", *extra])
+        account_lock = self._account_locks.setdefault(reservation_of(request).account, asyncio.Lock())
+        async with account_lock:
             # Who goes away meanwhile leaves the process to end what it has begun.
-            task = asyncio.create_task(self._exchange(asked, data))
+            task = asyncio.create_task(self._exchange(call, data))
             task.add_done_callback(lambda task: task.cancelled() or task.exception())
-            error, found = await asyncio.shield(task)
+            error, result = await asyncio.shield(task)
         if error:
-            raise _error(error, msgspec.msgpack.decode(found))
+            raise _error(error, msgspec.msgpack.decode(result))
         try:
-            return msgspec.msgpack.decode(found, type=kind)
+            return msgspec.msgpack.decode(result, type=kind)
         except RecursionError:  # the gateway's stack is deeper than that of the decoder process
             raise too_deep() from None
 
@@ -119,31 +119,31 @@ class Beside:
             process.kill()
             await process.wait()
 
-    async def _exchange(self, asked: bytes, data: bytes) -> tuple[str, bytes]:
-        async with self._turn:
+    async def _exchange(self, call: bytes, data: bytes) -> tuple[str, bytes]:
+        async with self._lock:
             if self._process is None:
                 command = (*python("trimaran.api.http.decoder_process"), str(os.getpid()))
                 pipe = asyncio.subprocess.PIPE
                 self._process = await asyncio.create_subprocess_exec(*command, stdin=pipe, stdout=pipe, limit=2**20)
-            to, back = self._process.stdin, self._process.stdout
-            assert to is not None
-            assert back is not None
+            stdin, stdout = self._process.stdin, self._process.stdout
+            assert stdin is not None
+            assert stdout is not None
             try:
-                to.write(LENGTHS.pack(len(asked), len(data)) + asked)
-                to.write(data)
-                await to.drain()
-                error_bytes, found_bytes = LENGTHS.unpack(await back.readexactly(LENGTHS.size))
-                return (await back.readexactly(error_bytes)).decode(), await back.readexactly(found_bytes)
+                stdin.write(LENGTHS.pack(len(call), len(data)) + call)
+                stdin.write(data)
+                await stdin.drain()
+                error_bytes, result_bytes = LENGTHS.unpack(await stdout.readexactly(LENGTHS.size))
+                return (await stdout.readexactly(error_bytes)).decode(), await stdout.readexactly(result_bytes)
             except (ConnectionError, asyncio.IncompleteReadError) as broken:
                 self._process = None
                 raise ClusterError("not_done", "the process that reads large requests has ended") from broken
 
 
-def _error(name: str, told: Any) -> Exception:
+def _error(name: str, arguments: Any) -> Exception:
     if name == "Problem":
-        return Problem.of(told)
-    error: Exception = pkgutil.resolve_name(name)(*told)
+        return Problem.of(arguments)
+    error: Exception = pkgutil.resolve_name(name)(*arguments)
     return error
 
 
-BESIDE = web.AppKey("beside", Beside)
+DECODER = web.AppKey("beside", DecoderProcess)

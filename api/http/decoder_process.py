@@ -22,14 +22,14 @@ MEMORY_BYTES_MAX = 512 * 1024 * 1024
 """Memory for one request: a valid one takes a tenth of it at most."""
 
 
-def work(asked: bytes, data: bytes) -> tuple[str, bytes]:
+def execute(call: bytes, data: bytes) -> tuple[str, bytes]:
     """Do what is asked: the name of an error, and what it is made of; or nothing, and the result."""
-    name, *more = msgspec.msgpack.decode(asked, type=list[str])
+    name, *extra = msgspec.msgpack.decode(call, type=list[str])
     try:
-        found = pkgutil.resolve_name(name)(data, *more)
-        if count(found, VALUES_MAX) > VALUES_MAX:
+        result = pkgutil.resolve_name(name)(data, *extra)
+        if count(result, VALUES_MAX) > VALUES_MAX:
             raise _too_many()
-        return "", msgspec.msgpack.encode(found)
+        return "", msgspec.msgpack.encode(result)
     except Problem as problem:
         return "Problem", msgspec.msgpack.encode(problem.document)
     except Refusal as error:
@@ -48,29 +48,29 @@ def _too_many() -> Problem:
     return invalid("$", f"at most {VALUES_MAX} values are read", "Send smaller batches.", VALUES_MAX, 413)
 
 
-def count(value: Any, most: int) -> int:
-    """How many values there are in it; of more than `most`, not all are counted."""
+def count(value: Any, limit: int) -> int:
+    """How many values there are in it; of more than `limit`, not all are counted."""
     if isinstance(value, msgspec.Struct):
         value = [getattr(value, name) for name in value.__struct_fields__]
     elif isinstance(value, dict):
         value = value.values()
     elif not isinstance(value, list):
         return 1
-    found = 1
+    result = 1
     for each in value:
-        found += count(each, most - found)
-        if found > most:
+        result += count(each, limit - result)
+        if result > limit:
             break
-    return found
+    return result
 
 
-def _serve(requests: BinaryIO, answers: BinaryIO) -> None:
+def _serve(requests: BinaryIO, responses: BinaryIO) -> None:
     while header := requests.read(LENGTHS.size):
-        asked_bytes, data_bytes = LENGTHS.unpack(header)
-        error, found = work(requests.read(asked_bytes), requests.read(data_bytes))
-        answers.write(LENGTHS.pack(len(error), len(found)) + error.encode())
-        answers.write(found)
-        answers.flush()
+        call_bytes, data_bytes = LENGTHS.unpack(header)
+        error, result = execute(requests.read(call_bytes), requests.read(data_bytes))
+        responses.write(LENGTHS.pack(len(error), len(result)) + error.encode())
+        responses.write(result)
+        responses.flush()
 
 
 def main() -> None:

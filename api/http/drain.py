@@ -33,7 +33,7 @@ class Drain:
     def __init__(self) -> None:
         self.begun = asyncio.Event()
         self.polls: set[asyncio.Task[Any]] = set()
-        self.deserted = asyncio.Event()
+        self.all_closed = asyncio.Event()
         self._interrupted: set[asyncio.Task[Any]] = set()
 
     def begin(self) -> None:
@@ -76,7 +76,7 @@ class Drain:
         """Give clients a moment to hear of it."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(LINGER_S):
-                await self.deserted.wait()
+                await self.all_closed.wait()
 
 
 DRAIN = web.AppKey("drain", Drain)

@@ -13,18 +13,18 @@ import msgspec
 from aiohttp.abc import AbstractStreamWriter
 from aiohttp.payload import Payload
 
-PIECE = 512 * 1024
+CHUNK_SIZE = 512 * 1024
 """Characters, or bytes of JSON, that are made at once: 8 ms at worst."""
-LONG = 4096
+LONG_TEXT = 4096
 """Characters of a text that is encoded by itself: a message has up to 64 attributes beside its body."""
 
 
-class Pieces(Payload):
+class ChunkedJson(Payload):
     """A body of which no whole is made."""
 
-    def __init__(self, pieces: list[bytes]) -> None:
-        super().__init__(pieces, content_type="application/json")
-        self._size = sum(map(len, pieces))
+    def __init__(self, chunks: list[bytes]) -> None:
+        super().__init__(chunks, content_type="application/json")
+        self._size = sum(map(len, chunks))
 
     def decode(self, encoding: str = "utf-8", errors: str = "strict") -> str:
         """All of it as a text."""
@@ -32,47 +32,49 @@ class Pieces(Payload):
 
     async def write(self, writer: AbstractStreamWriter) -> None:
         """Send it, as fast as it is read."""
-        for piece in self._value:
-            await writer.write(piece)
+        for chunk in self._value:
+            await writer.write(chunk)
 
 
-async def in_pieces(name: str, documents: Iterable[dict[str, Any]], more: Mapping[str, Any] | None = None) -> Pieces:
-    """An answer that has a list of this name, and `more` members."""
-    pieces, latest, size = list[bytes](), list[bytes](), 0
+async def encode_list(
+    name: str, documents: Iterable[dict[str, Any]], extra: Mapping[str, Any] | None = None
+) -> ChunkedJson:
+    """An answer that has a list of this name, and `extra` members."""
+    chunks, pending, size = list[bytes](), list[bytes](), 0
     before = b"{" + msgspec.json.encode(name) + b":["
     for document in documents:
-        encoded = await ease(document)
-        latest += (before, encoded)
+        encoded = await encode_document(document)
+        pending += (before, encoded)
         before, size = b",", size + len(encoded)
-        if size >= PIECE:
-            pieces.append(b"".join(latest))
-            latest, size = [], 0
+        if size >= CHUNK_SIZE:
+            chunks.append(b"".join(pending))
+            pending, size = [], 0
             await asyncio.sleep(0)
     if before != b",":  # there is none
-        latest.append(before)
-    end = b"]," + msgspec.json.encode(more)[1:] if more else b"]}"
-    return Pieces([*pieces, b"".join([*latest, end])])
+        pending.append(before)
+    end = b"]," + msgspec.json.encode(extra)[1:] if extra else b"]}"
+    return ChunkedJson([*chunks, b"".join([*pending, end])])
 
 
-async def ease(document: dict[str, Any]) -> bytes:
+async def encode_document(document: dict[str, Any]) -> bytes:
     """A message, or what has one, in JSON."""
-    since = 0
-    for holder, name, text in list(_long_texts(document)):
+    since_yield = 0
+    for parent, name, text in list(_long_texts(document)):
         encoded = [b'"']
-        for start in range(0, len(text), PIECE):
-            encoded.append(msgspec.json.encode(text[start : start + PIECE])[1:-1])
-            since += len(encoded[-1])
-            if since >= PIECE:
-                since = 0
+        for start in range(0, len(text), CHUNK_SIZE):
+            encoded.append(msgspec.json.encode(text[start : start + CHUNK_SIZE])[1:-1])
+            since_yield += len(encoded[-1])
+            if since_yield >= CHUNK_SIZE:
+                since_yield = 0
                 await asyncio.sleep(0)
-        holder[name] = msgspec.Raw(b"".join([*encoded, b'"']))
+        parent[name] = msgspec.Raw(b"".join([*encoded, b'"']))
     return msgspec.json.encode(document)
 
 
 def _long_texts(document: dict[str, Any]) -> Iterator[tuple[dict[str, Any], str, str]]:
     """Where texts stand that are encoded by themselves."""
     for name, value in document.items():
-        if type(value) is str and len(value) >= LONG:
+        if type(value) is str and len(value) >= LONG_TEXT:
             yield document, name, value
         elif type(value) is dict:
             yield from _long_texts(value)

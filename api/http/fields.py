@@ -9,7 +9,7 @@ import msgspec
 from trimaran.storage.limits import ROUTING_CHARACTERS_MAX
 
 
-def said(description: str = "", **schema: Any) -> msgspec.Meta:
+def describe(description: str = "", **schema: Any) -> msgspec.Meta:
     """Describe a field, and add keywords of JSON Schema. Nothing is checked by it: the handler says better what is
     wrong."""
     return msgspec.Meta(description=description or None, extra_json_schema=schema)
@@ -18,7 +18,7 @@ def said(description: str = "", **schema: Any) -> msgspec.Meta:
 def text(bytes_max: int, description: str = "", *, least: int = 1) -> msgspec.Meta:
     """Describe a text that `check_text` checks."""
     size = f"At most {bytes_max} bytes in UTF-8."
-    return said(f"{description} {size}".strip(), minLength=least, maxLength=bytes_max)
+    return describe(f"{description} {size}".strip(), minLength=least, maxLength=bytes_max)
 
 
 def ref(name: str) -> dict[str, str]:
@@ -28,9 +28,9 @@ def ref(name: str) -> dict[str, str]:
 
 Id = Annotated[int, msgspec.Meta(ge=1)]
 Count = Annotated[int, msgspec.Meta(ge=0)]
-Time = Annotated[str, said(format="date-time")]
-Duplicate = Annotated[bool, said("true: it was sent before; else this is missing.")]
-QueueName = Annotated[str, said(pattern=r"^[A-Za-z0-9_-]{1,80}(\.fifo)?$")]
-TopicName = Annotated[str, said(pattern=r"^[A-Za-z0-9_-]+(\.fifo)?$", maxLength=256)]
-RoutingKey = Annotated[str, said(maxLength=ROUTING_CHARACTERS_MAX)]
-Filter = Annotated[dict[str, Any] | None, said("In the language of docs/use/filters.md; null: everything.")]
+Time = Annotated[str, describe(format="date-time")]
+Duplicate = Annotated[bool, describe("true: it was sent before; else this is missing.")]
+QueueName = Annotated[str, describe(pattern=r"^[A-Za-z0-9_-]{1,80}(\.fifo)?$")]
+TopicName = Annotated[str, describe(pattern=r"^[A-Za-z0-9_-]+(\.fifo)?$", maxLength=256)]
+RoutingKey = Annotated[str, describe(maxLength=ROUTING_CHARACTERS_MAX)]
+Filter = Annotated[dict[str, Any] | None, describe("In the language of docs/use/filters.md; null: everything.")]

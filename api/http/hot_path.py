@@ -18,8 +18,8 @@ from aiohttp import web
 from aiohttp.helpers import rfc822_formatted_time
 from aiohttp.http_parser import RawRequestMessage
 
-from trimaran.api.http.memory_budget import UNCOUNTED_BYTES, Hold
-from trimaran.api.http.request import ANSWER_HEADERS
+from trimaran.api.http.memory_budget import UNCOUNTED_BYTES, Reservation
+from trimaran.api.http.request import RESPONSE_HEADERS
 
 SHORTCUTS_MAX = 4096
 """Shortcuts that are kept: some 3 KiB each."""
@@ -37,7 +37,7 @@ class Shortcut(Protocol):
 
     message: RawRequestMessage
     route: str
-    party: str
+    account: str
     """The access key that has the bytes under way; empty: there is none."""
     status: int
     media_type: str
@@ -46,7 +46,7 @@ class Shortcut(Protocol):
     def is_current(self) -> bool:
         """Whether the head still means that: access keys and quotas change."""
 
-    def serve(self, key: str, body: bytes, hold: Hold) -> Awaitable[object]:
+    def serve(self, key: str, body: bytes, reservation: Reservation) -> Awaitable[object]:
         """Do what a request asks for, and return the answer's document. Raises as handlers do.
 
         key: its Idempotency-Key; empty: it has none.
@@ -106,7 +106,7 @@ def is_exactly(data: bytes, request: web.BaseRequest) -> bool:
     return data.startswith(head) and len(data) - len(head) == (request.content_length or 0) and _is_plain(message)
 
 
-def whole_answer(shortcut: Shortcut, body: bytes) -> bytes:
+def raw_response(shortcut: Shortcut, body: bytes) -> bytes:
     """Put the head before a small answer, for somebody who keeps the connection."""
     return b"%b%d\r\n\r\n%b" % (_head(shortcut.status, shortcut.media_type, rfc822_formatted_time()), len(body), body)
 
@@ -114,7 +114,7 @@ def whole_answer(shortcut: Shortcut, body: bytes) -> bytes:
 @lru_cache(maxsize=16)
 def _head(status: int, media_type: str, date: str) -> bytes:
     lines = [f"HTTP/1.1 {status} {HTTPStatus(status).phrase}"]
-    lines += [f"{name}: {value}" for name, value in ANSWER_HEADERS[media_type].items()]
+    lines += [f"{name}: {value}" for name, value in RESPONSE_HEADERS[media_type].items()]
     return "\r\n".join((*lines, f"Date: {date}", "Content-Length: ")).encode()
 
 

@@ -25,23 +25,23 @@ UNCOUNTED_BYTES = 8 * 1024
 """Bytes that each connection may hold uncounted: most requests need no more, and connections have a limit."""
 SMALL_BYTES = 64 * 1024
 """Size of a small request: a receive, an ack, or a few messages."""
-SMALL_PART = 8
+SMALL_DIVISOR = 8
 """Small requests have an eighth of the budget for themselves."""
-UNREAD_PART = 4
+UNREAD_DIVISOR = 4
 """Unread bytes have a quarter: the first 256 KiB of each of so many bodies that begin at once. They are
 soon read or refused, so an address may have half of that."""
-SHARE_PART = 4
+SHARE_DIVISOR = 4
 """Of the other parts, a party has a quarter."""
-MEMORY_PART = 16
+MEMORY_DIVISOR = 16
 """The budget is a sixteenth of the memory: what is under way takes up to four times its size, as it came, decoded,
 encoded anew, and on its way; so all gateways of a node together stay below a quarter."""
-TRAFFIC_BYTES_MIN, TRAFFIC_BYTES_MAX = 128 * 1024 * 1024, 1024 * 1024 * 1024
+BUDGET_BYTES_MIN, BUDGET_BYTES_MAX = 128 * 1024 * 1024, 1024 * 1024 * 1024
 """Room for the largest requests of four parties; and more than any network needs."""
 
 
 def default_bytes(gateways: int) -> int:
     """The budget of each of a node's gateways, unless it is set."""
-    return max(TRAFFIC_BYTES_MIN, min(TRAFFIC_BYTES_MAX, _memory_bytes() // MEMORY_PART // gateways))
+    return max(BUDGET_BYTES_MIN, min(BUDGET_BYTES_MAX, _memory_bytes() // MEMORY_DIVISOR // gateways))
 
 
 def _memory_bytes() -> int:
@@ -68,38 +68,38 @@ def cgroup_limits(membership: Path, root: Path) -> list[int]:
     return limits
 
 
-class Pot:
+class Pool:
     """A part of the budget, and who holds how much of it."""
 
-    def __init__(self, most: int, share_part: int = SHARE_PART) -> None:
-        self.most, self.share = most, most // share_part
+    def __init__(self, limit: int, share_divisor: int = SHARE_DIVISOR) -> None:
+        self.limit, self.share = limit, limit // share_divisor
         self.held = 0
-        self.parties: dict[str, int] = {}
+        self.accounts: dict[str, int] = {}
 
-    def swap(self, party: str, before: int, after: int, *, must: bool = False) -> bool:
+    def swap(self, account: str, before: int, after: int, *, force: bool = False) -> bool:
         """The party holds `after` bytes instead of `before`, if there is room or it must be. Returns whether it does.
 
         Who holds nothing else may have more than a share: one request is never too large.
         """
-        held, own = self.held - before, self.parties.get(party, 0) - before
-        is_too_much = (held and held + after > self.most) or (own and own + after > self.share)
-        if after > before and is_too_much and not must:
+        held, own = self.held - before, self.accounts.get(account, 0) - before
+        is_too_much = (held and held + after > self.limit) or (own and own + after > self.share)
+        if after > before and is_too_much and not force:
             return False
         self.held = held + after
         if own + after:
-            self.parties[party] = own + after
+            self.accounts[account] = own + after
         else:
-            self.parties.pop(party, None)
+            self.accounts.pop(account, None)
         return True
 
 
-class Traffic:
+class MemoryBudget:
     """One gateway's budget of bytes under way. `unread` is what has come and nobody has looked at."""
 
     def __init__(self, bytes_max: int) -> None:
         self.bytes_max = bytes_max
-        self.small, self.unread = Pot(bytes_max // SMALL_PART), Pot(bytes_max // UNREAD_PART, 2)
-        self.large = Pot(bytes_max - self.small.most - self.unread.most)
+        self.small, self.unread = Pool(bytes_max // SMALL_DIVISOR), Pool(bytes_max // UNREAD_DIVISOR, 2)
+        self.large = Pool(bytes_max - self.small.limit - self.unread.limit)
 
     @property
     def held(self) -> int:
@@ -107,50 +107,50 @@ class Traffic:
         return self.small.held + self.unread.held + self.large.held
 
 
-class Hold:
-    """The share of a connection's current request: `size` bytes, in the name of `party`."""
+class Reservation:
+    """The share of a connection's current request: `size` bytes, in the name of `account`."""
 
-    __slots__ = ("_pot", "_traffic", "address", "party", "size")
+    __slots__ = ("_budget", "_pool", "account", "address", "size")
 
-    def __init__(self, traffic: Traffic, address: str) -> None:
-        self._traffic, self._pot, self.address, self.party = traffic, traffic.small, address, address
+    def __init__(self, budget: MemoryBudget, address: str) -> None:
+        self._budget, self._pool, self.address, self.account = budget, budget.small, address, address
         self.size = 0
 
-    def fits(self, size: int, *, must: bool = False) -> bool:
+    def resize(self, size: int, *, force: bool = False) -> bool:
         """Hold so much from now on, if there is room or it must be. Else all stays as it was."""
         if size <= UNCOUNTED_BYTES:
             size = 0
-        pot = self._traffic.small if size <= SMALL_BYTES else self._traffic.large
-        if pot is self._pot:
-            found = pot.swap(self.party, self.size, size, must=must)
+        pool = self._budget.small if size <= SMALL_BYTES else self._budget.large
+        if pool is self._pool:
+            found = pool.swap(self.account, self.size, size, force=force)
         else:
-            found = pot.swap(self.party, 0, size, must=must) and self._pot.swap(self.party, self.size, 0)
+            found = pool.swap(self.account, 0, size, force=force) and self._pool.swap(self.account, self.size, 0)
         if found:
-            self._pot, self.size = pot, size
+            self._pool, self.size = pool, size
         return found
 
     def claim(self, key_id: str) -> None:
         """Note that the request names this key. Until that is proven it has a share of its own."""
-        self.pass_to(f"{self.address} {key_id}")
+        self.transfer_to(f"{self.address} {key_id}")
 
-    def pass_to(self, party: str) -> None:
+    def transfer_to(self, account: str) -> None:
         """It has turned out whose it is."""
         if self.size:
-            self._pot.swap(self.party, self.size, 0)
-            self._pot.swap(party, 0, self.size, must=True)
-        self.party = party
+            self._pool.swap(self.account, self.size, 0)
+            self._pool.swap(account, 0, self.size, force=True)
+        self.account = account
 
     def end(self) -> None:
         """The request is answered. Whose the next one is, is not known."""
         if self.size:
-            self.fits(0)
-        self.party = self.address
+            self.resize(0)
+        self.account = self.address
 
     @property
-    def is_spent(self) -> bool:
+    def is_exhausted(self) -> bool:
         """Whether the party has its share already, or all do, so that an answer with messages may find no room."""
-        pot = self._traffic.large
-        return pot.held >= pot.share and (pot.parties.get(self.party, 0) >= pot.share or pot.held >= pot.most)
+        pool = self._budget.large
+        return pool.held >= pool.share and (pool.accounts.get(self.account, 0) >= pool.share or pool.held >= pool.limit)
 
     def refusal(self) -> Problem:
         """Make the refusal for when the budget is spent."""
@@ -159,7 +159,7 @@ class Hold:
             "busy",
             "The node has too much under way",
             "There is no room now for a request or an answer of this size.",
-            limit=self._traffic.bytes_max,
+            limit=self._budget.bytes_max,
             remedy="Send it again in a moment, read the answers to earlier requests, or ask for less at a time.",
             outcome="not_done",
         )
@@ -168,29 +168,29 @@ class Hold:
 class Holder(Protocol):
     """A connection."""
 
-    hold: Hold
+    reservation: Reservation
 
 
-def hold_of(request: web.BaseRequest) -> Hold:
+def reservation_of(request: web.BaseRequest) -> Reservation:
     """Return the share that the request's connection holds."""
-    return cast(Holder, request.protocol).hold
+    return cast(Holder, request.protocol).reservation
 
 
-def check_room(hold: Hold) -> None:
+def check_capacity(reservation: Reservation) -> None:
     """Refuse to fetch messages for a party that does not read those that it has got. Raises `Problem`."""
-    if hold.is_spent:
-        raise hold.refusal()
+    if reservation.is_exhausted:
+        raise reservation.refusal()
 
 
-def make_room(
-    hold: Hold, reply: Reply, client: ClusterClient | None = None, operation: Operation | None = None
+def reserve_for_reply(
+    reservation: Reservation, reply: Reply, client: ClusterClient | None = None, operation: Operation | None = None
 ) -> None:
     """Count messages that have come for an answer. Raises `Problem` if there is no room.
 
     Those that were leased are given back then by the client; but not under an idempotency key: whoever has it may ask
     again, and gets this very lease.
     """
-    if not hold.fits(hold.size + len(reply.block)):
+    if not reservation.resize(reservation.size + len(reply.block)):
         if client is not None and isinstance(operation, Receive):
             client.release_messages(operation, reply.outcome)
-        raise hold.refusal()
+        raise reservation.refusal()

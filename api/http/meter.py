@@ -31,7 +31,7 @@ class Meter:
         self._durations: dict[str, Histogram] = {}
         self._refusals: dict[str, int] = {}
 
-    def answered(self, route: str, status: int, seconds: float) -> None:
+    def record_request(self, route: str, status: int, seconds: float) -> None:
         """A request was answered; `route` is its method and its route."""
         statuses = self._requests.get(route)
         if statuses is None:
@@ -39,7 +39,7 @@ class Meter:
         statuses[status] = statuses.get(status, 0) + 1
         self._durations[route].observe(seconds)
 
-    def refused(self, problem: str) -> None:
+    def record_refusal(self, problem: str) -> None:
         """A request or a connection was refused, for a reason of this kind."""
         self._refusals[problem] = self._refusals.get(problem, 0) + 1
 
@@ -63,17 +63,17 @@ async def measure(
     request: web.Request, handler: Callable[[web.Request], Awaitable[_R]], name: Callable[[web.Request], str]
 ) -> _R:
     """Count the request, however it ends. `name`: says in the end what was asked for; such names are few."""
-    meter, begun_s, status = request.app[METER], time.monotonic(), ABANDONED
+    meter, started_s, status = request.app[METER], time.monotonic(), ABANDONED
     if time_slice.is_used_up():
         await time_slice.wait_for_next()
     try:
         response = await handler(request)
         status = response.status
         if status >= 400 and PROBLEM in response:
-            meter.refused(response[PROBLEM])
+            meter.record_refusal(response[PROBLEM])
         return response
     finally:
-        meter.answered(name(request), status, time.monotonic() - begun_s)
+        meter.record_request(name(request), status, time.monotonic() - started_s)
 
 
 def route_of(request: web.Request) -> str:

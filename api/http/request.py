@@ -18,9 +18,9 @@ import msgspec
 from aiohttp import web
 from multidict import CIMultiDict
 
-from trimaran.api.http.decoder import AT_ONCE_BYTES, BESIDE, takes_long
-from trimaran.api.http.encoder import Pieces
-from trimaran.api.http.memory_budget import TRAFFIC_BYTES_MIN, hold_of
+from trimaran.api.http.decoder import DECODER, INLINE_BYTES, is_slow_to_decode
+from trimaran.api.http.encoder import ChunkedJson
+from trimaran.api.http.memory_budget import BUDGET_BYTES_MIN, reservation_of
 from trimaran.api.http.negotiation import quality
 from trimaran.api.http.problem import SERVER, Problem, invalid, out_of_range, too_deep
 from trimaran.api.input.text import as_utf8
@@ -31,25 +31,25 @@ JSON, MSGPACK = "application/json", "application/msgpack"
 READ_METHODS = ("GET", "HEAD")
 APPLIED_INDEX, STALENESS_MS = "Trimaran-Applied-Index", "Trimaran-Staleness-Ms"
 """Headers of a local read: up to where the answering replica has applied the log, and how stale that may be."""
-ANSWER_HEADERS = {
+RESPONSE_HEADERS = {
     kind: CIMultiDict({"Content-Type": kind, "Cache-Control": "no-store", "Server": SERVER}) for kind in (JSON, MSGPACK)
 }
 _IDEMPOTENCY_KEY = re.compile(r"[!-~]{1,255}", re.ASCII)
 _LIMIT = re.compile(r"(?:<=|>=) (-?\d+)$")
 _PATH = re.compile(r"\$[^`]*")
 _SPACED_COLONS = (b" :", b"\t:", b"\n:", b"\r:")
-_SAID_BACK_MAX = 300
+_ECHO_CHARACTERS_MAX = 300
 """Characters of a client's own words that an answer repeats."""
 
 
-WISH_BYTES_MAX = AT_ONCE_BYTES
+REQUEST_BODY_BYTES_MAX = INLINE_BYTES
 """Bytes of a request that carries no messages: a thousand receipts take a third of it, the longest filter half."""
 
 
-class Wish(msgspec.Struct, forbid_unknown_fields=True):
+class RequestBody(msgspec.Struct, forbid_unknown_fields=True):
     """A request's body. A field left out is `UNSET` or has its default."""
 
-    wish_bytes_max: ClassVar[int] = WISH_BYTES_MAX
+    encoded_bytes_max: ClassVar[int] = REQUEST_BODY_BYTES_MAX
 
     def members(self) -> int:
         """How many members the JSON at least had: the nearer to the truth, the cheaper the search for duplicates."""
@@ -75,7 +75,7 @@ class HttpSettings:
     insecure_listen: bool = False
     seal_key: Path | None = None
     connections_per_address_max: int = 5_000
-    under_way_bytes_max: int = TRAFFIC_BYTES_MIN
+    under_way_bytes_max: int = BUDGET_BYTES_MIN
     gateway: str = "gateway-0"
     sqs_without_pauses: bool = False
     flow_file: Path | None = None
@@ -86,26 +86,26 @@ MESSAGE_ID_MAX = 2**53 - 1
 SETTINGS = web.AppKey("settings", HttpSettings)
 
 
-def queue_name(request: web.Request, what: str = "queue") -> str:
+def queue_name(request: web.Request, kind_name: str = "queue") -> str:
     """The queue in the path, or what else has names like queues. Raises `Problem`."""
-    name = request.match_info[what]
-    check_queue(name, what, what)
+    name = request.match_info[kind_name]
+    check_queue(name, kind_name, kind_name)
     return name
 
 
-def check_queue(name: str, field: str, what: str = "queue") -> None:
+def check_queue(name: str, field: str, kind_name: str = "queue") -> None:
     """Raises `Problem` for what cannot be a queue's name, or that of what else has names like queues."""
-    names, most = (TOPIC_NAME, 256) if what == "topic" else (QUEUE_NAME, 80)
+    names, limit = (TOPIC_NAME, 256) if kind_name == "topic" else (QUEUE_NAME, 80)
     if not names.fullmatch(name):
-        remedy = f"Use 1 to {most} of A-Z a-z 0-9 _ - and, if you like, .fifo at the end."
-        raise invalid(field, f"this is no name for a {what}", remedy, most)
+        remedy = f"Use 1 to {limit} of A-Z a-z 0-9 _ - and, if you like, .fifo at the end."
+        raise invalid(field, f"this is no name for a {kind_name}", remedy, limit)
 
 
-def path_number(request: web.Request, what: str, remedy: str) -> int:
+def path_number(request: web.Request, kind_name: str, remedy: str) -> int:
     """A message's id or a task's number in the path. Raises `Problem`."""
-    text = request.match_info[what]
+    text = request.match_info[kind_name]
     if not re.fullmatch(r"[0-9]{1,16}", text, re.ASCII) or not 1 <= int(text) <= MESSAGE_ID_MAX:
-        raise invalid(what, f"a number from 1 to {MESSAGE_ID_MAX} is needed", remedy, MESSAGE_ID_MAX)
+        raise invalid(kind_name, f"a number from 1 to {MESSAGE_ID_MAX} is needed", remedy, MESSAGE_ID_MAX)
     return int(text)
 
 
@@ -152,21 +152,21 @@ async def read_bytes(request: web.Request, bytes_max: int = OPERATION_BYTES_MAX)
         raise too_large(min(bytes_max, request.app[SETTINGS].request_bytes_max)) from None
 
 
-async def _read_within(request: web.Request, most: int) -> bytes:
+async def _read_within(request: web.Request, limit: int) -> bytes:
     """A body of which not all has come yet, if the gateway has room for it."""
-    hold, length = hold_of(request), request.content_length
+    reservation, length = reservation_of(request), request.content_length
     if length is not None:
-        if length > most:
-            raise too_large(most)
-        if not hold.fits(length):
-            raise hold.refusal()
+        if length > limit:
+            raise too_large(limit)
+        if not reservation.resize(length):
+            raise reservation.refusal()
     body = bytearray()
     while piece := await request.content.readany():
         body += piece
-        if len(body) > most:
-            raise too_large(most)
-        if length is None and not hold.fits(len(body)):
-            raise hold.refusal()
+        if len(body) > limit:
+            raise too_large(limit)
+        if length is None and not reservation.resize(len(body)):
+            raise reservation.refusal()
     request._read_bytes = bytes(body)  # where aiohttp keeps it
     return request._read_bytes
 
@@ -189,24 +189,25 @@ async def read(request: web.Request, kind: type[_W]) -> _W:
 
 async def read_either(request: web.Request, kind: type[_W], packed: type[_P]) -> _W | _P:
     """The request's body as a `kind`, in msgpack as a `packed`. Nothing at all is taken for {}. Raises `Problem`."""
-    data, form = await read_bytes(request, getattr(kind, "wish_bytes_max", WISH_BYTES_MAX)), media_type(request)
+    data = await read_bytes(request, getattr(kind, "encoded_bytes_max", REQUEST_BODY_BYTES_MAX))
+    form = media_type(request)
     if not data:
         return parse(data, kind)
     if form != JSON and form != MSGPACK:
         # Anything else is refused, not guessed: what a browser sends to a foreign site without asking is not JSON.
-        said = request.headers.get("Content-Type", "A body without a Content-Type")[:_SAID_BACK_MAX]
-        said = said.encode(errors="replace").decode()  # a header may be any bytes
-        raise _unreadable(f"{said} cannot be read.", f"Send {JSON} or {MSGPACK}.")
+        content_type = request.headers.get("Content-Type", "A body without a Content-Type")[:_ECHO_CHARACTERS_MAX]
+        content_type = content_type.encode(errors="replace").decode()  # a header may be any bytes
+        raise _unreadable(f"{content_type} cannot be read.", f"Send {JSON} or {MSGPACK}.")
     wanted = kind if form == JSON else packed
-    if len(data) <= AT_ONCE_BYTES:
+    if len(data) <= INLINE_BYTES:
         return parse(data, wanted, form)
-    if takes_long(data, in_json=form == JSON):
+    if is_slow_to_decode(data, in_json=form == JSON):
         name = f"{wanted.__module__}:{wanted.__qualname__}"
-        wish = await request.app[BESIDE].read(request, wanted, parse_as, data, name, form)
+        decoded = await request.app[DECODER].read(request, wanted, parse_as, data, name, form)
     else:
-        wish = parse(data, wanted, form)
+        decoded = parse(data, wanted, form)
     await asyncio.sleep(0)  # it took some time, and so will what follows
-    return wish
+    return decoded
 
 
 def parse_as(data: bytes, name: str, form: str) -> msgspec.Struct:
@@ -224,10 +225,10 @@ def parse(data: bytes, kind: type[_W], form: str = JSON) -> _W:
         return _decoded(data, kind, msgspec.msgpack)
     if not data.startswith(b'{"'):
         data = json_in_utf8(data)
-    wish = _decoded(data, kind, msgspec.json)
-    if data.count(b":") > 1 and _may_repeat_members(data, wish.members() if isinstance(wish, Wish) else 1):
+    decoded = _decoded(data, kind, msgspec.json)
+    if data.count(b":") > 1 and _may_repeat_members(data, decoded.members() if isinstance(decoded, RequestBody) else 1):
         _refuse_repeated_members(data)
-    return wish
+    return decoded
 
 
 def json_in_utf8(data: bytes) -> bytes:
@@ -240,7 +241,7 @@ def json_in_utf8(data: bytes) -> bytes:
 
 def prepare() -> None:
     """Make the decoders of all requests: it takes some ms for the larger ones, which the first to ask need not wait."""
-    kinds = [Wish]
+    kinds = [RequestBody]
     for kind in kinds:  # which grows meanwhile
         kinds += kind.__subclasses__()
         _decoder(kind, msgspec.json)
@@ -255,7 +256,7 @@ def _decoder(kind: type[msgspec.Struct], form: Any) -> Callable[[bytes], Any]:
 
 def _decoded(data: bytes, kind: type[_W], form: ModuleType) -> _W:
     try:
-        wish: _W = _decoder(kind, form)(data)
+        decoded: _W = _decoder(kind, form)(data)
     except msgspec.ValidationError as error:
         raise _malformed(error) from None
     except RecursionError:
@@ -264,7 +265,7 @@ def _decoded(data: bytes, kind: type[_W], form: ModuleType) -> _W:
         if form is msgspec.msgpack:
             raise invalid("$", "this is not msgpack", "Send one map.") from None
         raise invalid("$", "this is not JSON", "Send one JSON object in UTF-8, without lone surrogates.") from None
-    return wish
+    return decoded
 
 
 def _malformed(error: msgspec.ValidationError) -> Problem:
@@ -273,7 +274,7 @@ def _malformed(error: msgspec.ValidationError) -> Problem:
     remedy = "See /openapi.json for what is expected."
     if where.endswith(".body`") and message.startswith("Expected `str`"):
         remedy = "Give a text as body, or any JSON value as body_json."
-    return invalid(path[0] if path else "$", message[:_SAID_BACK_MAX], remedy, int(limit[1]) if limit else None)
+    return invalid(path[0] if path else "$", message[:_ECHO_CHARACTERS_MAX], remedy, int(limit[1]) if limit else None)
 
 
 def _may_repeat_members(data: bytes, members: int) -> bool:
@@ -302,7 +303,7 @@ def _refuse_repeated(members: list[tuple[str, Any]]) -> None:
     seen: set[str] = set()
     for name, _ in members:
         if name in seen:
-            raise invalid("$", f"the member {name[:_SAID_BACK_MAX]!r} stands twice", "Name each member once.")
+            raise invalid("$", f"the member {name[:_ECHO_CHARACTERS_MAX]!r} stands twice", "Name each member once.")
         seen.add(name)
 
 
@@ -345,7 +346,7 @@ class KeyScope:
 async def idempotency(request: web.Request, key: str, owner: str) -> tuple[bytes, bytes]:
     """Name and fingerprint of a request under this Idempotency-Key (`KeyScope`)."""
     scope, body = KeyScope(request), await read_bytes(request)
-    whole = await asyncio.to_thread(scope.fingerprint, body) if len(body) > AT_ONCE_BYTES else scope.fingerprint(body)
+    whole = await asyncio.to_thread(scope.fingerprint, body) if len(body) > INLINE_BYTES else scope.fingerprint(body)
     return scope.name(key, owner), whole
 
 
@@ -359,29 +360,29 @@ def wants_msgpack(request: web.Request) -> bool:
     return MSGPACK in accept or ("*/*" in accept and media_type(request) == MSGPACK)
 
 
-def answer_type(request: web.Request) -> str:
+def response_type(request: web.Request) -> str:
     """The media type in which the client wants its answer."""
     return MSGPACK if wants_msgpack(request) else JSON
 
 
-def encode(document: Any, form: str) -> bytes | Pieces:
+def encode(document: Any, form: str) -> bytes | ChunkedJson:
     """Encode the document of an answer, unless that was done in pieces."""
     if form == MSGPACK:
         return msgspec.msgpack.encode(document)
-    return document if type(document) is Pieces else msgspec.json.encode(document)
+    return document if type(document) is ChunkedJson else msgspec.json.encode(document)
 
 
-def answer(
+def respond(
     request: web.Request, document: Any, status: int = 200, headers: Mapping[str, str] | None = None
 ) -> web.Response:
     """`document` in the form the client wants, perhaps with further headers."""
-    form = answer_type(request)
-    response = web.Response(status=status, body=encode(document, form), headers=ANSWER_HEADERS[form])
+    form = response_type(request)
+    response = web.Response(status=status, body=encode(document, form), headers=RESPONSE_HEADERS[form])
     if headers:
         response.headers.update(headers)
     return response
 
 
-def answer_json(document: Any, status: int = 200) -> web.Response:
+def respond_json(document: Any, status: int = 200) -> web.Response:
     """`document` as JSON, whatever the client wants."""
-    return web.Response(status=status, body=encode(document, JSON), headers=ANSWER_HEADERS[JSON])
+    return web.Response(status=status, body=encode(document, JSON), headers=RESPONSE_HEADERS[JSON])

@@ -7,13 +7,13 @@ from typing import Annotated, Literal
 import msgspec
 from aiohttp import web
 
-from trimaran.api.access.authentication import KEYS
+from trimaran.api.access.key_cache import KEYS
 from trimaran.api.access.new_keys import new_id, new_secret
 from trimaran.api.access.rights import Right
 from trimaran.api.access.sealing import SealError
-from trimaran.api.http.fields import Time, said, text
+from trimaran.api.http.fields import Time, describe, text
 from trimaran.api.http.problem import SERVER, Problem, invalid
-from trimaran.api.http.request import Wish, answer, read
+from trimaran.api.http.request import RequestBody, read, respond
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.message_options import check_text
 from trimaran.api.native.submit import submit
@@ -32,12 +32,12 @@ Role = Literal["monitor", "viewer", "producer", "consumer", "manager", "admin"]
 
 
 Patterns = Annotated[
-    list[Annotated[str, said("A pattern of queue names; * matches any characters.")]],
+    list[Annotated[str, describe("A pattern of queue names; * matches any characters.")]],
     msgspec.Meta(min_length=1, max_length=ACCESS_PATTERNS_MAX),
 ]
 
 
-class KeyIn(Wish):
+class KeyIn(RequestBody):
     """An access key to create."""
 
     roles: Annotated[list[Role], msgspec.Meta(min_length=1)]
@@ -49,7 +49,7 @@ class KeyOut(msgspec.Struct):
     """An access key, without its secret."""
 
     id: str
-    roles: list[Annotated[str, said(enum=list(ROLES))]]
+    roles: list[Annotated[str, describe(enum=list(ROLES))]]
     queues: Patterns
     note: str
     created: Time
@@ -88,12 +88,12 @@ async def create_key(request: web.Request) -> web.Response:
     except SealError as error:
         remedy = "Give every node the same seal key: see docs/operate/access-keys.md."
         raise Problem(409, "no-seal-key", "This node cannot create access keys", f"{error}.", remedy=remedy) from error
-    return answer(request, CreatedKeyOut(**msgspec.structs.asdict(_key(outcome.key)), secret=secret), 201)
+    return respond(request, CreatedKeyOut(**msgspec.structs.asdict(_key(outcome.key)), secret=secret), 201)
 
 
 async def list_keys(request: web.Request) -> web.Response:
     """List access keys, without their secrets."""
-    return answer(request, KeysOut([_key(key) for key in await _keys(request)]))
+    return respond(request, KeysOut([_key(key) for key in await _keys(request)]))
 
 
 async def get_key(request: web.Request) -> web.Response:
@@ -101,7 +101,7 @@ async def get_key(request: web.Request) -> web.Response:
     key_id = _key_id(request)
     for key in await _keys(request):
         if key.id == key_id:
-            return answer(request, _key(key))
+            return respond(request, _key(key))
     title, remedy = "There is no such access key", "GET /v1/keys lists them."
     raise Problem(404, refusals.ACCESS_KEY_NOT_FOUND.replace("_", "-"), title, f"{title}.", remedy=remedy)
 

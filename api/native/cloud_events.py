@@ -19,8 +19,8 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
-from trimaran.api.http.decoder import AT_ONCE_BYTES, BESIDE
-from trimaran.api.http.fields import said
+from trimaran.api.http.decoder import DECODER, INLINE_BYTES
+from trimaran.api.http.fields import describe
 from trimaran.api.http.problem import invalid, too_deep
 from trimaran.api.http.request import json_in_utf8, media_type, read_bytes
 from trimaran.api.native.message_format import MessageIn, PackedMessageIn
@@ -36,7 +36,7 @@ _JSON = re.compile(r"(.*[/+])json", re.ASCII)
 _TEXT = re.compile(r"text/.*|(.*[/+])(json|xml)|application/(javascript|x-www-form-urlencoded)", re.ASCII)
 
 _T = TypeVar("_T")
-_Text = Annotated[str, said(minLength=1)]
+_Text = Annotated[str, describe(minLength=1)]
 
 
 class CloudEvent(msgspec.Struct):
@@ -49,7 +49,7 @@ class CloudEvent(msgspec.Struct):
     source: _Text
     type: _Text
     datacontenttype: str | UnsetType = UNSET
-    partitionkey: Annotated[str, said("The message's group.")] | UnsetType = UNSET
+    partitionkey: Annotated[str, describe("The message's group.")] | UnsetType = UNSET
     data: Any = UNSET
     data_base64: str | UnsetType = UNSET
 
@@ -70,9 +70,9 @@ async def read_events(request: web.Request) -> tuple[list[MessageIn | PackedMess
         return [await _binary(request)], "$"
     data, form = await read_bytes(request), media_type(request)
     place = "$" if form == EVENT else _PLACE
-    if len(data) <= AT_ONCE_BYTES:
+    if len(data) <= INLINE_BYTES:
         return structured(data, form), place
-    events = await request.app[BESIDE].read(request, list[PackedMessageIn], structured, data, form)
+    events = await request.app[DECODER].read(request, list[PackedMessageIn], structured, data, form)
     return list(events), place
 
 

@@ -7,7 +7,7 @@ from typing import Annotated, Any
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from trimaran.api.http.fields import Id, said
+from trimaran.api.http.fields import Id, describe
 from trimaran.api.http.problem import invalid, too_deep
 from trimaran.api.http.request import MSGPACK
 from trimaran.storage.filters.compiler import compile_filter
@@ -16,7 +16,7 @@ from trimaran.storage.filters.filter import FilterScope
 from trimaran.storage.limits import CONSUMER_FILTER_BYTES_MAX, FILTER_STEPS_MAX
 
 FilterIn = Annotated[
-    msgspec.Raw, said("Select only matching messages: see docs/use/filters.md.", type=["object", "null"])
+    msgspec.Raw, describe("Select only matching messages: see docs/use/filters.md.", type=["object", "null"])
 ]
 """A filter in a request, not yet decoded."""
 

@@ -13,9 +13,9 @@ from aiohttp import web
 from msgspec import UNSET, UnsetType
 
 from trimaran.api.access.rights import Right
-from trimaran.api.http.fields import said
+from trimaran.api.http.fields import describe
 from trimaran.api.http.problem import Problem, invalid
-from trimaran.api.http.request import SETTINGS, Wish, answer, read
+from trimaran.api.http.request import SETTINGS, RequestBody, read, respond
 from trimaran.api.input.addresses import NODE_NAME, Address, AddressError
 from trimaran.api.native.submit import CLIENT
 from trimaran.api.openapi.route import Route
@@ -40,10 +40,10 @@ _REFUSALS: dict[str, tuple[int, str, str]] = {
 }
 
 
-class MemberIn(Wish):
+class MemberIn(RequestBody):
     """The address at which the other nodes reach a member."""
 
-    address: Annotated[str, said("HOST:PORT of its raft port")]
+    address: Annotated[str, describe("HOST:PORT of its raft port")]
 
 
 class MemberOut(msgspec.Struct):
@@ -77,7 +77,7 @@ async def _change(
     except ChangeRefusedError as refused:
         status, title, remedy = _REFUSALS[refused.code]
         raise Problem(status, refused.code.replace("_", "-"), title, f"{refused.detail}.", remedy=remedy) from None
-    return answer(request, MemberOut(name, address or UNSET))
+    return respond(request, MemberOut(name, address or UNSET))
 
 
 async def add_member(request: web.Request) -> web.Response:

@@ -11,11 +11,11 @@ from typing import Annotated, Any, Literal, NotRequired, TypedDict, TypeVar
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from trimaran.api.http.fields import Count, Id, Time, said
+from trimaran.api.http.fields import Count, Id, Time, describe
 from trimaran.api.http.problem import invalid
-from trimaran.api.http.request import Wish
+from trimaran.api.http.request import RequestBody
 from trimaran.api.http.times import timestamp
-from trimaran.api.native.message_options import Hold, OptionsIn, OptionsOut, Priority, options_out
+from trimaran.api.native.message_options import OptionsIn, OptionsOut, Priority, Reservation, options_out
 from trimaran.cluster.runtime.time_slices import time_slice
 from trimaran.storage.block import StoredMessage
 from trimaran.storage.filters.fields import nesting, without_escapes
@@ -41,14 +41,14 @@ _PIECE_BYTES = 64 * 1024
 
 Attributes = Annotated[
     dict[str, str | int | float | bool],
-    said("Strings, numbers and booleans; bytes as base64 (bin in MessagePack).", maxProperties=ATTRIBUTES_MAX),
+    describe("Strings, numbers and booleans; bytes as base64 (bin in MessagePack).", maxProperties=ATTRIBUTES_MAX),
 ]
-_AttributeType = Annotated[str, said(pattern=f"^{TYPE.pattern}$", maxLength=TYPE_CHARACTERS_MAX)]
+_AttributeType = Annotated[str, describe(pattern=f"^{TYPE.pattern}$", maxLength=TYPE_CHARACTERS_MAX)]
 AttributeTypes = Annotated[
     dict[str, _AttributeType],
-    said("Types of the attributes that need one: Binary for base64 values, or a label such as Number.int."),
+    describe("Types of the attributes that need one: Binary for base64 values, or a label such as Number.int."),
 ]
-JsonValue = Annotated[msgspec.Raw, said("Any JSON value. Its text becomes the body. Not available in MessagePack.")]
+JsonValue = Annotated[msgspec.Raw, describe("Any JSON value. Its text becomes the body. Not available in MessagePack.")]
 State = Literal["ready", "leased", "delayed", "dead"]
 
 _BINARY_ONLY = encode_properties(Properties(binary=True))
@@ -90,10 +90,10 @@ class PackedMessageIn(OptionsIn):
     attribute_types: dict[str, str] | UnsetType = UNSET
 
 
-class _Change(Wish):
-    delay_ms: Hold | UnsetType = UNSET
+class _Change(RequestBody):
+    delay_ms: Reservation | UnsetType = UNSET
     at: Time | UnsetType = UNSET
-    ttl_ms: Hold | UnsetType = UNSET
+    ttl_ms: Reservation | UnsetType = UNSET
     priority: Priority | UnsetType = UNSET
 
 
@@ -141,7 +141,7 @@ class ListedOut(MessageOut):
     due: Time | None
     timestamp: Time
     last_delivered: NotRequired[Time]
-    consumer: NotRequired[Annotated[str, said("The consumer of the latest delivery.")]]
+    consumer: NotRequired[Annotated[str, describe("The consumer of the latest delivery.")]]
 
 
 def encode_message(message: MessageIn | PackedMessageIn, field: str, routing_key: str = "") -> tuple[bytes, bytes]:

@@ -11,9 +11,9 @@ from typing import Annotated, Any, TypedDict
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from trimaran.api.http.fields import Count, Id, Time, said, text
+from trimaran.api.http.fields import Count, Id, Time, describe, text
 from trimaran.api.http.problem import invalid
-from trimaran.api.http.request import Wish
+from trimaran.api.http.request import RequestBody
 from trimaran.api.http.times import read_time, timestamp
 from trimaran.storage.limits import (
     CONSUMER_BYTES_MAX,
@@ -26,7 +26,7 @@ from trimaran.storage.limits import (
 from trimaran.storage.operations.receive import MessageMetadata
 from trimaran.storage.options import Options, Run
 
-Hold = Annotated[int, msgspec.Meta(ge=0, le=HOLD_MS_MAX)]
+Reservation = Annotated[int, msgspec.Meta(ge=0, le=HOLD_MS_MAX)]
 TimeToLive = Annotated[int, msgspec.Meta(ge=1, le=HOLD_MS_MAX)]
 Priority = Annotated[int, msgspec.Meta(ge=0, le=PRIORITY_MAX)]
 Group = Annotated[str, text(GROUP_BYTES_MAX)]
@@ -35,10 +35,10 @@ DedupId = Annotated[str, text(DEDUP_BYTES_MAX)]
 Producer = Annotated[str, text(CONSUMER_BYTES_MAX, "The name of the sender.")]
 
 
-class OptionsIn(Wish):
+class OptionsIn(RequestBody):
     """Options of a message to send. `at` is an RFC 3339 time, and an alternative to `delay_ms`."""
 
-    delay_ms: Hold | UnsetType = UNSET
+    delay_ms: Reservation | UnsetType = UNSET
     at: Time | UnsetType = UNSET
     ttl_ms: TimeToLive | UnsetType = UNSET
     priority: Priority | UnsetType = UNSET
@@ -47,7 +47,8 @@ class OptionsIn(Wish):
     dedup_id: DedupId | UnsetType = UNSET
     producer: Producer | UnsetType = UNSET
     unique: (
-        Annotated[bool, said("Send nothing if a message with the same key is ready, delayed or leased.")] | UnsetType
+        Annotated[bool, describe("Send nothing if a message with the same key is ready, delayed or leased.")]
+        | UnsetType
     ) = UNSET
 
     def members(self) -> int:
@@ -59,8 +60,8 @@ class OptionsIn(Wish):
 class DeadOut(TypedDict):
     """Why a message was dead-lettered before it reached this queue."""
 
-    queue: Annotated[str, said("The queue that dead-lettered it.")]
-    message_id: Annotated[Id, said("Its id in that queue.")]
+    queue: Annotated[str, describe("The queue that dead-lettered it.")]
+    message_id: Annotated[Id, describe("Its id in that queue.")]
     reason: str
     attempts: Count
     consumer: str
@@ -78,10 +79,10 @@ class OptionsOut(TypedDict, total=False):
     priority: Priority
     expires: Time
     first_delivered: Time
-    schedule: Annotated[str, said("The schedule that sent it.")]
-    occurrence: Annotated[Time, said("The occurrence for which it was sent.")]
-    topic: Annotated[str, said("The topic to which it was published.")]
-    topic_message_id: Annotated[Id, said("Its id in that topic.")]
+    schedule: Annotated[str, describe("The schedule that sent it.")]
+    occurrence: Annotated[Time, describe("The occurrence for which it was sent.")]
+    topic: Annotated[str, describe("The topic to which it was published.")]
+    topic_message_id: Annotated[Id, describe("Its id in that topic.")]
     dead: DeadOut
 
 

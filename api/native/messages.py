@@ -12,19 +12,19 @@ from msgspec import UNSET, UnsetType
 
 from trimaran.api.access.authentication import GRANT
 from trimaran.api.access.rights import Grant, Right
-from trimaran.api.http.decoder import AT_ONCE_BYTES
+from trimaran.api.http.decoder import INLINE_BYTES
 from trimaran.api.http.drain import DRAIN
-from trimaran.api.http.encoder import ease, in_pieces
-from trimaran.api.http.fields import Count, Id, Time, said
+from trimaran.api.http.encoder import encode_document, encode_list
+from trimaran.api.http.fields import Count, Id, Time, describe
 from trimaran.api.http.legacy import LEGACY_REASONS
 from trimaran.api.http.problem import SERVER, FateOut, Problem, invalid, refused
 from trimaran.api.http.request import (
     MESSAGE_ID_MAX,
-    answer,
     integer,
     path_number,
     queue_name,
     read_either,
+    respond,
     wants_msgpack,
 )
 from trimaran.api.http.times import read_time, timestamp
@@ -61,11 +61,11 @@ class EventOut(msgspec.Struct):
     """An event in a message's history."""
 
     timestamp: Time
-    event: Annotated[str, said(enum=list(EVENTS))]
+    event: Annotated[str, describe(enum=list(EVENTS))]
     consumer: str | UnsetType = UNSET
-    queue: Annotated[str, said("The queue that it moved to or from.")] | UnsetType = UNSET
+    queue: Annotated[str, describe("The queue that it moved to or from.")] | UnsetType = UNSET
     reason: str | UnsetType = UNSET
-    message_id: Annotated[Id, said("Its id in that queue.")] | UnsetType = UNSET
+    message_id: Annotated[Id, describe("Its id in that queue.")] | UnsetType = UNSET
 
 
 class HistoryOut(msgspec.Struct):
@@ -73,9 +73,9 @@ class HistoryOut(msgspec.Struct):
 
     message_id: Id
     timestamp: Time
-    here: Annotated[bool, said("Whether the message is still in the queue.")]
+    here: Annotated[bool, describe("Whether the message is still in the queue.")]
     events: list[EventOut]
-    forgotten: Annotated[Count, said("The number of older events of this message's batch that were discarded.")]
+    forgotten: Annotated[Count, describe("The number of older events of this message's batch that were discarded.")]
     fate: FateOut | UnsetType = UNSET
 
 
@@ -83,9 +83,9 @@ class CompletionOut(msgspec.Struct):
     """A message's current or final state."""
 
     message_id: Id
-    state: Annotated[str, said(enum=["ready", "leased", "delayed", "dead", "gone"])]
-    reason: Annotated[str, said("Why it was dead-lettered.")] | UnsetType = UNSET
-    note: Annotated[str, said("The progress or result that its consumer attached.")] | UnsetType = UNSET
+    state: Annotated[str, describe(enum=["ready", "leased", "delayed", "dead", "gone"])]
+    reason: Annotated[str, describe("Why it was dead-lettered.")] | UnsetType = UNSET
+    note: Annotated[str, describe("The progress or result that its consumer attached.")] | UnsetType = UNSET
     fate: FateOut | UnsetType = UNSET
 
 
@@ -101,7 +101,7 @@ class ReasonsOut(msgspec.Struct):
     """All reasons why a message cannot be delivered now. If there are none, it is only waiting for its turn."""
 
     message_id: Id
-    state: Annotated[str, said(enum=["ready", "leased", "delayed", "dead"])]
+    state: Annotated[str, describe(enum=["ready", "leased", "delayed", "dead"])]
     reasons: list[ReasonOut]
 
 
@@ -120,9 +120,9 @@ async def list_messages(request: web.Request) -> web.Response:
     raw = wants_msgpack(request)
     found = zip(page.messages, messages_in(block, len(page.messages)), strict=True)
     messages = [listed_message(listed, stored, raw=raw) for listed, stored in found]
-    is_large = len(block) > AT_ONCE_BYTES and not raw
-    document = await in_pieces("messages", messages) if is_large else {"messages": messages}
-    return answer(request, document, headers=headers)
+    is_large = len(block) > INLINE_BYTES and not raw
+    document = await encode_list("messages", messages) if is_large else {"messages": messages}
+    return respond(request, document, headers=headers)
 
 
 def _given(params: ChangeIn | PackedChangeIn) -> dict[str, Any]:
@@ -141,9 +141,9 @@ async def get_message(request: web.Request) -> web.Response:
     )
     (stored,) = messages_in(block, 1)
     message = listed_message(page.messages[0], stored, raw=wants_msgpack(request))
-    if len(block) > AT_ONCE_BYTES and not wants_msgpack(request):
-        return answer(request, msgspec.Raw(await ease(message)), headers=headers)
-    return answer(request, message, headers=headers)
+    if len(block) > INLINE_BYTES and not wants_msgpack(request):
+        return respond(request, msgspec.Raw(await encode_document(message)), headers=headers)
+    return respond(request, message, headers=headers)
 
 
 async def change_message(request: web.Request) -> web.Response:
@@ -194,7 +194,7 @@ async def get_message_history(request: web.Request) -> web.Response:
     out = HistoryOut(message_id, timestamp(history.sent_ms), history.here, events, history.forgotten)
     if history.fate is not None:
         out.fate = fate_out(redact(history.fate, request[GRANT]))
-    return answer(request, out, headers=headers)
+    return respond(request, out, headers=headers)
 
 
 async def await_message(request: web.Request) -> web.Response:
@@ -215,7 +215,7 @@ async def await_message(request: web.Request) -> web.Response:
         out.note = found.note
     if found.fate is not None:
         out.fate = fate_out(redact(found.fate, request[GRANT]))
-    return answer(request, out)
+    return respond(request, out)
 
 
 def _not_found(request: web.Request) -> Callable[[Refused], Problem]:
@@ -242,7 +242,7 @@ async def explain_message(request: web.Request) -> web.Response:
         for reason in found.reasons
     ]
     reasons += [ReasonOut(LEGACY_REASONS[r.code], r.until, r.detail) for r in reasons if r.code in LEGACY_REASONS]
-    return answer(request, ReasonsOut(message_id, found.state, reasons), headers=headers)
+    return respond(request, ReasonsOut(message_id, found.state, reasons), headers=headers)
 
 
 _MESSAGE = "/v1/queues/{queue}/messages/{message_id}"

@@ -11,9 +11,9 @@ from aiohttp import web
 from msgspec import UNSET, UnsetType
 
 from trimaran.api.access.rights import Right
-from trimaran.api.http.fields import Duplicate, Id, RoutingKey, Time, said
+from trimaran.api.http.fields import Duplicate, Id, RoutingKey, Time, describe
 from trimaran.api.http.problem import BATCH_PLACE, Problem, invalid, refused
-from trimaran.api.http.request import answer, choice, path_number, queue_name, read_either, too_large
+from trimaran.api.http.request import choice, path_number, queue_name, read_either, respond, too_large
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.message_format import Batch, MessageIn, PackedMessageIn, encode_message
 from trimaran.api.native.message_options import read_runs
@@ -51,7 +51,7 @@ class PackedPublicationIn(PackedMessageIn):
 class PublishIn(PublicationIn):
     """One message, or a list of messages."""
 
-    wish_bytes_max = OPERATION_BYTES_MAX
+    encoded_bytes_max = OPERATION_BYTES_MAX
 
     messages: Batch[PublicationIn] | UnsetType = UNSET
 
@@ -73,14 +73,14 @@ class PlacedOut(msgspec.Struct):
 
     queue: str
     subscription: str
-    message_id: Annotated[Id, said("Its id in the queue.")]
+    message_id: Annotated[Id, describe("Its id in the queue.")]
     duplicate: Duplicate | UnsetType = UNSET
 
 
 class RoutedOut(msgspec.Struct):
     """A published message, and the queues that accepted it."""
 
-    message_id: Annotated[Id, said("Its id in the topic.")]
+    message_id: Annotated[Id, describe("Its id in the topic.")]
     timestamp: Time
     queues: list[PlacedOut]
     duplicate: Duplicate | UnsetType = UNSET
@@ -140,7 +140,7 @@ async def publish_messages(request: web.Request) -> web.Response:
     ]
     for position, original in originals_of(outcome).items():
         messages[position] = RoutedOut(original.message_id, timestamp(original.at_ms), messages[position].queues, True)
-    return answer(request, PublishedOut(messages), 201)
+    return respond(request, PublishedOut(messages), 201)
 
 
 async def _preview(request: web.Request, topic: str, samples: list[Sample]) -> web.Response:
@@ -155,7 +155,7 @@ async def _preview(request: web.Request, topic: str, samples: list[Sample]) -> w
             for each in verdicts
         ]
         messages.append(DryRunMessageOut([each.queue for each in verdicts if each.takes], subscriptions))
-    return answer(request, DryRunOut(True, messages))
+    return respond(request, DryRunOut(True, messages))
 
 
 async def get_routes(request: web.Request) -> web.Response:
@@ -164,7 +164,7 @@ async def get_routes(request: web.Request) -> web.Response:
     message_id = path_number(request, "message_id", "Use the message_id that the publish returned.")
     (found, _), headers = await query(request, GetRoutes(topic, message_id))
     queues = [each for one in found.routed for each in _placed([one], one.placed[0].first)]
-    return answer(request, RoutedOut(message_id, timestamp(found.at_ms), queues), headers=headers)
+    return respond(request, RoutedOut(message_id, timestamp(found.at_ms), queues), headers=headers)
 
 
 _Publications = Sequence[PublicationIn | PackedPublicationIn]

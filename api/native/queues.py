@@ -10,10 +10,10 @@ from aiohttp import web
 from msgspec import UNSET, UnsetType
 
 from trimaran.api.access.rights import Right
-from trimaran.api.http.fields import Count, Time, ref, said
+from trimaran.api.http.fields import Count, Time, describe, ref
 from trimaran.api.http.legacy import LEGACY
 from trimaran.api.http.problem import SERVER, Problem, invalid, out_of_range, refused
-from trimaran.api.http.request import MESSAGE_ID_MAX, answer, integer, queue_name, read
+from trimaran.api.http.request import MESSAGE_ID_MAX, integer, queue_name, read, respond
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.filters import FilterTimeoutOut, filter_timeout
 from trimaran.api.native.submit import query, submit
@@ -42,13 +42,19 @@ SomeSettings = msgspec.defstruct(
 """Any subset of a queue's settings."""
 SettingsChange = msgspec.defstruct(
     "SettingsChange",
-    [("instead_of", Annotated[SomeSettings, said("Fail unless the queue has these settings now.")] | UnsetType, UNSET)],
+    [
+        (
+            "instead_of",
+            Annotated[SomeSettings, describe("Fail unless the queue has these settings now.")] | UnsetType,
+            UNSET,
+        )
+    ],
     bases=(SomeSettings,),
     kw_only=True,
 )
 """The settings to change, and optionally the values that they must have now."""
 
-_Settings = Annotated[dict[str, Any], said(**ref("Settings"))]
+_Settings = Annotated[dict[str, Any], describe(**ref("Settings"))]
 
 
 class QueueFilterOut(msgspec.Struct, kw_only=True):
@@ -57,7 +63,7 @@ class QueueFilterOut(msgspec.Struct, kw_only=True):
     filter: dict[str, Any]
     filter_on: FilterScope
     last_used: Time
-    unindexed: Annotated[Count, said("An upper bound on the messages that the filter has not been applied to yet.")]
+    unindexed: Annotated[Count, describe("An upper bound on the messages that the filter has not been applied to yet.")]
     unsifted: Annotated[Count, LEGACY]
     given_up: FilterTimeoutOut | UnsetType = UNSET
 
@@ -70,10 +76,10 @@ class CountsOut(msgspec.Struct):
     acked: Count
     nacked: Count
     lease_ended: Count
-    expired: Annotated[Count, said("Reached the end of their lifetime.")]
-    given_up: Annotated[Count, said("Dead-lettered: moved to the dead-letter queue, or kept here as dead.")]
+    expired: Annotated[Count, describe("Reached the end of their lifetime.")]
+    given_up: Annotated[Count, describe("Dead-lettered: moved to the dead-letter queue, or kept here as dead.")]
     cancelled: Count
-    dropped: Annotated[Count, said("Evicted because the queue was full.")]
+    dropped: Annotated[Count, describe("Evicted because the queue was full.")]
     purged: Count
 
 
@@ -88,15 +94,15 @@ class QueueOut(msgspec.Struct, kw_only=True):
     delayed: Count
     bytes: Count
     dead: Count
-    backlog: Annotated[Count, said("The number of ready and leased messages.")]
+    backlog: Annotated[Count, describe("The number of ready and leased messages.")]
     oldest: Annotated[
-        Time | None, said("The time at which the longest-waiting message became ready; null if none is ready.")
+        Time | None, describe("The time at which the longest-waiting message became ready; null if none is ready.")
     ]
     counts: CountsOut
-    last_id: Annotated[Count, said("The id of the latest message; 0 if there has been none.")]
-    active: Annotated[str, said("The active consumer of a single_active queue.")] | UnsetType = UNSET
+    last_id: Annotated[Count, describe("The id of the latest message; 0 if there has been none.")]
+    active: Annotated[str, describe("The active consumer of a single_active queue.")] | UnsetType = UNSET
     filters: (
-        Annotated[list[QueueFilterOut], said("The consumers' filters. Omitted in lists of queues.")] | UnsetType
+        Annotated[list[QueueFilterOut], describe("The consumers' filters. Omitted in lists of queues.")] | UnsetType
     ) = UNSET
 
 
@@ -112,7 +118,7 @@ class QueuePutOut(msgspec.Struct):
     queue: str
     settings: _Settings
     changed: bool
-    warnings: Annotated[list[str], said("Settings that are valid, but probably a mistake.")] | UnsetType = UNSET
+    warnings: Annotated[list[str], describe("Settings that are valid, but probably a mistake.")] | UnsetType = UNSET
 
 
 class PurgedOut(msgspec.Struct):
@@ -131,7 +137,7 @@ async def put_queue(request: web.Request) -> web.Response:
     check_settings(name, settings)
     only_new = request.headers.get("If-None-Match") == "*"
     outcome = (await submit(request, PutQueue(name, settings, only_new=only_new))).outcome
-    return answer(request, _put_out(name, settings, outcome), 201 if outcome.created else 200)
+    return respond(request, _put_out(name, settings, outcome), 201 if outcome.created else 200)
 
 
 async def change_queue(request: web.Request) -> web.Response:
@@ -151,7 +157,7 @@ async def change_queue(request: web.Request) -> web.Response:
             if problem.slug != SETTINGS_CHANGED.replace("_", "-") or before != info.settings:
                 raise
             continue
-        return answer(request, _put_out(name, settings, outcome))
+        return respond(request, _put_out(name, settings, outcome))
     raise refused(Refused(SETTINGS_CHANGED))
 
 
@@ -188,13 +194,13 @@ async def list_queues(request: web.Request) -> web.Response:
     """List queues by name, with settings and counts."""
     limit = integer(request, "limit", 1000, 1, 1000)
     (outcome, _), headers = await query(request, ListQueues(request.query.get("after", ""), limit, oldest=True))
-    return answer(request, QueuesOut([_queue(info) for info in outcome.queues]), headers=headers)
+    return respond(request, QueuesOut([_queue(info) for info in outcome.queues]), headers=headers)
 
 
 async def get_queue(request: web.Request) -> web.Response:
     """Get a queue's settings and counts."""
     (outcome, _), headers = await query(request, GetQueue(queue_name(request)))
-    return answer(request, _queue(outcome), headers=headers)
+    return respond(request, _queue(outcome), headers=headers)
 
 
 async def delete_queue(request: web.Request) -> web.Response:
@@ -208,7 +214,7 @@ async def purge_queue(request: web.Request) -> web.Response:
     """Delete all messages in a queue."""
     last_id = integer(request, "last_id", 0, 0, MESSAGE_ID_MAX) if "last_id" in request.query else None
     outcome = (await submit(request, PurgeQueue(queue_name(request), last_id=last_id))).outcome
-    return answer(request, PurgedOut(outcome.count))
+    return respond(request, PurgedOut(outcome.count))
 
 
 def _queue(info: QueueInfo) -> QueueOut:

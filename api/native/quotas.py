@@ -11,7 +11,7 @@ from msgspec import UNSET, UnsetType
 from trimaran.api.access.rights import Right
 from trimaran.api.http.fields import Count
 from trimaran.api.http.problem import SERVER, invalid
-from trimaran.api.http.request import Wish, answer, read
+from trimaran.api.http.request import RequestBody, read, respond
 from trimaran.api.native.submit import submit
 from trimaran.api.openapi.route import KEY, Route, put_responses
 from trimaran.storage.operations.quotas import DeleteQuota, ListQuotas, PutQuota
@@ -22,7 +22,7 @@ LIMIT_MAX = 2**53 - 1
 _Limit = Annotated[int, msgspec.Meta(ge=0, le=LIMIT_MAX)]
 
 
-class QuotaIn(Wish, omit_defaults=True):
+class QuotaIn(RequestBody, omit_defaults=True):
     """A quota's limits. A limit that is 0 or omitted does not apply."""
 
     queues: _Limit = 0
@@ -67,7 +67,7 @@ class QuotasOut(msgspec.Struct):
 async def list_quotas(request: web.Request) -> web.Response:
     """List quotas and their usage."""
     outcome = (await submit(request, ListQuotas())).outcome
-    return answer(request, QuotasOut([_quota(*each) for each in zip(outcome.quotas, outcome.used, strict=True)]))
+    return respond(request, QuotasOut([_quota(*each) for each in zip(outcome.quotas, outcome.used, strict=True)]))
 
 
 async def put_quota(request: web.Request) -> web.Response:
@@ -77,7 +77,7 @@ async def put_quota(request: web.Request) -> web.Response:
     if not any(limits.values()):
         raise invalid("$", "a quota needs at least one limit", f"Give one of {', '.join(limits)}, or delete the quota.")
     outcome = (await submit(request, PutQuota(Quota(pattern, **limits)))).outcome
-    return answer(request, QuotaPutOut(pattern, params), 201 if outcome.created else 200)
+    return respond(request, QuotaPutOut(pattern, params), 201 if outcome.created else 200)
 
 
 async def delete_quota(request: web.Request) -> web.Response:

@@ -114,7 +114,7 @@ def _claims(pairs: Iterable[tuple[int, int]]) -> list[Claim]:
     return claims
 
 
-def in_pieces(claims: list[Claim], messages_max: int) -> Iterator[list[Claim]]:
+def encode_list(claims: list[Claim], messages_max: int) -> Iterator[list[Claim]]:
     """Split claims, in order, into lists of at most `messages_max` messages."""
     pairs = ((claim.message_id + at, claim.token) for claim in claims for at in range(claim.count))
     while piece := list(islice(pairs, messages_max)):

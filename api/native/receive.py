@@ -11,13 +11,13 @@ from aiohttp import web
 from msgspec import UNSET, UnsetType
 
 from trimaran.api.access.rights import Right
-from trimaran.api.http.decoder import AT_ONCE_BYTES
+from trimaran.api.http.decoder import INLINE_BYTES
 from trimaran.api.http.drain import DRAIN
-from trimaran.api.http.encoder import in_pieces
-from trimaran.api.http.fields import Id, Time, said, text
+from trimaran.api.http.encoder import encode_list
+from trimaran.api.http.fields import Id, Time, describe, text
 from trimaran.api.http.legacy import LEGACY
-from trimaran.api.http.memory_budget import Hold, check_room, hold_of
-from trimaran.api.http.request import Wish, answer, media_type, queue_name, read, wants_msgpack
+from trimaran.api.http.memory_budget import Reservation, check_capacity, reservation_of
+from trimaran.api.http.request import RequestBody, media_type, queue_name, read, respond, wants_msgpack
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.filters import FilterIn, FilterTimeoutOut, filter_timeout, read_consumer_filter
 from trimaran.api.native.message_format import MessageOut, decode_message, unquote_json
@@ -34,7 +34,7 @@ from trimaran.storage.operations.receive import Receive, Received
 Consumer = Annotated[str, text(CONSUMER_BYTES_MAX, least=0)]
 
 
-class ReceiveIn(Wish):
+class ReceiveIn(RequestBody):
     """A request for messages."""
 
     max: Annotated[int, msgspec.Meta(ge=1, le=BATCH_MESSAGES_MAX)] = 1
@@ -46,7 +46,7 @@ class ReceiveIn(Wish):
     filter: FilterIn | UnsetType = UNSET
     filter_on: FilterScope = "attributes"
     body_json: Annotated[
-        bool, said("Return bodies that are valid JSON as values, in `body_json`. Not available in MessagePack.")
+        bool, describe("Return bodies that are valid JSON as values, in `body_json`. Not available in MessagePack.")
     ] = False
 
 
@@ -63,7 +63,9 @@ class ReceivedOut(TypedDict):
     """The received messages, in delivery order. The list is empty if none became available in time."""
 
     messages: list[DeliveredOut]
-    indexing: NotRequired[Annotated[bool, said("The filter has not been applied to all messages yet. Receive again.")]]
+    indexing: NotRequired[
+        Annotated[bool, describe("The filter has not been applied to all messages yet. Receive again.")]
+    ]
     sifting: NotRequired[Annotated[bool, LEGACY]]
     given_up: NotRequired[FilterTimeoutOut]
 
@@ -74,7 +76,7 @@ async def receive_messages(request: web.Request) -> web.Response:
     poll = partial(
         request.config_dict[DRAIN].poll, receive_of(name, params, media_type(request)), partial(submit, request)
     )
-    return answer(request, await receive(poll, params, hold_of(request), raw=wants_msgpack(request)))
+    return respond(request, await receive(poll, params, reservation_of(request), raw=wants_msgpack(request)))
 
 
 def receive_of(queue: str, params: ReceiveIn, form: str) -> Receive:
@@ -87,13 +89,13 @@ def receive_of(queue: str, params: ReceiveIn, form: str) -> Receive:
 
 
 async def receive(
-    poll: Callable[[], Awaitable[Reply[Received]]], params: ReceiveIn, hold: Hold, *, raw: bool
+    poll: Callable[[], Awaitable[Reply[Received]]], params: ReceiveIn, reservation: Reservation, *, raw: bool
 ) -> object:
     """Poll for messages if the memory budget allows it, and return the response document.
 
     `raw`: the response format supports bytes.
     """
-    check_room(hold)
+    check_capacity(reservation)
     outcome, block = await poll()
     messages = delivered(outcome, block, raw=raw) if outcome.deliveries else []
     if params.body_json and not raw:
@@ -101,8 +103,8 @@ async def receive(
     about: dict[str, Any] = {"indexing": True, "sifting": True} if outcome.indexing else {}
     if outcome.timed_out_id:
         about["given_up"] = filter_timeout(outcome.timed_out_id)
-    if len(block) > AT_ONCE_BYTES and not raw:
-        return await in_pieces("messages", messages, about)
+    if len(block) > INLINE_BYTES and not raw:
+        return await encode_list("messages", messages, about)
     return {"messages": messages, **about}
 
 

@@ -12,18 +12,19 @@ from msgspec import UNSET, UnsetType
 
 from trimaran.api.access.audit import CHANGE
 from trimaran.api.access.rights import Right
-from trimaran.api.http.fields import Count, Id, Time, ref, said
-from trimaran.api.http.problem import REFUSALS, Problem, invalid, out_of_range, refused
+from trimaran.api.http.fields import Count, Id, Time, describe, ref
+from trimaran.api.http.problem import Problem, invalid, out_of_range, refused
+from trimaran.api.http.refusal_table import REFUSALS
 from trimaran.api.http.request import (
     MESSAGE_ID_MAX,
-    Wish,
-    answer,
+    RequestBody,
     choice,
     integer,
     media_type,
     path_number,
     queue_name,
     read_either,
+    respond,
 )
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.filters import read_filter
@@ -55,18 +56,18 @@ GROUPS_MAX = 1000
 _FILTERS_ON: dict[str, FilterScope] = {"dead": "attributes", "attributes": "attributes", "body": "body"}
 
 
-_Filter = Annotated[msgspec.Raw, said(type="object")]
+_Filter = Annotated[msgspec.Raw, describe(type="object")]
 _Dead = Annotated[
-    msgspec.Raw, said("A filter on queue, reason, attempts, consumer, sent_ms, given_up_ms.", type="object")
+    msgspec.Raw, describe("A filter on queue, reason, attempts, consumer, sent_ms, given_up_ms.", type="object")
 ]
 _LastId = Annotated[
     int,
     msgspec.Meta(ge=0, le=MESSAGE_ID_MAX),
-    said("The highest id to move. Use the `after` of a dry run to exclude messages that arrived since."),
+    describe("The highest id to move. Use the `after` of a dry run to exclude messages that arrived since."),
 ]
 
 
-class DeadFilterIn(Wish):
+class DeadFilterIn(RequestBody):
     """Filters for dead letters (docs/use/filters.md): on the circumstances of their failure, on their attributes, and
     on their bodies. All given filters must match.
     """
@@ -76,7 +77,7 @@ class DeadFilterIn(Wish):
     body: _Filter | UnsetType = UNSET
 
 
-class UndoIn(Wish):
+class UndoIn(RequestBody):
     """A rate limit for moving messages back."""
 
     rate: Rate | None = None
@@ -85,10 +86,10 @@ class UndoIn(Wish):
 class RedriveIn(UndoIn):
     """The dead letters to move, and their destination."""
 
-    to: Annotated[str | None, said("The destination. By default each message returns to its source queue.")] = None
+    to: Annotated[str | None, describe("The destination. By default each message returns to its source queue.")] = None
     filter: DeadFilterIn | None = None
-    dry_run: Annotated[bool, said("Count the messages that would be moved, and move nothing.")] = False
-    after: Annotated[int, said("Continue an incomplete dry run after this id.", minimum=0)] = 0
+    dry_run: Annotated[bool, describe("Count the messages that would be moved, and move nothing.")] = False
+    after: Annotated[int, describe("Continue an incomplete dry run after this id.", minimum=0)] = 0
     last_id: _LastId | None = None
 
 
@@ -113,18 +114,20 @@ class RedriveOut(msgspec.Struct, kw_only=True):
 
     task: Id
     queue: str
-    state: Annotated[str, said(enum=["running", "done", "cancelled", "stopped"])]
-    messages: Annotated[Count, said("Messages in the queue at the start. For an undo, the messages that were moved.")]
-    looked: Annotated[Count, said("Messages scanned so far.")]
+    state: Annotated[str, describe(enum=["running", "done", "cancelled", "stopped"])]
+    messages: Annotated[
+        Count, describe("Messages in the queue at the start. For an undo, the messages that were moved.")
+    ]
+    looked: Annotated[Count, describe("Messages scanned so far.")]
     moved: Count
-    held: Annotated[Count, said("Matching messages that were skipped because they were leased.")]
+    held: Annotated[Count, describe("Matching messages that were skipped because they were leased.")]
     started: Time
     ended: Time | UnsetType = UNSET
     undoes: Id | UnsetType = UNSET
     to: str | UnsetType | None = UNSET
     filter: dict[str, Any] | UnsetType = UNSET
     destinations: dict[str, Count] | UnsetType = UNSET
-    rate: Annotated[dict[str, int], said(**ref("Rate"))] | UnsetType = UNSET
+    rate: Annotated[dict[str, int], describe(**ref("Rate"))] | UnsetType = UNSET
     cause: CauseOut | UnsetType = UNSET
 
 
@@ -161,7 +164,7 @@ class DeadLettersOut(msgspec.Struct):
     """Groups of dead letters, largest first."""
 
     groups: list[DeadGroupOut]
-    complete: Annotated[bool, said("If false, request again with `after`, and add up the counts.")]
+    complete: Annotated[bool, describe("If false, request again with `after`, and add up the counts.")]
     after: Count
 
 
@@ -265,7 +268,7 @@ async def start_redrive(request: web.Request) -> web.Response:
         raise invalid("$.after", "is only valid in a dry run", "Omit it, or set dry_run.")
     start = StartRedrive(queue, params.to or "", wanted, rate, last_id=params.last_id)
     started = (await submit(request, start, as_problem=_problem)).outcome
-    return answer(request, _task(started), 201)
+    return respond(request, _task(started), 201)
 
 
 async def _preview(request: web.Request, wanted: PreviewRedrive) -> web.Response:
@@ -280,7 +283,7 @@ async def _preview(request: web.Request, wanted: PreviewRedrive) -> web.Response
         if complete:
             break
         wanted = msgspec.structs.replace(wanted, after=after)
-    return answer(request, PreviewOut(True, looked, held, dict(sorted(destinations.items())), complete, after))
+    return respond(request, PreviewOut(True, looked, held, dict(sorted(destinations.items())), complete, after))
 
 
 async def retry_dead_letter(request: web.Request) -> web.Response:
@@ -306,19 +309,19 @@ def _retry_problem(refusal: Refused) -> Problem:
 async def list_redrives(request: web.Request) -> web.Response:
     """List a queue's latest redrive tasks, newest first."""
     (found, _), headers = await query(request, ListRedrives(queue_name(request)))
-    return answer(request, RedrivesOut([_task(task) for task in found.tasks]), headers=headers)
+    return respond(request, RedrivesOut([_task(task) for task in found.tasks]), headers=headers)
 
 
 async def get_redrive(request: web.Request) -> web.Response:
     """Get a redrive task's progress or result."""
     (task, _), headers = await query(request, GetRedrive(queue_name(request), _task_number(request)))
-    return answer(request, _task(task), headers=headers)
+    return respond(request, _task(task), headers=headers)
 
 
 async def cancel_redrive(request: web.Request) -> web.Response:
     """Cancel a redrive task. Messages that it has moved stay moved."""
     task = (await submit(request, CancelRedrive(queue_name(request), _task_number(request)))).outcome
-    return answer(request, _task(task))
+    return respond(request, _task(task))
 
 
 async def undo_redrive(request: web.Request) -> web.Response:
@@ -326,7 +329,7 @@ async def undo_redrive(request: web.Request) -> web.Response:
     queue, number = queue_name(request), _task_number(request)
     rate = _checked_rate((await read_either(request, UndoIn, UndoIn)).rate)
     task = (await submit(request, StartRedrive(queue, rate=rate, undo=number), as_problem=_problem)).outcome
-    return answer(request, _task(task), 201)
+    return respond(request, _task(task), 201)
 
 
 async def group_dead_letters(request: web.Request) -> web.Response:
@@ -344,7 +347,7 @@ async def group_dead_letters(request: web.Request) -> web.Response:
         if complete or len(groups) >= GROUPS_MAX:
             break
     by_count = sorted(groups.values(), key=lambda group: (-group.count, group.first_id))
-    return answer(request, DeadLettersOut([_group(group) for group in by_count], complete, after), headers=headers)
+    return respond(request, DeadLettersOut([_group(group) for group in by_count], complete, after), headers=headers)
 
 
 _TASKS = "/v1/queues/{queue}/redrive"

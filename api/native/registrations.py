@@ -9,9 +9,9 @@ from aiohttp import web
 from msgspec import UNSET, UnsetType
 
 from trimaran.api.access.rights import Right
-from trimaran.api.http.fields import Count, Time, said, text
+from trimaran.api.http.fields import Count, Time, describe, text
 from trimaran.api.http.problem import SERVER, invalid
-from trimaran.api.http.request import Wish, answer, integer, read
+from trimaran.api.http.request import RequestBody, integer, read, respond
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.message_options import check_text
 from trimaran.api.native.submit import query, submit
@@ -27,10 +27,10 @@ from trimaran.storage.operations.registrations import (
 )
 
 _Text = Annotated[str, text(REGISTRATION_TEXT_BYTES_MAX, least=0)]
-_Waiting = Annotated[Count, said("For a consumer, the number of its receives that are waiting now.")]
+_Waiting = Annotated[Count, describe("For a consumer, the number of its receives that are waiting now.")]
 
 
-class RegistrationIn(Wish):
+class RegistrationIn(RequestBody):
     """A producer or consumer to register. Name and type are free text."""
 
     name: _Text = ""
@@ -46,7 +46,7 @@ class RegistrationOut(msgspec.Struct):
     registered: Time
     seen: Annotated[
         Time | None,
-        said("The time of its latest send or delivery, to the minute; null if there has been none."),
+        describe("The time of its latest send or delivery, to the minute; null if there has been none."),
     ]
     waiting: _Waiting | UnsetType = UNSET
 
@@ -113,7 +113,7 @@ def _put(kind: Kind) -> Handler:
         outcome = (
             await submit(request, PutRegistration(kind, registration_id, params.name or registration_id, params.type))
         ).outcome
-        return answer(request, RegistrationPutOut(registration_id, outcome.changed), 201 if outcome.created else 200)
+        return respond(request, RegistrationPutOut(registration_id, outcome.changed), 201 if outcome.created else 200)
 
     return _named(put, f"put_{kind}", f"Register a {kind}")
 
@@ -122,7 +122,7 @@ def _list(kind: Kind) -> Handler:
     async def list_(request: web.Request) -> web.Response:
         limit = integer(request, "limit", 1000, 1, 1000)
         (found, _), headers = await query(request, ListRegistrations(kind, request.query.get("after", ""), limit))
-        return answer(request, _MANY[kind](_registrations(found, kind)), headers=headers)
+        return respond(request, _MANY[kind](_registrations(found, kind)), headers=headers)
 
     return _named(list_, f"list_{kind}s", f"List {kind}s")
 
@@ -130,7 +130,7 @@ def _list(kind: Kind) -> Handler:
 def _get(kind: Kind) -> Handler:
     async def get(request: web.Request) -> web.Response:
         (found, _), headers = await query(request, GetRegistration(kind, _id(request, kind)))
-        return answer(request, _registrations(found, kind)[0], headers=headers)
+        return respond(request, _registrations(found, kind)[0], headers=headers)
 
     return _named(get, f"get_{kind}", f"Get a {kind} and the time it was last seen")
 

@@ -10,10 +10,11 @@ from aiohttp import web
 from msgspec import UNSET, UnsetType
 
 from trimaran.api.access.rights import Right
-from trimaran.api.http.encoder import in_pieces
-from trimaran.api.http.fields import Count, Id, QueueName, RoutingKey, Time, TopicName, said
-from trimaran.api.http.problem import REFUSALS, SERVER, invalid, out_of_range
-from trimaran.api.http.request import Wish, answer, integer, read, read_either, wants_msgpack
+from trimaran.api.http.encoder import encode_list
+from trimaran.api.http.fields import Count, Id, QueueName, RoutingKey, Time, TopicName, describe
+from trimaran.api.http.problem import SERVER, invalid, out_of_range
+from trimaran.api.http.refusal_table import REFUSALS
+from trimaran.api.http.request import RequestBody, integer, read, read_either, respond, wants_msgpack
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.message_format import MessageIn, PackedMessageIn, decode_message, encode_message
 from trimaran.api.native.message_options import read_runs
@@ -48,15 +49,15 @@ NEXT_OCCURRENCES = 5
 _LIMITS = {"cron": CRON_CHARACTERS_MAX, "time_zone": TIME_ZONE_CHARACTERS_MAX}
 
 
-_RoutingKey = Annotated[RoutingKey, said("Only with a topic.")]
-_Cron = Annotated[str, said("Five fields, or six with seconds in front.", maxLength=CRON_CHARACTERS_MAX)]
-_Interval = Annotated[int, said(minimum=SCHEDULE_EVERY_MS_MIN, maximum=SCHEDULE_EVERY_MS_MAX)]
-_TimeZone = Annotated[str, said("An IANA time zone for the cron expression. Defaults to UTC.")]
+_RoutingKey = Annotated[RoutingKey, describe("Only with a topic.")]
+_Cron = Annotated[str, describe("Five fields, or six with seconds in front.", maxLength=CRON_CHARACTERS_MAX)]
+_Interval = Annotated[int, describe(minimum=SCHEDULE_EVERY_MS_MIN, maximum=SCHEDULE_EVERY_MS_MAX)]
+_TimeZone = Annotated[str, describe("An IANA time zone for the cron expression. Defaults to UTC.")]
 _Overlap = Literal["allow", "skip"]
 _CatchUp = Literal["none", "one", "all"]
 
 
-class _Plan(Wish):
+class _Plan(RequestBody):
     """A schedule's timing and destination."""
 
     queue: QueueName | UnsetType = UNSET
@@ -73,7 +74,7 @@ class _Plan(Wish):
 class ScheduleIn(_Plan):
     """A schedule, and the message that it sends."""
 
-    wish_bytes_max = OPERATION_BYTES_MAX
+    encoded_bytes_max = OPERATION_BYTES_MAX
     message: MessageIn | UnsetType = UNSET
 
 
@@ -83,7 +84,7 @@ class PackedScheduleIn(_Plan):
     message: PackedMessageIn | UnsetType = UNSET
 
 
-class PauseIn(Wish):
+class PauseIn(RequestBody):
     """Whether a schedule is paused."""
 
     paused: bool
@@ -122,18 +123,18 @@ class ScheduleOut(TypedDict):
     queue: NotRequired[str]
     topic: NotRequired[str]
     routing_key: NotRequired[_RoutingKey]
-    message: Annotated[dict[str, Any], said("The message, in the form that a PUT accepts.")]
+    message: Annotated[dict[str, Any], describe("The message, in the form that a PUT accepts.")]
     overlap: _Overlap
     catch_up: _CatchUp
     paused: bool
     created: Time
-    next: Annotated[list[Time], said("The next occurrences; empty while paused.")]
+    next: Annotated[list[Time], describe("The next occurrences; empty while paused.")]
     sent: Count
-    skipped: Annotated[Count, said("Occurrences skipped because the previous message was still in the queue.")]
+    skipped: Annotated[Count, describe("Occurrences skipped because the previous message was still in the queue.")]
     changed: NotRequired[Time]
     last: NotRequired[LastOut]
     last_skipped: NotRequired[Time]
-    last_missed: NotRequired[Annotated[Time, said("The start of the latest run of missed occurrences.")]]
+    last_missed: NotRequired[Annotated[Time, describe("The start of the latest run of missed occurrences.")]]
     last_error: NotRequired[ErrorOut]
 
 
@@ -294,7 +295,7 @@ async def put_schedule(request: web.Request) -> web.Response:
     put = (await submit(request, PutSchedule(name, plan))).outcome
     schedule = Schedule(name, plan, 0, 0, next_ms=put.next_ms, after_ms=put.after_ms)
     out = SchedulePutOut(name, put.changed, _times(schedule, NEXT_OCCURRENCES))
-    return answer(request, out, 201 if put.created else 200)
+    return respond(request, out, 201 if put.created else 200)
 
 
 async def list_schedules(request: web.Request) -> web.Response:
@@ -303,14 +304,14 @@ async def list_schedules(request: web.Request) -> web.Response:
     (found, _), headers = await query(request, ListSchedules(request.query.get("after", ""), limit))
     raw = wants_msgpack(request)
     schedules = [_schedule(schedule, 1, raw=raw) for schedule in found.schedules]
-    page = {"schedules": schedules} if raw else await in_pieces("schedules", schedules)
-    return answer(request, page, headers=headers)
+    page = {"schedules": schedules} if raw else await encode_list("schedules", schedules)
+    return respond(request, page, headers=headers)
 
 
 async def get_schedule(request: web.Request) -> web.Response:
     """Get a schedule's settings and status."""
     (found, _), headers = await query(request, GetSchedule(_name(request)))
-    return answer(request, _schedule(found.schedule, NEXT_OCCURRENCES, raw=wants_msgpack(request)), headers=headers)
+    return respond(request, _schedule(found.schedule, NEXT_OCCURRENCES, raw=wants_msgpack(request)), headers=headers)
 
 
 async def pause_schedule(request: web.Request) -> web.Response:

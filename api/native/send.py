@@ -12,7 +12,7 @@ from msgspec import UNSET, UnsetType
 from trimaran.api.access.rights import Right
 from trimaran.api.http.fields import Duplicate, Id, Time
 from trimaran.api.http.problem import BATCH_PLACE, invalid, refused
-from trimaran.api.http.request import answer, queue_name, read_either, too_large
+from trimaran.api.http.request import queue_name, read_either, respond, too_large
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.cloud_events import EVENT_TYPES, is_event, read_events
 from trimaran.api.native.message_format import Batch, MessageIn, PackedMessageIn, encode_message
@@ -35,7 +35,7 @@ options.
 class SendIn(MessageIn):
     """One message, or a list of messages."""
 
-    wish_bytes_max = OPERATION_BYTES_MAX
+    encoded_bytes_max = OPERATION_BYTES_MAX
     messages: Batch[MessageIn] | UnsetType = UNSET
 
     def members(self) -> int:
@@ -73,7 +73,7 @@ async def send_messages(request: web.Request) -> web.Response:
         batch, place = await read_events(request)
     else:
         batch, place = batch_of(await read_either(request, SendIn, PackedSendIn))
-    return answer(request, await send(partial(submit, request), name, batch, place, trace_of(request)), 201)
+    return respond(request, await send(partial(submit, request), name, batch, place, trace_of(request)), 201)
 
 
 async def send(

@@ -11,15 +11,15 @@ from aiohttp import web
 from msgspec import UNSET, UnsetType
 
 from trimaran.api.access.rights import Right
-from trimaran.api.http.fields import said, text
+from trimaran.api.http.fields import describe, text
 from trimaran.api.http.problem import invalid
-from trimaran.api.http.request import Wish, answer, idempotency_key, queue_name, read
-from trimaran.api.native.message_options import Hold, check_text
+from trimaran.api.http.request import RequestBody, idempotency_key, queue_name, read, respond
+from trimaran.api.native.message_options import Reservation, check_text
 from trimaran.api.native.receipts import (
     Lease,
     ParsedReceipts,
     Receipts,
-    in_pieces,
+    encode_list,
     read_receipt,
     read_receipts,
     stale_pairs,
@@ -42,11 +42,11 @@ CLAIMS_PER_OPERATION = ENTRY_COST_MAX
 Reason = Annotated[str, text(REASON_BYTES_MAX, least=0)]
 Notes = Annotated[
     dict[str, Annotated[str, text(NOTE_BYTES_MAX, least=0)]],
-    said("Progress reports or results to attach to the messages, by receipt."),
+    describe("Progress reports or results to attach to the messages, by receipt."),
 ]
 
 
-class AckIn(Wish):
+class AckIn(RequestBody):
     """Messages to ack."""
 
     receipts: Receipts
@@ -57,17 +57,17 @@ class AckIn(Wish):
         return 1 + bool(self.notes) + len(self.notes)
 
 
-class NackIn(Wish):
+class NackIn(RequestBody):
     """Messages to nack."""
 
     receipts: Receipts
-    delay_ms: Hold | UnsetType = UNSET
+    delay_ms: Reservation | UnsetType = UNSET
     reason: Reason = ""
-    failed: Annotated[bool, said("If false, the delivery does not count as an attempt.")] = True
-    give_up: Annotated[bool, said("Dead-letter the messages now, even if attempts remain.")] = False
+    failed: Annotated[bool, describe("If false, the delivery does not count as an attempt.")] = True
+    give_up: Annotated[bool, describe("Dead-letter the messages now, even if attempts remain.")] = False
 
 
-class ExtendIn(Wish):
+class ExtendIn(RequestBody):
     """Messages whose leases to extend."""
 
     receipts: Receipts
@@ -99,7 +99,7 @@ async def ack_messages(request: web.Request) -> web.Response:
     """Ack messages, which removes them from the queue."""
     name, params = queue_name(request), await read(request, AckIn)
     idempotency_key(request)  # validate the header even if no operation is submitted
-    return answer(request, await ack(partial(submit, request), name, params, request.config_dict[CLIENT]))
+    return respond(request, await ack(partial(submit, request), name, params, request.config_dict[CLIENT]))
 
 
 async def ack(submit_operation: Submit, queue: str, params: AckIn, client: ClusterClient) -> ResultsOut:
@@ -166,7 +166,7 @@ async def _settle(
     parsed = read_receipts(receipts)
     idempotency_key(request)  # validate the header even if no operation is submitted
     stale = await settle(partial(submit, request), parsed.claims, operation, request.config_dict[CLIENT])
-    return answer(request, _results(receipts, parsed, stale, done))
+    return respond(request, _results(receipts, parsed, stale, done))
 
 
 def _results(receipts: list[str], parsed: ParsedReceipts, stale: set[tuple[int, int]], done: _Done) -> ResultsOut:
@@ -200,7 +200,7 @@ async def settle(
 def _pieces(whole: Ack | Nack | Extend, client: ClusterClient) -> list[Ack | Nack | Extend]:
     replace = msgspec.structs.replace
     if isinstance(whole, Nack):
-        return [replace(whole, claims=claims) for claims in in_pieces(whole.claims, NACKS_PER_OPERATION)]
+        return [replace(whole, claims=claims) for claims in encode_list(whole.claims, NACKS_PER_OPERATION)]
     if len(whole.claims) <= SPANS_MAX:
         return [whole]
     # Pieces are remembered by number under an Idempotency-Key, so all gateways must split a request identically.

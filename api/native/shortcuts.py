@@ -14,9 +14,9 @@ from multidict import CIMultiDict, CIMultiDictProxy
 
 from trimaran.api.access.authentication import GRANT
 from trimaran.api.http.drain import DRAIN
-from trimaran.api.http.memory_budget import Hold
+from trimaran.api.http.memory_budget import Reservation
 from trimaran.api.http.meter import route_of
-from trimaran.api.http.request import JSON, MSGPACK, KeyScope, answer_type, media_type, parse, queue_name
+from trimaran.api.http.request import JSON, MSGPACK, KeyScope, media_type, parse, queue_name, response_type
 from trimaran.api.native import receive, send, settle
 from trimaran.api.native.submit import CLIENT, Submit, Submitter
 from trimaran.api.native.tracing import TRACEPARENT
@@ -32,38 +32,38 @@ class _Shortcut:
     def __init__(self, request: web.Request) -> None:
         # Drop the headers: a response does not need them, and a hundred short ones would take 25 KiB.
         self.message = request._message._replace(headers=_NO_HEADERS, raw_headers=())
-        self.route, self.media_type = route_of(request), answer_type(request)
+        self.route, self.media_type = route_of(request), response_type(request)
         self._queue, self._form, self._submitter = queue_name(request), media_type(request), Submitter(request)
         self._client, self._drain, self._scope = request.app[CLIENT], request.app[DRAIN], KeyScope(request)
-        self._access_index, self.party = request[GRANT].access_index, request[GRANT].owner
+        self._access_index, self.account = request[GRANT].access_index, request[GRANT].owner
 
     def is_current(self) -> bool:
         return self._client.access_index() == self._access_index
 
-    def _submit(self, key: str, body: bytes, hold: Hold) -> Submit:
-        return partial(self._submitter.submit, hold, (self._scope, key, body) if key else None)
+    def _submit(self, key: str, body: bytes, reservation: Reservation) -> Submit:
+        return partial(self._submitter.submit, reservation, (self._scope, key, body) if key else None)
 
 
 class _Send(_Shortcut):
     status = 201
 
-    def serve(self, key: str, body: bytes, hold: Hold) -> Awaitable[object]:
+    def serve(self, key: str, body: bytes, reservation: Reservation) -> Awaitable[object]:
         params = parse(body, send.SendIn) if self._form == JSON else parse(body, send.PackedSendIn, MSGPACK)
-        return send.send(self._submit(key, body, hold), self._queue, *send.batch_of(params))
+        return send.send(self._submit(key, body, reservation), self._queue, *send.batch_of(params))
 
 
 class _Receive(_Shortcut):
-    def serve(self, key: str, body: bytes, hold: Hold) -> Awaitable[object]:
+    def serve(self, key: str, body: bytes, reservation: Reservation) -> Awaitable[object]:
         params = parse(body, receive.ReceiveIn, self._form)
         operation = receive.receive_of(self._queue, params, self._form)
-        poll = partial(self._drain.poll, operation, self._submit(key, body, hold))
-        return receive.receive(poll, params, hold, raw=self.media_type == MSGPACK)
+        poll = partial(self._drain.poll, operation, self._submit(key, body, reservation))
+        return receive.receive(poll, params, reservation, raw=self.media_type == MSGPACK)
 
 
 class _Ack(_Shortcut):
-    def serve(self, key: str, body: bytes, hold: Hold) -> Awaitable[object]:
+    def serve(self, key: str, body: bytes, reservation: Reservation) -> Awaitable[object]:
         params = parse(body, settle.AckIn, self._form)
-        return settle.ack(self._submit(key, body, hold), self._queue, params, self._client)
+        return settle.ack(self._submit(key, body, reservation), self._queue, params, self._client)
 
 
 _KINDS: dict[object, type[_Send | _Receive | _Ack]] = {

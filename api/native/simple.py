@@ -9,10 +9,18 @@ import msgspec
 from aiohttp import web
 
 from trimaran.api.access.rights import Right
-from trimaran.api.http.encoder import in_pieces
+from trimaran.api.http.encoder import encode_list
 from trimaran.api.http.fields import Id, Time
 from trimaran.api.http.problem import Problem
-from trimaran.api.http.request import MESSAGE_ID_MAX, Wish, answer, idempotency_key, integer, read, wants_msgpack
+from trimaran.api.http.request import (
+    MESSAGE_ID_MAX,
+    RequestBody,
+    idempotency_key,
+    integer,
+    read,
+    respond,
+    wants_msgpack,
+)
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.message_format import decode_message
 from trimaran.api.native.receipts import new_token, read_receipts
@@ -35,14 +43,14 @@ from trimaran.storage.settings import QueueSettings
 QUEUE = "default"
 
 
-class SimpleMessage(Wish):
+class SimpleMessage(RequestBody):
     """A message to send to the queue `default`."""
 
-    wish_bytes_max = OPERATION_BYTES_MAX
+    encoded_bytes_max = OPERATION_BYTES_MAX
     message: str
 
 
-class SimpleAck(Wish):
+class SimpleAck(RequestBody):
     """A message to ack."""
 
     receipt: str
@@ -100,7 +108,7 @@ async def send_to_default(request: web.Request) -> web.Response:
     text = (await read(request, SimpleMessage)).message
     block = encode_block([(text.encode(), b"")])
     sent = (await _on_default(request, Send(QUEUE, 1), block)).outcome
-    return answer(request, SimpleSent(sent.message_id, timestamp(sent.at_ms)), 201)
+    return respond(request, SimpleSent(sent.message_id, timestamp(sent.at_ms)), 201)
 
 
 async def receive_from_default(request: web.Request) -> web.Response:
@@ -108,9 +116,9 @@ async def receive_from_default(request: web.Request) -> web.Response:
     outcome, block = await _on_default(request, Receive(QUEUE, 1, 0, new_token()))
     found = delivered(outcome, block, raw=False)
     if not found:
-        return answer(request, {})
+        return respond(request, {})
     message = found[0]
-    return answer(request, {**_simple_form(message), "receipt": message["receipt"]})
+    return respond(request, {**_simple_form(message), "receipt": message["receipt"]})
 
 
 async def list_default(request: web.Request) -> web.Response:
@@ -123,7 +131,9 @@ async def list_default(request: web.Request) -> web.Response:
         _simple_form({"message_id": m.message_id, **decode_message(p, raw=False), "timestamp": timestamp(m.sent_ms)})
         for m, p in found
     ]
-    return answer(request, {"messages": messages} if wants_msgpack(request) else await in_pieces("messages", messages))
+    return respond(
+        request, {"messages": messages} if wants_msgpack(request) else await encode_list("messages", messages)
+    )
 
 
 async def ack_to_default(request: web.Request) -> web.Response:
@@ -132,7 +142,7 @@ async def ack_to_default(request: web.Request) -> web.Response:
     claims = read_receipts([text]).claims
     idempotency_key(request)  # validate the header even if no operation is submitted
     stale = await settle(partial(submit, request), claims, lambda piece: Ack(QUEUE, piece), request.config_dict[CLIENT])
-    return answer(request, SimpleAcked(text, "stale" if stale else "acked" if claims else "invalid"))
+    return respond(request, SimpleAcked(text, "stale" if stale else "acked" if claims else "invalid"))
 
 
 def _simple_form(message: dict[str, Any]) -> dict[str, Any]:

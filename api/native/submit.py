@@ -10,10 +10,11 @@ from typing import Protocol
 import msgspec
 from aiohttp import web
 
-from trimaran.api.access.authentication import GRANT, KEYS, admitted, granted, revoked
+from trimaran.api.access.authentication import GRANT, authorize, authorize_grant, revoked
+from trimaran.api.access.key_cache import KEYS
 from trimaran.api.access.rights import Grant
-from trimaran.api.http.decoder import AT_ONCE_BYTES
-from trimaran.api.http.memory_budget import UNCOUNTED_BYTES, Hold, hold_of, make_room
+from trimaran.api.http.decoder import INLINE_BYTES
+from trimaran.api.http.memory_budget import UNCOUNTED_BYTES, Reservation, reservation_of, reserve_for_reply
 from trimaran.api.http.problem import Problem, refused
 from trimaran.api.http.request import (
     APPLIED_INDEX,
@@ -64,7 +65,7 @@ class Submitter:
 
     def submit(
         self,
-        hold: Hold,
+        reservation: Reservation,
         keyed: tuple[KeyScope, str, bytes] | None,
         operation: Returns[OutcomeT],
         block: bytes = b"",
@@ -76,7 +77,7 @@ class Submitter:
 
         `keyed` is the request's Idempotency-Key as (scope, key, request body), or None if it has none.
         """
-        operation = granted(_counted(self._grant) if piece else self._grant, operation)
+        operation = authorize_grant(_counted(self._grant) if piece else self._grant, operation)
         old = None
         if keyed is not None:
             (scope, key, body), owner = keyed, self._grant.owner
@@ -84,11 +85,11 @@ class Submitter:
             operation = _keyed(operation, scope.name(_key_of(key, piece), owner), fingerprint, owner)
             if self._client.has_old_idempotency_keys and not piece:
                 old = scope.name(key, ""), fingerprint
-        return self.execute(hold, operation, block, as_problem, old)
+        return self.execute(reservation, operation, block, as_problem, old)
 
     async def execute(
         self,
-        hold: Hold,
+        reservation: Reservation,
         operation: Returns[OutcomeT],
         block: bytes,
         as_problem: Callable[[Refused], Problem],
@@ -105,10 +106,10 @@ class Submitter:
         reply = await self._client.submit(operation, block, timeout_ms=self._timeout_ms)
         if type(reply.outcome) is Refused:
             raise as_problem(reply.outcome)
-        if self._grant.key is not None and await self._keys.withhold(self._grant, operation, reply.outcome):
+        if self._grant.key is not None and await self._keys.withhold_if_revoked(self._grant, operation, reply.outcome):
             raise revoked()
         if len(reply.block) > UNCOUNTED_BYTES:
-            make_room(hold, reply, self._client, operation)
+            reserve_for_reply(reservation, reply, self._client, operation)
         return reply  # type: ignore[return-value]  # not a refusal: see above
 
 
@@ -129,7 +130,7 @@ async def submit(
     """
     if piece:
         request[GRANT] = _counted(request[GRANT])
-    operation = admitted(request, operation)
+    operation = authorize(request, operation)
     key = idempotency_key(request) if keyed and not is_query(operation) else None
     old = None
     if key is not None:
@@ -140,9 +141,9 @@ async def submit(
         operation = _keyed(operation, key_digest, fingerprint, owner)
         if request.config_dict[CLIENT].has_old_idempotency_keys and not piece:
             old = KeyScope(request).name(key, ""), fingerprint
-    if len(block) > AT_ONCE_BYTES:
+    if len(block) > INLINE_BYTES:
         await asyncio.sleep(0)  # yield between building a large block and copying it into the frame
-    return await Submitter(request).execute(hold_of(request), operation, block, as_problem, old)
+    return await Submitter(request).execute(reservation_of(request), operation, block, as_problem, old)
 
 
 def _counted(grant: Grant) -> Grant:
@@ -190,7 +191,7 @@ async def query(
         problem.headers = headers
         raise problem
     reply = Reply(response.outcome, memoryview(response.block))
-    make_room(hold_of(request), reply)
+    reserve_for_reply(reservation_of(request), reply)
     return reply, headers
 
 
@@ -198,7 +199,7 @@ async def read_local(
     request: web.Request, operation: Returns[OutcomeT], timeout_ms: int | None = None
 ) -> LocalReadResponse[OutcomeT | Refused]:
     """Run a query on this node's replica, which may be stale. Raises `Problem` and `ClusterError`."""
-    return await continue_local_read(request, admitted(request, operation, here=True), timeout_ms)
+    return await continue_local_read(request, authorize(request, operation, local=True), timeout_ms)
 
 
 async def continue_local_read(

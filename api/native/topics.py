@@ -10,9 +10,18 @@ from aiohttp import web
 from msgspec import UNSET, UnsetType
 
 from trimaran.api.access.rights import Right
-from trimaran.api.http.fields import Count, QueueName, RoutingKey, Time, said
+from trimaran.api.http.fields import Count, QueueName, RoutingKey, Time, describe
 from trimaran.api.http.problem import SERVER, invalid, refused
-from trimaran.api.http.request import Wish, answer, check_queue, integer, media_type, queue_name, read, read_either
+from trimaran.api.http.request import (
+    RequestBody,
+    check_queue,
+    integer,
+    media_type,
+    queue_name,
+    read,
+    read_either,
+    respond,
+)
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.filters import FilterIn, read_filter
 from trimaran.api.native.submit import query, submit
@@ -35,18 +44,20 @@ from trimaran.storage.operations.topics import (
     TopicInfo,
 )
 
-_DeadLetterQueue = Annotated[QueueName | None, said("Takes the messages that the queue rejects.")]
-_DedupScope = Annotated[Literal["topic", "group"], said("Where a FIFO topic compares dedup ids. Defaults to topic.")]
+_DeadLetterQueue = Annotated[QueueName | None, describe("Takes the messages that the queue rejects.")]
+_DedupScope = Annotated[
+    Literal["topic", "group"], describe("Where a FIFO topic compares dedup ids. Defaults to topic.")
+]
 
 
-class TopicIn(Wish):
+class TopicIn(RequestBody):
     """A topic to create."""
 
     fifo: bool = False
     dedup_scope: _DedupScope | UnsetType = UNSET
 
 
-class SubscriptionIn(Wish):
+class SubscriptionIn(RequestBody):
     """A subscription, which sends a topic's messages to a queue if they match its pattern and filter."""
 
     queue: QueueName
@@ -71,8 +82,8 @@ class TopicOut(msgspec.Struct):
     fifo: bool
     created: Time
     subscriptions: Count
-    published: Annotated[Count, said("The number of published messages, which is also the latest id.")]
-    labels: Annotated[dict[str, str], said("The topic's SNS attributes and tags.")] | UnsetType = UNSET
+    published: Annotated[Count, describe("The number of published messages, which is also the latest id.")]
+    labels: Annotated[dict[str, str], describe("The topic's SNS attributes and tags.")] | UnsetType = UNSET
 
 
 class TopicsOut(msgspec.Struct):
@@ -101,7 +112,7 @@ class SubscriptionOut(_Subscribed, kw_only=True):
     """A subscription."""
 
     created: Time
-    queue_exists: Annotated[bool, said("If false, nothing is delivered until the queue is created.")]
+    queue_exists: Annotated[bool, describe("If false, nothing is delivered until the queue is created.")]
 
 
 class SubscriptionsOut(msgspec.Struct):
@@ -146,20 +157,20 @@ async def put_topic(request: web.Request) -> web.Response:
             raise invalid("$.dedup_scope", "only a fifo topic deduplicates", "Set fifo as well, or omit dedup_scope.")
         labels[SCOPE_LABEL] = GROUP_SCOPE if params.dedup_scope == "group" else ""
     outcome = (await submit(request, PutTopic(topic, params.fifo, labels))).outcome
-    return answer(request, TopicPutOut(topic, params.fifo, outcome.changed), 201 if outcome.created else 200)
+    return respond(request, TopicPutOut(topic, params.fifo, outcome.changed), 201 if outcome.created else 200)
 
 
 async def list_topics(request: web.Request) -> web.Response:
     """List topics by name."""
     limit = integer(request, "limit", 1000, 1, 1000)
     (found, _), headers = await query(request, ListTopics(request.query.get("after", ""), limit))
-    return answer(request, TopicsOut([_topic(topic) for topic in found.topics]), headers=headers)
+    return respond(request, TopicsOut([_topic(topic) for topic in found.topics]), headers=headers)
 
 
 async def get_topic(request: web.Request) -> web.Response:
     """Get a topic."""
     (found, _), headers = await query(request, GetTopic(queue_name(request, "topic")))
-    return answer(request, _topic(found), headers=headers)
+    return respond(request, _topic(found), headers=headers)
 
 
 async def delete_topic(request: web.Request) -> web.Response:
@@ -193,7 +204,7 @@ async def put_subscription(request: web.Request) -> web.Response:
         dead_letter_queue=dead_letter_queue,
         changed=outcome.changed,
     )
-    return answer(request, out, 201 if outcome.created else 200)
+    return respond(request, out, 201 if outcome.created else 200)
 
 
 async def list_subscriptions(request: web.Request) -> web.Response:
@@ -202,7 +213,7 @@ async def list_subscriptions(request: web.Request) -> web.Response:
     operation = ListSubscriptions(queue_name(request, "topic"), request.query.get("after", ""), limit)
     (found, _), headers = await query(request, operation)
     out = SubscriptionsOut([_subscription(subscription) for subscription in found.subscriptions])
-    return answer(request, out, headers=headers)
+    return respond(request, out, headers=headers)
 
 
 async def get_subscription(request: web.Request) -> web.Response:
@@ -213,7 +224,7 @@ async def get_subscription(request: web.Request) -> web.Response:
         problem = refused(Refused(refusals.SUBSCRIPTION_NOT_FOUND))
         problem.headers = headers
         raise problem
-    return answer(request, _subscription(found.subscriptions[0]), headers=headers)
+    return respond(request, _subscription(found.subscriptions[0]), headers=headers)
 
 
 async def delete_subscription(request: web.Request) -> web.Response:

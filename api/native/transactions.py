@@ -15,7 +15,7 @@ from msgspec import UNSET
 from trimaran.api.access.rights import Right
 from trimaran.api.http.fields import Count, QueueName
 from trimaran.api.http.problem import BATCH_PLACE, Problem, invalid, refused
-from trimaran.api.http.request import Wish, answer, check_queue, read_either, too_large
+from trimaran.api.http.request import RequestBody, check_queue, read_either, respond, too_large
 from trimaran.api.native.message_format import Batch, MessageIn, PackedMessageIn
 from trimaran.api.native.receipts import read_receipts, stale_pairs
 from trimaran.api.native.send import SentMessageOut, encode_batch, sent_messages
@@ -68,14 +68,14 @@ class ExtendsIn(ExtendIn, kw_only=True):
     queue: QueueName
 
 
-class SendsIn(Wish):
+class SendsIn(RequestBody):
     """Messages to send to a queue."""
 
     queue: QueueName
     messages: Batch[MessageIn]
 
 
-class PackedSendsIn(Wish):
+class PackedSendsIn(RequestBody):
     """Messages to send to a queue, in MessagePack."""
 
     queue: QueueName
@@ -87,7 +87,7 @@ _STEPS = f"At most {TRANSACTION_STEPS_MAX} steps with {TRANSACTION_MESSAGES_MAX}
 _Steps = Annotated[list[_S], msgspec.Meta(max_length=TRANSACTION_STEPS_MAX, description=_STEPS)]
 
 
-class _SettleSteps(Wish):
+class _SettleSteps(RequestBody):
     acks: _Steps[AcksIn] = []
     nacks: _Steps[NacksIn] = []
     extends: _Steps[ExtendsIn] = []
@@ -96,7 +96,7 @@ class _SettleSteps(Wish):
 class TransactionIn(_SettleSteps):
     """Steps that run atomically, in this order: acks, nacks, extends, sends."""
 
-    wish_bytes_max = OPERATION_BYTES_MAX
+    encoded_bytes_max = OPERATION_BYTES_MAX
     sends: _Steps[SendsIn] = []
 
     def members(self) -> int:
@@ -163,7 +163,7 @@ async def commit_transaction(request: web.Request) -> web.Response:
     sent = [outcome for outcome in committed.outcomes if isinstance(outcome, Sent)]
     sent_to = [SendsOut(sending.queue, sent_messages(each)) for sending, each in zip(sends, sent, strict=True)]
     settled = (_receipts(params.acks), _receipts(params.nacks), _receipts(params.extends))
-    return answer(request, CommittedOut(*settled, sent_to))
+    return respond(request, CommittedOut(*settled, sent_to))
 
 
 def _settle(params: AcksIn | NacksIn | ExtendsIn, place: str) -> list[_Step]:

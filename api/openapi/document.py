@@ -13,7 +13,7 @@ from trimaran import __version__
 from trimaran.api.access.rights import Right
 from trimaran.api.http.fields import QueueName, TopicName
 from trimaran.api.http.problem import ProblemOut
-from trimaran.api.http.request import APPLIED_INDEX, JSON, MESSAGE_ID_MAX, MSGPACK, STALENESS_MS, answer_json
+from trimaran.api.http.request import APPLIED_INDEX, JSON, MESSAGE_ID_MAX, MSGPACK, STALENESS_MS, respond_json
 from trimaran.api.input.addresses import NODE_NAME
 from trimaran.api.openapi.examples import EXAMPLES, Example
 from trimaran.api.openapi.route import CONSISTENCY, Parameter, Route
@@ -144,7 +144,7 @@ def _shown(examples: list[Any]) -> dict[str, Any]:
 
 async def get_description(request: web.Request) -> web.Response:
     """Get this OpenAPI document."""
-    return answer_json(request.config_dict[DESCRIPTION])
+    return respond_json(request.config_dict[DESCRIPTION])
 
 
 ROUTES = (Route("GET", "/openapi.json", get_description, Right.OPEN, None, {200: dict[str, Any]}),)

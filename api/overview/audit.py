@@ -9,8 +9,8 @@ from aiohttp import web
 
 from trimaran.api.access.audit import AUDIT, TIMEOUT_MS
 from trimaran.api.access.rights import Right
-from trimaran.api.http.fields import Count, Time, said
-from trimaran.api.http.request import answer, integer
+from trimaran.api.http.fields import Count, Time, describe
+from trimaran.api.http.request import integer, respond
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.submit import CLIENT
 from trimaran.api.openapi.route import Route, in_query
@@ -21,13 +21,13 @@ class AuditedChangeOut(msgspec.Struct):
     """Something that was asked to be changed."""
 
     timestamp: Time
-    key: Annotated[str, said("The access key that asked; empty if there were none.")]
-    address: Annotated[str, said("Where it asked from.")]
+    key: Annotated[str, describe("The access key that asked; empty if there were none.")]
+    address: Annotated[str, describe("Where it asked from.")]
     what: str
-    on: Annotated[str, said("The names of what was to be changed.")]
-    status: Annotated[Count, said("As it was answered by HTTP; 499: nobody waited for the answer.")]
-    refusal: Annotated[str, said("The last word of the problem's type; empty: it was done.")]
-    times: Annotated[Count, said("How often, within a second.")]
+    on: Annotated[str, describe("The names of what was to be changed.")]
+    status: Annotated[Count, describe("As it was answered by HTTP; 499: nobody waited for the answer.")]
+    refusal: Annotated[str, describe("The last word of the problem's type; empty: it was done.")]
+    times: Annotated[Count, describe("How often, within a second.")]
     node: str
 
 
@@ -35,7 +35,7 @@ class AuditOut(msgspec.Struct):
     """The latest changes, the newest first."""
 
     changes: list[AuditedChangeOut]
-    silent: Annotated[list[str], said("Nodes that did not answer: what they were asked is missing.")]
+    silent: Annotated[list[str], describe("Nodes that did not answer: what they were asked is missing.")]
 
 
 def _change(record: ChangeRecord) -> AuditedChangeOut:
@@ -46,9 +46,9 @@ def _change(record: ChangeRecord) -> AuditedChangeOut:
 async def list_changes(request: web.Request) -> web.Response:
     """List what was asked to be changed, on all nodes."""
     limit = integer(request, "limit", 100, 1, KEPT)
-    await request.app[AUDIT].hand_in()
+    await request.app[AUDIT].flush()
     records, silent = await request.app[CLIENT].audit_records(limit, timeout_ms=TIMEOUT_MS)
-    return answer(request, AuditOut([_change(record) for record in records], silent))
+    return respond(request, AuditOut([_change(record) for record in records], silent))
 
 
 _LIMIT = in_query("limit", {"type": "integer", "minimum": 1, "maximum": KEPT, "default": 100})

@@ -9,9 +9,9 @@ import msgspec
 from aiohttp import web
 
 from trimaran.api.access.rights import Right
-from trimaran.api.http.fields import Count, Time, said
+from trimaran.api.http.fields import Count, Time, describe
 from trimaran.api.http.problem import refused
-from trimaran.api.http.request import answer, choice, queue_name
+from trimaran.api.http.request import choice, queue_name, respond
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.submit import read_local
 from trimaran.api.openapi.route import Route, in_query
@@ -28,20 +28,20 @@ class FlowSampleOut(msgspec.Struct):
     """One step of time."""
 
     timestamp: Time
-    in_per_s: Annotated[float, said("Sent, or moved here.")]
-    out_per_s: Annotated[float, said("Acked, given up, moved away, expired, dropped or cancelled; not purged.")]
-    ready: Annotated[Count, said("The most that were seen within the step.")]
-    oldest_ms: Annotated[Count, said("The longest that a ready message was seen to have waited.")]
-    drain_ms: Annotated[Count | None, said("Until none is ready, at these rates; null: they do not get fewer.")]
+    in_per_s: Annotated[float, describe("Sent, or moved here.")]
+    out_per_s: Annotated[float, describe("Acked, given up, moved away, expired, dropped or cancelled; not purged.")]
+    ready: Annotated[Count, describe("The most that were seen within the step.")]
+    oldest_ms: Annotated[Count, describe("The longest that a ready message was seen to have waited.")]
+    drain_ms: Annotated[Count | None, describe("Until none is ready, at these rates; null: they do not get fewer.")]
 
 
 class FlowOut(msgspec.Struct):
     """Rates, depth and age over time."""
 
-    in_per_s: Annotated[float | None, said("Over the last minute; null: it was not measured.")]
+    in_per_s: Annotated[float | None, describe("Over the last minute; null: it was not measured.")]
     out_per_s: float | None
     step_ms: Count
-    samples: Annotated[list[FlowSampleOut], said("The oldest first. None for times when this node was not fit.")]
+    samples: Annotated[list[FlowSampleOut], describe("The oldest first. None for times when this node was not fit.")]
 
 
 def now_s() -> int:
@@ -69,7 +69,7 @@ async def _answer(request: web.Request, series: int, span: str) -> web.Response:
     rates = await history.rates(now_s(), [series])
     now = None if rates is None else rates.get(series, Rates())
     came, went = (None, None) if now is None else (round(now.in_per_s, 3), round(now.out_per_s, 3))
-    return answer(request, FlowOut(came, went, 1000 * step_s, [_sample_out(sample) for sample in samples]))
+    return respond(request, FlowOut(came, went, 1000 * step_s, [_sample_out(sample) for sample in samples]))
 
 
 def _sample_out(sample: Sample) -> FlowSampleOut:

@@ -8,8 +8,8 @@ import msgspec
 from aiohttp import web
 
 from trimaran.api.access.rights import Right
-from trimaran.api.http.fields import Count, Id, Time, said
-from trimaran.api.http.request import answer, queue_name
+from trimaran.api.http.fields import Count, Id, Time, describe
+from trimaran.api.http.request import queue_name, respond
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.submit import query
 from trimaran.api.openapi.route import CONSISTENCY, Route
@@ -19,18 +19,18 @@ from trimaran.storage.operations.search import ListHolders
 class HolderOut(msgspec.Struct):
     """A consumer, and what it holds."""
 
-    consumer: Annotated[str, said("Empty: all that do not say who they are.")]
+    consumer: Annotated[str, describe("Empty: all that do not say who they are.")]
     leased: Count
-    message_id: Annotated[Id, said("The message that it has held longest.")]
-    since: Annotated[Time, said("When it received that one.")]
-    until: Annotated[Time, said("When the first of its leases ends.")]
+    message_id: Annotated[Id, describe("The message that it has held longest.")]
+    since: Annotated[Time, describe("When it received that one.")]
+    until: Annotated[Time, describe("When the first of its leases ends.")]
 
 
 class HoldersOut(msgspec.Struct):
     """Consumers, first the one that has held a message longest."""
 
     holders: list[HolderOut]
-    more: Annotated[Count, said("Leased messages that are not counted here: there are too many to look through.")]
+    more: Annotated[Count, describe("Leased messages that are not counted here: there are too many to look through.")]
 
 
 async def list_holders(request: web.Request) -> web.Response:
@@ -40,7 +40,7 @@ async def list_holders(request: web.Request) -> web.Response:
         HolderOut(each.consumer, each.leased, each.message_id, timestamp(each.since_ms), timestamp(each.until_ms))
         for each in found.holders
     ]
-    return answer(request, HoldersOut(holders, found.more), headers=headers)
+    return respond(request, HoldersOut(holders, found.more), headers=headers)
 
 
 ROUTES = (Route("GET", "/v1/queues/{queue}/holders", list_holders, Right.READ, None, {200: HoldersOut}, [CONSISTENCY]),)

@@ -19,8 +19,8 @@ from aiohttp import web
 from msgspec import UNSET, UnsetType
 
 from trimaran.api.access.rights import Right
-from trimaran.api.http.fields import Count, Id, Time, said
-from trimaran.api.http.request import answer
+from trimaran.api.http.fields import Count, Id, Time, describe
+from trimaran.api.http.request import respond
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.submit import CLIENT
 from trimaran.api.openapi.route import Route
@@ -48,15 +48,15 @@ class ProblemFoundOut(msgspec.Struct, kw_only=True):
     code: str
     severity: Annotated[
         Severity,
-        said(
+        describe(
             "critical: somebody is not served. warning: one more failure, or some hours, and it is critical. "
             "note: good to know."
         ),
     ]
     what: str
     remedy: str
-    command: Annotated[str, said("It helps, or tells more.")] | UnsetType = UNSET
-    since: Annotated[Time, said("Left out if it is not known.")] | UnsetType = UNSET
+    command: Annotated[str, describe("It helps, or tells more.")] | UnsetType = UNSET
+    since: Annotated[Time, describe("Left out if it is not known.")] | UnsetType = UNSET
     node: str | UnsetType = UNSET
     queue: str | UnsetType = UNSET
     message_id: Id | UnsetType = UNSET
@@ -67,7 +67,7 @@ class ProblemsOut(msgspec.Struct):
     """The problems, worst first; none if all is well."""
 
     problems: list[ProblemFoundOut]
-    more: Annotated[dict[str, Count], said("So many others of a code are not told here.")]
+    more: Annotated[dict[str, Count], describe("So many others of a code are not told here.")]
 
 
 async def dead_letters(queues: Queues) -> dict[str, int]:
@@ -283,7 +283,7 @@ def problem_out(found: Finding) -> ProblemFoundOut:
 async def get_problems(request: web.Request) -> web.Response:
     """List what is wrong, worst first, since when, and what to do."""
     problems = await find_problems(request)
-    return answer(request, ProblemsOut([problem_out(found) for found in problems.worst], problems.more))
+    return respond(request, ProblemsOut([problem_out(found) for found in problems.worst], problems.more))
 
 
 ROUTES = (Route("GET", "/v1/problems", get_problems, Right.OBSERVE, None, {200: ProblemsOut}),)

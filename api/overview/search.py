@@ -12,11 +12,11 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
-from trimaran.api.access.authentication import GRANT, admitted
+from trimaran.api.access.authentication import GRANT, authorize
 from trimaran.api.access.rights import Right
-from trimaran.api.http.fields import Count, Id, Time, said
+from trimaran.api.http.fields import Count, Id, Time, describe
 from trimaran.api.http.problem import refused
-from trimaran.api.http.request import MESSAGE_ID_MAX, answer, check_queue, integer
+from trimaran.api.http.request import MESSAGE_ID_MAX, check_queue, integer, respond
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.message_format import State
 from trimaran.api.native.message_options import check_text
@@ -43,18 +43,20 @@ class FoundMessageOut(msgspec.Struct):
     message_id: Id
     state: State
     timestamp: Time
-    by: Annotated[Literal["id", "key", "consumer", "content"], said("What of it has the text; consumer: who holds it.")]
-    excerpt: Annotated[str, said("Its content around the text.")] | UnsetType = UNSET
+    by: Annotated[
+        Literal["id", "key", "consumer", "content"], describe("What of it has the text; consumer: who holds it.")
+    ]
+    excerpt: Annotated[str, describe("Its content around the text.")] | UnsetType = UNSET
 
 
 class SearchOut(msgspec.Struct):
     """The results of a search."""
 
-    queues: Annotated[list[str], said("Whose names contain the text.")]
+    queues: Annotated[list[str], describe("Whose names contain the text.")]
     messages: list[FoundMessageOut]
-    producers: Annotated[list[str], said("Registered ones whose ids contain the text.")]
-    consumers: Annotated[list[str], said("Registered ones whose ids contain the text.")]
-    after: Annotated[Count, said("The queue was searched up to this id: ask again with it.")] | UnsetType = UNSET
+    producers: Annotated[list[str], describe("Registered ones whose ids contain the text.")]
+    consumers: Annotated[list[str], describe("Registered ones whose ids contain the text.")]
+    after: Annotated[Count, describe("The queue was searched up to this id: ask again with it.")] | UnsetType = UNSET
 
 
 async def search(request: web.Request) -> web.Response:
@@ -63,12 +65,12 @@ async def search(request: web.Request) -> web.Response:
     check_text(text, KEY_BYTES_MAX, "text")
     if (within := request.query.get("queue")) is not None:
         after = integer(request, "after", 0, 0, MESSAGE_ID_MAX)
-        return answer(request, await _search_content(request, within, text, after))
+        return respond(request, await _search_content(request, within, text, after))
     part, visible = text.lower(), await visible_queues(request)
     queues = await _find_queues(visible, part)
     messages = [_message_out(each) for each in await _find_messages(request, text)]
     producers, consumers = [await _find_parties(request, kind, part) for kind in get_args(Kind)]
-    return answer(request, SearchOut(queues, messages, producers, consumers))
+    return respond(request, SearchOut(queues, messages, producers, consumers))
 
 
 def _message_out(found: FoundMessage) -> FoundMessageOut:
@@ -78,7 +80,7 @@ def _message_out(found: FoundMessage) -> FoundMessageOut:
 
 async def _search_content(request: web.Request, queue: str, text: str, after: int) -> SearchOut:
     check_queue(queue, "queue")
-    wanted = admitted(request, SearchContent(queue, text, after), here=True)
+    wanted = authorize(request, SearchContent(queue, text, after), local=True)
     out = SearchOut([], [], [], [])
     for _ in range(LOOKS_MAX):
         look = (await continue_local_read(request, wanted)).outcome

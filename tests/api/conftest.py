@@ -5,9 +5,9 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from tests.api.asking import ask
 from tests.api.fake_client import Gateway, gateway
 from tests.api.recorded import recorded
+from tests.api.validated_requests import ask
 from trimaran.api.overview import flow_history, queue_table
 
 __all__ = ["recorded"]

@@ -14,7 +14,7 @@ from aiohttp.typedefs import Middleware
 from tests.cluster.routing import due, routed
 from tests.storage.harness import at_level
 from trimaran.api.app import HttpServer
-from trimaran.api.http.memory_budget import Traffic
+from trimaran.api.http.memory_budget import MemoryBudget
 from trimaran.api.http.request import HttpSettings
 from trimaran.api.http.server import GuardedServer
 from trimaran.cluster.audit import AuditLog, ChangeRecord
@@ -232,11 +232,11 @@ class Gateway:
         return protocol
 
     @property
-    def traffic(self) -> Traffic:
+    def budget(self) -> MemoryBudget:
         """What may be under way here."""
         served = self._server._runner.server
         assert isinstance(served, GuardedServer)
-        return served.traffic
+        return served.budget
 
     def busy_connections(self) -> int:
         """Connections whose client does not read what it asked for."""
@@ -247,7 +247,7 @@ class Gateway:
 @asynccontextmanager
 async def gateway(client: FakeClient | None = None, *around: Middleware, **settings: Any) -> AsyncIterator[Gateway]:
     client = client or FakeClient()
-    server = HttpServer(client, HttpSettings(**settings), around=around)
+    server = HttpServer(client, HttpSettings(**settings), outer_middlewares=around)
     port = await server.start("127.0.0.1", 0)
     async with ClientSession(f"http://127.0.0.1:{port}", connector=TCPConnector(limit=50)) as http:
         try:

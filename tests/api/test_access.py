@@ -16,12 +16,12 @@ from botocore.auth import SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
-from tests.api.asking import Answer, ask
 from tests.api.fake_client import FakeClient, Gateway, gateway
 from tests.api.keys import SEAL, basic, keyed_gateway, make_key
+from tests.api.validated_requests import Answer, ask
 from trimaran.api.access import authentication as access
 from trimaran.api.access import rights, sealing, sign_ins
-from trimaran.api.access.rights import NAMED, ROLES, AccessKey, Grant, Need, Right
+from trimaran.api.access.rights import NAMED_RESOURCES, ROLES, AccessKey, Grant, Need, Right
 from trimaran.api.routes import RIGHTS
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.reply import Reply
@@ -150,7 +150,7 @@ async def test_sign_ins_that_fail_are_counted_logged_and_slowed_and_lock_nobody_
         for _ in range(3):
             assert (await ask(node, "GET", "/v1/queues", Authorization=basic(key_id, "guess"))).status == 401
         assert fetches(node) - before >= 3, "the cluster is asked once more, whether there is such a key or not"
-    assert waited == [number * sign_ins.STEP_S for number in range(6)], "all came from one address"
+    assert waited == [number * sign_ins.DELAY_STEP_S for number in range(6)], "all came from one address"
     waited.clear()
     assert (await asked(node, ADMIN, "GET", "/v1/queues")).status == 200
     assert not waited
@@ -199,8 +199,10 @@ async def test_a_role_opens_the_routes_of_its_rights_on_its_queues(node: Gateway
     for (method, path), right in RIGHTS.items():
         for queue in ("jobs", "other"):
             may = right is Right.OPEN or right in ROLES[role]
-            may = may and (role == "admin" or queue == "jobs" or not any(f"{{{name}}}" in path for name in NAMED))
-            where = path.format_map(Names(dict.fromkeys(NAMED, queue), member="n9", key=mine))
+            may = may and (
+                role == "admin" or queue == "jobs" or not any(f"{{{name}}}" in path for name in NAMED_RESOURCES)
+            )
+            where = path.format_map(Names(dict.fromkeys(NAMED_RESOURCES, queue), member="n9", key=mine))
             if (method, where) in (("DELETE", f"/v1/keys/{mine}"), ("DELETE", "/v1/queues/jobs")) and may:
                 continue  # needed below
             status = (await asked(node, mine, method, where, None if method == "GET" else {})).status

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from tests.api.asking import ask, send
 from tests.api.fake_client import Gateway, gateway
 from tests.api.keys import basic, keyed_gateway, make_key
+from tests.api.validated_requests import ask, send
 from tests.aws.asking import Caller
 from tests.console.visitor import Visitor
 from trimaran.api.access.audit import NAME_CHARACTERS_MAX, REFUSED_MAX
@@ -96,7 +96,7 @@ async def test_the_command_and_the_page_tell_it_and_which_nodes_are_missing(caps
 
 async def test_nobody_drives_out_what_others_did_with_names_that_he_makes_up(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("trimaran.api.access.audit.time.time", lambda: 1_700_000_000.0)
-    monkeypatch.setattr("trimaran.api.access.audit.GATHER_S", 60)
+    monkeypatch.setattr("trimaran.api.access.audit.FLUSH_INTERVAL_S", 60)
     async with keyed_gateway() as node:
         make_key(node, ADMIN, "secret", "admin")
         make_key(node, SHOP, "secret", "producer")

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from tests.api.asking import Answer, ask
 from tests.api.fake_client import Gateway
+from tests.api.validated_requests import Answer, ask
 
 SEND = "/v1/queues/jobs/messages"
 PARENT = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"

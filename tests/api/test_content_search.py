@@ -9,9 +9,9 @@ from urllib.parse import urlencode
 
 import pytest
 
-from tests.api.asking import ask, send
 from tests.api.fake_client import Gateway
 from tests.api.keys import basic, keyed_gateway, make_key
+from tests.api.validated_requests import ask, send
 from trimaran.api.overview import search
 from trimaran.cli.main import run
 from trimaran.storage.queries import content

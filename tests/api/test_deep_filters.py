@@ -6,7 +6,7 @@ from urllib.parse import urlencode
 
 import pytest
 
-from tests.api.asking import JSON, MSGPACK, ask
+from tests.api.validated_requests import JSON, MSGPACK, ask
 from trimaran.cli.terminal.output import UsageError, json_option
 
 LIMIT = "at most 8 deep"

@@ -7,9 +7,9 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from tests.api.asking import ask, send
 from tests.api.fake_client import FakeClient, Gateway, gateway
 from tests.api.test_server import PATIENCE_S, connected, until_closed
+from tests.api.validated_requests import ask, send
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.reply import Reply
 from trimaran.storage.operations.entry import Operation
@@ -31,12 +31,12 @@ class Held:
         self.asked, self.go = asyncio.Event(), asyncio.Event()
         submit = client.submit
 
-        async def hold(operation: Operation, block: bytes = b"", *, timeout_ms: int) -> Reply:
+        async def reservation(operation: Operation, block: bytes = b"", *, timeout_ms: int) -> Reply:
             self.asked.set()
             await self.go.wait()
             return await submit(operation, block, timeout_ms=timeout_ms)
 
-        monkeypatch.setattr(client, "submit", hold)
+        monkeypatch.setattr(client, "submit", reservation)
 
 
 @pytest.fixture

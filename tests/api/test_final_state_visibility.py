@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from tests.api.asking import ask
 from tests.api.keys import basic, keyed_gateway, make_key
+from tests.api.validated_requests import ask
 
 ADMIN, MINE, SECRET = "TRIMADMINADMINADMIN1", "TRIMINEMINEMINEMIN01", "s" * 40
 

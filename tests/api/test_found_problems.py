@@ -10,9 +10,9 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from tests.api.asking import ask, send
 from tests.api.fake_client import START_MS, Gateway, gateway
 from tests.api.keys import basic, keyed_gateway, make_key
+from tests.api.validated_requests import ask, send
 from trimaran.api.overview import problems, queue_table
 from trimaran.api.overview.problems import WAITS_MS, queue_problems
 from trimaran.api.overview.queue_table import Queues

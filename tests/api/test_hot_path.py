@@ -14,13 +14,13 @@ from botocore.auth import SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
-from tests.api.asking import ask, send
 from tests.api.fake_client import Gateway, gateway, unknown
 from tests.api.keys import basic, keyed_gateway, make_key
 from tests.api.test_hot_path_fuzzed import EVENT, Wire, parsed
 from tests.api.test_server import PATIENCE_S, connected, until_closed
+from tests.api.validated_requests import ask, send
 from trimaran import AsyncClient
-from trimaran.api.access import authentication
+from trimaran.api.access import key_cache
 from trimaran.api.access.request_rates import Throttle
 from trimaran.api.http import hot_path
 from trimaran.api.http.server import GuardedServer
@@ -232,7 +232,7 @@ async def test_the_first_key_locks_out_even_who_waited_while_it_was_made() -> No
 async def test_a_quota_counts_requests_on_both_paths_and_no_wrong_key_resets_it(
     locked: Gateway, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(authentication, "Throttle", partial(Throttle, monotonic=lambda: 100.0))
+    monkeypatch.setattr(key_cache, "Throttle", partial(Throttle, monotonic=lambda: 100.0))
     key = f"Authorization: {basic(OTHER, 'secret')}"
     hot, usual = SEND(key), SEND(key, TRACE)
     assert await statuses(locked, hot) == [201]
@@ -316,15 +316,15 @@ async def polling(node: Gateway) -> Wire:
 
 async def test_what_comes_behind_a_request_is_counted_until_its_turn(node: Gateway) -> None:
     behind = request("/v1/queues/jobs/messages", b'{"body":"%b"}' % (b"x" * 20_000))
-    node.traffic.unread.most = 30_000
+    node.budget.unread.most = 30_000
     first, second = await polling(node), await polling(node)
     assert await first.say([behind]) == ([b""], False)
     assert await second.say([behind]) == ([b""], True)
-    assert node.traffic.held == len(behind)
+    assert node.budget.held == len(behind)
     await send(node, "jobs", "x")
     await first.say([b""])
     assert len((await ask(node, "GET", "/v1/queues/jobs/messages"))["messages"]) == 2
-    assert node.traffic.held == 0
+    assert node.budget.held == 0
     first.close()
 
 
@@ -336,7 +336,7 @@ async def test_a_connection_that_is_lost_lets_go_of_what_had_come(node: Gateway)
     for wire in (hot, usual):
         wire.close()
         await wire.say([b""])
-        assert not any((wire.protocol._messages, wire.protocol._latest, wire.protocol._next))
+        assert not any((wire.protocol._messages, wire.protocol._last_data, wire.protocol._pending_data))
 
 
 async def test_neither_a_refusal_nor_a_lost_poll_leaves_its_connection_to_the_collector(node: Gateway) -> None:
@@ -366,7 +366,7 @@ async def test_who_asks_again_before_aiohttp_is_idle_takes_the_hot_path(node: Ga
 async def test_a_mistake_in_answering_ends_the_connection(node: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
     wire = Wire(node, "127.0.0.1")
     await wire.say([SEND()])
-    monkeypatch.setattr("trimaran.api.http.server.whole_answer", None)
+    monkeypatch.setattr("trimaran.api.http.connection.raw_response", None)
     assert await wire.say([SEND()]) == ([b""], True)
 
 

@@ -12,8 +12,8 @@ from random import Random
 import msgspec
 import pytest
 
-from tests.api.asking import JSON, MSGPACK, ask
 from tests.api.fake_client import Gateway, gateway
+from tests.api.validated_requests import JSON, MSGPACK, ask
 from trimaran.api import app
 from trimaran.api.native import receive
 from trimaran.api.native.receipts import receipt

@@ -14,7 +14,7 @@ import pytest
 import pytest_asyncio
 
 from tests.processes.nodes import Cluster
-from trimaran.api.http.problem import REFUSALS
+from trimaran.api.http.refusal_table import REFUSALS
 from trimaran.api.openapi.document import document
 from trimaran.api.routes import ROUTES
 from trimaran.cluster.leader.disk_space import STORE_FULL

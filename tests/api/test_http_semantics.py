@@ -12,10 +12,10 @@ import aiohttp
 import pytest
 from aiohttp.web_protocol import RequestHandler
 
-from tests.api.asking import JSON, MSGPACK, ask, receipts, send
 from tests.api.fake_client import FakeClient, gateway
 from tests.api.keys import basic, keyed_gateway, make_key
-from trimaran.api.http import aiohttp_internals, half_close, server
+from tests.api.validated_requests import JSON, MSGPACK, ask, receipts, send
+from trimaran.api.http import aiohttp_internals, connection, half_close
 
 SEND, RECEIVE = "/v1/queues/jobs/messages", "/v1/queues/jobs/receive"
 PAGES = ("/", "/healthz", "/readyz", "/openapi.json", "/metrics", "/console", "/console/console.css")
@@ -109,7 +109,7 @@ class SlowClient(FakeClient):
 
 @pytest.fixture
 async def slow_node(monkeypatch):
-    monkeypatch.setattr(server, "GRACE_S", 60)
+    monkeypatch.setattr(connection, "GRACE_S", 60)
     monkeypatch.setattr(half_close, "GRACE_S", 60)
     async with gateway(SlowClient()) as node:
         await ask(node, "PUT", "/v1/queues/jobs", {})
@@ -145,7 +145,7 @@ async def test_long_poll_of_a_disconnected_client_leases_nothing(slow_node, monk
     if how == "closes at once":
         writer.close()
     else:
-        monkeypatch.setattr(server, "GRACE_S", -1)
+        monkeypatch.setattr(connection, "GRACE_S", -1)
         writer.write_eof()
     await asyncio.wait_for(slow_node.client.cancelled.wait(), 30)
     writer.close()

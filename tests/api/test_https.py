@@ -20,7 +20,7 @@ from tests.api.fake_client import FakeClient
 from tests.api.keys import SEAL, make_key
 from trimaran.api.access import sealing
 from trimaran.api.app import HttpServer
-from trimaran.api.http import https, server
+from trimaran.api.http import connection, https
 from trimaran.api.http.https import Certificate
 from trimaran.api.http.request import HttpSettings
 from trimaran.cli.loadgen import connection as bench_client
@@ -175,7 +175,7 @@ async def test_whoever_sends_too_much_is_told_so(place: Place) -> None:
 
 
 async def test_connections_that_have_grown_are_few(place: Place, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(server, "GROWN_MAX", 1)
+    monkeypatch.setattr(connection, "LARGE_TLS_BUFFERS_MAX", 1)
     async with served(place) as port, ClientSession(connector=TCPConnector(ssl=place.trusting())) as http:
         url, large = f"https://localhost:{port}/v1/queues/q/messages", b"x" * 200_000
         asked = [http.post(url, data=large), http.post(url, data=large), http.get(f"https://localhost:{port}/healthz")]

@@ -8,8 +8,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from tests.api.asking import ask
 from tests.api.fake_client import Gateway, gateway
+from tests.api.validated_requests import ask
 from trimaran.api.http.decoder import VALUES_MAX
 
 QUEUE = "/v1/queues/q"

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from tests.api.asking import ask, send
 from tests.api.fake_client import Gateway
+from tests.api.validated_requests import ask, send
 from tests.storage.harness import tick
 from trimaran.api.native.settle import CLAIMS_PER_OPERATION, NACKS_PER_OPERATION
 from trimaran.cluster.client.errors import ClusterError

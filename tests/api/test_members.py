@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.api.asking import ask
 from tests.api.fake_client import Gateway, unknown
+from tests.api.validated_requests import ask
 from trimaran.api.native import members
 from trimaran.cluster import gateways
 from trimaran.cluster.leader import member_changes as changes

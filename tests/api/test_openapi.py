@@ -11,11 +11,11 @@ from typing import Any
 import pytest
 from jsonschema import Draft202012Validator
 
-from tests.api.asking import ask, validator
 from tests.api.fake_client import FakeClient, Gateway, gateway
-from trimaran.api.access.rights import TOLD_BY_THE_NODE
+from tests.api.validated_requests import ask, validator
+from trimaran.api.access.rights import NODE_LOCAL_RIGHTS
 from trimaran.api.app import application
-from trimaran.api.http.problem import REFUSALS
+from trimaran.api.http.refusal_table import REFUSALS
 from trimaran.api.http.request import HttpSettings
 from trimaran.api.openapi.document import document, template
 from trimaran.api.openapi.examples import EXAMPLES
@@ -42,7 +42,7 @@ def is_page(path: str) -> bool:
 def test_every_route_has_a_right() -> None:
     assert all_routes() == set(RIGHTS), "a module's ROUTES say who may use them"
     assert len(RIGHTS) == len(SERVED), "one of them would never be asked"
-    assert {method for (method, _), right in RIGHTS.items() if right in TOLD_BY_THE_NODE} == {"GET", "HEAD"}
+    assert {method for (method, _), right in RIGHTS.items() if right in NODE_LOCAL_RIGHTS} == {"GET", "HEAD"}
 
 
 def test_every_route_is_described_and_every_description_is_a_route() -> None:

@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from tests.api.asking import PROBLEM, ask
 from tests.api.fake_client import Gateway
-from trimaran.api.http.problem import REFUSALS
+from tests.api.validated_requests import PROBLEM, ask
+from trimaran.api.http.refusal_table import REFUSALS
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.leader.disk_space import STORE_FULL
 from trimaran.cluster.replica.reset import REPLICA_DAMAGED

@@ -7,9 +7,9 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from tests.api.asking import ask, send
 from tests.api.fake_client import Gateway
 from tests.api.keys import basic, keyed_gateway, make_key
+from tests.api.validated_requests import ask, send
 from trimaran.api.access.request_rates import Throttle
 from trimaran.api.overview import queue_table
 from trimaran.storage.records import Quota

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from tests.api.asking import ask
 from tests.api.keys import basic, keyed_gateway, make_key
+from tests.api.validated_requests import ask
 from tests.console.visitor import Visitor
 
 ADMIN, READER, SECRET = "TRIADMINADMINADMIN01", "TRIREADERREADERREA01", "secret"

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from tests.api.asking import MSGPACK, Answer, ask
 from tests.api.fake_client import Gateway
+from tests.api.validated_requests import MSGPACK, Answer, ask
 from trimaran.storage import limits
 from trimaran.storage.operations.receive import Received
 

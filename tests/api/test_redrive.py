@@ -8,8 +8,8 @@ from unittest.mock import patch
 import pytest
 
 import trimaran.api.native.redrive
-from tests.api.asking import MSGPACK, Answer, ask, receipts
 from tests.api.fake_client import Gateway
+from tests.api.validated_requests import MSGPACK, Answer, ask, receipts
 from trimaran.storage.queries import redrive
 
 PATH = "/v1/queues/dead/redrive"

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from tests.api.asking import ask, receipts
 from tests.api.fake_client import Gateway
+from tests.api.validated_requests import ask, receipts
 
 KINDS = ("producer", "consumer")
 

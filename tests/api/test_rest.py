@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from tests.api.asking import MSGPACK, ask, receipts, send
 from tests.api.fake_client import Gateway
+from tests.api.validated_requests import MSGPACK, ask, receipts, send
 from trimaran.api.native.settle import CLAIMS_PER_OPERATION
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.operations.entry import Keyed

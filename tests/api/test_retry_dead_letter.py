@@ -7,9 +7,9 @@ import asyncio
 import pytest
 
 import trimaran
-from tests.api.asking import ask, receipts, send
 from tests.api.fake_client import Gateway
 from tests.api.keys import basic, keyed_gateway, make_key
+from tests.api.validated_requests import ask, receipts, send
 from tests.console.visitor import Visitor
 from trimaran.cli.main import run
 

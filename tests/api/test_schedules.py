@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from tests.api.asking import MSGPACK, Answer, ask
 from tests.api.fake_client import Gateway
+from tests.api.validated_requests import MSGPACK, Answer, ask
 from trimaran.api.access.rights import Need, Right, needs
 from trimaran.storage.limits import SCHEDULE_EVERY_MS_MAX, SCHEDULE_EVERY_MS_MIN, SCHEDULE_MESSAGE_BYTES_MAX
 from trimaran.storage.operations import refusals

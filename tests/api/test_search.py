@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from tests.api.asking import ask, send
 from tests.api.fake_client import Gateway
 from tests.api.keys import basic, keyed_gateway, make_key
+from tests.api.validated_requests import ask, send
 from trimaran.cli.main import run
 from trimaran.storage.operations.search import MessagesFound, SearchMessages
 from trimaran.storage.queries import search

@@ -11,9 +11,9 @@ from unittest.mock import Mock
 
 import pytest
 
-from tests.api.asking import ask, send
 from tests.api.fake_client import gateway
-from trimaran.api.http.server import _address
+from tests.api.validated_requests import ask, send
+from trimaran.api.http.connection import _address
 
 HEAD = (
     b"POST /v1/queues/jobs/messages HTTP/1.1\r\n"

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from tests.api.asking import ask
 from tests.api.fake_client import Gateway
+from tests.api.validated_requests import ask
 
 
 async def test_a_message_is_sent_listed_received_and_acked(node: Gateway) -> None:

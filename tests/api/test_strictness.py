@@ -7,8 +7,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from tests.api.asking import JSON, MSGPACK, ask
 from tests.api.fake_client import Gateway, gateway
+from tests.api.validated_requests import JSON, MSGPACK, ask
 from trimaran.api.http.problem import Problem
 from trimaran.api.http.request import HttpSettings, _may_repeat_members, _refuse_repeated
 from trimaran.storage.limits import BATCH_MESSAGES_MAX

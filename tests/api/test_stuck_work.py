@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from tests.api.asking import ask, receipts, send
 from tests.api.fake_client import FakeClient, Gateway
 from tests.api.keys import basic, keyed_gateway, make_key
+from tests.api.validated_requests import ask, receipts, send
 from tests.console.visitor import Visitor
 from tests.storage.counted import Counted
 from trimaran.api.admin import metrics

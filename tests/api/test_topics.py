@@ -7,8 +7,8 @@ from unittest.mock import patch
 
 import pytest
 
-from tests.api.asking import MSGPACK, Answer, ask
 from tests.api.fake_client import Gateway
+from tests.api.validated_requests import MSGPACK, Answer, ask
 from trimaran.storage.filters import subscriptions
 from trimaran.storage.operations.topics import PutTopic
 from trimaran.storage.rules import publish as publishing

@@ -8,11 +8,11 @@ from contextlib import AsyncExitStack
 
 from aiohttp import ClientSession
 
-from tests.api.asking import ask, send
 from tests.api.fake_client import Gateway, gateway
 from tests.api.keys import basic, keyed_gateway, make_key
 from tests.api.test_server import PATIENCE_S, connected, until_closed
-from trimaran.api.http.memory_budget import SMALL_BYTES, UNCOUNTED_BYTES, Hold, Traffic
+from tests.api.validated_requests import ask, send
+from trimaran.api.http.memory_budget import SMALL_BYTES, UNCOUNTED_BYTES, MemoryBudget, Reservation
 from trimaran.storage.operations.settle import Nack
 
 MIB = 1024 * 1024
@@ -26,44 +26,44 @@ HEAD = "POST /v1/queues/jobs/messages HTTP/1.1\r\nHost: localhost\r\nContent-Typ
 # --- shares -----------------------------------------------------------------------------------------------------------
 
 
-def hold(traffic: Traffic, address: str, size: int = 0) -> Hold:
-    held = Hold(traffic, address)
-    assert held.fits(size)
+def reservation(budget: MemoryBudget, address: str, size: int = 0) -> Reservation:
+    held = Reservation(budget, address)
+    assert held.resize(size)
     return held
 
 
 def test_a_party_has_a_share_and_all_have_no_more_than_there_is() -> None:
-    traffic = Traffic(BUDGET)
-    share = traffic.large.share
-    one = hold(traffic, "a", share - MIB)
-    assert not Hold(traffic, "a").fits(2 * MIB), "a has had his share"
-    assert hold(traffic, "a", SMALL_BYTES), "but may still ask for what is small"
-    others = [hold(traffic, address, share) for address in "bcd"]
-    assert not Hold(traffic, "e").fits(2 * MIB), "there is nothing left"
+    budget = MemoryBudget(BUDGET)
+    share = budget.large.share
+    one = reservation(budget, "a", share - MIB)
+    assert not Reservation(budget, "a").resize(2 * MIB), "a has had his share"
+    assert reservation(budget, "a", SMALL_BYTES), "but may still ask for what is small"
+    others = [reservation(budget, address, share) for address in "bcd"]
+    assert not Reservation(budget, "e").resize(2 * MIB), "there is nothing left"
     one.end()
-    assert Hold(traffic, "e").fits(2 * MIB)
-    assert [other.fits(0) for other in others] == [True] * 3
+    assert Reservation(budget, "e").resize(2 * MIB)
+    assert [other.resize(0) for other in others] == [True] * 3
 
 
 def test_the_largest_request_finds_room_for_whoever_holds_nothing() -> None:
-    traffic = Traffic(1 * MIB)
-    one = hold(traffic, "a", 16 * MIB)
-    assert not Hold(traffic, "b").fits(SMALL_BYTES + 1)
+    budget = MemoryBudget(1 * MIB)
+    one = reservation(budget, "a", 16 * MIB)
+    assert not Reservation(budget, "b").resize(SMALL_BYTES + 1)
     one.end()
-    assert Hold(traffic, "b").fits(16 * MIB)
+    assert Reservation(budget, "b").resize(16 * MIB)
 
 
 def test_what_is_held_goes_over_to_the_key_and_back_in_the_end() -> None:
-    traffic = Traffic(BUDGET)
-    one = hold(traffic, "a", MIB)
+    budget = MemoryBudget(BUDGET)
+    one = reservation(budget, "a", MIB)
     one.claim("key")
-    assert traffic.large.parties == {"a key": MIB}
-    one.pass_to("key")
-    assert traffic.large.parties == {"key": MIB}
-    assert one.fits(2 * UNCOUNTED_BYTES), "less is held elsewhere"
-    assert (traffic.large.parties, traffic.small.parties) == ({}, {"key": 2 * UNCOUNTED_BYTES})
+    assert budget.large.accounts == {"a key": MIB}
+    one.transfer_to("key")
+    assert budget.large.accounts == {"key": MIB}
+    assert one.resize(2 * UNCOUNTED_BYTES), "less is held elsewhere"
+    assert (budget.large.accounts, budget.small.accounts) == ({}, {"key": 2 * UNCOUNTED_BYTES})
     one.end()
-    assert (traffic.held, traffic.small.parties, one.party) == (0, {}, "a")
+    assert (budget.held, budget.small.accounts, one.account) == (0, {}, "a")
 
 
 # --- requests ---------------------------------------------------------------------------------------------------------
@@ -74,7 +74,7 @@ async def test_a_body_without_room_is_refused_and_a_small_one_served() -> None:
         await ask(node, "PUT", "/v1/queues/jobs", {})
         slow.write(f"{HEAD}Content-Length: {4 * MIB}\r\n\r\n".encode() + b"x" * 100_000)
         async with asyncio.timeout(PATIENCE_S):
-            while not node.traffic.large.held:
+            while not node.budget.large.held:
                 await asyncio.wait([asyncio.get_running_loop().create_future()], timeout=0.01)
         refused = await ask(node, "POST", "/v1/queues/jobs/messages", {"body": "x" * 4 * MIB})
         assert (refused.status, refused["type"], refused["outcome"]) == (503, "urn:trimaran:busy", "not_done")
@@ -104,7 +104,7 @@ async def test_a_body_of_unknown_length_is_counted_as_it_comes() -> None:
             async with node.http.post("/v1/queues/jobs/messages", data=pieces(count), headers=kind) as answer:
                 assert answer.status == status
         assert (await ask(node, "GET", "/v1/queues/jobs"))["ready"] == 1, "it is read once, and known again"
-        assert node.traffic.held == 0
+        assert node.budget.held == 0
 
 
 async def test_a_head_without_end_is_refused() -> None:
@@ -125,8 +125,8 @@ async def test_an_answer_that_is_not_read_is_not_left_to_the_kernel() -> None:
         async with asyncio.timeout(PATIENCE_S):
             while not node.busy_connections():
                 await asyncio.wait([asyncio.get_running_loop().create_future()], timeout=0.01)
-            assert node.traffic.held >= MIB
-            while node.traffic.held:
+            assert node.budget.held >= MIB
+            while node.budget.held:
                 await asyncio.wait([asyncio.get_running_loop().create_future()], timeout=0.01)
 
 
@@ -134,14 +134,14 @@ async def test_messages_for_which_there_is_no_room_are_given_back() -> None:
     async with gateway(under_way_bytes_max=8 * MIB) as node:
         await ask(node, "PUT", "/v1/queues/jobs", {})
         await send(node, "jobs", "x" * MIB)
-        elsewhere = Hold(node.traffic, "127.0.0.1")
-        assert elsewhere.fits(node.traffic.large.share - 1)
+        elsewhere = Reservation(node.budget, "127.0.0.1")
+        assert elsewhere.resize(node.budget.large.share - 1)
         for method, path in (("GET", "messages"), ("GET", "messages?consistency=local"), ("POST", "receive")):
             assert (await ask(node, method, f"/v1/queues/jobs/{path}"))["type"] == "urn:trimaran:busy"
         assert (await ask(node, "GET", "/v1/queues/jobs"))["ready"] == 1
         assert isinstance(node.client.asked[-2], Nack)
         elsewhere.end()
-        elsewhere.fits(node.traffic.large.share)
+        elsewhere.resize(node.budget.large.share)
         before = len(node.client.asked)
         assert (await ask(node, "POST", "/v1/queues/jobs/receive")).status == 503
         assert len(node.client.asked) == before, "who does not read what he got is not fetched more"
@@ -200,7 +200,7 @@ async def flood_with_keys(port: int, stack: AsyncExitStack, admin: ClientSession
 async def test_memory_budget_holds_under_unfinished_uploads() -> None:
     async with gateway(under_way_bytes_max=BUDGET) as node, AsyncExitStack() as stack:
         await flood_without_keys(node.port, stack)
-        assert 0 < node.traffic.held <= BUDGET
+        assert 0 < node.budget.held <= BUDGET
 
 
 async def test_memory_budget_holds_under_unauthenticated_uploads_and_unread_responses() -> None:
@@ -208,12 +208,12 @@ async def test_memory_budget_holds_under_unauthenticated_uploads_and_unread_resp
         make_key(node, ADMIN, SECRET, "admin")
         make_key(node, OTHER, SECRET, "consumer")
         await flood_with_keys(node.port, stack, await fill_queue(node.port, stack))
-        assert 0 < node.traffic.held <= BUDGET
+        assert 0 < node.budget.held <= BUDGET
 
 
 async def test_what_only_reads_is_refused_when_its_answer_has_no_room(node: Gateway) -> None:
     await ask(node, "PUT", "/v1/queues/jobs", {"tags": {f"{number}": "x" * 240 for number in range(40)}})
-    pot = node.traffic.small
+    pot = node.budget.small
     pot.swap("127.0.0.1", 0, pot.share)  # as by answers that were not read
     assert (await ask(node, "GET", "/v1/queues"))["type"] == "urn:trimaran:busy"
     assert (await ask(node, "PATCH", "/v1/queues/jobs", {"lease_ms": 5000})).status == 200, "it has happened"

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from tests.api.asking import MSGPACK, Answer, ask, receipts, send
 from tests.api.fake_client import Gateway
+from tests.api.validated_requests import MSGPACK, Answer, ask, receipts, send
 from trimaran.storage.operations.entry import Keyed
 from trimaran.storage.operations.transactions import Transaction
 

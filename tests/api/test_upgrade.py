@@ -3,7 +3,7 @@
 import msgspec
 import pytest
 
-from tests.api.asking import ask
+from tests.api.validated_requests import ask
 from trimaran.api.aws import calls as sqs_calls
 from trimaran.api.aws.sns import calls as sns_calls
 from trimaran.cluster.client.problems import find_problems, find_upgrade_notes

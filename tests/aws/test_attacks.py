@@ -19,9 +19,9 @@ from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 from yarl import URL
 
-from tests.api.asking import ask
 from tests.api.fake_client import Gateway, gateway
 from tests.api.keys import basic, keyed_gateway, make_key
+from tests.api.validated_requests import ask
 from tests.aws.asking import KEY_ID, SECRET, Caller, RefusedError
 from trimaran.api.access.rights import Right
 from trimaran.api.aws.endpoint import FORM

@@ -22,11 +22,11 @@ from botocore.config import Config as BotoConfig
 from botocore.credentials import Credentials
 from yarl import URL
 
-from tests.api.asking import ask
 from tests.api.fake_client import Gateway, gateway, unknown
 from tests.api.keys import keyed_gateway, make_key
+from tests.api.validated_requests import ask
 from tests.aws.asking import KEY_ID, SECRET, Caller, RefusedError, refused
-from trimaran.api.access.authentication import is_local
+from trimaran.api.access.checks import is_local
 from trimaran.api.aws.endpoint import FORM
 from trimaran.api.aws.protocols import SNS
 from trimaran.api.aws.query import FORM_BYTES_MAX

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from tests.api.asking import ask
 from tests.api.fake_client import Gateway
 from tests.api.keys import basic, keyed_gateway, make_key
+from tests.api.validated_requests import ask
 from tests.aws.asking import KEY_ID, SECRET, Caller, RefusedError
 
 QUEUE, TOPIC = "arn:aws:sqs:us-east-1:000000000000:", "arn:aws:sns:us-east-1:000000000000:"

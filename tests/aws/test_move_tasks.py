@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from tests.api import asking
+from tests.api import validated_requests
 from tests.aws.asking import Caller, refused
 
 ARN = "arn:aws:sqs:us-east-1:000000000000:"
@@ -83,7 +83,7 @@ async def test_a_task_with_a_rate_and_a_destination_is_cancelled(sqs: Caller) ->
         20,
     )
     assert [await depth(sqs, queue) for queue in ("dead", "jobs")] == [3, 2]
-    native = await asking.ask(sqs.gateway, "GET", "/v1/queues/dead/redrive")
+    native = await validated_requests.ask(sqs.gateway, "GET", "/v1/queues/dead/redrive")
     assert [(task["state"], task["moved"]) for task in native["tasks"]] == [("cancelled", 2)]
 
 
@@ -102,7 +102,7 @@ async def test_the_newest_come_first_and_undoing_is_no_task_of_sqs(sqs: Caller) 
     for _ in range(3):
         await sqs("StartMessageMoveTask", SourceArn=DEAD)
         sqs.gateway.client.pass_time(1)
-    await asking.ask(sqs.gateway, "POST", "/v1/queues/dead/redrive/1/undo", {})
+    await validated_requests.ask(sqs.gateway, "POST", "/v1/queues/dead/redrive/1/undo", {})
     sqs.gateway.client.lead()
     assert len(await tasks(sqs)) == 1
     found = await tasks(sqs, MaxResults=10)

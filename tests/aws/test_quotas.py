@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from tests.api.asking import ask
 from tests.api.fake_client import gateway
+from tests.api.validated_requests import ask
 from tests.aws.asking import URL, Caller, RefusedError, refused
 
 

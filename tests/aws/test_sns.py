@@ -11,7 +11,7 @@ from unittest.mock import ANY
 
 import pytest
 
-from tests.api import asking
+from tests.api import validated_requests
 from tests.api.fake_client import unknown
 from tests.aws import models
 from tests.aws.asking import ARN, JOBS, NEWS, QUEUE, Aws, refused
@@ -105,8 +105,8 @@ async def test_a_topic_may_have_a_long_name_in_every_api(aws: Aws) -> None:
     await aws.sns("CreateTopic", Name=long)
     await aws.subscribe("jobs", long, RawMessageDelivery="true")
     await aws.publish("hi", long)
-    assert (await asking.ask(aws.sns.gateway, "GET", f"/v1/topics/{long}"))["published"] == 1
-    assert (await asking.ask(aws.sns.gateway, "GET", f"/v1/topics/{long}a")).status == 400
+    assert (await validated_requests.ask(aws.sns.gateway, "GET", f"/v1/topics/{long}"))["published"] == 1
+    assert (await validated_requests.ask(aws.sns.gateway, "GET", f"/v1/topics/{long}a")).status == 400
     assert await aws.bodies() == ["hi"]
     aws.sns.gateway.client.pass_time(ROUTES_MS)
     await aws.sns("DeleteTopic", TopicArn=ARN + long)
@@ -410,7 +410,7 @@ async def test_a_message_that_a_queue_does_not_take_for_its_size_leaves_the_batc
 
 
 async def test_one_queue_that_is_full_keeps_a_message_from_all(aws: Aws) -> None:
-    await asking.ask(aws.sns.gateway, "PUT", "/v1/queues/full", {"messages_max": 1})
+    await validated_requests.ask(aws.sns.gateway, "PUT", "/v1/queues/full", {"messages_max": 1})
     await aws.subscribe(RawMessageDelivery="true")
     await aws.subscribe("full", RawMessageDelivery="true")
     await aws.publish("1")

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from tests.api import asking
+from tests.api import validated_requests
 from tests.aws.asking import URL, Caller, counts, receive, refused, send
 from trimaran.api.aws.digests import Attribute, md5_of_attributes
 from trimaran.api.aws.protocols import SQS
@@ -91,7 +91,7 @@ async def test_messages_cross_between_sqs_and_the_native_api(sqs: Caller) -> Non
         "b": {"DataType": "Binary", "BinaryValue": b"\x00\xff"},
     }
     await send(sqs, "from sqs", MessageAttributes=attributes)
-    [got] = (await asking.ask(sqs.gateway, "POST", "/v1/queues/jobs/receive", {}))["messages"]
+    [got] = (await validated_requests.ask(sqs.gateway, "POST", "/v1/queues/jobs/receive", {}))["messages"]
     assert got["body"] == "from sqs"
     assert got["attributes"] == {"t": "{}", "n": 1.1, "b": "AP8="}
     assert got["attribute_types"] == {"t": "String.json", "n": "Number", "b": "Binary"}
@@ -100,7 +100,7 @@ async def test_messages_cross_between_sqs_and_the_native_api(sqs: Caller) -> Non
 
     native = {"attributes": {"s": "a", "i": 7, "f": 0.5, "y": True}}
     batch = {"messages": [{"body": "text"} | native, {"body_base64": "AP8="}, {"body": "a\u0000b"}, {"body": ""}]}
-    await asking.ask(sqs.gateway, "POST", "/v1/queues/jobs/messages", batch)
+    await validated_requests.ask(sqs.gateway, "POST", "/v1/queues/jobs/messages", batch)
     text, binary, control, empty = await receive(sqs, MaxNumberOfMessages=10, MessageAttributeNames=["All"])
     assert (text["Body"], empty["Body"]) == ("text", "")
     assert text["MessageAttributes"] == {
@@ -113,14 +113,14 @@ async def test_messages_cross_between_sqs_and_the_native_api(sqs: Caller) -> Non
     assert (binary["Body"], binary["MessageAttributes"]) == ("AP8=", encoded)
     assert (control["Body"], control["MessageAttributes"]) == ("YQBi", encoded)
     receipts = [message["ReceiptHandle"] for message in (text, binary, control, empty)]
-    acked = await asking.ask(sqs.gateway, "POST", "/v1/queues/jobs/ack", {"receipts": receipts})
+    acked = await validated_requests.ask(sqs.gateway, "POST", "/v1/queues/jobs/ack", {"receipts": receipts})
     assert [result["status"] for result in acked["results"]] == ["acked"] * 4
 
 
 async def test_what_the_native_api_sends_and_xml_cannot_carry_holds_up_no_receive(sqs: Caller) -> None:
     odd = {"body": "a\x00", "attributes": {"x": "\x01", "y": "\ufffe"}, "attribute_types": {"y": "String.z"}}
     told = {"group": "\x02", "dedup_id": "d\x03"}
-    assert (await asking.ask(sqs.gateway, "POST", "/v1/queues/jobs/messages", odd | told)).status == 201
+    assert (await validated_requests.ask(sqs.gateway, "POST", "/v1/queues/jobs/messages", odd | told)).status == 201
     [got] = await receive(sqs, AttributeNames=["All"], MessageAttributeNames=["All"])
     assert got["Body"] == base64.b64encode(b"a\x00").decode()
     attributes = got["MessageAttributes"]
@@ -133,7 +133,7 @@ async def test_what_the_native_api_sends_and_xml_cannot_carry_holds_up_no_receiv
     assert got["MD5OfMessageAttributes"] == md5_of_attributes(shown)
     assert got["Attributes"]["MessageGroupId"] == "\ufffd"
     await sqs("CreateQueue", QueueName="jobs.fifo", Attributes={"FifoQueue": "true"})
-    await asking.ask(sqs.gateway, "POST", "/v1/queues/jobs.fifo/messages", {"body": "a"} | told)
+    await validated_requests.ask(sqs.gateway, "POST", "/v1/queues/jobs.fifo/messages", {"body": "a"} | told)
     [got] = (await sqs("ReceiveMessage", QueueUrl="jobs.fifo", AttributeNames=["All"]))["Messages"]
     assert got["Attributes"]["MessageDeduplicationId"] == "d\ufffd"
 

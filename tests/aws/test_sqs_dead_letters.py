@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.api import asking
+from tests.api import validated_requests
 from tests.aws.asking import Caller, refused
 
 ARN = "arn:aws:sqs:eu-west-1:123456789012:"
@@ -38,7 +38,9 @@ async def test_a_dead_letter_queue_is_told_shown_and_taken_back(sqs: Caller, mon
     assert first == ["jobs"]
     assert await sources(MaxResults=1, NextToken=token) == (["new"], None)
     native = {"dead_letter_queue": "dead", "overflow": "dead_letter", "messages_max": 5}
-    await asking.ask(sqs.gateway, "PUT", "/v1/queues/full", native)  # what does not fit goes there, not what fails
+    await validated_requests.ask(
+        sqs.gateway, "PUT", "/v1/queues/full", native
+    )  # what does not fit goes there, not what fails
     monkeypatch.setattr("trimaran.api.aws.sqs.queues.SCAN_MAX", 1)
     assert await sources() == (["jobs", "new"], None)
     await sqs("SetQueueAttributes", QueueUrl="jobs", Attributes={"RedrivePolicy": ""})
@@ -69,8 +71,8 @@ async def test_a_dead_letter_queue_is_told_shown_and_taken_back(sqs: Caller, mon
 async def test_what_does_not_go_with_a_native_setting_is_refused_for_that_reason(
     sqs: Caller, settings: dict[str, Any], attributes: dict[str, str], said: str
 ) -> None:
-    assert (await asking.ask(sqs.gateway, "PUT", "/v1/queues/dead.fifo", {"fifo": True})).status == 201
-    assert (await asking.ask(sqs.gateway, "PUT", "/v1/queues/q.fifo", settings)).status == 201
+    assert (await validated_requests.ask(sqs.gateway, "PUT", "/v1/queues/dead.fifo", {"fifo": True})).status == 201
+    assert (await validated_requests.ask(sqs.gateway, "PUT", "/v1/queues/q.fifo", settings)).status == 201
     told = await refused(sqs, "SetQueueAttributes", QueueUrl="q.fifo", Attributes=attributes)
     assert told == (400, "InvalidAttributeValue", f"The queue's setting {said}.")
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.api import asking
+from tests.api import validated_requests
 from tests.aws.asking import Caller, refused
 
 # --- tags -------------------------------------------------------------------------------------------------------------
@@ -20,7 +20,7 @@ async def test_tags_are_put_on_and_taken_off(sqs: Caller) -> None:
     await sqs("SetQueueAttributes", QueueUrl="new", Attributes={"DelaySeconds": "1"})
     await sqs("UntagQueue", QueueUrl="new", TagKeys=["colour", "none"])
     assert (await sqs("ListQueueTags", QueueUrl="new"))["Tags"] == {"team": "oars", "größe": "ü"}
-    native = await asking.ask(sqs.gateway, "GET", "/v1/queues/new")
+    native = await validated_requests.ask(sqs.gateway, "GET", "/v1/queues/new")
     assert native["settings"]["tags"] == {"team": "oars", "größe": "ü"}
     assert "Tags" not in await sqs("ListQueueTags", QueueUrl="jobs")
 

@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from tests.api import asking
+from tests.api import validated_requests
 from tests.api.fake_client import gateway
 from tests.aws.asking import Caller, refused
 from trimaran.api.aws.sqs import queue_attributes as sqs_queues
@@ -240,7 +240,7 @@ async def test_attributes_are_changed_and_the_others_stay(sqs: Caller) -> None:
 
 async def test_what_the_native_api_has_set_stays_as_well(sqs_json: Caller) -> None:
     settings = {"lease_ms": 5000, "history_ms": 60_000, "attempts_max": 3}
-    await asking.ask(sqs_json.gateway, "PUT", "/v1/queues/jobs", settings)
+    await validated_requests.ask(sqs_json.gateway, "PUT", "/v1/queues/jobs", settings)
     await sqs_json("SetQueueAttributes", QueueUrl="jobs", Attributes={"DelaySeconds": "2"})
     client = sqs_json.gateway.client
     found = (await client.submit(GetQueue("jobs"), timeout_ms=1)).outcome

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from cyclopts import Token
 
-from tests.api.asking import ask
+from tests.api.validated_requests import ask
 from tests.cli.test_message import trimaran
 from tests.cli.test_queues import node, settings
 from trimaran.api.access import sealing

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.api.asking import ask, receipts, send
 from tests.api.fake_client import Gateway, gateway
+from tests.api.validated_requests import ask, receipts, send
 from trimaran.cli.main import run
 
 Trimaran = Callable[..., Awaitable[tuple[int, str, str]]]

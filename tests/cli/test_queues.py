@@ -7,8 +7,8 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from tests.api.asking import ask
 from tests.api.fake_client import Gateway, gateway
+from tests.api.validated_requests import ask
 from tests.cli.test_message import Trimaran, trimaran
 
 __all__ = ["trimaran"]

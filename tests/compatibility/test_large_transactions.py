@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from tests.api.asking import MSGPACK, ask
 from tests.api.conftest import node
+from tests.api.validated_requests import MSGPACK, ask
 from trimaran.api.native.receipts import new_token, receipt_prefix
 from trimaran.storage.limits import CHUNK_MESSAGES_MAX, TRANSACTION_CLAIMS_MAX, TRANSACTION_NACKS_MAX
 

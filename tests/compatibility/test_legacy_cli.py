@@ -6,8 +6,8 @@ import json
 
 import pytest
 
-from tests.api.asking import ask
 from tests.api.fake_client import START_MS
+from tests.api.validated_requests import ask
 from tests.cli.test_message import node, trimaran
 from trimaran.api.http.times import timestamp
 from trimaran.api.input.values import parse_duration_ms

@@ -8,8 +8,8 @@ import json
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from tests.api.asking import ask
 from tests.api.keys import basic, keyed_gateway, make_key
+from tests.api.validated_requests import ask
 from tests.cli.test_message import node, trimaran
 from trimaran.api.admin import health
 from trimaran.cluster.client.status import NodeStatus, Status

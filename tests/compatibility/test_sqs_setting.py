@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from tests.api.asking import ask
 from tests.api.conftest import node
+from tests.api.validated_requests import ask
 from tests.storage.test_machine import Shard
 from trimaran.storage.database.memory_store import MemoryStore
 from trimaran.storage.levels import read_level

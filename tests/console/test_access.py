@@ -6,9 +6,9 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from tests.api.asking import ask
 from tests.api.fake_client import gateway
 from tests.api.keys import basic, keyed_gateway, make_key
+from tests.api.validated_requests import ask
 from tests.console.visitor import Visitor, visited
 from trimaran.api.console import access
 from trimaran.storage.operations.access_keys import RevokeAccessKey

@@ -6,8 +6,8 @@ import re
 
 import pytest
 
-from tests.api.asking import ask, send
 from tests.api.recorded import Recorded
+from tests.api.validated_requests import ask, send
 from tests.console.browser import AXE, Browser, Tab
 from tests.console.test_pages import filled
 from tests.console.visitor import Visitor, visited

@@ -9,10 +9,10 @@ from unittest.mock import Mock
 
 import pytest
 
-from tests.api.asking import ask, send
 from tests.api.fake_client import FakeClient, Gateway, gateway
 from tests.api.keys import basic, make_key
 from tests.api.recorded import Recorded
+from tests.api.validated_requests import ask, send
 from tests.console.visitor import Visitor
 from tests.storage.counted import Counted
 from trimaran.api.overview import flow_history, problems, queue_table

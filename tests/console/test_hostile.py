@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from tests.api.asking import ask
 from tests.api.keys import basic, make_key
 from tests.api.recorded import Recorded
+from tests.api.validated_requests import ask
 from tests.console.visitor import Visitor, visited
 from trimaran.api.console.pages import PAGES
 from trimaran.api.overview import queue_table

@@ -8,9 +8,9 @@ from html import unescape
 
 import pytest
 
-from tests.api.asking import ask, send
 from tests.api.keys import basic, keyed_gateway
 from tests.api.recorded import Recorded
+from tests.api.validated_requests import ask, send
 from tests.console.test_pages import HOSTILE, WIRE_BYTES_MAX
 from tests.console.visitor import Visitor, visited
 from trimaran.api.console.cluster import spare_nodes

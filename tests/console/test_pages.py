@@ -11,8 +11,8 @@ from urllib.parse import urlencode
 import pytest
 from aiohttp import ClientSession
 
-from tests.api.asking import ask, receipts, send
 from tests.api.fake_client import unknown
+from tests.api.validated_requests import ask, receipts, send
 from tests.console.visitor import Visitor, links, visited
 from trimaran.api.app import HttpServer
 from trimaran.api.console import visit

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.api.asking import ask, receipts, send
+from tests.api.validated_requests import ask, receipts, send
 from tests.console.visitor import Page, Visitor, visited
 from trimaran.storage.operations.entry import Keyed
 from trimaran.storage.operations.queues import PutQueue

@@ -9,8 +9,8 @@ from html.parser import HTMLParser
 from typing import Any
 from urllib.parse import urlencode
 
-from tests.api.asking import ask
 from tests.api.fake_client import Gateway, gateway
+from tests.api.validated_requests import ask
 
 FORM = "application/x-www-form-urlencoded"
 

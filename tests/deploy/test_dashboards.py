@@ -14,8 +14,8 @@ import yaml
 from prometheus_client.parser import text_string_to_metric_families
 from prometheus_client.samples import Sample
 
-from tests.api.asking import ask, send
 from tests.api.fake_client import gateway
+from tests.api.validated_requests import ask, send
 from tests.deploy import promtool
 from tests.deploy.test_alerts import ALERTS
 from trimaran.api.monitoring.dashboards import DASHBOARDS, OLD_S, ONE_QUEUE, OVERVIEW

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from examples.scheduled_emails import Mail, Outbox, main, send
-from tests.api.asking import ask
 from tests.api.fake_client import gateway
+from tests.api.validated_requests import ask
 from trimaran import APIError, Client
 
 HOUR_MS = 3_600_000

@@ -12,8 +12,8 @@ from opentelemetry.sdk.trace import ReadableSpan, TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
-from tests.api.asking import ask
 from tests.api.fake_client import START_MS, FakeClient, Gateway, gateway, unknown
+from tests.api.validated_requests import ask
 from trimaran.api.monitoring.spans import SPANS_AT_ONCE_MAX, SPANS_PER_S_MAX, Spans, TracingClient
 
 SEND, RECEIVE = "/v1/queues/orders/messages", "/v1/queues/orders/receive"

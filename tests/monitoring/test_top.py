@@ -12,8 +12,8 @@ from typing import Any
 
 import pytest
 
-from tests.api.asking import ask, send
 from tests.api.fake_client import gateway, unknown
+from tests.api.validated_requests import ask, send
 from tests.processes.nodes import PATIENCE_S, eventually
 from trimaran.cli.main import run
 from trimaran.cli.top.readings import PAGE, REST, WINDOW_S, Readings

@@ -12,7 +12,7 @@ import structlog
 import uvloop
 from aiohttp.typedefs import Middleware
 
-from trimaran.api.admin.metrics import hand_in
+from trimaran.api.admin.metrics import report_periodically
 from trimaran.api.app import HttpServer
 from trimaran.api.http.memory_budget import default_bytes
 from trimaran.api.http.request import HttpSettings, prepare
@@ -98,7 +98,7 @@ async def _serve(config: Config, gateway: GatewayConfig, client_type: type[Clust
     if gateway.number == 0 and gateway.unsealed:
         duties.append(forever(_stop_at_access_key(client, config)))
     if config.gateways > 1:
-        duties.append(forever(hand_in(client, server.meter)))
+        duties.append(forever(report_periodically(client, server.meter)))
     _log.info("gateway started", http=config.http)
     stopped = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):

@@ -9,7 +9,7 @@ from pathlib import Path
 import msgspec
 import structlog
 
-from trimaran.api.access.authentication import KeyRing
+from trimaran.api.access.key_cache import KeyCache
 from trimaran.api.access.reset import AccessReset
 from trimaran.api.access.seal_check import check_seal_key
 from trimaran.api.access.sealing import SealError, fingerprint, read
@@ -26,7 +26,7 @@ _log = structlog.get_logger()
 class SelfChecker:
     """Repeats the checks of one node."""
 
-    def __init__(self, client: ClusterClient, ring: KeyRing, config: Config, derived_from: bytes) -> None:
+    def __init__(self, client: ClusterClient, ring: KeyCache, config: Config, derived_from: bytes) -> None:
         """derived_from: the fingerprint of the seal key from which the node derived its certificate, if it did."""
         self._client, self._ring, self._config, self._derived_from = client, ring, config, derived_from
         self._reset = AccessReset(client, ring.seal_file, config.data, config.request_timeout_ms)
@@ -41,7 +41,7 @@ class SelfChecker:
             await asyncio.sleep(INTERVAL_S)
 
     async def _report(self) -> None:
-        client, keys = self._client, (await self._ring.known(here=True)).keys.values()
+        client, keys = self._client, (await self._ring.current(local=True)).keys.values()
         derives = bool(self._derived_from)
         seal = self._ring.seal_file
         checks = check_seal_key(seal, keys, client.status(), client.self_checks(), derives_certificates=derives)

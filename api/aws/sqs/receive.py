@@ -23,7 +23,7 @@ from trimaran.api.aws.sqs.message_format import (
 )
 from trimaran.api.aws.sqs.message_ids import MessageIds
 from trimaran.api.aws.sqs.queue_attributes import INTEGERS, check_visibility
-from trimaran.api.http.decoder import AT_ONCE_BYTES
+from trimaran.api.http.decoder import INLINE_BYTES
 from trimaran.api.native.receipts import new_token, receipt
 from trimaran.storage.block import StoredMessage, messages_in
 from trimaran.storage.operations.receive import Delivery, MessageMetadata, Receive, Received
@@ -90,7 +90,7 @@ async def _delivered(
         shared = _system(queue, delivery, place) if choice.system else {}
         for position in range(delivery.count):
             part, message_id = next(found), delivery.message_id + position
-            if len(part.data) > AT_ONCE_BYTES:
+            if len(part.data) > INLINE_BYTES:
                 await asyncio.sleep(0)  # its digest takes a while
             system = shared
             if shared and is_fifo(queue):

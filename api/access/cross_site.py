@@ -9,14 +9,14 @@ from trimaran.api.http.public_url import PUBLIC_URL
 from trimaran.api.http.request import SETTINGS
 
 
-def refuse_foreign(request: web.Request) -> None:
+def reject_cross_site(request: web.Request) -> None:
     """Raises `Problem` if a browser sends the request for a page of another site."""
     site, origin = request.headers.get("Sec-Fetch-Site"), request.headers.get("Origin")
     if site is None and origin is None:
         return  # a program
     host = request.headers.get("Host", "")
     if request.app[SETTINGS].trust_forwarded:
-        host = first(request.headers.get("X-Forwarded-Host", host))
+        host = first_value(request.headers.get("X-Forwarded-Host", host))
     is_own_origin = bool(origin) and origin in (f"http://{host}", f"https://{host}", request.app[PUBLIC_URL].origin)
     is_own = is_own_origin if site is None else site in ("same-origin", "none")  # none: no page
     if not is_own:
@@ -25,6 +25,6 @@ def refuse_foreign(request: web.Request) -> None:
         raise Problem(403, "foreign-page", "Another site asks for this", detail, remedy=remedy)
 
 
-def first(listed: str) -> str:
+def first_value(listed: str) -> str:
     """The first of a list in a header: the proxy nearest to the client has written it."""
     return listed.partition(",")[0].strip()

@@ -1,0 +1,104 @@
+"""Checks that the native API, the AWS endpoint and the console share when they authenticate a request."""
+
+from __future__ import annotations
+
+import contextlib
+import ipaddress
+import re
+from functools import lru_cache
+
+from aiohttp import web
+from multidict import istr
+
+from trimaran.api.access.cross_site import first_value
+from trimaran.api.access.key_cache import KEYS, KeySet
+from trimaran.api.access.rights import AccessKey
+from trimaran.api.access.sign_ins import SIGN_INS
+from trimaran.api.access.sigv4 import HttpRequest
+from trimaran.api.http.public_url import PUBLIC_URL
+from trimaran.api.http.request import SETTINGS
+from trimaran.cluster.client.errors import ClusterError
+
+_PROXY_HEADER_NAMES = ("Forwarded", "Via", "X-Forwarded-For", "X-Forwarded-Host", "X-Forwarded-Proto", "X-Real-IP")
+_BROWSER_HEADERS = tuple(istr(name) for name in ("Origin", "Sec-Fetch-Site"))
+_PROXY_HEADERS = tuple(istr(name) for name in _PROXY_HEADER_NAMES)
+_INDIRECT_HEADERS = (*_PROXY_HEADERS, *_BROWSER_HEADERS)
+
+
+async def delay_failed_sign_in(request: web.Request, key_set: KeySet, key_id: str, key: AccessKey | None) -> None:
+    """Wait until a failed sign-in may be answered.
+
+    That is as long if there is such a key as if there is none, for which the cluster was asked once more.
+    """
+    if key is not None and key_set.error is None:
+        with contextlib.suppress(ClusterError):
+            await request.app[KEYS].refetch()
+    await request.app[SIGN_INS].failed(request, key_id)
+
+
+def http_request(request: web.Request, body: bytes) -> HttpRequest:
+    """The request as its sender signed it."""
+    headers = list(request.headers.items())
+    if request.app[SETTINGS].trust_forwarded and "X-Forwarded-Host" in request.headers:
+        headers = [pair for pair in headers if pair[0].lower() != "host"]
+        headers.append(("Host", first_value(request.headers["X-Forwarded-Host"])))
+    public = request.app[PUBLIC_URL]
+    paths = public.client_paths(request.rel_url.raw_path) if public.prefix else ()
+    return HttpRequest(request.method, request.raw_path, headers, body, public.hosts, paths)
+
+
+def is_local(request: web.Request) -> bool:
+    """Whether a program on this machine asks: not somebody behind a proxy on it, and no page in a browser on it."""
+    return (
+        not _has(request, _INDIRECT_HEADERS)
+        and _is_loopback(request.remote or "")
+        and _is_loopback_host(request.headers.get("Host", ""))
+    )
+
+
+def is_on_this_machine(request: web.Request) -> bool:
+    """Whether a browser or a program on this machine asks, by a name that no foreign page can have."""
+    is_allowed_address = _is_loopback(request.remote or "") or request.app[SETTINGS].insecure_listen
+    return (
+        is_allowed_address and not _has(request, _PROXY_HEADERS) and _is_loopback_host(request.headers.get("Host", ""))
+    )
+
+
+def is_from_browser(request: web.Request) -> bool:
+    """Whether the request has a header that only browsers send."""
+    return _has(request, _BROWSER_HEADERS)
+
+
+def _has(request: web.Request, names: tuple[istr, ...]) -> bool:
+    headers = request.headers
+    for name in names:  # noqa: SIM110 - a request without keys comes by here, and `any` costs it more than the rest
+        if name in headers:
+            return True
+    return False
+
+
+@lru_cache(maxsize=1024)
+def _is_loopback_host(host: str) -> bool:
+    """Whether a Host header names this machine as no page's can but one of its own.
+
+    Browsers say where a request comes from only to hosts that they trust: localhost, 127.0.0.0/8 and [::1]. By any
+    other name (0.0.0.0, [::ffff:127.0.0.1], the machine's) a foreign page's GET looks like a program's. Besides, who
+    owns a name may have it lead here, and a browser then takes the node for that page's own server.
+    """
+    name = re.sub(r":\d*$", "", host).lower()
+    if name in ("", "localhost", "[::1]") or name.endswith(".localhost"):  # no browser leaves it empty
+        return True
+    try:
+        return ipaddress.IPv4Address(name).is_loopback
+    except ValueError:
+        return False
+
+
+@lru_cache(maxsize=1024)
+def _is_loopback(text: str) -> bool:
+    try:
+        address = ipaddress.ip_address(text)
+    except ValueError:
+        return False
+    mapped = address.ipv4_mapped if isinstance(address, ipaddress.IPv6Address) else None
+    return (mapped or address).is_loopback

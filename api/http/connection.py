@@ -1,0 +1,415 @@
+"""One client connection: its deadlines, its memory accounting and the hot path."""
+
+from __future__ import annotations
+
+import asyncio
+import ipaddress
+import socket
+import sys
+import time
+from collections.abc import Awaitable, Callable
+from http import HTTPStatus
+from typing import TYPE_CHECKING, Any, cast
+
+import msgspec
+import structlog
+from aiohttp import web
+from aiohttp.http_writer import StreamWriter
+from aiohttp.payload import Payload
+from aiohttp.streams import EMPTY_PAYLOAD, StreamReader
+from aiohttp.web_protocol import RequestHandler
+
+from trimaran.api.http.aiohttp_internals import check_private_names
+from trimaran.api.http.half_close import GRACE_S, HalfClosedTransport
+from trimaran.api.http.hot_path import Shortcut, is_exactly, raw_response
+from trimaran.api.http.memory_budget import UNCOUNTED_BYTES, Reservation
+from trimaran.api.http.meter import ABANDONED
+from trimaran.api.http.problem import CONTENT_TYPE, Problem, from_http_exception, invalid, to_problem
+from trimaran.api.http.request import READ_METHODS, RESPONSE_HEADERS, encode
+from trimaran.cluster.runtime.time_slices import time_slice
+
+if TYPE_CHECKING:
+    from trimaran.api.http.server import GuardedServer
+
+check_private_names()
+
+_log = structlog.get_logger()
+_Handler = Callable[[web.BaseRequest], Awaitable[web.StreamResponse]]
+HEAD_BYTES_MAX = 16 * 1024
+"""All of a request's head, as Node.js has it: some hundred connections may each be sending one, and none is counted."""
+CLOSE_DELAY_S = 1.0
+"""How long somebody has to hear why the connection ends."""
+KERNEL_BYTES = 64 * 1024
+"""Of an answer that is not read, the kernel keeps this much and what is on its way; it would take megabytes."""
+_TCP_NOTSENT_LOWAT = getattr(socket, "TCP_NOTSENT_LOWAT", 25)
+"""Linux's number for that limit. A Python that was built to run on old systems too, as conda's is, lacks the name."""
+LARGE_READ_BYTES, LARGE_TLS_BUFFERS_MAX = 32 * 1024, 256
+"""Over TLS, a connection on which so much came at once keeps up to 600 KiB of buffers until it ends. So many may be
+kept at a time, which is 150 MiB at worst; more end with their answer, and their clients make new ones."""
+
+
+class Connection(RequestHandler):
+    """Extends aiohttp's protocol for one connection.
+
+    `_head_timer` runs while a request head is incomplete, and `_write_timer` while the client does not read.
+    """
+
+    __slots__ = (
+        *("_address", "_encrypted", "_has_large_buffers", "_remote", "_server"),
+        *("_head_timeout_s", "_head_timer", "_write_timeout_s", "_write_timer"),
+        *("_unchecked_bytes", "_unread_bytes", "reservation"),
+        *("_hot_task", "_is_parser_idle", "_last_data", "_pending_data"),
+        *("_body", "_handler_task", "_is_half_closed", "_is_responding", "_received_s", "_response_count"),
+    )
+
+    def __init__(self, server: GuardedServer, **options: Any) -> None:
+        super().__init__(server, **options)
+        self._server = server
+        self._address: str | None = None
+        self._unchecked_bytes = self._unread_bytes = 0
+        self._encrypted = self._has_large_buffers = self._is_half_closed = self._is_responding = False
+        self._received_s = 0.0
+        self._response_count = 0
+        self._body: StreamReader = EMPTY_PAYLOAD
+        """The body of the last request that was parsed."""
+        self._handler_task: asyncio.Task[Any] | None = None
+        self._head_timeout_s = server.settings.header_timeout_ms / 1000
+        self._write_timeout_s = server.settings.body_timeout_ms / 1000
+        self._last_data = self._pending_data = b""
+        """The latest data, if it may be a whole request; and what has come while one is on the hot path."""
+        self._is_parser_idle = True
+        """All that the parser got is known to be answered: only then may it be passed by. aiohttp itself is idle a pass
+        later, and by then a quick client has asked again."""
+        self._hot_task: asyncio.Task[None] | None = None
+        self._head_timer: asyncio.TimerHandle | None = None
+        self._write_timer: asyncio.TimerHandle | None = None
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Refuse what is too much; give the first head its time."""
+        peername = transport.get_extra_info("peername")
+        self._remote = str(peername[0]) if isinstance(peername, tuple) else ""
+        address = _address(peername)
+        problem = self._server.admit(address)
+        if problem is not None:
+            stream = cast(asyncio.Transport, transport)  # uvloop's is one without saying so
+            stream.write(_raw(problem))
+            stream.close()
+            return
+        self._address, self.reservation = address, Reservation(self._server.budget, address)
+        super().connection_made(transport)
+        self._encrypted = transport.get_extra_info("sslcontext") is not None
+        # Both options are Linux's. On macOS this server runs only in `trimaran.testing`.
+        if sys.platform == "linux" and (connection := transport.get_extra_info("socket")) is not None:
+            connection.setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, KERNEL_BYTES)
+            # A small rest that is not read pauses no writing, and closing would wait for it for ever.
+            unread_ms = min(self._server.settings.body_timeout_ms, 2**31 - 1)
+            connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, unread_ms)
+        self._server.clients.add(self)
+        self._head_timer = self._loop.call_later(self._head_timeout_s, self.force_close)
+
+    def data_received(self, data: bytes) -> None:
+        """A head has its time from its first byte on, however slowly the others trickle in."""
+        if not data:  # aiohttp asks itself whether there is more
+            super().data_received(data)
+            return
+        self._received_s = self._loop.time()
+        if self._encrypted and not self._has_large_buffers and len(data) > LARGE_READ_BYTES:
+            self._has_large_buffers = True
+            self._server.large_tls_buffers += 1
+        if self._hot_task is not None:
+            self._buffer_pending(data)
+            return
+        may_bypass = self._is_parser_idle and not (self._paused or self._close or self._force_close)
+        if may_bypass and (known := self._server.shortcuts.find(self._remote, data)) is not None:
+            _cancel(self._head_timer)
+            self._head_timer = None
+            self._hot_task = self._loop.create_task(self._take_shortcut(*known))
+            return
+        is_idle = (
+            self._waiter is not None
+            and not self._waiter.done()
+            and (self._head_timer is None or not self._unchecked_bytes)
+        )
+        self._last_data, self._is_parser_idle = data if is_idle or self._is_parser_idle else b"", False
+        heads = self._request_count
+        super().data_received(data)
+        if self._request_count != heads:
+            self._body = self._messages[-1][1]
+            _cancel(self._head_timer)
+            self._head_timer = None
+        elif self._head_timer is None and self._waiter is not None and not self._waiter.done():
+            self._head_timer = self._loop.call_later(self._head_timeout_s, self.force_close)
+            self._unchecked_bytes = 0
+        self._unchecked_bytes += len(data)
+        if self._unchecked_bytes > UNCOUNTED_BYTES and not self._force_close:
+            self._check_buffered(len(data))
+
+    def eof_received(self) -> bool:  # type: ignore[override]
+        """Keep the connection open if the client may still be waiting for a response. See `api.http.half_close`."""
+        if self._is_half_closed:
+            return True
+        is_prompt = self._loop.time() - self._received_s <= GRACE_S
+        if self._encrypted or self._force_close or not (is_prompt and self._owes_response() and self._body.is_eof()):
+            return False
+        if not self._is_responding:
+            assert self.transport is not None
+            self.transport = cast(asyncio.Transport, HalfClosedTransport(self.transport, self._stop_waiting))
+        elif (
+            self._messages or self._pending_data
+        ):  # no probe fits into a response, and a pipelined receive would need one
+            return False
+        self._is_half_closed = True
+        return True
+
+    def _owes_response(self) -> bool:
+        return self._hot_task is not None or self._response_count < self._request_count
+
+    def _stop_waiting(self) -> None:
+        self._server.drain.interrupt(self._hot_task or self._handler_task)
+
+    def _buffer_pending(self, data: bytes) -> None:
+        """Keep what comes behind a request on the hot path, until that is answered."""
+        self._pending_data += data
+        if len(self._pending_data) <= UNCOUNTED_BYTES:
+            return  # only by reading on is it noticed that a client has gone
+        transport = cast(asyncio.Transport, self.transport)
+        if self._reserve_unread(len(self._pending_data)):
+            transport.pause_reading()
+        else:  # a refusal would pass for the answer to the request under way, which may take effect
+            self._server.meter.record_refusal(self.reservation.refusal().slug)
+            transport.abort()
+
+    def _reserve_unread(self, size: int) -> bool:
+        """Count so many bytes as unread from now on, if there is room for them."""
+        is_reserved = self._server.budget.unread.swap(self._address or "", self._unread_bytes, size)
+        if is_reserved:
+            self._unread_bytes = size
+        return is_reserved
+
+    async def _take_shortcut(self, shortcut: Shortcut, key: str, body: bytes) -> None:
+        """Serve a request on the hot path, and count it as `api.http.meter.measure` counts all others."""
+        server, started_s, status = self._server, time.monotonic(), ABANDONED
+        self._request_in_progress = True
+        try:
+            if time_slice.is_used_up():
+                await time_slice.wait_for_next()
+            if shortcut.account:
+                self.reservation.transfer_to(shortcut.account)
+            try:
+                encoded = encode(await shortcut.serve(key, body, self.reservation), shortcut.media_type)
+            except Exception as error:
+                refusal = self._refuse(to_problem(error, shortcut.message.method))
+                status = refusal.status
+                await self._respond(shortcut, refusal)
+                return
+            status = shortcut.status
+            if type(encoded) is not bytes or len(encoded) > UNCOUNTED_BYTES or server.drain.begun.is_set():
+                headers = RESPONSE_HEADERS[shortcut.media_type]
+                await self._respond(shortcut, web.Response(status=status, body=encoded, headers=headers))
+            elif self.transport is not None and not self.transport.is_closing():
+                self.transport.write(raw_response(shortcut, encoded))
+                self.reservation.end()
+        except asyncio.CancelledError:
+            pass  # the connection is lost. A task that kept the error would be a circle with it
+        except Exception as error:  # one that ended the task would end the gateway
+            _log.error("an answer could not be sent", exc_info=error)
+            self.force_close()
+        finally:
+            server.meter.record_request(shortcut.route, status, time.monotonic() - started_s)
+            self._leave_hot_path()
+
+    def _refuse(self, problem: Problem) -> web.Response:
+        """Count a refusal, and make its answer. NB: a frame that caught the problem and kept it would be a circle."""
+        self._server.meter.record_refusal(problem.slug)
+        return problem.response()
+
+    async def _respond(self, shortcut: Shortcut, response: web.Response) -> None:
+        """Have aiohttp send an answer that is not small and plain."""
+        if self._request_factory is None or self._hot_task is None:  # the connection is lost
+            return
+        writer = StreamWriter(self, self._loop)
+        request = self._request_factory(shortcut.message, EMPTY_PAYLOAD, self, writer, self._hot_task)
+        sent, is_lost = await self.finish_response(request, response, None)
+        if is_lost or not sent.keep_alive:
+            self.force_close()
+
+    def _leave_hot_path(self) -> None:
+        """Do what aiohttp does after a request, and go on with what has come meanwhile."""
+        self._hot_task, self._request_in_progress = None, False
+        if self._handler_waiter is not None and not self._handler_waiter.done():
+            self._handler_waiter.set_result(None)
+        if self.transport is None or self.transport.is_closing():
+            return
+        self._next_keepalive_close_time = self._loop.time() + self._keepalive_timeout
+        if self._pending_data:
+            data, self._pending_data = self._pending_data, b""
+            if len(data) > UNCOUNTED_BYTES:
+                self._reserve_unread(0)
+                self.transport.resume_reading()
+            self.data_received(data)
+        if self._is_half_closed and not self._owes_response():
+            self.force_close()
+
+    def _process_keepalive(self) -> None:
+        if self._hot_task is not None:
+            self._next_keepalive_close_time = self._loop.time() + self._keepalive_timeout
+        super()._process_keepalive()
+
+    def _check_buffered(self, latest: int) -> None:
+        """Much has come since it was last looked at: drop the connection if it is more than there is room for."""
+        if self._head_timer is not None:
+            if self._unchecked_bytes > HEAD_BYTES_MAX:
+                remedy = "Send fewer and shorter headers."
+                self._drop(invalid("$", f"a head has at most {HEAD_BYTES_MAX} bytes", remedy, HEAD_BYTES_MAX, 431))
+            return
+        self._unchecked_bytes = 0
+        bodies = [payload for _, payload in self._messages]
+        if self._current_request is not None and not self.reservation.size:  # else there is room for all of it
+            bodies.append(self._current_request.content)
+        unread = sum(getattr(body, "_size", 0) for body in bodies) + (latest if self._buffer_paused else 0)
+        if not self._reserve_unread(unread):
+            self._drop(self.reservation.refusal())
+
+    def _drop(self, problem: Problem) -> None:
+        """End the connection with this as its last word. What still comes is forgotten, so that the word arrives."""
+        self._server.meter.record_refusal(problem.slug)
+        self._messages.clear()
+        if self.transport is not None:
+            self.transport.write(_raw(problem))
+            if self.transport.can_write_eof():
+                self.transport.write_eof()
+            else:
+                self._loop.call_later(CLOSE_DELAY_S, self.transport.abort)
+                self.transport.close()  # TLS goes on until the other end has read it all
+        self._force_close = True
+        self._loop.call_later(CLOSE_DELAY_S, self.force_close)
+
+    async def _handle_request(
+        self, request: web.BaseRequest, start_time: float | None, request_handler: _Handler
+    ) -> tuple[web.StreamResponse, bool]:
+        """A target ends with its query: a fragment is the browser's own affair, and no client sends it.
+
+        What stands before it would be served, and what comes after it might have been signed.
+        """
+        handler = _refuse_fragment if "#" in request.raw_path else request_handler
+        self._handler_task = asyncio.current_task()
+        try:
+            return await super()._handle_request(request, start_time, handler)
+        finally:
+            self._handler_task = None
+            self._response_count += 1
+            if self._is_half_closed and not self._owes_response():
+                self.close()
+
+    async def finish_response(
+        self, request: web.BaseRequest, resp: web.StreamResponse, start_time: float | None
+    ) -> tuple[web.StreamResponse, bool]:
+        """Make problem documents of aiohttp's own refusals. A gateway that stops says so with every answer."""
+        if resp.status >= 400 and isinstance(resp, web.HTTPException):
+            resp = from_http_exception(resp)
+        body = resp.body if isinstance(resp, web.Response) and request.method != "HEAD" else None
+        size = body.size or 0 if isinstance(body, Payload) else len(body or b"")
+        if size > UNCOUNTED_BYTES and not self.reservation.resize(
+            max(self.reservation.size, size), force=_must_be_sent(request)
+        ):
+            resp = self._refuse(self.reservation.refusal())
+        if self._server.drain.begun.is_set():
+            resp.force_close()
+        elif self._has_large_buffers and self._server.large_tls_buffers > LARGE_TLS_BUFFERS_MAX:
+            resp.force_close()
+            self._has_large_buffers, self._server.large_tls_buffers = False, self._server.large_tls_buffers - 1
+        self._is_responding = True
+        result = await super().finish_response(request, resp, start_time)
+        self._is_responding = False
+        if self._last_data and resp.keep_alive and is_exactly(self._last_data, request):
+            self._is_parser_idle = True
+            if isinstance(request, web.Request) and resp.status < 300:
+                self._server.shortcuts.learn(self._remote, self._last_data, request)
+        self._last_data = b""
+        if self.reservation.size or self.reservation.account is not self.reservation.address:
+            self.reservation.end()
+        if self._unread_bytes:
+            self._check_buffered(0)
+        return result
+
+    def pause_writing(self) -> None:
+        """The client reads no more: what it leaves unread is dropped after a body's time."""
+        super().pause_writing()
+        assert self.transport is not None
+        self._write_timer = self._loop.call_later(self._write_timeout_s, self.transport.abort)
+
+    def resume_writing(self) -> None:
+        """The client reads on."""
+        super().resume_writing()
+        _cancel(self._write_timer)
+
+    def connection_lost(self, exc: BaseException | None) -> None:
+        """The timers have nothing left to guard."""
+        _cancel(self._head_timer)
+        _cancel(self._write_timer)
+        if self._hot_task is not None:
+            self._hot_task.cancel()
+            self._hot_task = None
+        super().connection_lost(exc)
+        self._messages.clear()  # they know this connection: as a circle, all would wait for the garbage collector
+        self._body = EMPTY_PAYLOAD
+        self._last_data = self._pending_data = b""
+        if self._address is not None:
+            self.reservation.end()
+            self._reserve_unread(0)
+            self._server.release(self._address)
+        self._server.large_tls_buffers -= self._has_large_buffers
+        self._server.clients.discard(self)
+        if self._server.drain.begun.is_set() and not self._server.clients:
+            self._server.drain.all_closed.set()
+
+    def handle_error(
+        self, request: web.BaseRequest, status: int = 500, exc: BaseException | None = None, message: str | None = None
+    ) -> web.StreamResponse:
+        """Answer what is not HTTP, or what failed outside every handler, without saying back what came in."""
+        if status >= 500:
+            _log.error("a request failed unexpectedly", exc_info=exc)
+        title = "The node made a mistake" if status >= 500 else "This is not an HTTP request that can be served"
+        remedy = "Report it: the log says more." if status >= 500 else "Send HTTP/1.1 with short lines and headers."
+        response = Problem(status, "http", title, f"{title}.", remedy=remedy).response()
+        response.force_close()
+        return response
+
+
+def _must_be_sent(request: web.BaseRequest) -> bool:
+    """Whether an answer is sent though there is no room: it may tell of a change, or is the metrics that say so."""
+    return request.method not in READ_METHODS or "Action" in request.query or request.path == "/metrics"
+
+
+async def _refuse_fragment(_: web.BaseRequest) -> web.StreamResponse:
+    return invalid("target", "there is a # in it", "Send it as %23, or leave it out.").response()
+
+
+def _address(peername: object) -> str:
+    """The address that is counted: of IPv6 its first half, since one client has all of the second."""
+    if not isinstance(peername, tuple):
+        return ""
+    address = ipaddress.ip_address(str(peername[0]).partition("%")[0])
+    if isinstance(address, ipaddress.IPv4Address):
+        return str(address)
+    if address.ipv4_mapped is not None:
+        return str(address.ipv4_mapped)
+    return str(ipaddress.IPv6Network((address, 64), strict=False))
+
+
+def _raw(problem: Problem) -> bytes:
+    """The answer to a request that was not read, after which the connection closes."""
+    body = msgspec.json.encode(problem.document)
+    lines = (
+        f"HTTP/1.1 {problem.status} {HTTPStatus(problem.status).phrase}",
+        f"Content-Type: {CONTENT_TYPE}",
+        "Retry-After: 1",
+        "Connection: close",
+        f"Content-Length: {len(body)}",
+    )
+    return "\r\n".join(lines).encode() + b"\r\n\r\n" + body
+
+
+def _cancel(timer: asyncio.TimerHandle | None) -> None:
+    if timer is not None:
+        timer.cancel()
