@@ -290,7 +290,7 @@ def test_operations_reach_the_cluster_only_where_rights_are_asked_for() -> None:
     """Handlers go through `submit.submit`, `submit.query` and `endpoint._submit`; the key ring asks for itself."""
     api = Path(access.__file__).parents[1]
     found = {str(path.relative_to(api)) for path in api.rglob("*.py") if re.search(r"CLIENT\]", path.read_text())}
-    doors = {"native/submit.py", "access/authentication.py", "aws/endpoint.py"}
+    doors = {"native/submit.py", "access/key_cache.py", "aws/endpoint.py"}
     submitting = {name for name in found if SUBMITTING.search((api / name).read_text())}
     assert submitting <= doors
 

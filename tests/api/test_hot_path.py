@@ -316,7 +316,7 @@ async def polling(node: Gateway) -> Wire:
 
 async def test_what_comes_behind_a_request_is_counted_until_its_turn(node: Gateway) -> None:
     behind = request("/v1/queues/jobs/messages", b'{"body":"%b"}' % (b"x" * 20_000))
-    node.budget.unread.most = 30_000
+    node.budget.unread.limit = 30_000
     first, second = await polling(node), await polling(node)
     assert await first.say([behind]) == ([b""], False)
     assert await second.say([behind]) == ([b""], True)
