@@ -96,8 +96,8 @@ class RedriveIn(UndoIn):
 class RetriedOut(msgspec.Struct):
     """Where a retried dead letter is now."""
 
-    queue: Annotated[str, said("Its source queue.")]
-    message_id: Annotated[Id, said("Its id there. The id stays the same only if it never left that queue.")]
+    queue: Annotated[str, describe("Its source queue.")]
+    message_id: Annotated[Id, describe("Its id there. The id stays the same only if it never left that queue.")]
 
 
 class CauseOut(msgspec.Struct):
@@ -292,7 +292,7 @@ async def retry_dead_letter(request: web.Request) -> web.Response:
     retried = (
         await submit(request, RetryDeadLetter(queue_name(request), message_id), as_problem=_retry_problem)
     ).outcome
-    return answer(request, RetriedOut(retried.queue, retried.message_id))
+    return respond(request, RetriedOut(retried.queue, retried.message_id))
 
 
 def _retry_problem(refusal: Refused) -> Problem:
