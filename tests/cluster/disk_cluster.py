@@ -68,7 +68,7 @@ class DiskCluster(MemoryCluster):
 
     def _arrive(self, source: str, target: str, message: Message) -> None:
         if isinstance(message, PatchResponse):
-            self.given_bytes += sum(len(data) for patch in message.patches for _, data in patch.parts)
+            self.given_bytes += sum(len(data) for patch in message.patches for _, data in patch.fragments)
         elif isinstance(message, SnapshotChunk) and isinstance(message.head, BodiesHeader):
             self.given_bytes += len(message.data)
         if not self.replicas[target].receive_now(source, message):

@@ -93,9 +93,9 @@ class CompactsPastCheckpoint(Log):
 
     def compact(self, floors: Any, **kwargs: Any) -> None:
         store: Any = self.journal._store
-        checkpoint, store._saved_applied = store._saved_applied, store.applied
+        checkpoint, store._checkpoint_applied = store._checkpoint_applied, store.applied
         super().compact(floors, **kwargs)
-        store._saved_applied = checkpoint
+        store._checkpoint_applied = checkpoint
 
 
 class CountsUnsyncedEntry(LeaderRole):

@@ -311,7 +311,7 @@ class DiskStore(MemoryStore):
             if hole.ranges:
                 if not patch.covers(hole):
                     continue
-                self._log.put(index, (self._entry(index)[0], patch.parts[0][1]))
+                self._log.put(index, (self._entry(index)[0], patch.fragments[0][1]))
             if index <= self.checkpoint_index:
                 self.keep_from(index + 1)
             mended.append(index)

@@ -27,13 +27,13 @@ FILTERS = [f'{{"colour": ["red", "{number}"]}}' for number in range(5)]
 @pytest.fixture
 def judged(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
     """How often filters were put to messages, in all looks and in the longest one."""
-    counts, judge = Counter[str](), indexer._judged
+    counts, judge = Counter[str](), indexer._evaluate
 
     def counted(filter_: Filter, part: StoredMessage, view: MessageView) -> MatchResult:
         counts["all"] += 1
         return judge(filter_, part, view)
 
-    monkeypatch.setattr(indexer, "_judged", counted)
+    monkeypatch.setattr(indexer, "_evaluate", counted)
     return counts
 
 

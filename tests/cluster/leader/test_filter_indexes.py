@@ -113,14 +113,14 @@ def test_a_leaders_death_while_it_indexes_loses_nothing_and_nothing_is_looked_at
 ) -> None:
     monkeypatch.setattr(indexer, "INDEXING_MESSAGES_MAX", 1)
     looked = 0
-    judged = indexer._judged
+    judged = indexer._evaluate
 
     def counted(filter_: Filter, part: StoredMessage, view: MessageView) -> MatchResult:
         nonlocal looked
         looked += 1
         return judged(filter_, part, view)
 
-    monkeypatch.setattr(indexer, "_judged", counted)
+    monkeypatch.setattr(indexer, "_evaluate", counted)
     trio = ready()
     for _ in range(400):
         send(trio, BLUE, RED, BLUE)
