@@ -89,7 +89,7 @@ def _simulated(seed: int) -> Script:
         log.setdefault(index, payload)
 
     with _observed(applied):
-        Run(make(seed, ())).live()
+        Run(make(seed, ())).execute()
     return Script(f"simulation: seed {seed}", limits, _without_gaps(log)[:SIMULATION_ENTRIES])
 
 

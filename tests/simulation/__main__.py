@@ -1,8 +1,8 @@
-"""`python -m tests.simulation --seeds 0..999`: whole clusters on simulated machines, each seed a history of trouble.
+"""`python -m tests.simulation --seeds 0..999`: run whole clusters on simulated machines, one fault history per seed.
 
-A seed and a commit repeat exactly. A seed that fails is told with the promise that was broken, then cut down: what is
-left out of its plan is what is not needed for that. Printed are what is left, which `--plan FILE` runs again, and its
-transcript. `--broken NAME` breaks one rule, to see after how many seeds it is noticed.
+A seed is deterministic on a given commit. For a failing seed the violated invariant is printed, and its plan is reduced
+to the events needed to reproduce it. The reduced plan, which `--plan FILE` reruns, is printed with its transcript.
+`--broken NAME` breaks one rule, to measure how many seeds it takes to detect that.
 """
 
 from __future__ import annotations
@@ -19,20 +19,20 @@ from pathlib import Path
 
 import msgspec
 
-from tests.simulation.broken import BROKEN, SOUND
+from tests.simulation.broken import BROKEN, UNBROKEN
 from tests.simulation.minimise import Minimiser
-from tests.simulation.plan import KINDS, STORIES, Plan, make
-from tests.simulation.run import Told, lived
+from tests.simulation.plan import KINDS, SCENARIOS, Plan, make
+from tests.simulation.run import RunResult, run_plan
 
 LINES_MAX = 60
-"""Lines of a transcript that are printed, if not all are asked for."""
+"""Number of transcript lines that are printed without `--transcript`."""
 
 
 def main() -> int:
     arguments = _parser().parse_args()
     if arguments.plan:
         plan = msgspec.json.decode(Path(arguments.plan).read_bytes(), type=Plan)
-        return _tell(plan, lived(plan, BROKEN.get(arguments.broken, SOUND)), arguments)
+        return _tell(plan, run_plan(plan, BROKEN.get(arguments.broken, UNBROKEN)), arguments)
     first, _, last = arguments.seeds.partition("..")
     return _campaign(range(int(first), int(last or first) + 1), arguments)
 
@@ -40,14 +40,14 @@ def main() -> int:
 def _campaign(seeds: range, arguments: argparse.Namespace) -> int:
     began_s, done, failed, simulated_s, totals = time.monotonic(), 0, 0, 0.0, collections.Counter[str]()
     faults = tuple(arguments.faults.split(",")) if arguments.faults else ()
-    for told in _run(seeds, faults, arguments.broken, arguments.processes):
+    for result in _run(seeds, faults, arguments.broken, arguments.processes):
         done += 1
-        simulated_s += told.simulated_s
-        for name, count in told.totals.items():
+        simulated_s += result.simulated_s
+        for name, count in result.totals.items():
             totals[name] = max(totals[name], count) if name.endswith(" max") else totals[name] + count
-        if told.check is not None:
+        if result.check is not None:
             failed += 1
-            _tell(make(told.seed, faults), told, arguments)
+            _tell(make(result.seed, faults), result, arguments)
         seconds = time.monotonic() - began_s
         if sys.stderr.isatty():
             left_s = seconds / done * (len(seeds) - done)
@@ -64,56 +64,56 @@ def _campaign(seeds: range, arguments: argparse.Namespace) -> int:
     return 1 if failed else 0
 
 
-def digest(told: Told) -> str:
-    """What tells one run from another: every line of its transcript, and all that was counted."""
-    return hashlib.sha256("\n".join([*told.transcript, str(sorted(told.totals.items()))]).encode()).hexdigest()
+def digest(result: RunResult) -> str:
+    """Return a fingerprint of a run, from its transcript and its counters."""
+    return hashlib.sha256("\n".join([*result.transcript, str(sorted(result.totals.items()))]).encode()).hexdigest()
 
 
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="python -m tests.simulation", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--seeds", default="0..99", help="a seed, or the first and the last: 0..99")
-    parser.add_argument("--faults", default="", help=f"only these, with commas between: {', '.join(KINDS | STORIES)}")
+    parser.add_argument("--seeds", default="0..99", help="one seed, or an inclusive range such as 0..99")
+    parser.add_argument(
+        "--faults", default="", help=f"inject only these faults, comma-separated: {', '.join(KINDS | SCENARIOS)}"
+    )
     parser.add_argument("--broken", choices=sorted(BROKEN), default="", help="break one rule")
     parser.add_argument("--first", action="store_true", help="stop at the first seed that fails")
-    parser.add_argument("--as-it-is", action="store_true", help="do not cut down the plans of seeds that fail")
-    parser.add_argument("--transcript", action="store_true", help="print all of it, not only its end")
+    parser.add_argument("--no-minimise", action="store_true", help="do not minimise the plans of failing seeds")
+    parser.add_argument("--transcript", action="store_true", help="print the whole transcript, not only its end")
     parser.add_argument("--plan", help="run the plan in this file (JSON) instead of seeds")
     parser.add_argument("--processes", type=int, default=os.cpu_count() or 1)
     return parser
 
 
-def _run(seeds: range, faults: tuple[str, ...], broken: str, processes: int) -> Iterator[Told]:
+def _run(seeds: range, faults: tuple[str, ...], broken: str, processes: int) -> Iterator[RunResult]:
     if processes == 1 or len(seeds) == 1:
         yield from (_one((seed, faults, broken)) for seed in seeds)
         return
-    # Each process ends after some seeds, so that none grows old.
+    # Replace the workers periodically, so that none accumulates memory.
     with multiprocessing.Pool(processes, maxtasksperchild=20) as pool:
         yield from pool.imap(_one, [(seed, faults, broken) for seed in seeds])
 
 
-def _one(work: tuple[int, tuple[str, ...], str]) -> Told:
+def _one(work: tuple[int, tuple[str, ...], str]) -> RunResult:
     seed, faults, broken = work
-    return lived(make(seed, faults), BROKEN.get(broken, SOUND))
+    return run_plan(make(seed, faults), BROKEN.get(broken, UNBROKEN))
 
 
-def _tell(plan: Plan, told: Told, arguments: argparse.Namespace) -> int:
-    """Print what there is to know about a plan that failed."""
-    if told.check is None:
-        sys.stdout.write(f"seed {plan.seed} holds: {digest(lived(plan, transcript=True))}\n")
+def _tell(plan: Plan, result: RunResult, arguments: argparse.Namespace) -> int:
+    """Print the result of a plan. A failing plan is minimised first."""
+    if result.check is None:
+        sys.stdout.write(f"seed {plan.seed} holds: {digest(run_plan(plan, transcript=True))}\n")
         return 0
-    variant, command = BROKEN.get(arguments.broken, SOUND), "python -m tests.simulation"
-    sys.stdout.write(f"\nseed {plan.seed} fails after {told.simulated_s:.1f} s: {told.check}: {told.detail}\n")
-    if not arguments.as_it_is:
-        plan = Minimiser(lambda plan: lived(plan, variant).check, _progress).minimise(plan)
-        sys.stdout.write(
-            f"what is left of its plan, for {command} --plan FILE:\n{msgspec.json.encode(plan).decode()}\n"
-        )
-    lines = lived(plan, variant, transcript=True).transcript
+    variant, command = BROKEN.get(arguments.broken, UNBROKEN), "python -m tests.simulation"
+    sys.stdout.write(f"\nseed {plan.seed} fails after {result.simulated_s:.1f} s: {result.check}: {result.detail}\n")
+    if not arguments.no_minimise:
+        plan = Minimiser(lambda plan: run_plan(plan, variant).check, _progress).minimise(plan)
+        sys.stdout.write(f"minimised plan, for {command} --plan FILE:\n{msgspec.json.encode(plan).decode()}\n")
+    lines = run_plan(plan, variant, transcript=True).transcript
     left_out = 0 if arguments.transcript else max(0, len(lines) - LINES_MAX)
     if left_out:
-        sys.stdout.write(f"({left_out} lines before: --transcript shows them)\n")
+        sys.stdout.write(f"({left_out} earlier lines omitted: --transcript shows them)\n")
     sys.stdout.writelines(f"{line}\n" for line in lines[left_out:])
     sys.stdout.flush()
     return 1

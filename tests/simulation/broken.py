@@ -1,7 +1,4 @@
-"""Variants of the product that break one rule each, to show that the simulation would notice.
-
-docs/internals/testing.md has the table: what each of them stands for, and after how many seeds it was noticed.
-"""
+"""Variants of the product that each break one rule, to show that the simulation detects the resulting bug."""
 
 from __future__ import annotations
 
@@ -19,8 +16,8 @@ import trimaran.storage.machine
 import trimaran.storage.rules.filter_indexes
 import trimaran.storage.rules.settle
 from tests.simulation.broken_engines import PARTS, engine_with
-from tests.simulation.disk import Disk, DiskStore, SlowCopy, WornStore
-from tests.simulation.oracle import Watched
+from tests.simulation.disk import CorruptedStore, Disk, DiskStore, SlowCopy
+from tests.simulation.oracle import ObservedReplica
 from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.leader.dispatcher import Dispatcher
 from trimaran.cluster.leader.leadership import Leadership
@@ -46,28 +43,28 @@ from trimaran.storage.work.unit_of_work import UnitOfWork
 
 @dataclass(frozen=True)
 class Variant:
-    """What is put in the place of what. `patches`: module or class → its names → what they stand for."""
+    """The classes to substitute. `patches` maps a module or class to replacements for its attributes."""
 
     engine: Callable[..., Engine] = Engine
-    replica: type[Watched] = Watched
+    replica: type[ObservedReplica] = ObservedReplica
     disk: type[Disk] = Disk
     tuning: Callable[[Tuning], Tuning] = lambda tuning: tuning
     patches: dict[Any, dict[str, Any]] = field(default_factory=dict)
 
 
-SOUND = Variant()
+UNBROKEN = Variant()
 
 
-# --- what is durable, and when ----------------------------------------------------------------------------------------
+# --- durability -------------------------------------------------------------------------------------------------------
 
 
 def _send_early(outbox: Outbox, node: str, message: Message) -> None:
-    """Acknowledgements and votes leave before the commit."""
+    """Send acknowledgements and votes before the commit."""
     outbox._post(node, message)
 
 
 class UnsyncedDisk(Disk):
-    """A disk whose commits are durable only now and then."""
+    """A disk that makes only every fifth commit durable."""
 
     COMMITS = 5
 
@@ -93,7 +90,7 @@ class UnsyncedDisk(Disk):
 
 
 class TornDisk(Disk):
-    """A disk that keeps what was never saved of the state, and loses up to where the log was applied."""
+    """A disk that keeps state changes after the checkpoint, but loses the applied index that belongs to them."""
 
     def stop(self) -> None:
         store = self.store
@@ -102,12 +99,12 @@ class TornDisk(Disk):
             self._rest.checkpoint.records = dict(store._state.values)
 
 
-def _read_unchecked(store: WornStore, index: int, offset: int, size: int) -> bytes:
+def _read_unchecked(store: CorruptedStore, index: int, offset: int, size: int) -> bytes:
     data = DiskStore.read(store, index, offset, size)
     return _flipped(data) if index in store._disk.flipped else data
 
 
-def _logged_unchecked(store: WornStore, index: int) -> LogEntry | None:
+def _logged_unchecked(store: CorruptedStore, index: int) -> LogEntry | None:
     found = DiskStore.get_entry(store, index)
     if found is None or index not in store._disk.flipped:
         return found
@@ -119,7 +116,7 @@ def _flipped(payload: bytes) -> bytes:
 
 
 def _copy_of_later(store: DiskStore) -> SlowCopy:
-    """A copy of the saved state that says it has what is applied since."""
+    """Return a snapshot of the checkpoint that claims the current applied index."""
     saved = store._last_checkpoint()
     saved.applied = store.applied
     return SlowCopy(store, saved)
@@ -129,14 +126,14 @@ _replace, _start_bodies = MemoryStore._replace, DiskStore.start_body_read
 
 
 def _replace_all(store: MemoryStore, saved: Any) -> None:
-    """The log after what a state holds goes with the old one."""
+    """Install a snapshot, and wrongly discard the log entries after it."""
     store._log.values = {index: entry for index, entry in store._log.values.items() if index <= saved.applied[0]}
     store._last_index = min(store._last_index, saved.applied[0])
     _replace(store, saved)
 
 
 def _give_half(store: DiskStore, after: int, size: int) -> Any:
-    """Every other entry is left out."""
+    """Omit every second entry from a batch of bodies."""
     read = _start_bodies(store, after, size)
     entries = msgspec.msgpack.decode(read.result.data, type=dict[int, Any])
     kept = {index: entry for index, entry in entries.items() if index % 2}
@@ -150,13 +147,13 @@ _accepted = Peers.accepted
 
 
 def _accept_beside(peers: Peers, node: str, connection: Any) -> None:
-    """A connection does not end the one before it."""
+    """Accept a connection without closing the previous one."""
     peers._inbound.pop(node, None)
     _accepted(peers, node, connection)
 
 
 def _refused_by_one(follower: Progress, prev_index: int, next_index: int) -> None:
-    """A refusal moves back by one entry, whichever message it answers."""
+    """Back up by one entry on every rejection, even a stale one."""
     follower._probe(max(1, follower.next_index - 1))
     follower.probing = False
 
@@ -167,7 +164,7 @@ _settle_chunk = trimaran.storage.rules.settle._settle_chunk
 
 
 def _settle_anybodys(chunk: Any, operation: Any, claim: Any, *span: int) -> Any:
-    """Who held a message once may settle it, whoever holds it now."""
+    """Let a former holder of a message settle it, regardless of the current lease."""
     for segment in isolate(list(chunk.segments), span[0] - chunk.id, span[1] - chunk.id):
         if segment.token:
             claim = msgspec.structs.replace(claim, token=segment.token)
@@ -183,7 +180,7 @@ _step_indexing, _add_matches = (
 
 
 def _add_old(work: UnitOfWork, queue: Any, matched: Any) -> None:
-    """What was found out of a message is believed, whatever it was edited to since."""
+    """Store a filter result even if the message was edited after it was evaluated."""
     for chunk, _, _ in work.chunks_between(queue, matched.first_id, matched.count):
         if chunk is not None and matched.index and chunk.unindexed_since:
             work.state.put(keys.unindexed_key(queue.number, chunk.id), keys.u64(matched.index))
@@ -191,15 +188,15 @@ def _add_old(work: UnitOfWork, queue: Any, matched: Any) -> None:
 
 
 def _index_untold(work: UnitOfWork, operation: Any) -> Any:
-    """Nobody who waits is told of what was found out."""
+    """Index messages without waking the waiting receives."""
     more_ready = set(work.more_ready)
     outcome = _step_indexing(work, operation)
     work.more_ready.intersection_update(more_ready)
     return outcome
 
 
-class IndexesForever(Watched):
-    """A leader that loses its office while a step is under way waits for that step when it leads again."""
+class StallsIndexing(ObservedReplica):
+    """A leader that is deposed during an indexing step, and still waits for that step when it is re-elected."""
 
     is_in_flight = False
 
@@ -231,49 +228,49 @@ def _check_only_raises(levels: Levels, operation: Any) -> Any:
 
 BROKEN: dict[str, Variant] = {
     **{name: Variant(engine=engine_with(part)) for name, part in PARTS.items()},
-    "drops-the-suffix": Variant(patches={MemoryStore: {"_replace": _replace_all}}),
-    "commits-in-parts": Variant(disk=TornDisk),
+    "snapshot-drops-log-suffix": Variant(patches={MemoryStore: {"_replace": _replace_all}}),
+    "non-atomic-commit": Variant(disk=TornDisk),
     "never-syncs": Variant(disk=UnsyncedDisk),
-    "releases-early": Variant(patches={Outbox: {"send": _send_early}}),
-    "installs-unchecked": Variant(
+    "acks-before-sync": Variant(patches={Outbox: {"send": _send_early}}),
+    "installs-unverified-snapshot": Variant(
         patches={DiskStore: {"start_body_read": _give_half}, MemoryStore: {"_lacks_bodies": lambda self, saved: False}}
     ),
-    "copies-of-later": Variant(patches={DiskStore: {"start_snapshot": _copy_of_later}}),
-    "hears-old-connections": Variant(
+    "mislabels-snapshot-index": Variant(patches={DiskStore: {"start_snapshot": _copy_of_later}}),
+    "reads-stale-connections": Variant(
         patches={Peers: {"accepted": _accept_beside, "is_current": lambda self, node, connection: True}}
     ),
-    "ignores-checksums": Variant(patches={WornStore: {"read": _read_unchecked, "get_entry": _logged_unchecked}}),
-    "spares-itself": Variant(patches={ResetPoll: {"is_reset_approved": True}}),
-    "gives-no-patches": Variant(patches={DiskStore: {"read_patch": lambda self, hole: None}}),
+    "ignores-checksums": Variant(patches={CorruptedStore: {"read": _read_unchecked, "get_entry": _logged_unchecked}}),
+    "resets-without-approval": Variant(patches={ResetPoll: {"is_reset_approved": True}}),
+    "sends-no-patches": Variant(patches={DiskStore: {"read_patch": lambda self, hole: None}}),
     "walks-back-by-one": Variant(patches={Progress: {"rejected": _refused_by_one}}),
     "forgets-outcomes": Variant(patches={OpenSession: {"remembered": lambda self, seq: b""}}),
-    "forgets-keys": Variant(
+    "ignores-idempotency-keys": Variant(
         patches={
             trimaran.storage.machine: {
                 "_apply_keyed": lambda work, keyed, b: trimaran.storage.machine._dispatch(work, keyed.operation, b)
             }
         }
     ),
-    "believes-stale-receipts": Variant(patches={trimaran.storage.rules.settle: {"_settle_chunk": _settle_anybodys}}),
-    "gives-back-under-a-key": Variant(patches={ClusterClient: {"_abandon": _abandon_all_alike}}),
-    "believes-the-fastest-clock": Variant(
+    "accepts-stale-receipts": Variant(patches={trimaran.storage.rules.settle: {"_settle_chunk": _settle_anybodys}}),
+    "releases-keyed-lease": Variant(patches={ClusterClient: {"_abandon": _abandon_all_alike}}),
+    "uses-fastest-clock": Variant(
         patches={
             trimaran.cluster.raft.clock: {"statistics": SimpleNamespace(**{**vars(statistics), "median_low": max})}
         }
     ),
-    "begins-a-new-time": Variant(
+    "restarts-cluster-time": Variant(
         patches={ClusterClock: {"observe": lambda self, ms: None, "catch_up": lambda self, ms: None}}
     ),
-    "believes-old-verdicts": Variant(patches={trimaran.storage.rules.filter_indexes: {"_add_matches": _add_old}}),
-    "ignores-what-is-unindexed": Variant(
+    "keeps-stale-filter-results": Variant(patches={trimaran.storage.rules.filter_indexes: {"_add_matches": _add_old}}),
+    "skips-unindexed-messages": Variant(
         patches={trimaran.storage.rules.filter_indexes: {"end_of_indexed": lambda state, queue, filter_index: ID_END}}
     ),
-    "tells-nobody-of-marks": Variant(patches={trimaran.storage.machine: {"step_indexing": _index_untold}}),
-    "indexes-for-ever": Variant(replica=IndexesForever),
-    "leads-without-room": Variant(patches={Leadership: {"hand_over_if_disk_full": lambda self, now_s: None}}),
+    "no-wakeup-after-indexing": Variant(patches={trimaran.storage.machine: {"step_indexing": _index_untold}}),
+    "indexing-stalls-after-reelection": Variant(replica=StallsIndexing),
+    "leads-with-full-disk": Variant(patches={Leadership: {"hand_over_if_disk_full": lambda self, now_s: None}}),
     "raises-unchecked": Variant(patches={Levels: {"_not_ready": lambda self, level: []}}),
     "no-leader-gate": Variant(patches={Levels: {"check": _check_only_raises}}),
     "no-gateway-gate": Variant(patches={trimaran.cluster.client.client: {"level_of": lambda operation: LEVEL_MIN}}),
     "ignores-a-newer-level": Variant(patches={Levels: {"_read": lambda self: read_level(self._store)}}),
-    "wakes-nobody": Variant(patches={Dispatcher: {"wake": lambda *_, **__: []}}),
+    "no-receive-wakeup": Variant(patches={Dispatcher: {"wake": lambda *_, **__: []}}),
 }

@@ -172,25 +172,25 @@ class DuplicatesParts(FollowerRole):
 
 
 PARTS: dict[str, type] = {
-    "truncates": TruncatesMatchingEntries,
-    "trusts-old-answers": CountsStaleAcks,
+    "truncates-matching-entries": TruncatesMatchingEntries,
+    "counts-stale-acks": CountsStaleAcks,
     "commits-unverified": CommitsUnverified,
-    "forgets-that-it-forgot": TrustsWipedReplica,
-    "answers-alone": ReadsWithoutQuorum,
-    "answers-too-soon": ReadsBeforeOwnTerm,
-    "compacts-too-much": CompactsPastCheckpoint,
-    "asks-nobody-before": SkipsPreVote,
-    "counts-itself-too-soon": CountsUnsyncedEntry,
-    "believes-its-journal": CommitsLogAtStartup,
+    "trusts-wiped-replica": TrustsWipedReplica,
+    "reads-without-quorum": ReadsWithoutQuorum,
+    "reads-before-own-term": ReadsBeforeOwnTerm,
+    "compacts-past-checkpoint": CompactsPastCheckpoint,
+    "skips-pre-vote": SkipsPreVote,
+    "counts-unsynced-entry": CountsUnsyncedEntry,
+    "commits-log-at-startup": CommitsLogAtStartup,
     "counts-votes-twice": CountsVotesTwice,
-    "welcomes-at-once": AdmitsImmediately,
+    "admits-immediately": AdmitsImmediately,
     "mixes-parts": MixesParts,
-    "heaps-parts": DuplicatesParts,
+    "duplicates-parts": DuplicatesParts,
 }
 """The broken parts, by their names on the command line."""
 
 BROKEN: dict[str, dict[str, Any]] = {
-    "releases-early": {"release_early": True},
+    "acks-before-sync": {"release_early": True},
     **{name: {"engine_class": engine_with(part)} for name, part in PARTS.items() if part is not MixesParts},
 }
 """Arguments for `tests.simulation.chaos.failure_of`. Only the full simulation covers `MixesParts`."""

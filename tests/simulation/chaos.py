@@ -1,4 +1,4 @@
-"""One seed, one history: twenty seconds of trouble, then peace, in which everything must come right again."""
+"""Random faults for bare engines: twenty seconds of faults, then a fault-free period in which they must recover."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ from tests.simulation.world import Node, Violation, World
 from trimaran.cluster.raft.engine import Engine
 from trimaran.cluster.raft.tuning import Tuning
 
-TROUBLE_S = 20.0
-PEACE_S = 60.0
+FAULTS_S = 20.0
+RECOVERY_S = 60.0
 
-# Small numbers, so that limits are met all the time.
+# Small limits, so that they are reached all the time.
 TIGHT = Tuning(
     batch_bytes=64,
     batch_entries=4,
@@ -31,7 +31,7 @@ TIGHT = Tuning(
 
 
 class Chaos:
-    """Faults of every kind at random moments, clients all the while."""
+    """Injects faults of every kind at random times, under continuous client load."""
 
     def __init__(self, seed: int, *, engine_class: Callable[..., Engine] = Engine, release_early: bool = False) -> None:
         self.rng = random.Random(seed)
@@ -54,20 +54,20 @@ class Chaos:
         self.ask_again_s = 0.0
 
     def run(self) -> World:
-        """Live through it. Raises `Violation`, or whatever an engine raises."""
+        """Run the history. Raises `Violation`, or any error that an engine raises."""
         world, rng = self.world, self.rng
         for name in self.names:
             world.at(rng.choice((0.0, 0.0, rng.uniform(0.0, 5.0))), self._starter(name))
         world.at(0.0, self._client)
         world.at(1.0, self._trouble)
-        world.run(TROUBLE_S)
+        world.run(FAULTS_S)
         self.troubled = False
         for name in self.names:
             world.nodes[name].doomed = False
         world.heal()
         world.start()
-        world.run_until(self._is_served, PEACE_S)
-        world.run_until(self._is_level, PEACE_S)
+        world.run_until(self._is_served, RECOVERY_S)
+        world.run_until(self._is_caught_up, RECOVERY_S)
         world.check_all_caught_up()
         return world
 
@@ -121,7 +121,7 @@ class Chaos:
                 self._crash(name, b)
 
     def _corner(self, a: str, b: str) -> None:
-        """Only `b` hears leader `a`, dies in the middle of a tick, and comes back when `a` is gone."""
+        """Let only `b` receive from the leader `a`, crash it in mid-tick, and restart it once `a` is down."""
         world = self.world
         leader = world.leader
         if leader is None or not all(node.is_up for node in world.nodes.values()):
@@ -181,7 +181,7 @@ class Chaos:
             leader.notices.append(lambda engine: engine.transfer(target))
 
     def _wipe(self, a: str, b: str) -> None:
-        """A disk is lost; one at a time, and only while every other member has its own."""
+        """Wipe one disk, but only while every other member still has its data."""
 
         def remembers(node: Node) -> bool:
             return node.store.crashed().meta("born") is not None
@@ -194,7 +194,7 @@ class Chaos:
         self.world.heal()
 
     def _is_served(self) -> bool:
-        """A proposal made in peace was acknowledged, at last."""
+        """Return whether a proposal made after the faults ended has been acknowledged."""
         leader = self.world.leader
         if leader is not None and self.world.now_s >= self.ask_again_s:
             self.label += 1
@@ -202,17 +202,17 @@ class Chaos:
             self.ask_again_s = self.world.now_s + 1.0
         return any(label in self.world.acknowledged for label in self.asked)
 
-    def _is_level(self) -> bool:
+    def _is_caught_up(self) -> bool:
         engines = [node.engine for node in self.world.nodes.values()]
         if None in engines:
-            self.world.start()  # a crash that was under way when peace began
+            self.world.start()  # a crash may have been pending when the faults ended
             return False
         last_index = max(engine.last_index for engine in engines if engine)
         return all(engine and engine.initialized and engine.applied_index == last_index for engine in engines)
 
 
 def failure_of(seed: int, *, engine_class: Callable[..., Engine] = Engine, release_early: bool = False) -> str | None:
-    """How `seed` fails, or None."""
+    """Return a description of how `seed` fails, or None if it passes."""
     try:
         Chaos(seed, engine_class=engine_class, release_early=release_early).run()
     except Violation as violation:

@@ -1,4 +1,4 @@
-"""Clients of the world, each a few lines that act, wait for the answer, and act again until the run is over."""
+"""Simulated clients. Each sends a request, waits for the response, and repeats until the run ends."""
 
 from __future__ import annotations
 
@@ -36,11 +36,11 @@ from trimaran.storage.settings import QueueSettings
 
 QUEUES = ("a", "b", "c")
 BACKLOG = 40
-"""Messages waiting in a queue, beyond which producers rest: the run should be about faults, not about scanning."""
+"""Queue depth at which producers pause, so that a run spends its time on faults rather than on scanning."""
 
 
 class Client:
-    """What all clients share."""
+    """A client whose behaviour is the method named by its plan's `kind`."""
 
     def __init__(self, world: World, history: History, plan: Clients) -> None:
         self.world, self.history, self.plan = world, history, plan
@@ -48,11 +48,11 @@ class Client:
         self.count = 0
         self.filter_id = self.rng.choice(list(FILTERS))
         self.place: tuple[str, str] | None = None
-        """Gateway and queue that it keeps to for now."""
+        """The gateway and queue that this client currently sticks to."""
         self.acts: Callable[[], Awaitable[None]] = getattr(self, plan.kind)
 
-    async def live(self) -> None:
-        """Until the end of the run."""
+    async def execute(self) -> None:
+        """Act repeatedly until the run ends."""
         await self.world.outside.rest(1.0)
         while True:
             await self.world.outside.rest(self.rng.expovariate(1 / self.plan.pause_s))
@@ -63,7 +63,7 @@ class Client:
         return self.world.outside.now_s()
 
     async def ask(self, operation: Operation, block: bytes = b"", timeout_ms: int = 10_000) -> Reply | None:
-        """Ask any gateway, or that of its place; None when there is no answer."""
+        """Send an operation to this client's gateway or a random one. Return None if there is no response."""
         name = self.place[0] if self.place is not None else self.rng.choice(list(self.world.machines))
         try:
             reply = await self.world.ask(name, operation, block, timeout_ms=timeout_ms)
@@ -76,7 +76,7 @@ class Client:
         return reply
 
     async def persist(self, operation: Operation, block: bytes = b"") -> Reply | None:
-        """Ask under a key of the client's own, and again until there is an answer, or patience is at an end."""
+        """Send an operation with an idempotency key, and retry until there is a response or the retries run out."""
         keyed = Keyed(self.rng.randbytes(16), bytes(16), operation)  # type: ignore[arg-type]
         for _ in range(self.rng.choice((1, 30, 30, 30))):
             reply = await self.ask(keyed, block, self.rng.choice((200, 1000, 10_000)))
@@ -91,7 +91,7 @@ class Client:
     # --- producers ----------------------------------------------------------------------------------------------------
 
     def _batch(self) -> tuple[list[bytes], bytes]:
-        """The labels of new messages, and their block."""
+        """Return the labels of some new messages, and their block."""
         self.count += 1
         size = self.rng.choice((1, 1, 1, 2, 5))
         labels = [b"%d-%d-%d" % (self.plan.number, self.count, position) for position in range(size)]
@@ -147,8 +147,8 @@ class Client:
                 found.append((Claim(reply.outcome.token, delivery.message_id + position, 1), hold))
         return queue, found
 
-    async def filterer(self) -> None:
-        """Asks with a filter for a while, and then with another one; now and then it edits what is there."""
+    async def filtering_consumer(self) -> None:
+        """Receive with one filter for a while, then with another, and occasionally edit a message."""
         if self.rng.random() < 0.05:
             self.filter_id = self.rng.choice(list(FILTERS))
         if self.rng.random() < 0.3:
@@ -156,7 +156,7 @@ class Client:
         await self._consume(self.filter_id)
 
     async def _edit(self) -> None:
-        """Change the attributes of a message several times at once."""
+        """Edit the attributes of a message several times concurrently."""
         queue = self.rng.choice(QUEUES)
         reply = await self.ask(Browse(queue, 0, BACKLOG))
         if reply is not None and isinstance(reply.outcome, MessageList) and reply.outcome.messages:
@@ -177,7 +177,7 @@ class Client:
         await deed(queue, found)
 
     async def _drop(self, queue: str, found: list[tuple[Claim, Hold]]) -> None:
-        """It has died: its leases end by themselves."""
+        """Act as a crashed consumer, whose leases are left to expire."""
 
     async def _ack(self, queue: str, found: list[tuple[Claim, Hold]]) -> None:
         for hold in self._settled(found, await self._settle(Ack(queue, [claim for claim, _ in found]), found)):
@@ -209,13 +209,13 @@ class Client:
         return [hold for claim, hold in found if claim.message_id not in outcome.stale]
 
     async def crowd(self) -> None:
-        """Many come to one gateway at the same time, each for itself: to send, and to receive and settle."""
+        """Send many concurrent, independent sends, receives and settles to one gateway."""
         self.place = (self.rng.choice(list(self.world.machines)), self.rng.choice(QUEUES))
         for act in (self.producer, self.consumer):
             await asyncio.gather(*(act() for _ in range(self.rng.choice((4, 12)))))
 
-    async def leaver(self) -> None:
-        """Asks for messages and goes away before they come."""
+    async def abandoning_consumer(self) -> None:
+        """Start a receive, and disconnect before the messages arrive."""
         task = asyncio.ensure_future(self._receive())
         await self.world.outside.rest(self.rng.uniform(0.0, 1.0))
         if task.cancel():
@@ -245,7 +245,7 @@ class Client:
                 oracle.read_counts(queue, asked_index, counts(reply.outcome))
 
     async def early_adopter(self) -> None:
-        """Uses a feature of the newest release, at any level, through the nodes that offer it."""
+        """Use a feature of the newest release, at any level, through the nodes that offer it."""
         offering = [name for name, machine in self.world.machines.items() if machine.level_max == LEVEL_MAX]
         if offering:
             self.place = (self.rng.choice(offering), NEW_FEATURE)
@@ -265,14 +265,14 @@ class Client:
 
 
 def _label(part: StoredMessage) -> bytes:
-    """The label of a message, or all of its body if that is not what was sent."""
+    """Return a message's label, or its whole body if that differs from what was sent."""
     body = bytes(part.body)
     label, _, rest = body.partition(b".")
     return body if rest.strip(b".") else label
 
 
 def counts(outcome: Outcome) -> Counts | None:
-    """What an answer says of a queue; None: there is none."""
+    """Return the queue's counts from a response, or None if the queue does not exist."""
     if not isinstance(outcome, QueueInfo):
         return None
     return outcome.ready, outcome.leased, outcome.delayed, outcome.dead, outcome.bytes

@@ -1,8 +1,8 @@
-"""One clock for a world of processes: an event loop of asyncio's kind on which the real code runs as it is.
+"""A deterministic asyncio event loop with simulated time, on which the real code runs unchanged.
 
-Every process has a loop of its own, but all their events stand in one queue, ordered by time and by the order in which
-they were asked for. A callback takes no time but what it spends at the disk (`Process.spend`); until that is over
-whatever else concerns the process waits, as it does while the process is paused. Nothing here is left to chance.
+Each simulated process has its own loop, but all events share one queue, ordered by time and then by creation. A
+callback takes no time except for simulated disk I/O (`Process.spend`). Until that time has passed, and while the
+process is paused, its other events wait. Nothing in this module is random.
 """
 
 from __future__ import annotations
@@ -17,19 +17,19 @@ from math import inf
 from typing import Any
 
 ARRIVALS = 1 << 62
-"""Above the number of any event, and the order of any arrival."""
+"""Greater than any event's sequence number and any arrival's order."""
 LATE_S = 1e-6
-"""Timers are late, never early: whoever sleeps for the rest of a time wakes when it is over, whatever was rounded."""
+"""Timers fire this much late, so that rounding never wakes a sleeper before its deadline."""
 
 
 class Killed(BaseException):
-    """The process ends here, in the middle of whatever it does."""
+    """Terminates the simulated process at the point where it is raised."""
 
 
 class Handle(list[Any]):
-    """Something to be done: [when_s, number, process, callback, args, context]. Part of asyncio's loop interface.
+    """A scheduled callback, as [when_s, number, process, callback, args, context], with asyncio's handle interface.
 
-    A list, so that the queue orders handles without asking Python.
+    It is a list so that the heap can compare handles without running Python code.
     """
 
     __slots__ = ()
@@ -45,8 +45,8 @@ class Handle(list[Any]):
         return float(process.monotonic_at(when_s) if process is not None else when_s)
 
 
-class Clockwork:
-    """True time in seconds, and all that is going to happen."""
+class Scheduler:
+    """Holds the true time in seconds, and the queue of all scheduled events."""
 
     def __init__(self) -> None:
         self.now_s = 0.0
@@ -58,21 +58,21 @@ class Clockwork:
         self._next = itertools.count().__next__
 
     def at(self, when_s: float, process: Process | None, callback: Callable[..., object], *args: Any) -> Handle:
-        """Have `callback` called at `when_s`, in `process` or from outside."""
+        """Schedule `callback` at `when_s`, in `process` or outside all processes."""
         handle = Handle((when_s, self._next(), process, callback, args, None))
         heapq.heappush(self._queue, handle)
         return handle
 
     def arrival(self, when_s: float, order: int, callback: Callable[..., object], *args: Any) -> None:
-        """Have `callback` called from outside at `when_s`, before whatever else happens then; those by `order`."""
+        """Schedule a network arrival at `when_s`. Arrivals run before other events at that time, sorted by `order`."""
         heapq.heappush(self._queue, Handle((when_s, order - ARRIVALS, None, callback, args, None)))
 
     def later(self, delay_s: float, callback: Callable[..., object], *args: Any) -> Handle:
-        """Have `callback` called from outside all processes in `delay_s`."""
+        """Schedule `callback` outside all processes after `delay_s`."""
         return self.at(self.now_s + delay_s, None, callback, *args)
 
     def run(self, until_s: float) -> None:
-        """Let time pass until `until_s`."""
+        """Run events until `until_s`."""
         queue = self._queue
         while queue and queue[0][0] <= until_s and not self._is_halted:
             handle = heapq.heappop(queue)
@@ -88,45 +88,45 @@ class Clockwork:
             elif process.held is not None:
                 process.held.append(handle)
             elif process.free_at_s < inf:
-                self.put_off(handle, process.free_at_s)
+                self.postpone(handle, process.free_at_s)
         self.running = None
         asyncio._set_running_loop(None)
         if not self._is_halted:
             self.now_s = until_s
 
-    def put_off(self, handle: Handle, when_s: float) -> None:
-        """Do it later instead, but before what was asked for after it."""
+    def postpone(self, handle: Handle, when_s: float) -> None:
+        """Postpone an event, keeping it ahead of the events that were created after it."""
         handle[0] = when_s
         heapq.heappush(self._queue, handle)
 
     def halt(self) -> None:
-        """Let no more time pass."""
+        """Stop running events."""
         self._is_halted = True
 
 
 class Process:
-    """A process of one machine. `ended(process, cause)` is called when it fails or kills itself."""
+    """A simulated process. `ended(process, cause)` is called when it fails or exits."""
 
     def __init__(
-        self, clockwork: Clockwork, name: str, machine: Any, ended: Callable[[Process, BaseException], None]
+        self, scheduler: Scheduler, name: str, machine: Any, ended: Callable[[Process, BaseException], None]
     ) -> None:
-        self.clockwork, self.name, self.machine = clockwork, name, machine
+        self.scheduler, self.name, self.machine = scheduler, name, machine
         self._ended = ended
         self.loop = Loop(self)
         self.signals: dict[int, Callable[[], object]] = {}
-        self.free_at_s = clockwork.now_s
+        self.free_at_s = scheduler.now_s
         self.held: list[Handle] | None = None
         self.is_dead = False
         self._spent_s = self._busy_until_s = 0.0
 
     def now_s(self) -> float:
-        """True time as this process has come to it: what it has spent in the present callback is over."""
-        return self.clockwork.now_s + self._spent_s
+        """The true time as seen by this process, including the time spent in the current callback."""
+        return self.scheduler.now_s + self._spent_s
 
     def monotonic(self) -> float:
-        """This machine's monotonic clock."""
+        """Return the machine's monotonic clock."""
         machine = self.machine
-        return float(machine.boot_s + (self.clockwork.now_s + self._spent_s) * machine.pace)
+        return float(machine.boot_s + (self.scheduler.now_s + self._spent_s) * machine.pace)
 
     def monotonic_at(self, when_s: float) -> float:
         return float(self.machine.boot_s + when_s * self.machine.pace)
@@ -135,15 +135,15 @@ class Process:
         return float((monotonic_s - self.machine.boot_s) / self.machine.pace)
 
     def spend(self, seconds: float) -> None:
-        """The present callback takes so much longer."""
+        """Add to the duration of the current callback."""
         self._spent_s += seconds
 
     def run(self, callback: Callable[..., object], args: tuple[Any, ...], context: Any = None) -> None:
         """Call `callback` in this process now."""
-        clockwork = self.clockwork
-        clockwork.current, self._spent_s = self, 0.0
-        if clockwork.running is not self.loop:
-            clockwork.running = self.loop
+        scheduler = self.scheduler
+        scheduler.current, self._spent_s = self, 0.0
+        if scheduler.running is not self.loop:
+            scheduler.running = self.loop
             asyncio._set_running_loop(self.loop)
         try:
             if context is None:
@@ -155,9 +155,9 @@ class Process:
         except Exception as error:
             self._surprise({"message": "an exception in a callback", "exception": error})
         finally:
-            clockwork.current = None
+            scheduler.current = None
             if not self.is_dead:
-                self.free_at_s = clockwork.now_s + self._spent_s
+                self.free_at_s = scheduler.now_s + self._spent_s
             self._spent_s = 0.0
 
     def _surprise(self, context: dict[str, Any]) -> None:
@@ -167,22 +167,22 @@ class Process:
             self._ended(self, killed)
 
     def dispatch(self, callback: Callable[..., object], *args: Any) -> None:
-        """Call `callback` in this process as soon as it is free, from outside."""
-        clockwork = self.clockwork
+        """Call `callback` in this process as soon as it is idle. For use from outside the process."""
+        scheduler = self.scheduler
         if self.is_dead:
             return
-        if self.free_at_s <= clockwork.now_s and clockwork.current is None:
-            clockwork.events += 1
+        if self.free_at_s <= scheduler.now_s and scheduler.current is None:
+            scheduler.events += 1
             self.run(callback, args)
         else:
-            clockwork.at(clockwork.now_s, self, callback, *args)
+            scheduler.at(scheduler.now_s, self, callback, *args)
 
     def spawn(self, coroutine: Coroutine[Any, Any, Any]) -> None:
-        """Begin a task in this process."""
+        """Start a task in this process."""
         self.dispatch(self.loop.create_task, coroutine)
 
     async def rest(self, seconds: float) -> None:
-        """For a task of this process: let so much simulated time pass."""
+        """Sleep in simulated time. For tasks of this process."""
         rested = self.loop.create_future()
         self.loop.call_later(seconds, lambda: rested.done() or rested.set_result(None))
         await rested
@@ -196,28 +196,29 @@ class Process:
         """SIGCONT."""
         held, self.held = self.held, None
         if held is not None and not self.is_dead:
-            self.free_at_s = max(self.clockwork.now_s, self._busy_until_s)
+            self.free_at_s = max(self.scheduler.now_s, self._busy_until_s)
             for handle in held:
-                self.clockwork.put_off(handle, self.clockwork.now_s)
+                self.scheduler.postpone(handle, self.scheduler.now_s)
 
     def kill(self) -> None:
-        """The process is no more; nothing it had in mind happens.
+        """Kill the process and drop its scheduled events.
 
-        Its tasks are closed now, for their last words, which nobody hears, would else be said at any time.
+        Its tasks are closed immediately, because their cleanup code would otherwise run whenever they are garbage
+        collected.
         """
         self.is_dead, self.held, self.free_at_s = True, None, inf
-        clockwork = self.clockwork
-        current, clockwork.current = clockwork.current, self
-        asyncio._set_running_loop(self.loop)  # what they ask for is asked of a loop that is no more
+        scheduler = self.scheduler
+        current, scheduler.current = scheduler.current, self
+        asyncio._set_running_loop(self.loop)  # their cleanup code must schedule on the dead loop
         for task in asyncio.all_tasks(self.loop):
             with suppress(BaseException):
                 task.get_coro().close()  # type: ignore[union-attr]
-        clockwork.current = current
-        asyncio._set_running_loop(clockwork.running)
+        scheduler.current = current
+        asyncio._set_running_loop(scheduler.running)
 
 
 class Loop(asyncio.AbstractEventLoop):
-    """What asyncio wants of a loop, as far as the code under test uses it. Sockets are the network's business."""
+    """The subset of asyncio's loop interface that the code under test uses. Sockets are delegated to the network."""
 
     def __init__(self, process: Process) -> None:
         self.process = process
@@ -229,13 +230,13 @@ class Loop(asyncio.AbstractEventLoop):
 
     def call_soon(self, callback: Callable[..., object], *args: Any, context: Any = None) -> Any:
         process = self.process
-        handle = process.clockwork.at(process.now_s(), process, callback, *args)
+        handle = process.scheduler.at(process.now_s(), process, callback, *args)
         handle[5] = context
         return handle
 
     def call_later(self, delay: float, callback: Callable[..., object], *args: Any, context: Any = None) -> Any:
         process = self.process
-        handle = process.clockwork.at(
+        handle = process.scheduler.at(
             process.now_s() + max(delay, 0.0) / process.machine.pace + LATE_S, process, callback, *args
         )
         handle[5] = context
@@ -243,7 +244,7 @@ class Loop(asyncio.AbstractEventLoop):
 
     def call_at(self, when: float, callback: Callable[..., object], *args: Any, context: Any = None) -> Any:
         process = self.process
-        handle = process.clockwork.at(max(process.true_time(when), process.now_s()) + LATE_S, process, callback, *args)
+        handle = process.scheduler.at(max(process.true_time(when), process.now_s()) + LATE_S, process, callback, *args)
         handle[5] = context
         return handle
 

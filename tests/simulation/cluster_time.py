@@ -1,4 +1,4 @@
-"""Cluster time as it must be: by the median of the machines' clocks, and going on with each leader where it was."""
+"""Oracle checks of cluster time: it follows the median wall clock, and is continuous across leaders."""
 
 from __future__ import annotations
 
@@ -11,45 +11,46 @@ if TYPE_CHECKING:
     from trimaran.cluster.replica.replica import Replica
 
 EPOCH_MS = 1_800_000_000_000
-"""True time at the beginning of the world."""
+"""True time at the start of a run."""
 SLACK_MS = 20
-"""For rounding, and for what the machines' own clocks drift while nobody steers them."""
+"""Tolerance for rounding, and for the drift of the machines' clocks while no leader corrects it."""
 ARREARS_MS = 50
-"""What a leader that was without a majority has not been steered by yet."""
+"""Tolerance for slewing that a leader postponed while it had no majority."""
 STEP_MS = 5
-"""Smaller changes of a leader's lead are not remembered."""
+"""Smaller changes of a leader's offset are not recorded."""
 
 
 class ClusterTime:
-    """Compares what leaders stamp with true time. Leads are by how much a stamp was ahead of that."""
+    """Compares the leaders' timestamps with true time. A *lead* is the amount by which a timestamp was ahead."""
 
     def __init__(self, violate: Callable[[str, str], None]) -> None:
         self._violate = violate
         self.true_ms: Callable[[], float] = lambda: 0.0
         self.skews_ms: Callable[[], list[float]] = list
-        """By how much each machine's clock is ahead of true time."""
+        """How far each machine's clock is ahead of true time."""
         self.behind_ms_max = 0
         self._leads: list[tuple[float, float]] = [(EPOCH_MS, 0.0)]
-        """Of leaders: since when (ms), and by how much (ms)."""
+        """The history of the leaders' lead, as (since when, by how much) in milliseconds."""
         self._median_ms_max = self._lead_ms_max = float("-inf")
         self._known: dict[Replica, tuple[float, float]] = {}
-        """Of replicas that know the time by a stamp, another's or their own: when that was, and its lead."""
+        """For each replica that has received or issued a timestamp: when that was, and its lead."""
         self._led_in: dict[Replica, int] = {}
-        """The last term in which a replica has led."""
+        """The last term in which each replica was the leader."""
 
     def began(self, replica: Replica) -> None:
-        """A replica knows nothing of the time yet."""
+        """Record that a replica has started, and has no cluster time yet."""
         self._known = {other: known for other, known in self._known.items() if other.name != replica.name}
         self._led_in = {other: term for other, term in self._led_in.items() if other.name != replica.name}
 
     def told(self, replica: Replica, stamp_ms: int) -> None:
-        """A replica is told a leader's stamp, unless it is 0."""
+        """Record that a replica received a leader's timestamp, unless that is 0."""
         if stamp_ms:
             self._note(replica, stamp_ms - self.true_ms())
 
     def stamped(self, replica: Replica, clock_ms: int) -> None:
-        """A leader has come to `clock_ms`. It may be behind true time, but not ahead of what the median could be, and
-        begins where it was if it knew the time."""
+        """Check a leader's `clock_ms`. It may lag true time, but must not exceed the highest possible median. A new
+        leader must continue from the time that it knew.
+        """
         true_ms, voters = self.true_ms(), len(replica.engine.membership.voters)
         lead_ms, where = clock_ms - true_ms, f"at {replica.name}"
         self._median_ms_max = max(self._median_ms_max, highest_median(self.skews_ms(), voters // 2 + 1))
@@ -78,7 +79,7 @@ class ClusterTime:
         self._lead_ms_max = max(self._lead_ms_max, lead_ms)
 
     def leapt_s(self, since_s: float) -> float:
-        """By how much cluster time has gained on true time since then."""
+        """Return how much cluster time has gained on true time since the given time."""
         least_ms = last_ms = self._leads[-1][1]
         for at_ms, lead_ms in reversed(self._leads):
             least_ms = min(least_ms, lead_ms)
@@ -88,6 +89,6 @@ class ClusterTime:
 
 
 def highest_median(clocks: list[float], majority: int) -> float:
-    """The highest (lower) median of so many of the clocks, or of more."""
+    """Return the highest lower median of any subset of the clocks with at least the given size."""
     highest = sorted(clocks)[-majority:]
     return highest[(len(highest) - 1) // 2]

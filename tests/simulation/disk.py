@@ -1,8 +1,8 @@
-"""A disk under a store, and everything that can be wrong with one.
+"""A simulated disk under a store, with fault injection.
 
-The store is the product's own twin in memory, whose contract says what a crash leaves: the log as of the last commit,
-and an older state. Here it also takes time, ends the process or fails at any step it takes, has entries that read
-wrong, and is slow to give anything to others.
+The store is the product's in-memory implementation, in which a crash leaves the log as of the last commit and the state
+as of an earlier checkpoint. This module adds latency, crashes and I/O errors at any step, corrupted entries, and slow
+snapshots.
 """
 
 from __future__ import annotations
@@ -26,10 +26,10 @@ from trimaran.storage.database.memory_store import (
 from trimaran.storage.keys import ENTRIES, u64
 
 
-class Trouble:
-    """What happens at some step from now: `steps` counts down, then `strike` raises.
+class StepFault:
+    """A fault that strikes at a later step of the store: `steps` counts down, then the result of `strike` is raised.
 
-    `of_entries`: only commits count that would make entries durable.
+    `of_entries`: count only commits that would make entries durable.
     """
 
     def __init__(self, steps: int, strike: Callable[[], BaseException], *, of_entries: bool = False) -> None:
@@ -44,88 +44,88 @@ class Trouble:
 
 
 class Disk:
-    """What one machine's disk holds, and how it behaves. Outlives the processes that use it."""
+    """The contents and behaviour of one machine's disk. It outlives the processes that use it."""
 
     save_chance = 0.03
-    """Share of the commits that save the state, so that a crash mostly leaves an old one."""
+    """Fraction of commits that write a checkpoint. It is low, so that a crash usually leaves an old state."""
 
     def __init__(self, rng: random.Random, commit_s: tuple[float, float], copy_s: float) -> None:
         self.rng, self.commit_s, self.copy_s = rng, commit_s, copy_s
         self.slowness = 1.0
         self.room_bytes: int | None = None
-        self.trouble: Trouble | None = None
+        self.trouble: StepFault | None = None
         self.flipped: set[int] = set()
-        """Indices of the journal entries that do not match their checksums."""
+        """Indexes of the log entries that fail their checksums."""
         self._note: Any = None
         self._members: Any = None
         self.founders: list[str] = []
-        """Who the node was configured with when the disk was new."""
+        """The members that the node was configured with when the disk was new."""
         self.store: DiskStore | None = None
         self._rest: Any = None
 
     def open(self, process: Process, watch: Watch) -> DiskStore:
-        """The store as it is found now, for a process that has just started, or starts again on another's state."""
+        """Open the store, after a process start or after installing a snapshot."""
         if self.store is not None:
             self.stop()
-        self.store = (DiskStore if not self.flipped else WornStore)(self, process, watch)
+        self.store = (DiskStore if not self.flipped else CorruptedStore)(self, process, watch)
         if self._rest is not None:
             self.store._load(self._rest)
         process.spend(self.commit_s[1] * self.slowness)
         return self.store
 
     def stop(self) -> None:
-        """The process is gone: what it had not committed is lost."""
+        """Discard uncommitted writes, because the process has ended."""
         if self.store is not None:
             self._rest = self.store._committed()
             self.store.is_gone = True
             self.store = None
 
     def wipe(self) -> None:
-        """A new disk."""
+        """Replace the disk with an empty one."""
         self.stop()
         self._rest = self._note = self._members = self.trouble = self.room_bytes = None
         self.founders = []
         self.flipped.clear()
 
     def meta(self, name: str) -> bytes | None:
-        """A durable value, whether anything runs or not."""
+        """Return a durable meta value, whether or not a process is running."""
         if self.store is not None:
             return self.store._metadata.committed().get(name)
         return None if self._rest is None else self._rest.metadata.get(name)
 
     @property
     def checkpoint_index(self) -> int:
-        """The last entry applied in the saved state, whether anything runs or not."""
+        """The applied index of the checkpoint, whether or not a process is running."""
         if self.store is not None:
             return self.store.checkpoint_index
         return 0 if self._rest is None else self._rest.checkpoint.applied[0]
 
     def flip(self, share: float) -> None:
-        """Bits change in a share of the journal's entries. What has no checksum of its own is left as it is."""
+        """Corrupt a fraction of the log entries. Data without its own checksum is left intact."""
         contents = self.store._committed() if self.store is not None else self._rest
         if contents is not None:
             self.spoil(index for index in sorted(contents.log) if self.rng.random() < share)
 
     def spoil(self, indices: Iterable[int]) -> None:
-        """Bits change in these entries of the journal."""
+        """Corrupt the given log entries."""
         self.flipped.update(indices)
         if self.store is not None and self.flipped:
-            self.store.__class__ = WornStore
+            self.store.__class__ = CorruptedStore
 
     def committed(self) -> None:
-        """A transaction is durable."""
+        """Hook that is called when a transaction has become durable."""
 
     def lose_power(self) -> None:
-        """Whatever was committed is durable: that is what a commit means."""
+        """Hook for a power failure. A correct disk loses nothing that was committed."""
 
     @property
     def is_sound(self) -> bool:
-        """Whether nothing is wrong with what is stored, known or not."""
+        """Whether the stored data is free of damage, detected or not."""
         return not self.flipped and self._note is None
 
     @property
     def is_troubled(self) -> bool:
-        """Whether a process may end because of this disk."""
+        """Whether this disk may legitimately cause a process to exit."""
         return self.trouble is not None
 
     def heal(self) -> None:
@@ -133,7 +133,7 @@ class Disk:
 
     @contextmanager
     def trusted(self) -> Iterator[None]:
-        """For a look at what the replica believes: entries that would read wrong read as they were written."""
+        """Temporarily read corrupted entries as they were written, so that the oracle can inspect the replica."""
         flipped, self.flipped = self.flipped, set()
         yield
         self.flipped = flipped
@@ -142,8 +142,7 @@ class Disk:
         if index in self.flipped:
             raise DamageError(f"log entry {index} does not match its checksum", [index])
 
-    # --- beside the store: what `cluster.replica.lifecycle` asks for, each step of which may be the last
-    # -------------------------
+    # The files beside the store, which `cluster.replica.lifecycle` uses. The process may crash at each step.
 
     def _step(self) -> None:
         if self.trouble is not None:
@@ -179,19 +178,19 @@ class Disk:
 
 
 class Watch:
-    """What the oracle wants to know of a store."""
+    """The store events that the oracle observes."""
 
     def appended(self, index: int, term: int, payload: bytes, term_before: int) -> None:
-        """An entry was written after one of `term_before`."""
+        """Handle an entry that was appended after one of `term_before`."""
 
     def mended(self, indexes: list[int]) -> None:
-        """Damaged entries are in order again."""
+        """Handle the repair of damaged entries."""
 
     def copied(self, store: DiskStore) -> None:
-        """A copy of the saved state was begun."""
+        """Handle the start of a snapshot of the checkpoint."""
 
     def installed(self, store: DiskStore, log: dict[int, tuple[int, bytes]], checkpoint_index: int) -> None:
-        """Another replica's state has taken the place of one that was saved at `checkpoint_index`, with this log."""
+        """Handle a snapshot that replaced the checkpoint at `checkpoint_index`, leaving the given log."""
 
 
 class DiskStore(MemoryStore):
@@ -331,7 +330,7 @@ class DiskStore(MemoryStore):
 
 
 class Work:
-    """Work beside the ticks that takes as long as so many `copies`, also on a slow disk that is healed meanwhile."""
+    """Background work that takes as long as `copies` snapshots. It speeds up if a slow disk recovers meanwhile."""
 
     def __init__(self, store: DiskStore, copies: float = 1.0) -> None:
         self._store, self._copies = store, copies
@@ -344,7 +343,7 @@ class Work:
 
 
 class SlowCopy(MemorySnapshot):
-    """A copy that is made beside the ticks, and takes its time."""
+    """A snapshot that takes simulated time to create."""
 
     def __init__(self, store: DiskStore, saved: Any) -> None:
         super().__init__(saved)
@@ -356,7 +355,7 @@ class SlowCopy(MemorySnapshot):
 
 
 class SlowBodies(MemoryBodyReader):
-    """Bodies that are read beside the ticks. What does not match its checksum is found there."""
+    """A background read of bodies, which detects checksum failures."""
 
     def __init__(self, store: DiskStore, result: BodyBatch) -> None:
         super().__init__(result)
@@ -372,7 +371,7 @@ class SlowBodies(MemoryBodyReader):
 
 
 class DiskInstall(MemoryInstaller):
-    """What is taken from others, each step of which may be the last; a state is checked beside the ticks."""
+    """A snapshot installation that may crash at each step, and verifies the state in the background."""
 
     _store: DiskStore
     _checking: Work | None = None
@@ -403,8 +402,8 @@ class DiskInstall(MemoryInstaller):
         store._step()
 
 
-class WornStore(DiskStore):
-    """A store with log entries that read wrong, until they are written again."""
+class CorruptedStore(DiskStore):
+    """A store whose corrupted entries fail to read until they are rewritten."""
 
     def read(self, index: int, offset: int, size: int) -> bytes:
         self._disk.read(index)
@@ -423,11 +422,11 @@ class WornStore(DiskStore):
         self._disk.flipped.discard(index)
 
     def start_check(self, pace: Pace) -> MemoryRead:
-        return WornSweep(self._disk)
+        return CorruptionCheck(self._disk)
 
 
-class WornSweep(MemoryRead):
-    """A look at a journal that finds wrong entries, if there are any still."""
+class CorruptionCheck(MemoryRead):
+    """A background check of the log that finds any entries that are still corrupted."""
 
     def __init__(self, disk: Disk) -> None:
         super().__init__(SpanDigest((0, 0), b"", b"", 1, 1))

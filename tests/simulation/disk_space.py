@@ -1,7 +1,8 @@
-"""A check of the oracle: sends go on while a majority of the disks has room.
+"""Oracle check: sends keep succeeding while a majority of the disks has free space.
 
-A leader may refuse them for a while: until it has heard of the others, until one of them can take over, and until it
-hands over again. So it is given time, which does not count while those who have room are no majority, or slow.
+A leader may refuse them for a while: until the followers have reported, until one of them can take over, and until it
+retries a handover. It therefore gets a grace period, which does not run while the replicas with free space are a
+minority or are slow.
 """
 
 from __future__ import annotations
@@ -11,22 +12,22 @@ from collections.abc import Callable
 from trimaran.cluster.replica.replica import Replica
 
 HANDOVER_BACKOFF_S = 1.0
-"""What `cluster.leader.disk_space.HANDOVER_BACKOFF_S` is here: disks are full for some seconds only."""
-PATIENCE_S = 5.0
-"""So long a leader may refuse sends that it need not refuse: several attempts to hand over."""
+"""Replaces `cluster.leader.disk_space.HANDOVER_BACKOFF_S`, because simulated disks are full for only a few seconds."""
+GRACE_S = 5.0
+"""The grace period. It allows for several handover attempts."""
 QUICK_S = 0.15
-"""Who answers later may need longer for an election than a candidate waits."""
+"""A follower that responds more slowly than this may be unable to win an election within one candidacy."""
 
 
 class DiskSpaces:
-    """See the module. `violate(check, detail)` ends the run."""
+    """Implements the check. `violate(check, detail)` ends the run."""
 
     def __init__(self, violate: Callable[[str, str], None]) -> None:
         self._violate = violate
         self._since_s: dict[Replica, float] = {}
 
     def ticked(self, replica: Replica, has_room: Callable[[str], bool]) -> None:
-        """A replica has ticked. `has_room(name)`: what is true of the disks, whatever the replicas believe."""
+        """Check a replica after its tick. `has_room(name)` gives the true state of a disk, not the reported one."""
         engine, now_s = replica.engine, replica._monotonic()
         voters = engine.membership.voters
         if not engine.is_leader or replica.damage is not None or replica._disk_space.may_accept_data(voters, now_s):
@@ -41,8 +42,8 @@ class DiskSpaces:
         roomy = sorted(name for name in (replica.name, *fit) if has_room(name))
         if 2 * len(roomy) <= len(voters):
             self._since_s.pop(replica, None)
-        elif now_s - self._since_s.setdefault(replica, now_s) > PATIENCE_S:
+        elif now_s - self._since_s.setdefault(replica, now_s) > GRACE_S:
             self._violate(
                 "sends go on while a majority has room",
-                f"{replica.name} has refused them for {PATIENCE_S} s, although {', '.join(roomy)} have room",
+                f"{replica.name} has refused them for {GRACE_S} s, although {', '.join(roomy)} have room",
             )

@@ -1,7 +1,7 @@
-"""What can go wrong: each kind of event, what it does, and how it ends.
+"""The faults that a plan can inject, and how each one ends.
 
-An event that would go beyond what is promised does nothing: a disk is only lost or corrupted while every other machine
-remembers all it has promised.
+A fault that would exceed the product's guarantees is skipped. For example, a disk is lost or corrupted only while all
+other machines have their data.
 """
 
 from __future__ import annotations
@@ -10,14 +10,14 @@ from collections.abc import Callable
 from itertools import permutations
 
 from tests.simulation.clockwork import Killed
-from tests.simulation.disk import Trouble
+from tests.simulation.disk import StepFault
 from tests.simulation.machines import RESTART_S, Machine, World
 from tests.simulation.plan import Event
 from trimaran.storage.base.protocols import StorageFailure
 
 MACHINES_MAX = 5
 VOTERS_MIN = 3
-"""Fewer never vote: of fewer, none could be spared."""
+"""Minimum number of voters. A smaller cluster could not tolerate the loss of one."""
 Fault = Callable[[World, list[Machine], Event], None]
 FAULTS: dict[str, Fault] = {}
 
@@ -27,8 +27,8 @@ def fault(function: Fault) -> Fault:
     return function
 
 
-def happen(world: World, event: Event) -> None:
-    """Let an event happen now."""
+def inject(world: World, event: Event) -> None:
+    """Inject an event now."""
     machines = resolve(world, event.who)
     if not machines:
         return
@@ -40,7 +40,7 @@ def happen(world: World, event: Event) -> None:
 
 
 def resolve(world: World, who: list[str]) -> list[Machine]:
-    """The machines an event means; roles nobody has now are taken by whoever is left."""
+    """Return the machines that an event names. A role that is vacant now is filled by a remaining machine."""
     leader = world.leader()
     left = [machine for machine in world.machines.values() if machine.name not in who and machine is not leader]
     found: list[Machine] = []
@@ -56,14 +56,14 @@ def resolve(world: World, who: list[str]) -> list[Machine]:
 
 
 def until(world: World, event: Event, undo: Callable[[], object]) -> None:
-    """Undo the event when its time is over, unless the world was healed before."""
+    """Undo the event when its duration is over, unless all faults were healed earlier."""
     healed = world.healed
 
     def end() -> None:
         if world.healed == healed:
             undo()
 
-    world.clockwork.later(event.for_s, end)
+    world.scheduler.later(event.for_s, end)
 
 
 # --- processes --------------------------------------------------------------------------------------------------------
@@ -89,9 +89,9 @@ def kill_many(world: World, machines: list[Machine], event: Event) -> None:
 
 @fault
 def kill_at_step(world: World, machines: list[Machine], event: Event) -> None:
-    """SIGKILL at some step of the store from now."""
+    """SIGKILL at a later step of the store."""
     disk = machines[0].disk
-    disk.trouble = Trouble(int(event.value), lambda: Killed("killed at a step of its store"))
+    disk.trouble = StepFault(int(event.value), lambda: Killed("killed at a step of its store"))
 
 
 @fault
@@ -109,13 +109,13 @@ def power_cut(world: World, machines: list[Machine], event: Event) -> None:
 
 @fault
 def stop(world: World, machines: list[Machine], event: Event) -> None:
-    """SIGTERM, and a start later."""
+    """SIGTERM, followed by a restart."""
     world.stop(machines[0], event.for_s)
 
 
 @fault
 def transfer(world: World, machines: list[Machine], event: Event) -> None:
-    """The leader is asked to hand over."""
+    """Ask the leader to hand over."""
     leader = world.leader()
     if leader is not None and leader.replica is not None and leader.shard is not None:
         target = None if machines[0] is leader else machines[0].name
@@ -124,7 +124,7 @@ def transfer(world: World, machines: list[Machine], event: Event) -> None:
 
 @fault
 def pause(world: World, machines: list[Machine], event: Event) -> None:
-    """SIGSTOP, and SIGCONT later; the shard, the gateway, or both."""
+    """SIGSTOP the shard, the gateway or both, and SIGCONT later."""
     machine = machines[0]
     which = int(event.at_s * 1000) % 3
     processes = [machine.shard] if which == 0 else [machine.gateway] if which == 1 else [machine.shard, machine.gateway]
@@ -145,14 +145,14 @@ def pause_all(world: World, machines: list[Machine], event: Event) -> None:
 
 @fault
 def join(world: World, machines: list[Machine], event: Event) -> None:
-    """A new machine is added to the cluster."""
+    """Add a new machine to the cluster."""
     if len(world.machines) < MACHINES_MAX and not world.changes:
         world.spawn(world.join())
 
 
 @fault
 def leave(world: World, machines: list[Machine], event: Event) -> None:
-    """A machine is removed from the cluster for good, as long as enough are left that vote."""
+    """Remove a machine permanently, if enough voters remain."""
     leader, leaver = world.leader(), next((machine for machine in machines if machine.is_member), None)
     if leader is None or leader.replica is None or leaver is None or world.changes:
         return
@@ -167,7 +167,7 @@ def _block(world: World, ways: list[tuple[str, str]], event: Event) -> None:
     world.network.block(ways)
 
     def undo() -> None:
-        if int(event.at_s * 1000) % 2:  # the kernel has given up some of the connections meanwhile
+        if int(event.at_s * 1000) % 2:  # some of the connections have meanwhile timed out in the kernel
             for one, other in ways:
                 world.network.cut(one, other)
         world.network.unblock(ways)
@@ -181,7 +181,7 @@ def between(some: list[str], others: list[str]) -> list[tuple[str, str]]:
 
 @fault
 def cut(world: World, machines: list[Machine], event: Event) -> None:
-    """Connections break."""
+    """Break connections."""
     if len(machines) > 1:
         world.network.cut(machines[0].name, machines[1].name)
 
@@ -212,7 +212,7 @@ def halves(world: World, machines: list[Machine], event: Event) -> None:
 
 @fault
 def ring(world: World, machines: list[Machine], event: Event) -> None:
-    """Everybody reaches two others, or one way round only when there are but three."""
+    """Let each machine reach only its two neighbours. With three machines, allow only one direction."""
     names = [machine.name for machine in machines]
     neighbours = set(zip(names, names[1:] + names[:1], strict=True))
     if len(names) > 3:
@@ -229,10 +229,10 @@ def slow_link(world: World, machines: list[Machine], event: Event) -> None:
 
 
 @fault
-def corner(world: World, machines: list[Machine], event: Event) -> None:
-    """Only one follower hears the leader; it dies as it commits entries, and the leader is gone before it is back.
+def crash_before_sync(world: World, machines: list[Machine], event: Event) -> None:
+    """Let only one follower receive from the leader, crash it while it syncs entries, and then kill the leader.
 
-    Had it acknowledged them already, the leader would have taken them for committed.
+    If the follower had acknowledged the entries before syncing, the leader would have counted them as committed.
     """
     leader = world.leader()
     followers = [machine for machine in machines if machine is not leader]
@@ -243,7 +243,7 @@ def corner(world: World, machines: list[Machine], event: Event) -> None:
     ways = between([leader.name], others)
     world.network.block(ways)
     healed, starts = world.healed, only.starts
-    only.disk.trouble = Trouble(3, lambda: Killed("killed as it commits entries"), of_entries=True)
+    only.disk.trouble = StepFault(3, lambda: Killed("killed as it commits entries"), of_entries=True)
 
     def depose() -> None:
         if world.healed == healed:
@@ -253,26 +253,26 @@ def corner(world: World, machines: list[Machine], event: Event) -> None:
         if world.healed != healed:
             return
         if only.is_up and only.starts == starts and patience:
-            world.clockwork.later(0.005, follow_up, patience - 1)
+            world.scheduler.later(0.005, follow_up, patience - 1)
             return
-        world.clockwork.later(0.2, depose)
+        world.scheduler.later(0.2, depose)
 
-    world.clockwork.later(0.005, follow_up, 400)
+    world.scheduler.later(0.005, follow_up, 400)
 
 
 def replace_leader(world: World, leader: Machine, ways: list[tuple[str, str]]) -> None:
-    """The leader is killed, and down until the others have had time to elect one of them."""
+    """Kill the leader, and keep it down long enough for the others to elect a new one."""
     if leader.is_up:
         world.crash(leader)
         world.boot_soon(leader, 3.0)
-    world.clockwork.later(0.5, world.network.unblock, ways)
+    world.scheduler.later(0.5, world.network.unblock, ways)
 
 
 @fault
-def forget(world: World, machines: list[Machine], event: Event) -> None:
-    """Only one follower hears the leader; it loses its disk, and the leader dies as soon as its word counts again.
+def wipe_sole_follower(world: World, machines: list[Machine], event: Event) -> None:
+    """Let only one follower receive from the leader, wipe it, and kill the leader as soon as it is trusted again.
 
-    What only these two had is what the leader must have given it back by then.
+    By then the leader must have restored the entries that only these two had.
     """
     leader = world.leader()
     followers = [machine for machine in machines if machine is not leader]
@@ -287,17 +287,17 @@ def forget(world: World, machines: list[Machine], event: Event) -> None:
     def lose() -> None:
         if world.healed == healed and may_lose(world, only):
             lose_disk(world, only, 0.0)
-            world.clockwork.later(0.005, follow_up, 600)
+            world.scheduler.later(0.005, follow_up, 600)
 
     def follow_up(patience: int) -> None:
         if world.healed != healed:
             return
         if patience and not (only.replica is not None and only.replica.engine.is_trusted):
-            world.clockwork.later(0.005, follow_up, patience - 1)
+            world.scheduler.later(0.005, follow_up, patience - 1)
         else:
             replace_leader(world, lead, ways)
 
-    world.clockwork.later(1.0, lose)
+    world.scheduler.later(1.0, lose)
 
 
 # --- clocks and disks -------------------------------------------------------------------------------------------------
@@ -305,7 +305,7 @@ def forget(world: World, machines: list[Machine], event: Event) -> None:
 
 @fault
 def clock_jump(world: World, machines: list[Machine], event: Event) -> None:
-    """The wall clock of one machine is wrong for a while. Only one at a time, for the median would believe two."""
+    """Set one machine's wall clock wrong for a while. Only one at a time, because two could move the median."""
     machine = machines[0]
     if any(other.jumped_s for other in world.machines.values()):
         return
@@ -316,7 +316,7 @@ def clock_jump(world: World, machines: list[Machine], event: Event) -> None:
         machine.skew_s -= machine.jumped_s
         machine.jumped_s = 0.0
 
-    world.clockwork.later(10 * event.for_s, undo)
+    world.scheduler.later(10 * event.for_s, undo)
 
 
 @fault
@@ -328,7 +328,7 @@ def slow_disk(world: World, machines: list[Machine], event: Event) -> None:
 
 @fault
 def full_disk(world: World, machines: list[Machine], event: Event) -> None:
-    """There is no room for more messages on one machine, or on two."""
+    """Fill the disk of one or two machines."""
     for machine in machines[: 1 + int(event.at_s * 1000) % 2]:
         machine.disk.room_bytes = 1000
         until(world, event, lambda machine=machine: setattr(machine.disk, "room_bytes", None))
@@ -336,14 +336,14 @@ def full_disk(world: World, machines: list[Machine], event: Event) -> None:
 
 @fault
 def storage_error(world: World, machines: list[Machine], event: Event) -> None:
-    """EIO at some step of the store from now."""
+    """Raise EIO at a later step of the store."""
     disk = machines[0].disk
-    disk.trouble = Trouble(int(event.value), lambda: StorageFailure("input/output error"))
+    disk.trouble = StepFault(int(event.value), lambda: StorageFailure("input/output error"))
 
 
 @fault
 def bit_flip(world: World, machines: list[Machine], event: Event) -> None:
-    """Bits change on one disk."""
+    """Corrupt entries on one disk."""
     disk = machines[0].disk
     if world.remember() and all(machine.disk.is_sound for machine in world.machines.values()):
         disk.flip(event.value)
@@ -351,7 +351,7 @@ def bit_flip(world: World, machines: list[Machine], event: Event) -> None:
 
 @fault
 def wipe(world: World, machines: list[Machine], event: Event) -> None:
-    """A disk is lost and replaced."""
+    """Replace a disk with an empty one."""
     machine = machines[0]
     if may_lose(world, machine):
         lose_disk(world, machine, event.for_s)
@@ -368,8 +368,8 @@ def lose_disk(world: World, machine: Machine, rest_s: float) -> None:
 
 
 @fault
-def rot(world: World, machines: list[Machine], event: Event) -> None:
-    """Bits change in what the leader is going to read again, for a follower that was away."""
+def corrupt_leader_log(world: World, machines: list[Machine], event: Event) -> None:
+    """Corrupt entries that the leader will have to read for a returning follower."""
     leader = world.leader()
     followers = [machine for machine in machines if machine is not leader]
     if leader is None or not followers:
@@ -383,4 +383,4 @@ def rot(world: World, machines: list[Machine], event: Event) -> None:
         if world.healed == healed and sound and world.remember():
             lead.disk.flip(1.0)
 
-    world.clockwork.later(RESTART_S[0] + event.for_s, flip)
+    world.scheduler.later(RESTART_S[0] + event.for_s, flip)

@@ -1,7 +1,7 @@
-"""The log's disk in memory: it loses, tears, damages and fails as real ones do.
+"""An in-memory file system for the log that loses, tears, corrupts and fails writes as real disks do.
 
-What is written or renamed is sure to stay only after a sync; of the rest any part may stay after a power cut, sector by
-sector and name by name. After a failed sync reads still find what the disk never got.
+Writes and renames are durable only after a sync. After a power failure any subset of the others may survive, sector by
+sector and name by name. After a failed sync, reads still return data that never reached the disk.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ Buffers = Sequence[bytes | bytearray | memoryview]
 
 
 class CrashError(BaseException):
-    """The process ends here."""
+    """Simulates a crash of the process."""
 
 
 class MemoryFile:
@@ -24,10 +24,10 @@ class MemoryFile:
     def __init__(self, files: MemoryFiles, size: int) -> None:
         self._files = files
         self.cached = bytearray(size)
-        """What reads find."""
+        """The contents that reads return: the page cache."""
         self.durable = bytearray(size)
         self.dirty: set[int] = set()
-        """Sectors in which the two may differ."""
+        """Sectors in which the page cache may differ from the disk."""
         self.evictions = 0
 
     def pread(self, size: int, place: int) -> bytes:
@@ -44,7 +44,7 @@ class MemoryFile:
         self._files.step("write")
 
     def evict(self) -> None:
-        """Only count: it changes no contents."""
+        """Count the call. It changes no contents."""
         self.evictions += 1
 
     def truncate(self, size: int) -> None:
@@ -55,11 +55,11 @@ class MemoryFile:
         self._files.step("begin of a sync")
         dirty, self.dirty = self.dirty, set()
         if not self._files.fails_next() and not self._files.is_losing:
-            self.keep(dirty)  # else the pages count as clean all the same, and keep what they have: so the kernel does
+            self.keep(dirty)  # otherwise the pages are still marked clean and keep their contents, as in Linux
         self._files.step("sync")
 
     def keep(self, sectors: set[int]) -> None:
-        """These sectors come to the disk, or astray."""
+        """Write these sectors to the disk, possibly at the wrong offset."""
         shift = self._files.astray_bytes
         for sector in sectors:
             place = sector * SECTOR_BYTES
@@ -68,7 +68,7 @@ class MemoryFile:
                 self.durable[place + shift : place + shift + len(data)] = data
 
     def flip(self, place: int, bit: int) -> None:
-        """The disk damages a bit."""
+        """Flip a bit on the disk."""
         self.durable[place] ^= 1 << bit
         self.cached[place] = self.durable[place]
 
@@ -86,24 +86,24 @@ class MemoryFiles:
         self.free_bytes = bytes_max
         self.steps = 0
         self.end_at: int | None = None
-        """The step in the middle of which the process ends."""
+        """The step during which the process crashes."""
         self.fail_at: int | None = None
-        """The step that has an error."""
+        """The step that fails with an I/O error."""
         self.is_losing = False
-        """Whether the disk says that it has what it is given, and forgets it."""
+        """Whether the disk acknowledges writes and then drops them."""
         self.astray_bytes = 0
-        """How far from its place it writes."""
+        """The distance by which writes are misdirected."""
         self._names: dict[str, MemoryFile] = {}
         self._durable_names: dict[str, MemoryFile] = {}
         self._renames: list[tuple[str | None, MemoryFile]] = []
-        """New name of each file that was created, renamed or removed since names were synced."""
+        """The new name of each file that was created, renamed or removed since the directory was synced."""
 
     def ends_next(self) -> bool:
-        """Whether the process ends in the next step."""
+        """Whether the process crashes in the next step."""
         return self.steps + 1 == self.end_at
 
     def fails_next(self) -> bool:
-        """Whether the next step has an error."""
+        """Whether the next step fails with an I/O error."""
         return self.steps + 1 == self.fail_at
 
     def step(self, what: str) -> None:
@@ -115,7 +115,7 @@ class MemoryFiles:
             raise OSError(errno.EIO, f"{what} fails")
 
     def use(self, size: int) -> None:
-        """Take room, or give it back."""
+        """Allocate or release disk space."""
         if size > self.free_bytes:
             raise OSError(errno.ENOSPC, "the disk is full")
         self.free_bytes -= size
@@ -162,7 +162,7 @@ class MemoryFiles:
     # --- faults -------------------------------------------------------------------------------------------------------
 
     def restart(self, *, power: bool) -> None:
-        """The process has ended; with a power cut, the machine too."""
+        """Simulate a restart of the process, or of the machine after a power failure."""
         self.end_at = self.fail_at = None
         if not power:
             return

@@ -1,4 +1,4 @@
-"""Filters of the world's consumers, and what they mean: the messages have an attribute `x`, or none."""
+"""The filters that simulated consumers use, with reference implementations. Messages may have an attribute `x`."""
 
 from __future__ import annotations
 
@@ -19,6 +19,6 @@ FILTERS: dict[str, Callable[[bytes], bool]] = {
     '{"x": [{"numeric": [">", 1]}]}': lambda properties: x_of(properties) > 1,
     '{"x": [{"exists": false}]}': lambda properties: x_of(properties) == 0,
 }
-"""More than a queue may have at a time (`tests.storage.naive_filter_indexes.FILTER_INDEXES_MAX`)."""
+"""There are more than a queue can index at once (`tests.storage.naive_filter_indexes.FILTER_INDEXES_MAX`)."""
 ON = "attributes "
-"""What the rules put before a filter, to tell those of attributes from those of bodies."""
+"""The prefix by which the rules distinguish attribute filters from body filters."""

@@ -1,7 +1,8 @@
-"""What clients saw, and what must be true of it whatever happened in between.
+"""The history that clients observed, and its invariants.
 
-Checked when something is delivered: it was sent; it was not acked at an earlier attempt; nobody else holds this
-attempt; the lease before was over, by true time, unless its holder gave it back; so was a delay asked for with a nack.
+Each delivery is checked: the message was sent, it was not acked in an earlier attempt, and no other consumer holds this
+attempt. The previous lease has expired in true time unless its holder released it, and so has any delay that a nack
+requested.
 """
 
 from __future__ import annotations
@@ -14,14 +15,14 @@ from tests.simulation.filters import FILTERS
 from trimaran.storage.block import StoredMessage
 
 SLEW = 0.012
-"""How much faster than true time cluster time may run: its slew and the machines' pace."""
+"""How much faster than true time cluster time may run, from slewing and clock drift."""
 SLACK_S = 0.05
-"""What is lost by rounding and by looking at the cluster's clock only now and then."""
+"""Tolerance for rounding, and for sampling the cluster clock only periodically."""
 
 
 @dataclass
 class Hold:
-    """A delivery as its consumer sees it: since `since_s` at the earliest, and for `hold_s` unless it is given back."""
+    """A lease as its consumer sees it. It starts at `since_s` or later, and lasts `hold_s` unless it is released."""
 
     label: bytes
     attempt: int
@@ -31,10 +32,10 @@ class Hold:
 
 
 class History:
-    """Every message sent and delivered.
+    """Records every message that is sent and delivered.
 
-    `leapt_s(since_s)` is by how much the cluster's clock has run ahead of true time since then, other than by its slew:
-    a clock that was behind, because all machines start anew, is put right by a step.
+    `leapt_s(since_s)` returns how far cluster time has jumped ahead of true time since then, apart from slewing. A
+    lagging clock is corrected by such a jump after all machines restart.
     """
 
     def __init__(self, violate: Callable[[str, str], None], leapt_s: Callable[[float], float]) -> None:
@@ -45,12 +46,12 @@ class History:
         self.holds: dict[bytes, Hold] = {}
 
     def call(self) -> int:
-        """A number for a receive."""
+        """Return a unique number for a receive."""
         self._calls += 1
         return self._calls
 
     def delivered(self, call: int, label: bytes, attempt: int, asked_s: float, now_s: float, lease_s: float) -> Hold:
-        """A consumer that had asked at `asked_s` has received a message."""
+        """Check a delivery for a receive that started at `asked_s`."""
         hold = Hold(label, attempt, call, asked_s, lease_s)
         if label not in self.attempted:
             self._violate("received means sent", f"{label!r} was never sent")
@@ -75,19 +76,19 @@ class History:
             )
 
     def selected(self, filter_id: str, came: list[StoredMessage]) -> None:
-        """A consumer that had asked with a filter has received these."""
+        """Check the messages that a filtered receive returned."""
         for part in came:
             if not FILTERS[filter_id](bytes(part.properties)):
                 self._violate("what is received matches", f"{bytes(part.properties)!r} came for the filter {filter_id}")
 
     def settling(self, hold: Hold) -> None:
-        """Its holder asks to end the lease, or to change it: from now on it may be over."""
+        """Record that the holder has requested to end or change a lease, which may therefore be over from now on."""
         hold.hold_s = -inf
 
     def acked_by(self, hold: Hold) -> None:
-        """An ack was answered by yes."""
+        """Record a successful ack."""
         self.acked[hold.label] = min(hold.attempt, self.acked.get(hold.label, 1 << 30))
 
     def held(self, hold: Hold, asked_s: float, hold_s: float) -> None:
-        """An extension or a delay was answered by yes: it began after it was asked for."""
+        """Record a successful extension or delay. It started no earlier than its request."""
         hold.since_s, hold.hold_s = asked_s, hold_s

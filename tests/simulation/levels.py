@@ -1,7 +1,7 @@
-"""A part of the oracle: the invariants of levels (`cluster.replica.levels`).
+"""Oracle checks of levels (`cluster.replica.levels`).
 
-Simulated releases are one code with different highest levels. So that there always is a feature that only the newest
-release has, every operation on the queue `NEW_FEATURE` counts as one.
+All simulated releases run the same code and differ only in their highest level. Every operation on the queue
+`NEW_FEATURE` counts as a feature of the newest release, so that such a feature always exists.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ def level_of(operation: Operation) -> int:
 
 
 class LevelChecks:
-    """Follows the level through the log. `violate(check, detail)` ends the run."""
+    """Tracks the level through the log. `violate(check, detail)` ends the run."""
 
     def __init__(self, violate: Callable[[str, str], None]) -> None:
         self._violate = violate
@@ -41,7 +41,7 @@ class LevelChecks:
         return max(level for level, raised_at in self._raised_at.items() if raised_at <= index)
 
     def committed(self, index: int, operations: Iterable[Operation]) -> None:
-        """An entry is applied for the first time."""
+        """Check an entry that is applied for the first time."""
         level = self.level
         for operation in operations:
             if isinstance(operation, RaiseLevel):
@@ -51,19 +51,19 @@ class LevelChecks:
                 self._violate("no entry is above its level", f"entry {index} at level {level} holds {operation}")
 
     def holds(self, name: str, level_max: int, index: int) -> None:
-        """A replica applies an entry to the state after `index`, or answers from that state."""
+        """Check that a replica supports the level of the state after `index`, which it is using."""
         if level_max < LEVEL_MAX and level_max < (level := self.level_after(index)):
             detail = f"{name} supports level {level_max}, and uses the state after entry {index} at level {level}"
             self._violate("an older release never uses newer data", detail)
 
     def requested(self, name: str, level_max: int, operations: Iterable[Operation]) -> None:
-        """A gateway has sent operations to a replica."""
+        """Check the operations that a gateway has sent to a replica."""
         for operation in operations:
             if level_of(operation) > level_max:
                 self._violate("a release gets only what it can decode", f"{name} at level {level_max} gets {operation}")
 
     def proposed(self, leader: str, level: int, supported: Mapping[str, int]) -> None:
-        """A leader proposes a raise. `supported` is the highest level of each member, or 0 if it is disconnected."""
+        """Check a proposed raise. `supported` has the highest level of each member, or 0 if it is disconnected."""
         if behind := sorted(name for name, level_max in supported.items() if level_max < level):
             self._violate("all members support a raise", f"{leader} proposes level {level} without {behind}")
         due, self.at_next_raise = self.at_next_raise, []

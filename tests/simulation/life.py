@@ -1,4 +1,4 @@
-"""A cluster of three whose nodes are started and stopped by hand."""
+"""A simulated three-node cluster whose nodes a test starts and stops explicitly."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from trimaran.storage.operations.queues import PutQueue
 from trimaran.storage.settings import QueueSettings
 
 
-class Life(Run):
-    """One life of a cluster of three, with its transcript."""
+class ManualCluster(Run):
+    """A three-node cluster and its transcript."""
 
     def __init__(self, seed: int, level_max: int = LEVEL_MAX) -> None:
         plan = quiet(clients=0)
@@ -33,7 +33,7 @@ class Life(Run):
             self.world.crash(self.world.machines[name])
 
     def serves(self, name: str) -> bool:
-        """Whether a write through this node is done within some seconds."""
+        """Return whether a write through this node succeeds within a few seconds."""
         done: list[object] = []
 
         async def ask() -> None:
@@ -41,10 +41,10 @@ class Life(Run):
                 done.append(await self.world.ask(name, PutQueue("q", QueueSettings()), timeout_ms=3000))
 
         self.world.spawn(ask())
-        return self.go_on_until(lambda: bool(done), 5.0)
+        return self.run_until(lambda: bool(done), 5.0)
 
     def trouble(self, name: str) -> str:
-        """What this node's replica has told its gateway to be wrong with it; nothing if it can serve."""
+        """Return the not-ready reason that this node's replica has reported to its gateway, if any."""
         client = self.world.machines[name].client
         assert client is not None
         report = client._links.own.report
@@ -52,7 +52,7 @@ class Life(Run):
         return report.trouble or ""
 
     def violated(self, check: str, detail: str) -> None:
-        """Go on, whatever promise was broken."""
+        """Record a violated invariant without ending the run."""
         self.violations.append(check)
 
     def cluster(self, name: str) -> str:

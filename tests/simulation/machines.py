@@ -1,7 +1,7 @@
-"""A world of machines on which the product's own processes run: a shard and a gateway each.
+"""Simulated machines that each run the product's shard process and gateway process.
 
-`Shard`, `Replica`, `Engine`, `Peers` and `ClusterClient` are real; what is replaced under them, for as long as a
-world stands (`World.standing`), is the clock, chance, the store's disk, the sockets, and the way a process ends.
+`Shard`, `Replica`, `Engine`, `Peers` and `ClusterClient` are the real classes. Within `World.installed`, the clock,
+random numbers, the store's disk, sockets and process exit are replaced underneath them.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ import trimaran.cluster.replica.replica
 import trimaran.cluster.runtime.process
 import trimaran.cluster.shard
 from tests.simulation.broken import Variant
-from tests.simulation.clockwork import Clockwork, Killed, Process
+from tests.simulation.clockwork import Killed, Process, Scheduler
 from tests.simulation.cluster_time import EPOCH_MS
 from tests.simulation.disk import Disk, DiskStore
 from tests.simulation.disk_space import HANDOVER_BACKOFF_S
@@ -76,14 +76,14 @@ from trimaran.storage.rules import filter_indexes
 
 T = TypeVar("T")
 RESTART_S = (0.3, 1.5)
-"""How soon a node that has ended is started again, as systemd would."""
+"""Delay before a node that has exited is restarted, as systemd would do."""
 HOP_S = (0.0001, 0.0005)
-"""From a client to a gateway, or back."""
+"""One-way latency between a client and a gateway."""
 LINE_MAX = 240
-"""Characters of a line of the transcript."""
+"""Maximum length of a transcript line."""
 DRAIN_S = 20.0
-"""How long a stopping gateway waits for what it was asked."""
-BESIDE = (
+"""How long a stopping gateway waits for its requests in flight."""
+SIDE_FILE_FUNCTIONS = (
     "read_damage_record",
     "write_damage_record",
     "remove_damage_record",
@@ -91,15 +91,15 @@ BESIDE = (
     "write_members",
     "set_aside",
 )
-"""Functions on the files beside a store, by which a lifecycle repairs it: each is the disk's."""
-PASSING = ("change_under_way", "no_majority_left", "no_heir", "too_many_members")
-"""Refusals of a change that may come about later."""
+"""The lifecycle's functions for the files beside a store. Each is replaced by the disk's method of the same name."""
+RETRYABLE = ("change_under_way", "no_majority_left", "no_heir", "too_many_members")
+"""Codes of membership refusals that are worth retrying."""
 INDEXING_MESSAGES_MAX = 8
-"""How many messages a leader looks at for filters in one step."""
+"""Number of messages that a leader indexes for filters in one step."""
 HANG_S = 5.0
-"""After how long a client notices that a machine without power does not answer."""
+"""Timeout after which a client gives up on a machine without power."""
 
-# Small numbers, so that limits are met all the time. On a slow network enough may be under way for the load, though.
+# Small limits, so that they are reached all the time. On a slow network the window must still carry the load.
 _TIGHT = Tuning(
     batch_bytes=1500,
     batch_entries=4,
@@ -132,19 +132,19 @@ TUNINGS = {
 
 
 class BrokenError(Exception):
-    """A client's connection to a gateway broke: what it asked for may have happened."""
+    """A client's connection to a gateway broke. The request may or may not have taken effect."""
 
 
 class Failed(Killed):
-    """A process ended itself, and said why."""
+    """A process exited with a fatal error."""
 
     def __init__(self, event: str, error: BaseException) -> None:
         super().__init__(f"{event}: {type(error).__name__}: {error}")
         self.error = error
 
 
-class ToldClient(ClusterClient):
-    """Tells under which id a task's operation left. It has none of its own if it left together with others."""
+class RecordingClient(ClusterClient):
+    """A client that records the ID under which a task's operation was sent. A merged operation has no ID of its own."""
 
     def __init__(self, node: str, own: str, oracle: Oracle) -> None:
         super().__init__(node, own)
@@ -165,17 +165,17 @@ class ToldClient(ClusterClient):
 
 
 class Machine:
-    """One machine: its clocks and its disk, which outlive its processes."""
+    """One machine. Its clocks and its disk outlive its processes."""
 
     def __init__(self, name: str, network: Network, disk: Disk, pace: float, skew_s: float, level_max: int) -> None:
         self.name, self.network, self.disk = name, network, disk
         self.pace, self.skew_s = pace, skew_s
         self.level_max = self.installed_level_max = level_max
-        """The highest level of the release that runs, and of the release that runs from the next start on."""
+        """The highest level of the running release, and of the release that the next start will run."""
         self.boot_s = random.Random(f"boot {name}").uniform(10.0, 1e6)
         self.shard: Process | None = None
         self.gateway: Process | None = None
-        self.client: ToldClient | None = None
+        self.client: RecordingClient | None = None
         self.lifecycle: Lifecycle | None = None
         self.asked: dict[asyncio.Future[Any], None] = {}
         self.jumped_s = 0.0
@@ -191,7 +191,7 @@ class Machine:
 
     @property
     def replica(self) -> Replica | None:
-        """The replica that runs here, if one can: a damaged store has none."""
+        """The running replica, or None if the node is down or its store is damaged."""
         replica = self.lifecycle.replica if self.lifecycle is not None else None
         return replica if isinstance(replica, Replica) else None
 
@@ -201,17 +201,17 @@ class Machine:
 
 
 class _Time:
-    """Stands for the module `time`: whoever asks is a process, and has its machine's clocks."""
+    """Replaces the module `time` with the clocks of the calling process's machine."""
 
-    def __init__(self, clockwork: Clockwork) -> None:
-        self._clockwork = clockwork
+    def __init__(self, scheduler: Scheduler) -> None:
+        self._clockwork = scheduler
 
     def monotonic(self) -> float:
-        # What `Process.monotonic` says: asked for so often that a call less is worth a line.
-        clockwork = self._clockwork
-        process: Any = clockwork.current
+        # `Process.monotonic`, inlined because it is called very often.
+        scheduler = self._clockwork
+        process: Any = scheduler.current
         machine = process.machine
-        return machine.boot_s + (clockwork.now_s + process._spent_s) * machine.pace  # type: ignore[no-any-return]
+        return machine.boot_s + (scheduler.now_s + process._spent_s) * machine.pace  # type: ignore[no-any-return]
 
     def time_ns(self) -> int:
         process = self._clockwork.current
@@ -220,33 +220,33 @@ class _Time:
 
 
 class World:
-    """All machines, and the clients outside."""
+    """All machines, and the clients outside them."""
 
     def __init__(self, plan: Plan, variant: Variant, oracle: Oracle, log: Callable[[str, str], None] | None) -> None:
         self.plan, self.variant, self.oracle = plan, variant, oracle
-        self.clockwork = Clockwork()
-        self.network = Network(self.clockwork, plan.chance, plan.delay_s, plan.grain_s)
+        self.scheduler = Scheduler()
+        self.network = Network(self.scheduler, plan.chance, plan.delay_s, plan.grain_s)
         self.rng = random.Random(f"world {plan.chance}")
         self.machines: dict[str, Machine] = {}
         self.names = list(plan.names)
-        """Of all machines that there ever were: a name is not used again."""
+        """Includes removed machines, because names are never reused."""
         for name, skew_s, pace in zip(plan.names, plan.skews_s, plan.paces, strict=True):
             self.machines[name] = self._machine(name, skew_s, pace)
         outside = Machine("outside", self.network, variant.disk(self.rng, plan.commit_s, 0.0), 1.0, 0.0, plan.level_max)
-        self.outside = Process(self.clockwork, "clients", outside, self._client_failed)
+        self.outside = Process(self.scheduler, "clients", outside, self._client_failed)
         self.outside.loop.set_exception_handler(self._client_surprised)
         self._log = log
         self.counts: dict[str, int] = {}
         self.tuning = variant.tuning(TUNINGS[plan.tuning])
         self.healed = 0
         self.story_over_s = 0.0
-        """One story is told at a time (`tests.simulation.stories`)."""
+        """Only one scenario runs at a time (`tests.simulation.stories`)."""
         self.changes = 0
-        """Changes of the members that are under way."""
+        """Membership changes in progress."""
         self.is_upgrading = False
         """Whether any node has changed its release (`tests.simulation.upgrades`)."""
-        self.has_strangers = False
-        """Whether somebody takes part who does not belong here, and may contradict the others."""
+        self.has_foreign_nodes = False
+        """Whether a node from another cluster is present, so that conflicts between replicas are expected."""
         oracle.time.true_ms = lambda: EPOCH_MS + self.present.now_s() * 1000
         oracle.time.skews_ms = lambda: [machine.skew_s * 1000 for machine in self.machines.values()]
 
@@ -255,16 +255,16 @@ class World:
         level_max = min((other.installed_level_max for other in self.machines.values()), default=self.plan.level_max)
         return Machine(name, self.network, disk, pace, skew_s, level_max)
 
-    # --- what is replaced under the product's code -------------------------------------------------------------------
+    # --- patches of the product's environment -------------------------------------------------------------------------
 
     @contextmanager
-    def standing(self) -> Iterator[None]:
-        """While this lasts, the product's code runs in this world."""
-        clock = _Time(self.clockwork)
+    def installed(self) -> Iterator[None]:
+        """Patch the product's code to run in this world, for the duration of the context."""
+        clock = _Time(self.scheduler)
         chance = types.SimpleNamespace(Random=self._chance, randbits=lambda count: self._chance().getrandbits(count))
         with ExitStack() as stack:
             stack.enter_context(warnings.catch_warnings())
-            warnings.simplefilter("ignore", RuntimeWarning)  # a killed process leaves coroutines that never began
+            warnings.simplefilter("ignore", RuntimeWarning)  # a killed process leaves coroutines that never started
 
             def put(module: Any, **values: Any) -> None:
                 stack.enter_context(patch.multiple(module, **values))
@@ -288,9 +288,12 @@ class World:
             put(trimaran.cluster.gateways, REPORT_S=REPORT_S * ease)
             put(trimaran.cluster.client.links, NO_QUORUM_S=NO_QUORUM_S * ease, SILENCE_S=SILENCE_S * ease)
             put(trimaran.cluster.leader.leadership, HANDOVER_BACKOFF_S=HANDOVER_BACKOFF_S)
-            put(trimaran.cluster.client.client, time_slice=TimeSlice())  # that of this process knows another clock
+            put(trimaran.cluster.client.client, time_slice=TimeSlice())  # the global one has used a different clock
             put(trimaran.cluster.metrics, LAG_PROBE_S=LAG_PROBE_S * 100)
-            put(trimaran.cluster.replica.lifecycle, **{name: partial(self._beside, name) for name in BESIDE})
+            put(
+                trimaran.cluster.replica.lifecycle,
+                **{name: partial(self._beside, name) for name in SIDE_FILE_FUNCTIONS},
+            )
             put(trimaran.cluster.runtime.process, fail=self._fail)
             put(trimaran.cluster.replica.replica, machine=_Rules(self.oracle), Engine=self.variant.engine)
             put(filter_indexes, FILTER_INDEXES_MAX=FILTER_INDEXES_MAX, FILTER_INDEX_WINDOW_MS=WINDOW_MS)
@@ -308,14 +311,14 @@ class World:
                 self.end()
 
     def end(self) -> None:
-        """Nothing more happens."""
+        """Stop the simulation, and kill all processes."""
         for machine in self.machines.values():
             for process in (machine.shard, machine.gateway):
                 if process is not None:
                     process.kill()
         self.outside.kill()
         # A run that ended with an exception leaves its loop as the running one, which breaks later asyncio tests.
-        self.clockwork.running = None
+        self.scheduler.running = None
         asyncio._set_running_loop(None)
 
     @contextmanager
@@ -334,20 +337,20 @@ class World:
             structlog.configure(**before)
 
     def _note(self, _logger: Any, _method: str, event: dict[str, Any]) -> str:
-        process = self.clockwork.current
-        if process is not None and not process.is_dead:  # nobody hears the last words of the killed
+        process = self.scheduler.current
+        if process is not None and not process.is_dead:  # ignore output from the cleanup code of killed processes
             self.say(process.name, event.pop("event") + "".join(f" {key}={value}" for key, value in event.items()))
         raise structlog.DropEvent
 
     def say(self, who: str, text: str, subject: object = "") -> None:
-        """A line of the transcript: a text, and what it speaks of."""
+        """Add a line to the transcript."""
         if self._log is not None:
             self._log(who, f"{text}{subject}"[:LINE_MAX])
 
     @property
     def present(self) -> Process:
-        assert self.clockwork.current is not None
-        return self.clockwork.current
+        assert self.scheduler.current is not None
+        return self.scheduler.current
 
     def _chance(self) -> random.Random:
         process = self.present
@@ -366,17 +369,17 @@ class World:
         return process.machine.disk.open(process, self.oracle)
 
     def _beside(self, name: str, directory: Any, *args: Any) -> Any:
-        """What a lifecycle does with the files beside its store."""
+        """Return the replacement for one of the lifecycle's functions on the files beside its store."""
         return getattr(self.present.machine.disk, name)(*args)
 
     def _make_lifecycle(self, *args: Any, **kwargs: Any) -> Lifecycle:
-        lifecycle = self.present.machine.lifecycle = object.__new__(Lifecycle)  # known before it opens the store
+        lifecycle = self.present.machine.lifecycle = object.__new__(Lifecycle)  # registered before it opens the store
         lifecycle.replica = None  # type: ignore[assignment]
         Lifecycle.__init__(lifecycle, *args, **kwargs)
         return lifecycle
 
     def _make_replica(self, *args: Any, **kwargs: Any) -> Replica:
-        if not self.has_strangers:
+        if not self.has_foreign_nodes:
             kwargs["contradicted"] = lambda node, words: self.oracle.violate("replicas agree", words)
         replica: Replica = self.variant.replica(self.oracle, *args, **kwargs, level_max=self.present.machine.level_max)
         self.oracle.began(replica)
@@ -397,14 +400,14 @@ class World:
         machine.starts += 1
         machine.level_max = machine.installed_level_max
         machine.is_stopping, machine.rest_s = False, 0.0
-        shard = machine.shard = Process(self.clockwork, f"{machine.name} shard", machine, self._ended)
-        gateway = machine.gateway = Process(self.clockwork, f"{machine.name} gateway", machine, self._ended)
+        shard = machine.shard = Process(self.scheduler, f"{machine.name} shard", machine, self._ended)
+        gateway = machine.gateway = Process(self.scheduler, f"{machine.name} gateway", machine, self._ended)
         gateway.dispatch(lambda: gateway.loop.create_task(self._run_gateway(machine)))
         shard.dispatch(self._run_shard, shard)
 
     def boot_soon(self, machine: Machine, within_s: float = 0.0) -> None:
         low_s, high_s = RESTART_S
-        self.clockwork.later(within_s + self.rng.uniform(low_s, high_s), self.boot, machine)
+        self.scheduler.later(within_s + self.rng.uniform(low_s, high_s), self.boot, machine)
 
     def _run_shard(self, process: Process) -> None:
         plan, name, disk = self.plan, process.machine.name, process.machine.disk
@@ -445,12 +448,12 @@ class World:
     async def _run_gateway(self, machine: Machine) -> None:
         trimaran.cluster.runtime.process.exit_on_unhandled_error(asyncio.get_running_loop())
         name = machine.name
-        client = ToldClient(name, f"unix:/simulated/{name}/socket", self.oracle)
+        client = RecordingClient(name, f"unix:/simulated/{name}/socket", self.oracle)
         await client.start()
         machine.client = client
 
     def _ended(self, process: Process, cause: BaseException) -> None:
-        """A process has ended by itself, and takes its node with it."""
+        """Handle the exit of a process, which takes its whole node down."""
         machine = process.machine
         if process.is_dead:
             return
@@ -463,14 +466,14 @@ class World:
             self.boot_soon(machine, machine.rest_s)
 
     def crash(self, machine: Machine, *, power: bool = False) -> None:
-        """The node is gone at once: SIGKILL, or with the machine's power."""
+        """Kill the node immediately, by SIGKILL or by a power failure."""
         for process in (machine.shard, machine.gateway):
             if process is not None:
                 process.kill()
         machine.disk.stop()
         if power:
             machine.is_dark = True
-            self.network.darken(machine.name)
+            self.network.power_off(machine.name)
             machine.disk.lose_power()
         for process in (machine.shard, machine.gateway):
             if process is not None and not power:
@@ -479,17 +482,17 @@ class World:
         asked, machine.asked = list(machine.asked), {}
         for future in asked:
             delay_s = HANG_S if power else self.rng.uniform(*HOP_S)
-            self.clockwork.later(delay_s, self.outside.dispatch, _break, future)
+            self.scheduler.later(delay_s, self.outside.dispatch, _break, future)
 
     def restore_power(self, machine: Machine) -> None:
         if machine.is_dark:
             machine.is_dark = False
-            self.network.lighten(machine.name)
+            self.network.power_on(machine.name)
 
     def stop(self, machine: Machine, rest_s: float) -> None:
-        """A planned stop: SIGTERM to all, as the supervisor does, and a start `rest_s` after everything has ended.
+        """Stop a node gracefully with SIGTERM, as the supervisor does, and restart it `rest_s` after it has exited.
 
-        The gateway ends when it has answered everything.
+        The gateway exits once it has responded to all requests.
         """
         shard, gateway, client = machine.shard, machine.gateway, machine.client
         if shard is None or gateway is None or machine.is_stopping:
@@ -505,7 +508,7 @@ class World:
             while machine.asked and gateway.now_s() - began_s < DRAIN_S:
                 await gateway.rest(0.01)
             await client.close()
-            self.clockwork.at(gateway.now_s(), None, end)
+            self.scheduler.at(gateway.now_s(), None, end)
 
         def end() -> None:
             if not gateway.is_dead:
@@ -517,7 +520,9 @@ class World:
         gateway.dispatch(lambda: gateway.loop.create_task(close()))
 
     def heal(self) -> None:
-        """Every fault ends; what is down is started, and a disk that reads wrong is replaced when it is found out."""
+        """End all faults and start the nodes that are down. A corrupted disk is replaced once the damage is
+        detected.
+        """
         self.healed += 1
         self.say("", "--- all is healed")
         self.network.blocked.clear()
@@ -536,15 +541,15 @@ class World:
             self.boot(machine)
 
     def remember(self) -> bool:
-        """Whether every machine's disk remembers what its replica has promised."""
+        """Return whether every machine's disk still has its replica's votes and acknowledgements."""
         return all(machine.disk.meta("born") in (b"0", b"1") for machine in self.machines.values())
 
     def members(self) -> list[str]:
-        """Who belongs to the cluster, as whoever administers it knows."""
+        """Return the cluster's members, as the operator knows them."""
         return [name for name, machine in self.machines.items() if machine.is_member]
 
     async def join(self) -> None:
-        """Add a machine to the cluster, and go on trying until it is a member."""
+        """Add a machine to the cluster, retrying until it is a member."""
         number = len(self.names) + 1
         name = f"n{number}"
         self.names.append(name)
@@ -556,7 +561,7 @@ class World:
         machine.is_member = True
 
     async def leave(self, name: str) -> None:
-        """Remove a machine from the cluster, unless the cluster will not have it, and switch it off."""
+        """Remove a machine from the cluster and power it off, unless the cluster refuses."""
         if await self._change("remove", name):
             machine = self.machines[name]
             machine.rest_s = inf
@@ -564,7 +569,7 @@ class World:
             del self.machines[name]
 
     async def _change(self, verb: Literal["add", "remove"], name: str) -> bool:
-        """Ask any gateway for a change, until it is done or refused."""
+        """Request a membership change through any gateway, until it succeeds or is refused."""
         self.changes += 1
         try:
             return await self._persist(verb, name)
@@ -579,7 +584,7 @@ class World:
             except ChangeRefusedError as refused:
                 self.say("", f"--- {verb} {name} is refused: {refused}")
                 self.oracle.count(f"refused {refused.code}")
-                if refused.code not in PASSING:
+                if refused.code not in RETRYABLE:
                     return False
             except (ClusterError, BrokenError):
                 pass
@@ -599,12 +604,12 @@ class World:
     # --- clients ------------------------------------------------------------------------------------------------------
 
     def spawn(self, coroutine: Any) -> None:
-        """Begin a task outside, whose errors end the run."""
+        """Start a task outside all machines. An error in it ends the run."""
 
         def over(task: asyncio.Task[None]) -> None:
             if not task.cancelled() and task.exception() is not None and self.oracle.trouble is None:
                 self.oracle.trouble = task.exception()
-                self.clockwork.halt()
+                self.scheduler.halt()
 
         def begin() -> None:
             self.outside.loop.create_task(coroutine).add_done_callback(over)
@@ -612,13 +617,13 @@ class World:
         self.outside.dispatch(begin)
 
     async def ask(self, name: str, operation: Operation, block: bytes = b"", *, timeout_ms: int = 10_000) -> Reply:
-        """Have the gateway of machine `name` carry out an operation.
+        """Submit an operation through the gateway of machine `name`.
 
-        Raises `BrokenError` when its connection breaks or is refused, `ClusterError` as the gateway does.
+        Raises `BrokenError` if the connection breaks or is refused, and any `ClusterError` that the gateway raises.
         """
 
-        async def submit(client: ToldClient) -> Reply:
-            session, task, asked_s = client._session, asyncio.current_task(), self.clockwork.now_s
+        async def submit(client: RecordingClient) -> Reply:
+            session, task, asked_s = client._session, asyncio.current_task(), self.scheduler.now_s
             self.say(f"{name} gateway", "is asked: ", operation)
             try:
                 reply = await client.submit(operation, block, timeout_ms=timeout_ms)
@@ -631,7 +636,7 @@ class World:
                     self.oracle.never_sent(operation, block)
                 raise
             seq = client.seqs.pop(task, None)
-            waited_s, kind = self.clockwork.now_s - asked_s, type(operation).__name__
+            waited_s, kind = self.scheduler.now_s - asked_s, type(operation).__name__
             self.say(f"{name} gateway", f"answers {kind} {seq or 'merged'} after {waited_s:.4f} s: ", reply.outcome)
             if seq is not None:
                 self.oracle.answered(session, seq, operation, reply)
@@ -641,12 +646,12 @@ class World:
 
         return await self.through(name, submit, level_of(operation))
 
-    async def through(self, name: str, work: Callable[[ToldClient], Awaitable[T]], level: int = LEVEL_MIN) -> T:
-        """Have `work` done by the gateway of machine `name`. Raises `BrokenError`, and what `work` raises.
+    async def through(self, name: str, work: Callable[[RecordingClient], Awaitable[T]], level: int = LEVEL_MIN) -> T:
+        """Run `work` in the gateway of machine `name`. Raises `BrokenError`, and any error of `work`.
 
         A gateway whose release does not support `level` has no route for the work.
         """
-        machine, clockwork = self.machines.get(name), self.clockwork
+        machine, scheduler = self.machines.get(name), self.scheduler
         answer: asyncio.Future[T] = self.outside.loop.create_future()
         serving: list[asyncio.Task[None]] = []
         if machine is None:
@@ -661,7 +666,7 @@ class World:
                 answer.set_result(cast(T, result))
 
         async def serve() -> None:
-            client, process = machine.client, clockwork.current
+            client, process = machine.client, scheduler.current
             assert client is not None
             assert process is not None
             result: T | None = None
@@ -671,12 +676,12 @@ class World:
             except (ClusterError, ChangeRefusedError) as trouble:
                 error = trouble
             machine.asked.pop(answer, None)
-            clockwork.at(process.now_s() + self.rng.uniform(*HOP_S), self.outside, settle, result, error)
+            scheduler.at(process.now_s() + self.rng.uniform(*HOP_S), self.outside, settle, result, error)
 
         def arrive() -> None:
             gateway = machine.gateway
             if machine.is_dark:
-                clockwork.later(HANG_S, self.outside.dispatch, _break, answer)
+                scheduler.later(HANG_S, self.outside.dispatch, _break, answer)
             elif gateway is None or machine.client is None or machine.is_stopping or machine.level_max < level:
                 self.outside.dispatch(_break, answer)
             else:
@@ -689,12 +694,12 @@ class World:
                 gateway.dispatch(serving[0].cancel)
 
         arrives_s, beat_s = self.outside.now_s() + self.rng.uniform(*HOP_S), self.plan.beat_s
-        clockwork.at(ceil(arrives_s / beat_s) * beat_s if beat_s else arrives_s, None, arrive)
+        scheduler.at(ceil(arrives_s / beat_s) * beat_s if beat_s else arrives_s, None, arrive)
         try:
             return await answer
         except asyncio.CancelledError:
             machine.asked.pop(answer, None)
-            clockwork.at(self.outside.now_s() + self.rng.uniform(*HOP_S), None, leave)
+            scheduler.at(self.outside.now_s() + self.rng.uniform(*HOP_S), None, leave)
             raise
 
     def _client_failed(self, process: Process, cause: BaseException) -> None:
@@ -702,11 +707,11 @@ class World:
 
     def _client_surprised(self, _loop: Any, context: dict[str, Any]) -> None:
         self.oracle.trouble = context.get("exception") or RuntimeError(context["message"])
-        self.clockwork.halt()
+        self.scheduler.halt()
 
 
 def address(name: str) -> str:
-    """Where the shard of machine `name` listens."""
+    """Return the address of the shard of machine `name`."""
     return f"{name}:7001"
 
 
@@ -716,7 +721,7 @@ def _break(future: asyncio.Future[Any]) -> None:
 
 
 class _Rules:
-    """Stands for `storage.machine`, and lets the oracle see what is applied."""
+    """Wraps `storage.machine`, so that the oracle sees every applied entry."""
 
     def __init__(self, oracle: Oracle) -> None:
         self._oracle = oracle

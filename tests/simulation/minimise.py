@@ -1,4 +1,4 @@
-"""A failing plan is cut down: episodes, events and clients are left out for as long as the same check fails."""
+"""Minimises a failing plan by removing episodes, events and clients while the same check still fails."""
 
 from __future__ import annotations
 
@@ -11,20 +11,20 @@ import msgspec
 from tests.simulation.plan import Plan
 
 SALTS = (0, 1, 2)
-"""What is left out shifts chance for what remains: a smaller plan is tried with so many streams of it."""
+"""Removing an event shifts the random numbers of the rest, so each smaller plan is tried with several salts."""
 RUNS_MAX = 400
 T = TypeVar("T")
 
 
 class Minimiser:
-    """`fails(plan)` says which check fails, if any. `say` is told about progress."""
+    """`fails(plan)` returns the check that fails, if any. `say` receives progress messages."""
 
     def __init__(self, fails: Callable[[Plan], str | None], say: Callable[[str], None]) -> None:
         self._fails, self._say = fails, say
         self._runs = 0
 
     def minimise(self, plan: Plan) -> Plan:
-        """A smaller plan that fails by the same check."""
+        """Return a smaller plan that fails the same check."""
         self._check = self._fails(plan)
         assert self._check is not None, "only a plan that fails can be made smaller"
         best = plan
@@ -40,12 +40,12 @@ class Minimiser:
         for position, episode in enumerate(best.episodes):
             shorter = copy.deepcopy(best)
             last_s = max((event.at_s for event in episode.events), default=0.0)
-            shorter.episodes[position].trouble_s = min(episode.trouble_s, last_s + 1.0)
+            shorter.episodes[position].faults_s = min(episode.faults_s, last_s + 1.0)
             best = self._still(shorter) or best
         return best
 
     def _still(self, plan: Plan) -> Plan | None:
-        """`plan` with some salt, if it fails as before."""
+        """Return `plan` with a salt for which it fails the same check, if there is one."""
         for salt in SALTS:
             if self._runs >= RUNS_MAX:
                 return None
@@ -60,7 +60,7 @@ class Minimiser:
         return None
 
     def _fewer(self, plan: Plan, items: Sequence[T], put: Callable[[Plan, list[T]], None]) -> Plan:
-        """Leave out halves, quarters, … of `items`, as far as it goes (Zeller's delta debugging)."""
+        """Remove halves, then quarters and so on of `items` while the failure persists (Zeller's delta debugging)."""
         kept, size = list(items), len(items)
         while size:
             position = 0

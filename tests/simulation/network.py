@@ -1,8 +1,8 @@
-"""A network of machines: connections that keep order, and what happens to them.
+"""A simulated network with ordered connections and fault injection.
 
-A connection delivers in order or breaks, as TCP does. A blocked direction holds back what is sent until it is opened
-again; a machine without power says nothing, and answers with a reset when it is back. Delays come from a stream of
-chance of each direction's own, so that what one connection does changes nothing for another.
+Like TCP, a connection delivers in order or breaks. A blocked direction buffers data until it is unblocked. A machine
+without power is silent, and responds with a reset once it is back. Each direction draws its delays from its own random
+stream, so that traffic on one connection does not affect another.
 """
 
 from __future__ import annotations
@@ -14,15 +14,15 @@ from collections.abc import Callable
 from math import ceil
 from typing import Any
 
-from tests.simulation.clockwork import Clockwork, Process
+from tests.simulation.clockwork import Process, Scheduler
 
 LOCAL_DELAY_S = (0.00002, 0.0001)
 SYN_AGAIN_S = 1.0
-"""When a dial that was not answered is tried again by the kernel."""
+"""Delay before the kernel retransmits an unanswered SYN."""
 
 
 class End(asyncio.Transport):
-    """One end of a connection. What it sends arrives at `other`."""
+    """One end of a connection. Data written to it arrives at `other`."""
 
     def __init__(self, network: Network, process: Process, far: str) -> None:
         super().__init__()
@@ -58,7 +58,7 @@ class End(asyncio.Transport):
     # --- the wire's side ---
 
     def _send(self, data: bytes | None) -> None:
-        """Put data, or the end of it (None), on its way."""
+        """Send data, or end-of-file if it is None."""
         if self.is_cut:
             self._network.sent_in_vain(self)
             return
@@ -66,7 +66,7 @@ class End(asyncio.Transport):
         now_s = self.process.now_s()
         gone_s = network.gone_s(self.way, now_s, len(data or b""))
         self.arrival_s = max(network.grained_s(gone_s + network.delay_s(self.way)), self.arrival_s)
-        network.clockwork.arrival(self.arrival_s, network.order(self.way), self.arrive, now_s, data)
+        network.scheduler.arrival(self.arrival_s, network.order(self.way), self.arrive, now_s, data)
 
     def arrive(self, left_s: float, data: bytes | None) -> None:
         other = self.other
@@ -88,7 +88,7 @@ class End(asyncio.Transport):
             self.arrive(left_s, data)
 
     def adopt(self, protocol: Any) -> None:
-        """From now on `protocol` takes what arrives, beginning with what the kernel has kept for it."""
+        """Deliver incoming data to `protocol` from now on, starting with the buffered data."""
         self.protocol = protocol
         protocol.connection_made(self)
         early, self._early = self._early, []
@@ -106,7 +106,7 @@ class End(asyncio.Transport):
             self.protocol.data_received(data)
 
     def lose(self, error: Exception | None) -> None:
-        """This end learns that the connection is gone."""
+        """Notify this end that the connection is lost."""
         if not self.process.is_dead:
             self.process.dispatch(self._lost, error)
 
@@ -126,24 +126,24 @@ class End(asyncio.Transport):
 class Network:
     """All machines, listeners and connections."""
 
-    def __init__(self, clockwork: Clockwork, seed: str, delay_s: tuple[float, float], grain_s: float) -> None:
-        self.clockwork = clockwork
+    def __init__(self, scheduler: Scheduler, seed: str, delay_s: tuple[float, float], grain_s: float) -> None:
+        self.scheduler = scheduler
         self._seed, self._delay_s, self._grain_s = seed, delay_s, grain_s
         self._chance: dict[tuple[str, str], Callable[[], float]] = {}
         self._order: dict[tuple[str, str], int] = {}
         self.slow_s: dict[tuple[str, str], float] = {}
         self.bytes_per_s: dict[tuple[str, str], float] = {}
-        """Of the ways that are narrow: what is sent on them waits for what was sent before."""
+        """For directions with limited bandwidth, on which data queues behind earlier data."""
         self._free_s: dict[tuple[str, str], float] = {}
         self.blocked: set[tuple[str, str]] = set()
         self.ends: list[End] = []
         self.holding: dict[End, None] = {}
-        """Ends whose data are held back, also of processes that have ended since."""
+        """Ends whose data is held back, including those of processes that have since exited."""
         self.listeners: dict[tuple[Any, Any], Socket] = {}
         self.dark: set[str] = set()
         """Machines without power."""
         self.in_vain: dict[str, dict[End, None]] = {}
-        """Machine without power → ends on which something was sent to it since."""
+        """For each machine without power, the ends that have sent it data since it went down."""
         self.carried = 0
 
     def chance(self, way: tuple[str, str]) -> float:
@@ -157,7 +157,7 @@ class Network:
         return low_s + (high_s - low_s) * self.chance(way) + self.slow_s.get(way, 0.0)
 
     def gone_s(self, way: tuple[str, str], now_s: float, size: int) -> float:
-        """When the last of so many bytes has left."""
+        """Return the time at which the last of the given bytes has been sent."""
         bytes_per_s = self.bytes_per_s.get(way)
         if bytes_per_s is None:
             return now_s
@@ -165,14 +165,15 @@ class Network:
         return gone_s
 
     def order(self, way: tuple[str, str]) -> int:
-        """Which of the things that arrive at one moment comes first, whichever was sent first: one way's before
-        another's."""
+        """Return the tie-breaker for simultaneous arrivals. It depends on the direction, not on the order of
+        sending.
+        """
         order = self._order.get(way, zlib.crc32(f"{way[0]} {way[1]}".encode()) << 28)
         self._order[way] = order + 1
         return order
 
     def grained_s(self, at_s: float) -> float:
-        """When that arrives which would be there at `at_s`."""
+        """Return the arrival time `at_s`, rounded to the network's time grain."""
         return ceil(at_s / self._grain_s) * self._grain_s if self._grain_s else at_s
 
     # --- dialling ---
@@ -193,19 +194,19 @@ class Network:
             if answer.done() or process.is_dead:
                 return
             if there in self.dark or (here, there) in self.blocked or (there, here) in self.blocked:
-                self.clockwork.later(SYN_AGAIN_S, knock)
+                self.scheduler.later(SYN_AGAIN_S, knock)
                 return
             back_s = self.delay_s((there, here))
             listener = self.listeners.get(address)
             if listener is None or listener.process.is_dead:
-                self.clockwork.later(back_s, process.dispatch, refuse)
+                self.scheduler.later(back_s, process.dispatch, refuse)
                 return
             far = End(self, listener.process, here)
             near = End(self, process, there)
             near.other, far.other = far, near
-            far.arrival_s = self.clockwork.now_s + back_s
+            far.arrival_s = self.scheduler.now_s + back_s
             listener.process.dispatch(listener.arrived, far)
-            self.clockwork.later(back_s, process.dispatch, greeted, near)
+            self.scheduler.later(back_s, process.dispatch, greeted, near)
 
         def refuse() -> None:
             if not answer.done():
@@ -219,14 +220,14 @@ class Network:
             end.adopt(factory())
             answer.set_result((end, end.protocol))
 
-        self.clockwork.at(process.now_s() + self.delay_s((here, there)), None, knock)
+        self.scheduler.at(process.now_s() + self.delay_s((here, there)), None, knock)
         return await answer
 
     def forget(self, end: End) -> None:
         if end in self.ends:
             self.ends.remove(end)
 
-    # --- trouble ---
+    # --- faults ---
 
     def block(self, ways: list[tuple[str, str]]) -> None:
         self.blocked.update(ways)
@@ -239,7 +240,7 @@ class Network:
                 end.open_again()
 
     def cut(self, one: str, other: str) -> None:
-        """Break every connection between two machines; each end notices in its own time."""
+        """Break all connections between two machines. Each end notices after its own delay."""
         for end in list(self.ends):
             if end.way in ((one, other), (other, one)):
                 self._break(end, 0.3 * self.chance(end.way))
@@ -247,20 +248,20 @@ class Network:
     def _break(self, end: End, notice_s: float) -> None:
         end.is_cut = True
         end.held.clear()
-        self.clockwork.later(notice_s, end.lose, ConnectionResetError(104, "Connection reset by peer"))
+        self.scheduler.later(notice_s, end.lose, ConnectionResetError(104, "Connection reset by peer"))
 
     def end_process(self, process: Process) -> None:
-        """The kernel closes what a killed process had open; what it has not sent by now will never be sent."""
+        """Close the connections of a killed process, as the kernel does. Its unsent data is lost."""
         for end in [end for end in self.ends if end.process is process]:
             self.forget(end)
             if not end.is_cut:
-                end.silenced_s = self.clockwork.now_s
-                end.arrival_s = max(self.clockwork.now_s + self.delay_s(end.way), end.arrival_s + 1e-9)
-                self.clockwork.at(end.arrival_s, None, end.arrive, self.clockwork.now_s, None)
+                end.silenced_s = self.scheduler.now_s
+                end.arrival_s = max(self.scheduler.now_s + self.delay_s(end.way), end.arrival_s + 1e-9)
+                self.scheduler.at(end.arrival_s, None, end.arrive, self.scheduler.now_s, None)
         self.listeners = {address: found for address, found in self.listeners.items() if found.process is not process}
 
-    def darken(self, machine: str) -> None:
-        """The machine has no power: its connections end without a word."""
+    def power_off(self, machine: str) -> None:
+        """Cut a machine's power. Its connections end without notifying their peers."""
         self.dark.add(machine)
         for end in [end for end in self.ends if end.process.machine.name == machine]:
             self.forget(end)
@@ -268,31 +269,31 @@ class Network:
             if end.other is not None:
                 end.other.is_cut = True
 
-    def lighten(self, machine: str) -> None:
-        """Power is back. The machine knows nothing of its old connections, and says so to whoever uses them."""
+    def power_on(self, machine: str) -> None:
+        """Restore a machine's power. It responds to data on its old connections with a reset."""
         self.dark.discard(machine)
         for end in self.in_vain.pop(machine, {}):
-            self.clockwork.later(self.chance(end.way), end.lose, ConnectionResetError(104, "Connection reset by peer"))
+            self.scheduler.later(self.chance(end.way), end.lose, ConnectionResetError(104, "Connection reset by peer"))
 
     def sent_in_vain(self, end: End) -> None:
-        """Something was sent on a connection that is no more: told as soon as the other machine can be heard."""
+        """Handle data sent on a dead connection: send a reset as soon as the other machine is reachable."""
         here, there = end.way
         if there in self.dark:
             self.in_vain.setdefault(there, {})[end] = None
         elif (here, there) not in self.blocked and (there, here) not in self.blocked:
-            self.clockwork.later(self.delay_s(end.way), end.lose, ConnectionResetError(104, "Connection reset by peer"))
+            self.scheduler.later(self.delay_s(end.way), end.lose, ConnectionResetError(104, "Connection reset by peer"))
 
 
 class Socket:
-    """Stands for `socket.socket`: one that listens, or one that was accepted."""
+    """Replaces `socket.socket`, for listening and accepted sockets."""
 
     def __init__(self, network: Network, *, end: End | None = None) -> None:
         self._network, self.end = network, end
         self._address: Any = None
         self.backlog: list[End] = []
         self.waiter: asyncio.Future[None] | None = None
-        assert network.clockwork.current is not None, "only a process has sockets"
-        self.process = network.clockwork.current
+        assert network.scheduler.current is not None, "only a process has sockets"
+        self.process = network.scheduler.current
 
     def bind(self, address: Any) -> None:
         self._address = (self.process.machine.name, address) if isinstance(address, str) else tuple(address[:2])
@@ -301,16 +302,16 @@ class Socket:
         self._network.listeners[self._address] = self
 
     def arrived(self, end: End) -> None:
-        """The kernel has made a connection, whether anybody takes it or not."""
+        """Queue an incoming connection, whether or not it will be accepted."""
         self.backlog.append(end)
         if self.waiter is not None and not self.waiter.done():
             self.waiter.set_result(None)
 
     def setsockopt(self, *option: Any) -> None:
-        """Nothing here depends on options."""
+        """Ignore socket options."""
 
     def setblocking(self, flag: bool) -> None:
-        """Nothing here blocks."""
+        """Do nothing: simulated sockets never block."""
 
     def getsockname(self) -> Any:
         return self._address

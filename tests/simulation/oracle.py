@@ -1,12 +1,14 @@
-"""Whoever knows what must be true: watches every write, every entry applied, every tick, and every answer.
+"""The oracle: observes every write, applied entry, tick and response, and checks the invariants.
 
-Checked of the consensus, at every step: one leader per term; logs match (an entry of an index and a term is the same
-everywhere, and so is what precedes it); committed entries never change, and every later leader has them; a commit index
-never goes back nor beyond the log; states are the same after the same entry; a state that is taken in is newer than the
-one that it replaces, and leaves what is held after it.
-Checked of the rules, at every entry: outcomes are those of the naive model (`tests.storage.naive`), fed once.
-Checked of levels: see `tests.simulation.levels`.
-Checked of answers: an operation that a client hears refused never takes effect; see also `tests.simulation.history`.
+Consensus, at every step: each term has one leader. Logs match: an entry with a given index and term is the same
+everywhere, and so are its predecessors. Committed entries never change, and every later leader has them. A commit index
+never decreases or exceeds the log. States are identical after the same entry. An installed snapshot is newer than the
+state that it replaces, and preserves the log after it.
+
+Rules, at every entry: outcomes equal those of the naive model (`tests.storage.naive`), which applies each entry once.
+
+Responses: an operation that a client sees refused never takes effect. See also `tests.simulation.history` and
+`tests.simulation.levels`.
 """
 
 from __future__ import annotations
@@ -50,7 +52,7 @@ from trimaran.storage.records import Queue
 
 
 class Violation(BaseException):
-    """A promise was broken. `check` names it."""
+    """An invariant was violated. `check` names it."""
 
     def __init__(self, check: str, detail: str) -> None:
         super().__init__(f"{check}: {detail}")
@@ -61,7 +63,7 @@ Counts = tuple[int, int, int, int, int]
 
 
 class Oracle(Watch):
-    """What is known of the whole run."""
+    """The global view of a run."""
 
     def __init__(self) -> None:
         self.halt: Callable[[], object] = lambda: None
@@ -74,20 +76,20 @@ class Oracle(Watch):
         self.model = Naive(limits.QUEUES_MAX, limits.RECEIVE_BYTES_MAX)
         self.model.indexing.filters = {ON + text: partial(_wants, text) for text in FILTERS}
         self.looks: dict[tuple[int, int], int] = {}
-        """Proposed entry and term → what its leader had applied by then."""
+        """For each proposed (index, term): the leader's applied index at the time."""
         self.numbered: dict[int, naive.Queue] = {}
-        """Queues that consumers ask with filters, by the rules' numbers."""
+        """The queues on which consumers use filters, by queue number."""
         self.applied_index = 0
         self.effects: dict[tuple[int, int], tuple[int, bytes]] = {}
         self.denials: set[tuple[int, int]] = set()
         self.seen_index = 0
-        """The last entry whose effect some client knows of."""
+        """The last entry whose effect a client has observed."""
         self.counts: dict[str, list[tuple[int, Counts | None]]] = {}
         self.sends: dict[bytes, tuple[str, Sent]] = {}
         self.sent_as: dict[bytes, tuple[str, int]] = {}
         """Queue and id of each message, by its body."""
         self.never: set[bytes] = set()
-        """Bodies of which a gateway has said that they were not sent and never will be."""
+        """Bodies of messages whose send a gateway has reported as definitely failed."""
         self.totals: dict[str, int] = {}
         self.time = ClusterTime(self.violate)
         self.levels = LevelChecks(self.violate)
@@ -95,7 +97,7 @@ class Oracle(Watch):
         self._rooms = DiskSpaces(self.violate)
 
     def violate(self, check: str, detail: str) -> None:
-        """A promise was broken: the run ends here."""
+        """End the run because an invariant was violated."""
         violation = Violation(check, detail)
         if self.trouble is None:
             self.trouble = violation
@@ -139,7 +141,7 @@ class Oracle(Watch):
             self.violate(
                 "a copy is newer", f"{store.name} had saved {checkpoint_index}, and takes a state up to {index}"
             )
-        if index in log and log[index][0] == term:  # what is held after it may have been acknowledged
+        if index in log and log[index][0] == term:  # the entries after it may have been acknowledged
             later = {each for each in log if each > index}
             lost = later - store._log.values.keys()
             if lost:
@@ -152,7 +154,7 @@ class Oracle(Watch):
         self.time.began(replica)
 
     def ticked(self, replica: Replica) -> None:
-        """A replica has done all there was to do, and made it durable."""
+        """Check a replica after it has finished and committed a tick."""
         engine, seen = replica.engine, self._seen[replica]
         commit_index = engine.commit_index
         if engine.is_leader and seen[1] != engine.current_term:
@@ -206,7 +208,7 @@ class Oracle(Watch):
     # --- the rules ----------------------------------------------------------------------------------------------------
 
     def applied(self, store: DiskStore, index: int, entry: bytes, result: machine.Result) -> None:
-        """A replica has applied an entry: the first to do so feeds the model, all others must agree."""
+        """Check an applied entry. The first replica to apply it feeds the model, and all others must agree."""
         self.levels.holds(store.name, store._process.machine.level_max, index - 1)
         digest = self.states.get(index)
         if digest is not None:
@@ -223,7 +225,7 @@ class Oracle(Watch):
         model.now_ms = max(model.now_ms, int.from_bytes(entry[1:9], "little"))
         model.indexing.index = index
         names = set()
-        # A raise counts from the next entry on, but in the model at once, so the model gets it last.
+        # A raise takes effect from the next entry, but immediately in the model, so the model gets it last.
         for applied in sorted(result.applied, key=lambda each: isinstance(each.item.operation, RaiseLevel)):
             item, outcome, encoded = applied.item, applied.outcome, applied.encoded
             operation = item.operation
@@ -283,7 +285,7 @@ class Oracle(Watch):
                 self.check_counts(name, counts)
 
     def _tell_filter_indexes(self, store: DiskStore, name: str, record: Queue) -> None:
-        """A queue's filter indexes are the model's, which learns their numbers here."""
+        """Check that a queue's filter indexes equal the model's, and tell the model their numbers."""
         queue = self.model.queues.get(name)
         if queue is None or not (record.filter_indexes or queue.filter_indexes):
             return
@@ -301,7 +303,7 @@ class Oracle(Watch):
         self.numbered[record.number] = queue
 
     def check_counts(self, name: str, counts: Counts | None) -> None:
-        """A queue's counts are exactly the model's."""
+        """Check that a queue's counts equal the model's."""
         queue = self.model.queues.get(name)
         right = None
         if queue is not None:
@@ -313,14 +315,14 @@ class Oracle(Watch):
                 "counts are exact", f"queue {name} has {counts} (ready, leased, delayed, dead, bytes), not {right}"
             )
 
-    # --- answers ------------------------------------------------------------------------------------------------------
+    # --- responses ----------------------------------------------------------------------------------------------------
 
     def answered(self, session: int, seq: int, operation: Operation, reply: Reply) -> None:
-        """A gateway has the answer to an operation: what it says must have happened, and stay."""
+        """Check that the outcome a gateway received has really happened, and is permanent."""
         known = self.effects.get((session, seq))
         outcome: Outcome = reply.outcome
         if isinstance(outcome, Refused):
-            # A leader tells a waiting receive without a log entry that its queue is gone, and any lease with it.
+            # A leader tells a waiting receive that its queue and its leases are gone without logging an entry.
             is_receive = isinstance(getattr(operation, "operation", operation), Receive)
             if not (is_receive and outcome.code == QUEUE_NOT_FOUND):
                 self.denied(session, seq)
@@ -344,7 +346,7 @@ class Oracle(Watch):
         self.seen_index = max(self.seen_index, index)
 
     def answered_together(self, operation: Operation, block: bytes, reply: Reply) -> None:
-        """A gateway has the answer to an operation that left together with others: it is that operation's own part."""
+        """Check that the outcome of a merged operation is that operation's own share of the result."""
         outcome = reply.outcome
         if isinstance(operation, Send) and isinstance(outcome, Sent):
             told = [(operation.queue, outcome.message_id + position) for position in range(operation.count)]
@@ -353,19 +355,19 @@ class Oracle(Watch):
                 self.violate("answers are what happened", f"{operation} was answered by {outcome}, not {right}")
 
     def never_sent(self, operation: Send, block: bytes) -> None:
-        """A gateway has said that messages were not sent and never will be."""
+        """Record that a gateway has reported a send as definitely failed."""
         self.never.update(_bodies(operation, block))
         if not self.never.isdisjoint(self.sent_as):
             self.violate("what was not done is never done", f"{operation} had taken effect")
 
     def denied(self, session: int, seq: int) -> None:
-        """A gateway has said that an operation was not done and never will be."""
+        """Record that a gateway has reported an operation as definitely not done."""
         self.denials.add((session, seq))
         if (session, seq) in self.effects:
             self.violate("what was not done is never done", f"operation {(session, seq)} had taken effect")
 
     def read_counts(self, name: str, asked_index: int, counts: Counts | None) -> None:
-        """A query was answered: by a state that held at some moment since it was asked."""
+        """Check that a query's result matches a state that was current at some time since the query started."""
         history = self.counts.get(name, [(0, None)])
         self.count("reads")
         fitting = [
@@ -395,8 +397,8 @@ def _wants(text: str, message: naive.Message) -> bool:
     return FILTERS[text](message.content[1])
 
 
-class Watched(Replica):
-    """A replica whose ticks the oracle sees."""
+class ObservedReplica(Replica):
+    """A replica whose ticks the oracle observes."""
 
     def __init__(self, oracle: Oracle, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
@@ -461,7 +463,7 @@ class Watched(Replica):
 
 
 def check_shape(store: DiskStore, model: Naive) -> None:
-    """What the model tests of the rules check, too (`tests.storage.life`)."""
+    """Run the structural checks that the model tests of the rules also run."""
     from tests.storage.life import check_records, check_selected
 
     if store.get(keys.SHARD_KEY):

@@ -1,7 +1,7 @@
-"""A plan: everything that one run will meet, as data. A seed makes it; it can be cut down, and written to a file.
+"""A plan describes one run as data. It is generated from a seed, and can be minimised and written to a file.
 
-Events stand on their own, each with its own end, so that any of them can be left out. They name machines, or roles that
-are looked up when the event happens: "leader", "follower", "other" (another follower).
+Events are independent, and each includes its own end, so any of them can be removed. They name machines, or roles that
+are resolved when the event happens: "leader", "follower" and "other" (another follower).
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ NAMES = ("n1", "n2", "n3", "n4", "n5")
 
 
 class Event(msgspec.Struct, omit_defaults=True):
-    """A fault of some `kind` (`tests.simulation.faults`), `at_s` after its episode began."""
+    """A fault of some `kind` (`tests.simulation.faults`), `at_s` after the start of its episode."""
 
     at_s: float
     kind: str
@@ -27,14 +27,14 @@ class Event(msgspec.Struct, omit_defaults=True):
 
 
 class Episode(msgspec.Struct):
-    """Trouble, and then calm, in which everything must come right again."""
+    """A period with faults, followed by a fault-free period in which the cluster must recover."""
 
-    trouble_s: float
+    faults_s: float
     events: list[Event]
 
 
 class Clients(msgspec.Struct):
-    """One client: what it does (`tests.simulation.clients`), its stream of chance, and how often it acts."""
+    """One client: its behaviour (`tests.simulation.clients`), the number of its random stream, and its pace."""
 
     kind: str
     number: int
@@ -42,14 +42,14 @@ class Clients(msgspec.Struct):
 
 
 class Plan(msgspec.Struct):
-    """A run. Delays and commits take between two bounds; `skews_s` and `paces` are the machines' clocks.
+    """One run. Network delays and commit times are ranges. `skews_s` and `paces` describe the machines' clocks.
 
-    `ease` is how much more seldom than in earnest whatever goes on all the time is done, as pings and reports. What the
-    network carries arrives at multiples of `grain_s`, what clients ask at multiples of `beat_s`: often together, so
-    that it is taken together, as under load.
-    `boots_s` is when each machine starts, `salt` another stream of chance for the same plan.
-    `level_max` is the highest level of the release with which every machine starts. With `auto_finish`, a leader
-    raises the level by itself.
+    `ease` is the factor by which periodic work, such as pings and reports, is slowed down. Network data arrives at
+    multiples of `grain_s` and client requests at multiples of `beat_s`, so that they are often batched, as under load.
+    `boots_s` has each machine's start time. `salt` selects different random streams for the same plan.
+
+    `level_max` is the highest level of the release with which every machine starts. With `auto_finish`, the leader
+    raises the level automatically.
     """
 
     seed: int
@@ -76,7 +76,7 @@ class Plan(msgspec.Struct):
 
     @property
     def chance(self) -> str:
-        """What every stream of chance begins with."""
+        """The common prefix of the seeds of all random streams."""
         return f"{self.seed} {self.salt}"
 
     @property
@@ -85,16 +85,16 @@ class Plan(msgspec.Struct):
 
     @property
     def minutes(self) -> float:
-        return sum(episode.trouble_s for episode in self.episodes) / 60
+        return sum(episode.faults_s for episode in self.episodes) / 60
 
 
-# Kind → how often it is drawn, before a run chooses which kinds it has at all.
+# The relative frequency of each kind of fault. Each run uses a random subset of the kinds.
 KINDS = {
     "kill": 6,
     "kill_at_step": 8,
     "kill_many": 2,
     "power_cut": 3,
-    "corner": 3,
+    "crash_before_sync": 3,
     "stop": 3,
     "transfer": 4,
     "join": 3,
@@ -114,24 +114,37 @@ KINDS = {
     "storage_error": 3,
     "bit_flip": 1,
     "wipe": 3,
-    "rot": 2,
-    "forget": 2,
+    "corrupt_leader_log": 2,
+    "wipe_sole_follower": 2,
 }
-STORIES = dict.fromkeys(
-    ("ghost", "laggard", "comeback", "flood", "surplus", "belated", "heir", "needed", "encore", "bulk", "patchwork"), 1
-) | dict.fromkeys(("moths", "muddle", "late_refusal", "full_at_resend", "late_original"), 1)
-"""Told only when asked for (`--faults`), one in an episode: what goes wrong afterwards may undo what they show."""
-OF_FIVE = frozenset({"comeback", "surplus", "patchwork"})
-"""Stories that three machines cannot tell."""
+SCENARIOS = dict.fromkeys(
+    (
+        "stale_acks_after_wipe",
+        "late_acks",
+        "reelected_leader",
+        "rejoin_under_load",
+        "snapshot_behind_log",
+        "obsolete_snapshot",
+        "read_after_failover",
+        "damaged_quorum_member",
+        "keyed_receive_retry",
+        "large_send",
+        "interrupted_large_entry",
+    ),
+    1,
+) | dict.fromkeys(("all_logs_damaged", "two_states_damaged", "late_refusal", "full_at_resend", "late_original"), 1)
+"""Scenarios run only when named in `--faults`, and one per episode, because later faults could hide their effect."""
+NEED_FIVE_MACHINES = frozenset({"reelected_leader", "snapshot_behind_log", "interrupted_large_entry"})
+"""Scenarios that need five machines."""
 TUNED = {
-    "laggard": "tight",
-    "flood": "brief",
-    "surplus": "tight",
-    "belated": "brief",
-    "heir": "tight",
-    "patchwork": "tight",
+    "late_acks": "tight",
+    "rejoin_under_load": "brief",
+    "snapshot_behind_log": "tight",
+    "obsolete_snapshot": "brief",
+    "read_after_failover": "tight",
+    "interrupted_large_entry": "tight",
 }
-"""Stories in which entries and answers come one by one, and the tuning by which there are too many soon."""
+"""Scenarios that depend on entries and responses arriving one at a time, with the tuning whose limits they reach."""
 AT_RAISE = (
     "kill_leader_at_raise",
     "kill_all_at_raise",
@@ -144,14 +157,14 @@ UPGRADE_SHARE = 0.35
 """The share of seeds that start on the oldest release and are upgraded."""
 
 
-# Heartbeats (ms), the silence after which a leader may be doubted (ms), and the ease: in earnest, and more seldom. What
-# an idle cluster does is the same again and again, so most runs have little of it: time for what clients and faults do.
+# (heartbeat interval in ms, minimum election timeout in ms, ease), starting with the production values. Idle traffic is
+# repetitive, so most runs reduce it, which leaves more CPU time for clients and faults.
 TIMINGS = ((100, 600, 1.0), (100, 1000, 2.0), (200, 2000, 3.0), (500, 2000, 5.0), (500, 3000, 5.0), (800, 3000, 5.0))
 TIMING_WEIGHTS = (2, 2, 3, 4, 3, 3)
 
 
 def make(seed: int, only: Collection[str] = ()) -> Plan:
-    """The plan of a seed; of one whose faults are `only` of these kinds, if any are given."""
+    """Return the plan for a seed. If `only` is given, use only those kinds of fault."""
     rng = random.Random(f"plan {seed}")
     machines = rng.choice((3, 3, 3, 3, 5))
     heartbeat_ms, election_min_ms, ease = rng.choices(TIMINGS, TIMING_WEIGHTS)[0]
@@ -160,8 +173,8 @@ def make(seed: int, only: Collection[str] = ()) -> Plan:
     tight = "far" if delay_s[1] > 0.01 else "tight"
     kinds = {kind: weight for kind, weight in KINDS.items() if rng.random() < 0.6} or {"kill": 1}
     if only:
-        kinds = {kind: (KINDS | STORIES)[kind] for kind in only}
-        machines = len(NAMES) if OF_FIVE.issuperset(only) else machines
+        kinds = {kind: (KINDS | SCENARIOS)[kind] for kind in only}
+        machines = len(NAMES) if NEED_FIVE_MACHINES.issuperset(only) else machines
         names = NAMES[:machines]
     plan = Plan(
         seed=seed,
@@ -207,36 +220,40 @@ def add_upgrade(plan: Plan) -> None:
         # The delay spans the life of the entry: proposed, durable on a majority, applied, and checkpointed.
         delay_s = rng.choice((0.0, 1.0, 1.0, 3.0)) * rng.uniform(0.0, 2 * (plan.delay_s[1] + plan.commit_s[1]))
         add(episode, 0.0, rng.choice(AT_RAISE), rng.uniform(0.0, 2.0), delay_s)
-        mixed_s = episode.trouble_s / 3 if episode is upgraded else episode.trouble_s
+        mixed_s = episode.faults_s / 3 if episode is upgraded else episode.faults_s
         for _ in range(rng.randint(1, 5)):
             level_max = rng.choice((rng.randint(LEVEL_MIN, LEVEL_MAX), LEVEL_MAX))
             add(episode, rng.uniform(0.0, mixed_s), "install", rng.choice((0.0, rng.uniform(0.0, 6.0))), level_max)
             add(episode, rng.uniform(0.0, mixed_s), "finish")
         if episode is upgraded:
             add(episode, mixed_s, "install_everywhere", rng.uniform(0.0, 2.0))
-            for at_s in range(int(mixed_s) + 1, int(episode.trouble_s)):
+            for at_s in range(int(mixed_s) + 1, int(episode.faults_s)):
                 add(episode, at_s, "finish")
         episode.events.sort(key=lambda event: event.at_s)
 
 
 def _clients(rng: random.Random) -> list[Clients]:
     pause_s = rng.choice((0.45, 1.35, 3.5))
-    kinds = ["keyed_producer"] * 2 + ["producer"] + ["consumer"] * 2 + ["filterer", "reader"]
-    kinds += [kind for kind in ("admin", "leaver", "consumer", "filterer", "producer", "reader") if rng.random() < 0.5]
+    kinds = ["keyed_producer"] * 2 + ["producer"] + ["consumer"] * 2 + ["filtering_consumer", "reader"]
+    kinds += [
+        kind
+        for kind in ("admin", "abandoning_consumer", "consumer", "filtering_consumer", "producer", "reader")
+        if rng.random() < 0.5
+    ]
     return [Clients(kind, number, pause_s) for number, kind in enumerate(kinds)]
 
 
 def _episode(rng: random.Random, names: tuple[str, ...], kinds: dict[str, int]) -> Episode:
-    trouble_s = rng.uniform(20.0, 60.0)
+    faults_s = rng.uniform(20.0, 60.0)
     gap_s = rng.choice((0.5, 1.5, 4.0))
     events, at_s = [], rng.uniform(0.0, 2.0)
-    if STORIES.keys() >= kinds.keys():
+    if SCENARIOS.keys() >= kinds.keys():
         return Episode(22.0, [_event(rng, 5.0, rng.choice(list(kinds)), names)])
-    while at_s < trouble_s:
+    while at_s < faults_s:
         kind = rng.choices(list(kinds), list(kinds.values()))[0]
         events.append(_event(rng, at_s, kind, names))
         at_s += rng.expovariate(1 / gap_s)
-    return Episode(trouble_s, events)
+    return Episode(faults_s, events)
 
 
 def _event(rng: random.Random, at_s: float, kind: str, names: tuple[str, ...]) -> Event:
@@ -255,14 +272,14 @@ def _event(rng: random.Random, at_s: float, kind: str, names: tuple[str, ...]) -
         "slow_disk": rng.uniform(5.0, 50.0),
         "slow_link": rng.choice((0.05, 0.3, 1.0, 3.0)),
         "clock_jump": rng.choice((-3600.0, 3600.0, rng.uniform(-60.0, 60.0))),
-        "ghost": rng.uniform(1.2, 2.0),
-        "laggard": rng.uniform(0.2, 0.8),
-        "flood": rng.uniform(0.1, 0.4),
-        "surplus": rng.uniform(0.25, 0.5),
-        "belated": rng.uniform(0.2, 0.8),
-        "heir": rng.uniform(0.1, 0.3),
-        "encore": rng.uniform(0.5, 1.2),
-        "bulk": 6e6,
+        "stale_acks_after_wipe": rng.uniform(1.2, 2.0),
+        "late_acks": rng.uniform(0.2, 0.8),
+        "rejoin_under_load": rng.uniform(0.1, 0.4),
+        "snapshot_behind_log": rng.uniform(0.25, 0.5),
+        "obsolete_snapshot": rng.uniform(0.2, 0.8),
+        "read_after_failover": rng.uniform(0.1, 0.3),
+        "keyed_receive_retry": rng.uniform(0.5, 1.2),
+        "large_send": 6e6,
         "bit_flip": rng.choice((0.02, 0.2, 1.0)),
         "halves": float(rng.randrange(1, len(names))),
     }.get(kind, 0.0)

@@ -1,6 +1,6 @@
-"""Stories in which a gateway sends an operation to two leaders, and one of them refuses it.
+"""Scenarios in which a gateway sends an operation to two leaders, and one of them refuses it.
 
-The oracle checks that an operation which a client hears refused never takes effect.
+The oracle checks that an operation which a client sees refused never takes effect.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from contextlib import suppress
 
 from tests.simulation.machines import BrokenError, Machine, World
 from tests.simulation.plan import Event
-from tests.simulation.stories import after, labelled, story, when
+from tests.simulation.stories import after, labelled, scenario, when
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.block import encode_block
 from trimaran.storage.operations.entry import Operation
@@ -40,7 +40,7 @@ def _send(world: World, machine: Machine, queue: str) -> None:
 
 
 def _hand_over(world: World, heir: str, seen_by: Machine, then: Callable[[], object]) -> None:
-    """Make `heir` the leader, and go on when the gateway of `seen_by` sends its operations there."""
+    """Make `heir` the leader, and continue once the gateway of `seen_by` sends its operations there."""
     leader = world.leader()
     if leader is not None and leader.replica is not None and leader.shard is not None:
         leader.shard.dispatch(leader.replica.engine.transfer, heir)
@@ -58,11 +58,11 @@ def _hold(world: World, source: str, target: str) -> Callable[[], None]:
     return lambda: world.network.unblock([(source, target)])
 
 
-@story(5.0)
+@scenario(5.0)
 def late_refusal(world: World, leader: Machine, follower: Machine, others: list[str], event: Event) -> None:
     """The old leader refuses a send for a missing queue. The queue is created, and the next leader accepts the resent
     send. The refusal reaches the gateway before the success does."""
-    queue, heir = f"late-{world.clockwork.now_s:.0f}", others[0]
+    queue, heir = f"late-{world.scheduler.now_s:.0f}", others[0]
     release_refusal = _hold(world, leader.name, follower.name)
     _send(world, follower, queue)
 
@@ -74,10 +74,10 @@ def late_refusal(world: World, leader: Machine, follower: Machine, others: list[
     after(world, 2 * STEP_S, lambda: _hand_over(world, heir, follower, overtake))
 
 
-@story(5.0)
+@scenario(5.0)
 def full_at_resend(world: World, leader: Machine, follower: Machine, others: list[str], event: Event) -> None:
     """A send is committed, and its answer is delayed. The next leader has no free space for the resent send."""
-    queue = f"full-{world.clockwork.now_s:.0f}"
+    queue = f"full-{world.scheduler.now_s:.0f}"
     _ask(world, leader, PutQueue(queue, QueueSettings()))
 
     def set_free_space(free_bytes: int | None) -> None:
@@ -94,11 +94,12 @@ def full_at_resend(world: World, leader: Machine, follower: Machine, others: lis
     after(world, STEP_S, send)
 
 
-@story(5.0)
+@scenario(5.0)
 def late_original(world: World, leader: Machine, follower: Machine, others: list[str], event: Event) -> None:
-    """A send for a missing queue is delayed on its way, and the next leader refuses the resent send. The queue is
-    created, and the first leader is in office again when the original arrives."""
-    queue = f"original-{world.clockwork.now_s:.0f}"
+    """A send for a missing queue is delayed in transit, and the next leader refuses the resent send. The queue is
+    created, and the first leader has been re-elected when the original arrives.
+    """
+    queue = f"original-{world.scheduler.now_s:.0f}"
     release_original = _hold(world, follower.name, leader.name)
     _send(world, follower, queue)
 

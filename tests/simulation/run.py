@@ -1,4 +1,4 @@
-"""One run: a plan is lived through, and what must hold is checked at every step and whenever there is calm."""
+"""Executes one plan, checking invariants at every step and liveness in each fault-free period."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from typing import Any, NamedTuple
 
 import tests.simulation.resends
 import tests.simulation.upgrades  # noqa: F401 (these modules register faults)
-from tests.simulation.broken import SOUND, Variant
+from tests.simulation.broken import UNBROKEN, Variant
 from tests.simulation.clients import Client
-from tests.simulation.faults import happen
+from tests.simulation.faults import inject
 from tests.simulation.filters import FILTERS, PROPERTIES
 from tests.simulation.history import History
 from tests.simulation.machines import BrokenError, ClusterError, World
@@ -29,85 +29,85 @@ from trimaran.storage.queries.shard import digest_of
 from trimaran.storage.settings import QueueSettings
 
 SERVES_S = 20.0
-"""Calm after which every gateway must have served a request."""
-LEVEL_S = 60.0
-"""Calm after which every replica must have everything."""
+"""Time after the faults end within which every gateway must have served a request."""
+CATCH_UP_S = 60.0
+"""Time after the faults end within which every replica must have caught up."""
 STABLE_S = 3.0
-"""How long calm goes on when all is well: no leader may be replaced in it, unless its store is found to be damaged."""
+"""How long a recovered cluster is observed. Its leader must not change, unless its store turns out to be damaged."""
 WAKE_S = 5.0
-"""Time in which a receive that waits must get what was sent."""
-LOOK_S = 0.1
+"""Time within which a waiting receive must get a message that was sent."""
+POLL_S = 0.1
 
 
 class Run:
-    """See the module. `log(who, text)` takes the transcript."""
+    """One execution of a plan. `log(who, text)` receives the transcript."""
 
     def __init__(
-        self, plan: Plan, variant: Variant = SOUND, log: Callable[[float, str, str], None] | None = None
+        self, plan: Plan, variant: Variant = UNBROKEN, log: Callable[[float, str, str], None] | None = None
     ) -> None:
         self.plan = plan
         self.oracle = Oracle()
         self.world = World(
             plan, variant, self.oracle, None if log is None else lambda who, text: log(self.now_s, who, text)
         )
-        self.oracle.halt = self.world.clockwork.halt
+        self.oracle.halt = self.world.scheduler.halt
         self.history = History(self.oracle.violate, self.oracle.time.leapt_s)
         self.probes = 0
 
     @property
     def now_s(self) -> float:
-        return self.world.clockwork.now_s
+        return self.world.scheduler.now_s
 
-    def live(self) -> None:
-        """Live through the plan. Raises `Violation`, or whatever went wrong in the test itself."""
-        with self.world.standing():
+    def execute(self) -> None:
+        """Execute the plan. Raises `Violation`, or any error in the simulation itself."""
+        with self.world.installed():
             for machine, boot_s in zip(self.world.machines.values(), self.plan.boots_s, strict=True):
-                self.world.clockwork.later(boot_s, self.world.boot, machine)
+                self.world.scheduler.later(boot_s, self.world.boot, machine)
             for client in self.plan.clients:
-                self.world.spawn(Client(self.world, self.history, client).live())
+                self.world.spawn(Client(self.world, self.history, client).execute())
             for episode in self.plan.episodes:
                 for event in episode.events:
-                    self.world.clockwork.later(event.at_s, happen, self.world, event)
-                self.go_on(episode.trouble_s)
-                self.calm()
+                    self.world.scheduler.later(event.at_s, inject, self.world, event)
+                self.run_for(episode.faults_s)
+                self.check_recovery()
             self._check_return()
             self.oracle.totals["ms the clock was behind max"] = self.oracle.time.behind_ms_max
 
-    def go_on(self, seconds: float) -> None:
-        self.world.clockwork.run(self.now_s + seconds)
+    def run_for(self, seconds: float) -> None:
+        self.world.scheduler.run(self.now_s + seconds)
         if self.oracle.trouble is not None:
             raise self.oracle.trouble
 
-    def go_on_until(self, condition: Callable[[], bool], within_s: float) -> bool:
-        """Go on until `condition` holds; False if it does not in time."""
+    def run_until(self, condition: Callable[[], bool], within_s: float) -> bool:
+        """Run until `condition` holds. Return False on timeout."""
         end_s = self.now_s + within_s
         while not condition():
             if self.now_s >= end_s:
                 return False
-            self.go_on(LOOK_S)
+            self.run_for(POLL_S)
         return True
 
-    # --- calm ---------------------------------------------------------------------------------------------------------
+    # --- recovery -----------------------------------------------------------------------------------------------------
 
-    def calm(self) -> None:
-        """All faults end; everything must come right again."""
+    def check_recovery(self) -> None:
+        """End all faults, and check that the cluster recovers."""
         world, began_s = self.world, self.now_s
         world.heal()
         served: dict[str, float] = {}
         selected: set[str] = set()
         for name in list(world.machines):
             world.spawn(self._probe(name, served, selected))
-        if not self.go_on_until(lambda: world.machines.keys() <= served.keys(), SERVES_S):
+        if not self.run_until(lambda: world.machines.keys() <= served.keys(), SERVES_S):
             silent = sorted(world.machines.keys() - served.keys())
             self.oracle.violate("it serves again", f"{silent} do not serve {SERVES_S} s after all was healed: {self}")
-        if not self.go_on_until(self._is_level, LEVEL_S):
-            self.oracle.violate("all catch up", f"not {LEVEL_S} s after all was healed: {self}")
-        if not self.go_on_until(lambda: world.machines.keys() <= selected, SERVES_S):
+        if not self.run_until(self._is_caught_up, CATCH_UP_S):
+            self.oracle.violate("all catch up", f"not {CATCH_UP_S} s after all was healed: {self}")
+        if not self.run_until(lambda: world.machines.keys() <= selected, SERVES_S):
             silent = sorted(world.machines.keys() - selected)
             self.oracle.violate("waiting receives are woken", f"{silent} bring nothing through a filter: {self}")
         self._check_states()
         term, may_change = max(self.oracle.leaders), self._may_change_leaders()
-        self.go_on(STABLE_S)
+        self.run_for(STABLE_S)
         if max(self.oracle.leaders) != term and not may_change:
             self.oracle.violate("leadership is stable", f"there was an election in calm: {self}")
         slowest_s = max(served.values()) - began_s
@@ -116,7 +116,7 @@ class Run:
         )
 
     def _check_return(self) -> None:
-        """Somebody who was alone for long comes back to those who have a leader, and disturbs nobody."""
+        """Check that a replica can rejoin after a long isolation without disrupting the leader."""
         world, leader = self.world, self.world.leader()
         if leader is None or self._may_change_leaders():
             return
@@ -125,17 +125,18 @@ class Run:
         ways = [way for name in world.machines if name != alone for way in ((alone, name), (name, alone))]
         world.say("", f"--- {alone} is alone, and comes back")
         world.network.block(ways)
-        self.go_on(2 * self.plan.election_max_ms / 1000)
+        self.run_for(2 * self.plan.election_max_ms / 1000)
         world.network.unblock(ways)
-        self.go_on(STABLE_S)
+        self.run_for(STABLE_S)
         if max(self.oracle.leaders) != term and not self._may_change_leaders():
             self.oracle.violate(
                 "who comes back disturbs nobody", f"{alone} was alone, and there was an election: {self}"
             )
 
     def _may_change_leaders(self) -> bool:
-        """Whether something is under way that may end a leadership: the end of a damaged store, or of a member. Who has
-        lost its memory does not count yet: without another one there may be no majority."""
+        """Return whether a pending store reset or member removal may legitimately cause an election. An untrusted
+        replica does not count towards a quorum yet, so losing one more may leave no majority.
+        """
         machines = self.world.machines.values()
         return self.world.changes > 0 or not all(
             machine.disk.is_sound and machine.replica is not None and machine.replica.engine.is_trusted
@@ -143,8 +144,9 @@ class Run:
         )
 
     async def _probe(self, name: str, served: dict[str, float], selected: set[str]) -> None:
-        """Send messages through one gateway, to receives that wait at it: first one that takes all, then one that takes
-        by a filter; what that has skipped is there for all others."""
+        """Send messages through one gateway to receives that wait there: first an unfiltered one, then a filtered one.
+        The messages that the filter skipped must remain available.
+        """
         world, queue = self.world, f"probe-{name}"
         while name in world.machines:
             try:
@@ -157,7 +159,8 @@ class Run:
                 self.probes += 1
                 left = await world.ask(name, Receive(queue, 100, 600_000, self.probes))
             except (ClusterError, BrokenError):
-                queue = f"probe-{name}-{self.probes}"  # who waited at the other one may take what is sent there yet
+                # a leftover receive on an earlier probe queue could steal the messages
+                queue = f"probe-{name}-{self.probes}"
                 await self.world.outside.rest(0.05)
                 continue
             if isinstance(left.outcome, Received):
@@ -168,7 +171,7 @@ class Run:
                 return
 
     async def _send_to_waiting(self, name: str, queue: str, filter_id: str, properties: list[bytes]) -> set[int]:
-        """Send messages to a receive that waits already. Returns the ids of those that it does not bring."""
+        """Send messages to a receive that is already waiting. Return the IDs of those that it did not get."""
         world = self.world
         self.probes += 1
         receive = Receive(queue, 100, 600_000, self.probes, 10_000, filter=filter_id)
@@ -177,7 +180,7 @@ class Run:
         block = encode_block([(b"probe-%d-%d" % (self.probes, n), each) for n, each in enumerate(properties)])
         sent = await world.ask(name, Send(queue, len(properties)), block)
         if isinstance(sent.outcome, Refused):
-            raise ClusterError("not_done", sent.outcome.code)  # a disk was full, and is not measured again yet
+            raise ClusterError("not_done", sent.outcome.code)  # a disk was full, and has not been measured again yet
         sent_s = self.now_s
         received = await waiting
         assert isinstance(sent.outcome, Sent)
@@ -191,7 +194,7 @@ class Run:
         sent_ids = {run.message_id + n for run in sent.outcome.runs for n in range(run.count)}
         return sent_ids - {each.message_id + n for each in received.outcome.deliveries for n in range(each.count)}
 
-    def _is_level(self) -> bool:
+    def _is_caught_up(self) -> bool:
         machines = self.world.machines.values()
         replicas = [machine.replica for machine in machines]
         if not all(replica is not None and replica.engine.initialized for replica in replicas):
@@ -201,7 +204,7 @@ class Run:
         return all(engine.applied_index >= last_index - 2 for engine in engines)
 
     def _check_states(self) -> None:
-        """All that is not checked at every step: whole states, and the rules' own invariants."""
+        """Run the checks that are too slow for every step: complete states, and the invariants of the rules."""
         with ExitStack() as stack:
             for machine in self.world.machines.values():
                 stack.enter_context(machine.disk.trusted())
@@ -231,24 +234,24 @@ class Run:
                 break
 
     def __str__(self) -> str:
-        told = []
+        result = []
         for machine in self.world.machines.values():
             replica = machine.replica
             if replica is None:
-                told.append(f"{machine.name}: down")
+                result.append(f"{machine.name}: down")
                 continue
             engine = replica.engine
-            told.append(
+            result.append(
                 f"{machine.name}: term {engine.current_term}, "
                 f"{'leads' if engine.is_leader else f'follows {engine.leader}'}, "
                 f"applied {engine.applied_index} of {engine.commit_index} of {engine.last_index}"
                 + ("" if engine.initialized else ", unborn")
             )
-        return "; ".join(told)
+        return "; ".join(result)
 
 
-class Told(NamedTuple):
-    """How a run went. `check` is the promise that was broken, or None."""
+class RunResult(NamedTuple):
+    """The result of a run. `check` names the violated invariant, or is None."""
 
     seed: int
     check: str | None
@@ -258,24 +261,24 @@ class Told(NamedTuple):
     transcript: list[str]
 
 
-def lived(plan: Plan, variant: Variant = SOUND, *, transcript: bool = False) -> Told:
-    """Live through a plan, and tell how it went."""
+def run_plan(plan: Plan, variant: Variant = UNBROKEN, *, transcript: bool = False) -> RunResult:
+    """Execute a plan and return its result."""
     lines: list[str] = []
 
     def log(now_s: float, who: str, text: str) -> None:
         lines.append(f"{now_s:10.4f} {who:12} {text}")
 
     run, check, detail = Run(plan, variant, log if transcript else None), None, ""
-    gc.disable()  # a tenth of the time, for a few megabytes that are gone with the run
+    gc.disable()  # saves a tenth of the time, and costs a few megabytes until the run ends
     try:
-        run.live()
+        run.execute()
     except Violation as violation:
         check, detail = violation.check, violation.detail
-    except Exception as error:  # the rules' own assertions, and whatever else was not foreseen
+    except Exception as error:  # assertions in the rules, and any other unexpected error
         trace = traceback.format_exc().splitlines()
         check, detail = f"no surprise ({type(error).__name__})", "\n".join([str(error), *trace[-8:]])
     finally:
         gc.enable()
     if check is not None:
         lines.append(f"{run.now_s:10.4f} broken       {check}: {detail}")
-    return Told(plan.seed, check, detail, run.now_s, run.oracle.totals, lines)
+    return RunResult(plan.seed, check, detail, run.now_s, run.oracle.totals, lines)

@@ -1,6 +1,6 @@
-"""Faults that are short stories: each is a precise history for which some rule exists, with details left to the seed.
+"""Scripted fault scenarios. Each is the precise history that some rule exists for, with details chosen by the seed.
 
-Three more stand among the faults (`corner`, `forget`, `rot`).
+Three more are in `tests.simulation.faults`: `crash_before_sync`, `wipe_sole_follower` and `corrupt_leader_log`.
 """
 
 from __future__ import annotations
@@ -27,9 +27,9 @@ from trimaran.storage.operations.send import Send, Sent
 from trimaran.storage.operations.settle import Ack, Claim, Settled
 from trimaran.storage.settings import QueueSettings
 
-LOOK_S = 0.005
+POLL_S = 0.005
 FAR_S = 0.03
-"""Of a link on which what takes two rounds comes visibly later than what takes one, and on which one can be elected."""
+"""A link latency at which two round trips take visibly longer than one, but elections still succeed."""
 
 
 def when(
@@ -39,30 +39,30 @@ def when(
     within_s: float,
     otherwise: Callable[[], object] = lambda: None,
 ) -> None:
-    """`act` as soon as `condition` holds, or `otherwise` if it does not in time; neither once all is healed."""
-    healed, end_s = world.healed, world.clockwork.now_s + within_s
+    """Call `act` once `condition` holds, or `otherwise` on timeout. Call neither after the faults are healed."""
+    healed, end_s = world.healed, world.scheduler.now_s + within_s
 
     def look() -> None:
         if world.healed != healed:
             return
         if condition():
             act()
-        elif world.clockwork.now_s > end_s:
+        elif world.scheduler.now_s > end_s:
             otherwise()
         else:
-            world.clockwork.later(LOOK_S, look)
+            world.scheduler.later(POLL_S, look)
 
     look()
 
 
 def after(world: World, seconds: float, act: Callable[[], object]) -> None:
-    """`act` in so many seconds, unless all is healed by then."""
+    """Call `act` after a delay, unless the faults are healed by then."""
     healed = world.healed
-    world.clockwork.later(seconds, lambda: world.healed == healed and act())
+    world.scheduler.later(seconds, lambda: world.healed == healed and act())
 
 
 def press(world: World, machine: Machine, count: int, gap_s: float) -> None:
-    """Have so many operations asked for at one machine, one after the other, without waiting for answers."""
+    """Submit a series of operations at one machine without waiting for responses."""
 
     async def ask(number: int) -> None:
         with suppress(ClusterError, BrokenError):
@@ -73,20 +73,20 @@ def press(world: World, machine: Machine, count: int, gap_s: float) -> None:
         world.spawn(ask(number))
 
     for number in range(count):
-        world.clockwork.later(number * gap_s, begin, number)
+        world.scheduler.later(number * gap_s, begin, number)
 
 
 Story = Callable[[World, Machine, Machine, list[str], Event], None]
-"""What happens to the leader, a follower, and the others, of whom only the names are told."""
+"""A scenario. It gets the leader, one follower, and the names of the other machines."""
 
 
-def story(lasts_s: float) -> Callable[[Story], Story]:
-    """A fault that is told if there is a leader and no other story goes on, and goes on for so long."""
+def scenario(lasts_s: float) -> Callable[[Story], Story]:
+    """Register a scenario of the given duration. It runs only if there is a leader and no other scenario is running."""
 
     def register(tell: Story) -> Story:
         @wraps(tell)
         def begin(world: World, machines: list[Machine], event: Event) -> None:
-            now_s, leader = world.clockwork.now_s, world.leader()
+            now_s, leader = world.scheduler.now_s, world.leader()
             follower = next((machine for machine in machines if machine is not leader), None)
             if now_s < world.story_over_s or leader is None or follower is None:
                 return
@@ -100,14 +100,14 @@ def story(lasts_s: float) -> Callable[[Story], Story]:
     return register
 
 
-@story(6.0)
-def ghost(world: World, leader: Machine, follower: Machine, others: list[str], event: Event) -> None:
-    """A follower loses its disk, and what it had said before arrives when somebody else answers under its name."""
+@scenario(6.0)
+def stale_acks_after_wipe(world: World, leader: Machine, follower: Machine, others: list[str], event: Event) -> None:
+    """A follower is wiped, and its earlier responses arrive after its replacement has connected under the same name."""
     way = (follower.name, leader.name)
     world.network.slow_s[way] = event.value
 
     def lose() -> None:
-        world.network.slow_s.pop(way, None)  # what is on its way by now takes as long as before
+        world.network.slow_s.pop(way, None)  # data already in flight keeps its delay
         if may_lose(world, follower):
             lose_disk(world, follower, 0.0)
             follower.disk.slowness = 10.0
@@ -116,11 +116,11 @@ def ghost(world: World, leader: Machine, follower: Machine, others: list[str], e
     after(world, 1.0, lose)
 
 
-@story(15.0)
-def laggard(world: World, leader: Machine, follower: Machine, others: list[str], event: Event) -> None:
-    """Only one follower hears the leader, whose patience is over before it hears that follower; then the leader dies.
+@scenario(15.0)
+def late_acks(world: World, leader: Machine, follower: Machine, others: list[str], event: Event) -> None:
+    """Only one follower receives from the leader, which times out before the responses arrive, and then crashes.
 
-    By then what the follower had said has come, of entries that were sent again meanwhile.
+    By then the follower's responses have arrived, for entries that were meanwhile resent.
     """
     way, late_s = (follower.name, leader.name), Tuning().resend_timeout_s + event.value
     ways = between([leader.name], others)
@@ -137,14 +137,14 @@ def laggard(world: World, leader: Machine, follower: Machine, others: list[str],
         replace_leader(world, leader, ways)
 
     slow(0.6 * late_s)
-    after(world, 0.7 * late_s, lambda: slow(late_s))  # in steps, so that it does not seem to be gone
+    after(world, 0.7 * late_s, lambda: slow(late_s))  # in steps, so that the connection does not time out
     after(world, 1.8 * late_s, part)
     after(world, 2.9 * late_s, end)
 
 
-@story(10.0)
-def comeback(world: World, leader: Machine, follower: Machine, others: list[str], event: Event) -> None:
-    """A leader loses its office, gets it back, and then hears what a follower had said to it before."""
+@scenario(10.0)
+def reelected_leader(world: World, leader: Machine, follower: Machine, others: list[str], event: Event) -> None:
+    """A leader is deposed and re-elected, and then receives a follower's response from its earlier term."""
     if len(others) < 3 or leader.replica is None:
         return
     with_others, back = between([leader.name], others), (follower.name, leader.name)
@@ -177,9 +177,9 @@ def comeback(world: World, leader: Machine, follower: Machine, others: list[str]
     when(world, has_successor, rejoin, 8.0, end)
 
 
-@story(5.0)
-def flood(world: World, leader: Machine, follower: Machine, others: list[str], event: Event) -> None:
-    """A follower comes back while its leader has much that is not committed yet, and commits some in each tick."""
+@scenario(5.0)
+def rejoin_under_load(world: World, leader: Machine, follower: Machine, others: list[str], event: Event) -> None:
+    """A follower returns while the leader has many uncommitted entries, and commits some in each tick."""
     ways = [(name, leader.name) for name in world.machines if name != leader.name]
     world.network.slow_s.update(dict.fromkeys(ways, event.value))
     until(world, event, lambda: [world.network.slow_s.pop(way, None) for way in ways])
@@ -188,11 +188,11 @@ def flood(world: World, leader: Machine, follower: Machine, others: list[str], e
     when(world, lambda: follower.is_up, lambda: press(world, leader, 200, 0.005), 3.0)
 
 
-@story(10.0)
-def surplus(world: World, leader: Machine, follower: Machine, others: list[str], event: Event) -> None:
-    """A follower gets a copy that ends before its journal does.
+@scenario(10.0)
+def snapshot_behind_log(world: World, leader: Machine, follower: Machine, others: list[str], event: Event) -> None:
+    """A follower receives a snapshot that ends before its own log does.
 
-    It dies when it has much that is not committed yet, and comes back when its leader has compacted some of that.
+    It crashes with many uncommitted entries, and returns after the leader has compacted some of them.
     """
     if len(others) < 3:
         return
@@ -215,28 +215,30 @@ def surplus(world: World, leader: Machine, follower: Machine, others: list[str],
     when(world, is_ahead, leave, 3.0)
 
 
-@story(15.0)
-def belated(world: World, leader: Machine, follower: Machine, others: list[str], event: Event) -> None:
-    """A follower is sent a copy, since it answers later than the leader waits, and goes on without it.
+@scenario(15.0)
+def obsolete_snapshot(world: World, leader: Machine, follower: Machine, others: list[str], event: Event) -> None:
+    """A follower responds so late that it is told to fetch a snapshot, and then continues without one.
 
-    For what it says then comes before it has read the copy.
+    Its delayed responses reach the leader before it has received the snapshot.
     """
     way, late_s, copy_s = (follower.name, leader.name), Tuning().resend_timeout_s + event.value, follower.disk.copy_s
     follower.disk.copy_s = 3.0
-    world.clockwork.later(15.0, setattr, follower.disk, "copy_s", copy_s)
+    world.scheduler.later(15.0, setattr, follower.disk, "copy_s", copy_s)
 
     def slow(seconds: float) -> None:
         world.network.slow_s[way] = seconds
 
     slow(0.6 * late_s)
-    after(world, 0.7 * late_s, lambda: slow(late_s))  # in steps, so that it does not seem to be gone
+    after(world, 0.7 * late_s, lambda: slow(late_s))  # in steps, so that the connection does not time out
     press(world, leader, 40, 0.3)
 
 
-@story(10.0)
-def heir(world: World, leader: Machine, follower: Machine, others: list[str], event: Event) -> None:
-    """A leader's last answers are of what its heir does not know to be committed; the heir is asked at once."""
-    lacking = others[: len(world.machines) // 2]  # so that the heir must first give them what it has
+@scenario(10.0)
+def read_after_failover(world: World, leader: Machine, follower: Machine, others: list[str], event: Event) -> None:
+    """A leader's last responses cover entries that its successor does not know are committed. The successor is queried
+    immediately.
+    """
+    lacking = others[: len(world.machines) // 2]  # so that the successor must first replicate its entries to them
     ways = between([leader.name], lacking)
     slow_s = {(leader.name, name): event.value for name in (follower.name, *others) if name not in lacking}
     world.network.slow_s.update(slow_s)
@@ -275,9 +277,9 @@ def heir(world: World, leader: Machine, follower: Machine, others: list[str], ev
     after(world, 0.5 + 2 * event.value, lambda: when(world, knows_less, end, 2.0, end))
 
 
-@story(12.0)
-def needed(world: World, leader: Machine, follower: Machine, others: list[str], event: Event) -> None:
-    """A follower without which there is no majority is damaged beyond all other cures, and must stay."""
+@scenario(12.0)
+def damaged_quorum_member(world: World, leader: Machine, follower: Machine, others: list[str], event: Event) -> None:
+    """A follower that the majority depends on is damaged beyond repair, and must not reset its store."""
     is_sound = all(machine.disk.is_sound for machine in world.machines.values())
     if not is_sound or not world.remember():
         return
@@ -296,7 +298,7 @@ def needed(world: World, leader: Machine, follower: Machine, others: list[str], 
     async def ask() -> None:
         healed = world.healed
         try:
-            await world.ask(leader.name, PutQueue("needed", QueueSettings()), timeout_ms=4000)
+            await world.ask(leader.name, PutQueue("damaged_quorum_member", QueueSettings()), timeout_ms=4000)
         except (ClusterError, BrokenError) as trouble:
             if world.healed == healed:
                 world.oracle.violate(
@@ -307,9 +309,9 @@ def needed(world: World, leader: Machine, follower: Machine, others: list[str], 
     after(world, 10.0, lambda: world.network.unblock(ways))
 
 
-@story(12.0)
-def moths(world: World, leader: Machine, follower: Machine, others: list[str], event: Event) -> None:
-    """Every disk is damaged at once, each in other entries. Nobody can be spared, and all must come back."""
+@scenario(12.0)
+def all_logs_damaged(world: World, leader: Machine, follower: Machine, others: list[str], event: Event) -> None:
+    """All disks are damaged at once, each in different entries. No replica may be reset, and all must recover."""
     press(world, leader, 10, 0.1)
 
     def spoil() -> None:
@@ -327,25 +329,25 @@ def moths(world: World, leader: Machine, follower: Machine, others: list[str], e
     after(world, 2.0, spoil)
 
 
-@story(12.0)
-def muddle(world: World, leader: Machine, follower: Machine, others: list[str], event: Event) -> None:
-    """The leader and a follower find their states damaged at once, and both must get that of another."""
+@scenario(12.0)
+def two_states_damaged(world: World, leader: Machine, follower: Machine, others: list[str], event: Event) -> None:
+    """The leader and a follower detect damaged states at the same time, and both must fetch a snapshot."""
     if world.remember() and all(machine.disk.is_sound for machine in world.machines.values()):
         for machine in (leader, follower):
             if machine.lifecycle is not None:
                 machine.lifecycle.report_damage(DamageError("a record does not match its checksum"))
 
 
-@story(10.0)
-def encore(world: World, leader: Machine, follower: Machine, others: list[str], event: Event) -> None:
-    """A lease is asked for again elsewhere under its key, before its first answer comes to a gateway that gave up."""
-    way, queue = (leader.name, follower.name), "encore"
+@scenario(10.0)
+def keyed_receive_retry(world: World, leader: Machine, follower: Machine, others: list[str], event: Event) -> None:
+    """A keyed receive is retried at another gateway before its first response reaches the gateway that abandoned it."""
+    way, queue = (leader.name, follower.name), "keyed_receive_retry"
     world.network.slow_s[way] = event.value
     after(world, 8.0, lambda: world.network.slow_s.pop(way, None))
 
     async def consume() -> None:
         await world.ask(leader.name, PutQueue(queue, QueueSettings()))
-        sent = await world.ask(leader.name, Send(queue, 1), encode_block([(b"%d" % world.clockwork.now_s, b"")]))
+        sent = await world.ask(leader.name, Send(queue, 1), encode_block([(b"%d" % world.scheduler.now_s, b"")]))
         receive = Receive(queue, 1, 10_000, world.rng.getrandbits(62) | 1)
         keyed = Keyed(world.rng.randbytes(16), bytes(16), receive)
         with suppress(ClusterError):
@@ -366,21 +368,21 @@ def encore(world: World, leader: Machine, follower: Machine, others: list[str], 
 
 
 def labelled(world: World, label: str, size: int) -> bytes:
-    """A large body, which no other message has."""
-    return f"{label} at {world.clockwork.now_s}".encode().ljust(size, b".")
+    """Return a large, unique message body."""
+    return f"{label} at {world.scheduler.now_s}".encode().ljust(size, b".")
 
 
-@story(10.0)
-def bulk(world: World, leader: Machine, follower: Machine, others: list[str], event: Event) -> None:
-    """Somebody sends 12 MiB at once, and each link carries so many bytes a second."""
+@scenario(10.0)
+def large_send(world: World, leader: Machine, follower: Machine, others: list[str], event: Event) -> None:
+    """A client sends 12 MiB in one request, over links with limited bandwidth."""
     ways = list(permutations(world.machines, 2))
     world.network.bytes_per_s.update(dict.fromkeys(ways, event.value))
     after(world, 10.0, world.network.bytes_per_s.clear)
 
     async def send() -> None:
-        await world.ask(follower.name, PutQueue("bulk", QueueSettings()))
+        await world.ask(follower.name, PutQueue("large_send", QueueSettings()))
         bodies = [labelled(world, str(number), 1 << 20) for number in range(12)]
-        reply = await world.ask(follower.name, Send("bulk", 12), encode_block([(body, b"") for body in bodies]))
+        reply = await world.ask(follower.name, Send("large_send", 12), encode_block([(body, b"") for body in bodies]))
         world.oracle.count(f"bulk {type(reply.outcome).__name__}")
 
     async def try_to_send() -> None:
@@ -390,16 +392,18 @@ def bulk(world: World, leader: Machine, follower: Machine, others: list[str], ev
     world.spawn(try_to_send())
 
 
-@story(14.0)
-def patchwork(world: World, leader: Machine, follower: Machine, others: list[str], event: Event) -> None:
-    """A follower has a part of a large entry when its leader is deposed; the next one has another in its place."""
+@scenario(14.0)
+def interrupted_large_entry(world: World, leader: Machine, follower: Machine, others: list[str], event: Event) -> None:
+    """A follower has part of a large entry when its leader is deposed. The next leader has another entry at that
+    index.
+    """
     if len(others) < 3:
         return
     way, ways = (leader.name, follower.name), between([leader.name, follower.name], others)
 
     async def send(name: str, body: bytes) -> None:
-        """Under a key, so that it is an operation of its own."""
-        operation = Keyed(blake2b(body, digest_size=16).digest(), bytes(16), Send("patchwork", 1))
+        """Send with an idempotency key, so that the operation is not merged with others."""
+        operation = Keyed(blake2b(body, digest_size=16).digest(), bytes(16), Send("interrupted_large_entry", 1))
         with suppress(ClusterError, BrokenError):
             await world.ask(name, operation, encode_block([(body, b"")]), timeout_ms=4000)
 
@@ -410,7 +414,7 @@ def patchwork(world: World, leader: Machine, follower: Machine, others: list[str
 
     async def begin() -> None:
         with suppress(ClusterError, BrokenError):
-            await world.ask(leader.name, PutQueue("patchwork", QueueSettings()))
+            await world.ask(leader.name, PutQueue("interrupted_large_entry", QueueSettings()))
         world.network.block(ways)
         world.network.bytes_per_s[way] = 5000.0
         press_large(leader.name)

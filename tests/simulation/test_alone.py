@@ -2,20 +2,20 @@
 
 from __future__ import annotations
 
-from tests.simulation.life import Life
+from tests.simulation.life import ManualCluster
 
 
-def test_its_log_says_once_a_minute_that_it_asks() -> None:
-    life = Life(1)
-    with life.world.standing():
-        life.boot("n1", "n2", "n3")
-        assert life.serves("n1")
-        life.crash()
-        life.said.clear()
-        life.boot("n1")
-        life.go_on(50.0)
-        assert [line for line in life.said if "pre-votes" in line] == [
+def test_pre_vote_is_logged_once_a_minute_without_quorum() -> None:
+    cluster = ManualCluster(1)
+    with cluster.world.installed():
+        cluster.boot("n1", "n2", "n3")
+        assert cluster.serves("n1")
+        cluster.crash()
+        cluster.said.clear()
+        cluster.boot("n1")
+        cluster.run_for(50.0)
+        assert [line for line in cluster.said if "pre-votes" in line] == [
             "n1 shard: requesting pre-votes term=1 unreachable=['n2', 'n3']"
         ]
-        life.boot("n2")
-        assert life.serves("n2")
+        cluster.boot("n2")
+        assert cluster.serves("n2")

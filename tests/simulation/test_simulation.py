@@ -1,4 +1,4 @@
-"""Seeded histories of trouble, in short. More of them: `make simulate SEEDS=0..999`."""
+"""A short selection of seeded fault histories. Run more with `make simulate SEEDS=0..999`."""
 
 from __future__ import annotations
 
@@ -16,36 +16,36 @@ from tests.simulation.__main__ import digest
 from tests.simulation.broken import BROKEN
 from tests.simulation.minimise import Minimiser
 from tests.simulation.plan import Clients, Episode, Event, Plan, make
-from tests.simulation.run import Told, lived
+from tests.simulation.run import RunResult, run_plan
 from trimaran.storage.levels import LEVEL_MAX, LEVEL_MIN
 
 
 def short(seed: int) -> Plan:
-    """The first trouble of a seed, and the calm after it."""
+    """Return a seed's plan with only its first episode."""
     plan = make(seed)
     plan.episodes = plan.episodes[:1]
     return plan
 
 
-def is_noticed(rule: str, faults: list[str], seeds: Iterable[int]) -> bool:
+def is_detected(rule: str, faults: list[str], seeds: Iterable[int]) -> bool:
     """Whether one of the seeds catches a broken variant. They run at the oldest level, which is frozen, so that a
     change of the rules does not shift their timelines."""
     plans = (msgspec.structs.replace(make(seed, faults), level_max=LEVEL_MIN) for seed in seeds)
-    caught = next((outcome for plan in plans if (outcome := lived(plan, BROKEN[rule])).check is not None), None)
-    assert caught is None or not re.search("TypeError|AttributeError", told(caught)), (
+    caught = next((outcome for plan in plans if (outcome := run_plan(plan, BROKEN[rule])).check is not None), None)
+    assert caught is None or not re.search("TypeError|AttributeError", describe(caught)), (
         "the variant no longer fits the code"
     )
     return caught is not None
 
 
-def told(told: Told) -> str:
-    return "\n".join([*told.transcript[-40:], told.check or "", told.detail])
+def describe(result: RunResult) -> str:
+    return "\n".join([*result.transcript[-40:], result.check or "", result.detail])
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_every_promise_is_kept_whatever_goes_wrong(seed: int) -> None:
-    outcome = lived(short(seed))
-    assert outcome.check is None, told(lived(short(seed), transcript=True))
+def test_invariants_hold_under_random_faults(seed: int) -> None:
+    outcome = run_plan(short(seed))
+    assert outcome.check is None, describe(run_plan(short(seed), transcript=True))
     assert outcome.totals["operations"] > 10
 
 
@@ -53,48 +53,48 @@ def test_every_promise_is_kept_whatever_goes_wrong(seed: int) -> None:
     ("rule", "faults"),
     [
         ("never-syncs", ["power_cut"]),
-        ("releases-early", ["corner"]),
-        ("welcomes-at-once", ["forget"]),
-        ("believes-stale-receipts", ["kill"]),
-        ("trusts-old-answers", ["comeback"]),
-        ("drops-the-suffix", ["surplus"]),
-        ("spares-itself", ["needed"]),
-        ("gives-no-patches", ["moths"]),
-        ("gives-back-under-a-key", ["encore"]),
-        ("begins-a-new-time", ["kill"]),
-        ("believes-the-fastest-clock", ["kill"]),
-        ("wakes-nobody", ["kill"]),
+        ("acks-before-sync", ["crash_before_sync"]),
+        ("admits-immediately", ["wipe_sole_follower"]),
+        ("accepts-stale-receipts", ["kill"]),
+        ("counts-stale-acks", ["reelected_leader"]),
+        ("snapshot-drops-log-suffix", ["snapshot_behind_log"]),
+        ("resets-without-approval", ["damaged_quorum_member"]),
+        ("sends-no-patches", ["all_logs_damaged"]),
+        ("releases-keyed-lease", ["keyed_receive_retry"]),
+        ("restarts-cluster-time", ["kill"]),
+        ("uses-fastest-clock", ["kill"]),
+        ("no-receive-wakeup", ["kill"]),
     ],
 )
-def test_a_broken_rule_is_noticed(rule: str, faults: list[str]) -> None:
-    """A few that are noticed soon; docs/internals/testing.md has them all."""
-    first = {"welcomes-at-once": 1, "drops-the-suffix": 2}.get(rule, 0)  # the first seed that catches it
-    assert is_noticed(rule, faults, range(first, first + 20))
+def test_broken_variant_is_detected(rule: str, faults: list[str]) -> None:
+    """Only the variants that are detected quickly are tested here."""
+    first = {"admits-immediately": 1, "snapshot-drops-log-suffix": 2}.get(rule, 0)  # the first seed that catches it
+    assert is_detected(rule, faults, range(first, first + 20))
 
 
-def test_an_entry_made_of_two_leaders_parts_is_noticed() -> None:
-    """Some four seeds of ten have another large entry in the very place of the first."""
-    assert is_noticed("mixes-parts", ["patchwork"], range(900000, 900012))
+def test_entry_mixed_from_two_leaders_parts_is_detected() -> None:
+    """About four seeds in ten put another large entry at exactly the index of the first."""
+    assert is_detected("mixes-parts", ["interrupted_large_entry"], range(900000, 900012))
 
 
-def test_a_verdict_on_a_message_that_was_edited_since_is_noticed() -> None:
-    """Few seeds edit a message just while it is indexed."""
-    assert is_noticed("believes-old-verdicts", ["slow_disk"], (900015, 900029))
+def test_stale_filter_result_for_edited_message_is_detected() -> None:
+    """Few seeds edit a message while it is being indexed."""
+    assert is_detected("keeps-stale-filter-results", ["slow_disk"], (900015, 900029))
 
 
-def test_a_plan_repeats_exactly_in_every_process(tmp_path: Path) -> None:
+def test_plan_is_deterministic_across_processes(tmp_path: Path) -> None:
     plan = short(7)
-    here, again = lived(plan, transcript=True), lived(plan, transcript=True)
+    here, again = run_plan(plan, transcript=True), run_plan(plan, transcript=True)
     assert here.transcript == again.transcript
     assert len(here.transcript) > 100
     (tmp_path / "plan.json").write_bytes(msgspec.json.encode(plan))
     command = [sys.executable, "-m", "tests.simulation", "--plan", str(tmp_path / "plan.json")]
-    environment = {**os.environ, "PYTHONHASHSEED": "12345"}  # sets have another order
+    environment = {**os.environ, "PYTHONHASHSEED": "12345"}  # changes the iteration order of sets
     there = subprocess.run(command, env=environment, capture_output=True, text=True, check=True)
     assert digest(here) in there.stdout
 
 
-def test_a_failing_plan_is_cut_down_to_what_it_takes() -> None:
+def test_failing_plan_is_minimised() -> None:
     plan = make(3)
     wanted = plan.episodes[0].events[3]
 
@@ -109,7 +109,7 @@ def test_a_failing_plan_is_cut_down_to_what_it_takes() -> None:
 
 
 def quiet(*events: Event, clients: int = 4, heartbeat_ms: int = 100) -> Plan:
-    """Three machines of which nothing is wrong but these events."""
+    """Return a plan for three machines with no faults other than `events`."""
     plan = make(0)
     plan.level_max, plan.auto_finish = LEVEL_MAX, False
     plan.machines, plan.tuning, plan.delay_s, plan.commit_s = 3, "plain", (0.0002, 0.001), (0.0002, 0.002)
@@ -122,7 +122,7 @@ def quiet(*events: Event, clients: int = 4, heartbeat_ms: int = 100) -> Plan:
     return plan
 
 
-def first_failure_s(outcome: Told) -> float:
+def first_failure_s(outcome: RunResult) -> float:
     """Return when the first request failed, counted from the moment at which a node is cut off at the end of a run."""
     cut_s, failed_s = (
         float(next(line for line in outcome.transcript if re.search(words, line)).split()[0])
@@ -131,23 +131,23 @@ def first_failure_s(outcome: Told) -> float:
     return failed_s - cut_s
 
 
-def test_nothing_happens_when_nothing_is_wrong() -> None:
-    outcome = lived(quiet(), transcript=True)
+def test_healthy_cluster_has_one_election() -> None:
+    outcome = run_plan(quiet(), transcript=True)
     assert outcome.check is None
     assert outcome.totals["elections"] == 1
     assert 0 < first_failure_s(outcome) < 1.0, "only the node without a majority fails requests, and says so soon"
     assert "BrokenError" not in outcome.totals
 
 
-def test_machines_join_and_the_leader_leaves() -> None:
-    outcome = lived(quiet(Event(2.0, "join", ["n1"]), Event(5.0, "leave", ["leader"]), Event(7.0, "join", ["n1"])))
-    assert outcome.check is None, told(outcome)
+def test_membership_changes_include_removal_of_leader() -> None:
+    outcome = run_plan(quiet(Event(2.0, "join", ["n1"]), Event(5.0, "leave", ["leader"]), Event(7.0, "join", ["n1"])))
+    assert outcome.check is None, describe(outcome)
     assert (outcome.totals["done add"], outcome.totals["done remove"]) == (2, 1)
 
 
-def test_a_leader_whose_disk_is_full_hands_over_and_no_send_is_refused() -> None:
-    outcome = lived(quiet(Event(2.0, "full_disk", ["leader"], 6.0)), transcript=True)
-    assert outcome.check is None, told(outcome)
+def test_leader_with_full_disk_hands_over_and_refuses_no_send() -> None:
+    outcome = run_plan(quiet(Event(2.0, "full_disk", ["leader"], 6.0)), transcript=True)
+    assert outcome.check is None, describe(outcome)
     assert outcome.totals["elections"] == 2
     assert outcome.totals["sends acknowledged"] > 20
     assert "refused store_full" not in outcome.totals
@@ -155,30 +155,30 @@ def test_a_leader_whose_disk_is_full_hands_over_and_no_send_is_refused() -> None
     assert "low on disk space" in line
 
 
-def test_with_two_disks_full_what_adds_is_refused_and_nobody_hands_over() -> None:
-    outcome = lived(quiet(Event(2.125, "full_disk", ["leader", "follower"], 6.0)))
-    assert outcome.check is None, told(outcome)
+def test_two_full_disks_refuse_sends_without_handover() -> None:
+    outcome = run_plan(quiet(Event(2.125, "full_disk", ["leader", "follower"], 6.0)))
+    assert outcome.check is None, describe(outcome)
     assert outcome.totals["elections"] == 1
     assert outcome.totals["refused store_full"] > 5
 
 
-def test_a_large_request_on_narrow_links_silences_nobody() -> None:
-    outcome = lived(quiet(Event(2.0, "bulk", ["leader", "follower"], value=6e6)), transcript=True)
-    assert outcome.check is None, told(outcome)
+def test_large_request_on_slow_links_causes_no_election() -> None:
+    outcome = run_plan(quiet(Event(2.0, "large_send", ["leader", "follower"], value=6e6)), transcript=True)
+    assert outcome.check is None, describe(outcome)
     assert outcome.totals["elections"] == 1
     assert outcome.totals["bulk Sent"] == 1
     assert first_failure_s(outcome) > 0
 
 
-@pytest.mark.parametrize(("story", "damaged"), [("moths", 3), ("muddle", 2)])
-def test_replicas_that_are_damaged_at_once_all_come_back(story: str, damaged: int) -> None:
-    outcome = lived(quiet(Event(2.0, story, ["leader", "follower"])), transcript=True)
-    assert outcome.check is None, told(outcome)
+@pytest.mark.parametrize(("scenario", "damaged"), [("all_logs_damaged", 3), ("two_states_damaged", 2)])
+def test_simultaneously_damaged_replicas_all_recover(scenario: str, damaged: int) -> None:
+    outcome = run_plan(quiet(Event(2.0, scenario, ["leader", "follower"])), transcript=True)
+    assert outcome.check is None, describe(outcome)
     assert sum("the replica is repaired" in line for line in outcome.transcript) == damaged
     assert not any("moving the store aside" in line for line in outcome.transcript)
 
 
-def test_planned_stops_are_no_failures() -> None:
-    outcome = lived(quiet(*(Event(2.0 * n, "stop", [who]) for n, who in enumerate(("leader", "n1", "n2", "n3"), 1))))
-    assert outcome.check is None, told(outcome)
+def test_planned_stops_break_no_invariant() -> None:
+    outcome = run_plan(quiet(*(Event(2.0 * n, "stop", [who]) for n, who in enumerate(("leader", "n1", "n2", "n3"), 1))))
+    assert outcome.check is None, describe(outcome)
     assert outcome.totals["fault stop"] == 4

@@ -1,4 +1,4 @@
-"""When a shard's process ticks, in a world in which nothing is wrong: not for every message, and never too late."""
+"""How often a shard's process ticks in a healthy cluster: not for every message, and never too late."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ import re
 from collections import Counter
 
 from tests.simulation.broken import Variant
-from tests.simulation.oracle import Watched
+from tests.simulation.oracle import ObservedReplica
 from tests.simulation.plan import Plan
-from tests.simulation.run import lived
+from tests.simulation.run import run_plan
 from tests.simulation.test_simulation import quiet
 from trimaran.cluster.gateways import REPORT_S, SAME_REPORT_S
 from trimaran.cluster.network.peers import PING_S
@@ -18,14 +18,14 @@ LINE = re.compile(r".* gateway +answers (\w+) \w+ after ([\d.]+) s")
 
 
 def latencies_s(plan: Plan, kinds: set[str]) -> list[float]:
-    """How long the gateways waited for the answers to operations of these kinds."""
-    outcome = lived(plan, transcript=True)
+    """Return the latencies that gateways observed for operations of these kinds."""
+    outcome = run_plan(plan, transcript=True)
     assert outcome.check is None
     found = [match for line in outcome.transcript if (match := LINE.match(line))]
     return [float(waited_s) for kind, waited_s in (match.groups() for match in found) if kind in kinds]
 
 
-def test_what_a_majority_has_confirmed_does_not_wait_for_a_heartbeat() -> None:
+def test_confirmed_operations_do_not_wait_for_heartbeat() -> None:
     plan = quiet(heartbeat_ms=500)
     plan.election_min_ms, plan.election_max_ms = 2000, 4000
     waited_s = latencies_s(plan, {"Send", "Keyed", "GetQueue", "Browse", "ListQueues"})
@@ -33,7 +33,7 @@ def test_what_a_majority_has_confirmed_does_not_wait_for_a_heartbeat() -> None:
     assert max(waited_s) < 0.02
 
 
-class Counting(Watched):
+class Counting(ObservedReplica):
     """Counts its ticks."""
 
     ticks: Counter[bool]
@@ -43,24 +43,24 @@ class Counting(Watched):
         self.ticks[self.engine.is_leader] += 1
 
 
-def test_who_follows_ticks_to_report_and_who_leads_for_each_heartbeat() -> None:
+def test_idle_followers_tick_per_report_and_leader_per_heartbeat() -> None:
     Counting.ticks = Counter()
     plan = quiet(clients=0)
-    outcome = lived(plan, Variant(replica=Counting))
+    outcome = run_plan(plan, Variant(replica=Counting))
     assert outcome.check is None
     assert Counting.ticks[False] < 2 * outcome.simulated_s / REPORT_S * 1.5
     assert Counting.ticks[True] < outcome.simulated_s / (plan.heartbeat_ms / 1000) * 1.5
 
 
-def test_an_idle_cluster_says_little() -> None:
-    """Each frame wakes a process, and that is what an idle cluster costs."""
+def test_idle_cluster_sends_few_frames() -> None:
+    """Each frame wakes a process, which is the main cost of an idle cluster."""
     frames, send = Counter[int](), Connection.send
 
     def counted(connection: Connection, kind: int, *payload: bytes | memoryview) -> None:
         frames[kind] += 1
         send(connection, kind, *payload)
 
-    outcome = lived(quiet(clients=0), Variant(patches={Connection: {"send": counted}}))
+    outcome = run_plan(quiet(clients=0), Variant(patches={Connection: {"send": counted}}))
     assert outcome.check is None
     pings, reports = (frames[kind] / outcome.simulated_s for kind in (PING, REPORT))
     assert 1 / PING_S < pings < 3 / PING_S, "two followers ping each other; the leader has heartbeats and answers"

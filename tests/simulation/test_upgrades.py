@@ -3,10 +3,10 @@
 import pytest
 
 from tests.simulation.broken import BROKEN
-from tests.simulation.life import Life
+from tests.simulation.life import ManualCluster
 from tests.simulation.plan import Clients, Event
-from tests.simulation.run import lived
-from tests.simulation.test_simulation import quiet, told
+from tests.simulation.run import run_plan
+from tests.simulation.test_simulation import describe, quiet
 from tests.simulation.upgrades import try_to_finish
 from trimaran.storage.levels import LEVEL_MAX, LEVEL_MIN
 
@@ -21,14 +21,14 @@ def upgrade(*events, auto_finish=False):
     transfers = [Event(0.5, "transfer", ["n3"]), Event(5.0, "transfer", ["n1"])]
     attempts = [Event(at_s, "finish", ALL) for at_s in (3.0, 5.3, *(() if auto_finish else (8.0, 12.0)))]
     plan = quiet(*installs, *transfers, *attempts, *events, clients=2)
-    plan.level_max, plan.auto_finish, plan.episodes[0].trouble_s = LEVEL_MIN, auto_finish, 13.0
+    plan.level_max, plan.auto_finish, plan.episodes[0].faults_s = LEVEL_MIN, auto_finish, 13.0
     plan.clients.append(Clients("early_adopter", 2, 0.3))
     return plan
 
 
 def finished(plan):
-    outcome = lived(plan)
-    assert outcome.check is None, told(lived(plan, transcript=True))
+    outcome = run_plan(plan)
+    assert outcome.check is None, describe(run_plan(plan, transcript=True))
     assert outcome.totals["finish upgrade_not_finished"] > 0, "the gateway refuses for an old leader"
     assert outcome.totals["finish members_not_ready"] > 0, "a new leader refuses"
     assert outcome.totals["refused upgrade_not_finished"] > 0
@@ -57,16 +57,16 @@ def test_upgrade_reaches_a_follower_by_snapshot():
 @pytest.mark.parametrize("role", ["leader", "follower"])
 @pytest.mark.parametrize("holds", ["no raise", "the raise in its log", "the raise in its checkpoint"])
 def test_downgrade_at_the_raise_takes_out_only_that_node(role, holds):
-    life = Life(1, level_max=LEVEL_MIN)
-    world, levels = life.world, life.oracle.levels
-    with world.standing():
-        life.boot(*ALL)
-        assert life.serves("n1")
-        life.crash()
+    cluster = ManualCluster(1, level_max=LEVEL_MIN)
+    world, levels = cluster.world, cluster.oracle.levels
+    with world.installed():
+        cluster.boot(*ALL)
+        assert cluster.serves("n1")
+        cluster.crash()
         for machine in world.machines.values():
             machine.installed_level_max = LEVEL_MAX
-        life.boot(*ALL)
-        assert all(life.serves(name) for name in ALL)
+        cluster.boot(*ALL)
+        assert all(cluster.serves(name) for name in ALL)
         leader = world.leader()
         victim = next(machine for machine in world.machines.values() if (machine is leader) == (role == "leader"))
         others = [name for name in ALL if name != victim.name]
@@ -80,20 +80,20 @@ def test_downgrade_at_the_raise_takes_out_only_that_node(role, holds):
 
         world.spawn(try_to_finish(world, others[0]))
         while not has_come():
-            assert life.now_s < 30
-            life.go_on(0.0001)
+            assert cluster.now_s < 30
+            cluster.run_for(0.0001)
         victim.installed_level_max = LEVEL_MIN
-        life.crash([victim.name])
-        life.boot(victim.name)
-        life.go_on(4.0)
+        cluster.crash([victim.name])
+        cluster.boot(victim.name)
+        cluster.run_for(4.0)
 
         assert levels.level == LEVEL_MAX
-        assert all(life.serves(name) for name in others)
-        assert not life.serves(victim.name)
-        assert any("the cluster is at level" in line for line in life.said if line.startswith(victim.name))
+        assert all(cluster.serves(name) for name in others)
+        assert not cluster.serves(victim.name)
+        assert any("the cluster is at level" in line for line in cluster.said if line.startswith(victim.name))
         victim.installed_level_max = LEVEL_MAX
-        life.crash([victim.name])
-        life.calm()
+        cluster.crash([victim.name])
+        cluster.check_recovery()
 
 
 @pytest.mark.parametrize(
@@ -107,4 +107,4 @@ def test_downgrade_at_the_raise_takes_out_only_that_node(role, holds):
 )
 def test_upgrade_with_a_broken_rule_is_noticed(variant, check):
     plan = upgrade(Event(0.0, "downgrade_follower_at_raise", ALL, value=0.5))
-    assert lived(plan, BROKEN[variant]).check == check
+    assert run_plan(plan, BROKEN[variant]).check == check

@@ -28,7 +28,7 @@ def switch_release(world: World, machine: Machine, level_max: int, *, kill: bool
         world.boot_soon(machine, down_s)
     if not world.is_upgrading:
         world.is_upgrading = True
-        world.clockwork.later(RESCUE_S, _rescue, world)
+        world.scheduler.later(RESCUE_S, _rescue, world)
 
 
 def _rescue(world: World) -> None:
@@ -37,7 +37,7 @@ def _rescue(world: World) -> None:
             world.say("", f"--- {machine.name} is too old, and gets the newest release")
             world.oracle.count("nodes that were too old")
             switch_release(world, machine, LEVEL_MAX, kill=True)
-    world.clockwork.later(RESCUE_S, _rescue, world)
+    world.scheduler.later(RESCUE_S, _rescue, world)
 
 
 @fault
@@ -118,5 +118,5 @@ def downgrade_follower_at_raise(world: World, leader: Machine, others: list[Mach
 
 @at_raise
 def miss_raise(world: World, leader: Machine, others: list[Machine], event: Event) -> None:
-    """A follower is down for so long that, with a short log, it crosses the raise by a snapshot."""
+    """Keep a follower down for so long that, with a short log, it passes the raise by installing a snapshot."""
     kill_now(world, others[0], Event(event.at_s, event.kind, for_s=event.for_s + 6.0))

@@ -1,7 +1,7 @@
-"""A small world to run engines in: one clock, disks that take time, connections that keep order, and no chance but one.
+"""A small deterministic simulation of bare engines, with one clock, disk latency and ordered connections.
 
-A node's tick takes as long as its disk: what arrives meanwhile waits, and a crash meanwhile loses the transaction but
-not the urgent messages, which have already left. Every rule that must never be broken is checked after every tick.
+A node's tick lasts as long as its disk write. Messages that arrive meanwhile wait. A crash during the write loses the
+transaction, but not the urgent messages, which were already sent. Raft's invariants are checked after every tick.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ from trimaran.storage.operations.entry import ENTRY_KIND
 
 DIGEST = b"digest"
 SAVE_CHANCE = 0.03
-"""Share of the commits that save the state."""
+"""Fraction of commits that write a checkpoint."""
 
 
 class LaggingStore(MemoryStore):
-    """A store that saves its state now and then only, so that a crash leaves an old one."""
+    """A store that checkpoints only occasionally, so that a crash leaves an old state."""
 
     def __init__(self, rng: random.Random) -> None:
         super().__init__()
@@ -43,12 +43,12 @@ class LaggingStore(MemoryStore):
 
 
 class Violation(AssertionError):
-    """A rule was broken."""
+    """An invariant was violated."""
 
 
 @dataclass
 class Read:
-    """A query waiting at a leader: what it must see at least, and when it may be answered."""
+    """A query waiting at a leader: the index that it must observe, and the conditions for serving it."""
 
     arrived_s: float
     commit_index: int
@@ -155,7 +155,7 @@ class World:
         self.now_s = end_s
 
     def run_until(self, condition: Callable[[], Any], within_s: float = 10.0) -> float:
-        """Go on until `condition` holds, and say how long it took."""
+        """Run until `condition` holds, and return how long that took."""
         start_s = self.now_s
         while not condition():
             if not self._events or self._events[0][0] > start_s + within_s:
@@ -204,7 +204,7 @@ class World:
         self._wake(node, 0.0)
 
     def crash(self, name: str) -> None:
-        """kill -9: the open transaction is lost, every connection breaks at once."""
+        """kill -9: the open transaction is lost, and all connections break immediately."""
         node = self.nodes[name]
         node.store = node.store.crashed()
         node.engine = None
@@ -215,11 +215,11 @@ class World:
                 self.cut(name, other)
 
     def doom(self, name: str) -> None:
-        """kill -9 in the middle of the next tick: urgent messages have left, the transaction is lost."""
+        """kill -9 during the next tick: urgent messages are sent, but the transaction is lost."""
         self.nodes[name].doomed = True
 
     def wipe(self, name: str) -> None:
-        """A new disk."""
+        """Crash the node, and replace its disk with an empty one."""
         self.crash(name)
         self.nodes[name].store = LaggingStore(self.rng)
 
@@ -237,7 +237,7 @@ class World:
             self.at(seconds, resume)
 
     def _wake(self, node: Node, delay_s: float) -> None:
-        """Have `node` tick in `delay_s` at the latest."""
+        """Schedule a tick of `node` within `delay_s`."""
         at_s = self.now_s + max(delay_s, 0.0)
         if node.busy or at_s >= node.wakeup_s > self.now_s:
             return
@@ -270,7 +270,7 @@ class World:
         self._propose(node, engine)
         engine.replicate()
         self._check(node, engine)
-        # Sorted, for the stock code's sets have another order in every process.
+        # Sorted, because PySyncObj iterates over sets, whose order differs between processes.
         outbox = sorted(self._outbox, key=lambda item: item[0])
         promised = []
         for target, message in outbox:
@@ -306,7 +306,7 @@ class World:
             self.at(disk_s * self.rng.random(), lambda: node.incarnation == incarnation and self.crash(node.name))
 
     def _receive_now(self, node: Node, engine: Engine) -> bool:
-        """Let the engine take what needs no tick, up to the first message that does. True: nothing is due after it."""
+        """Pass messages to `receive_now` until one needs a tick. Return True if no tick is due afterwards."""
         taken = 0
         for source, epoch, message in node.inbox:
             if self.epochs.get(frozenset((source, node.name))) == epoch and not engine.receive_now(source, message):
@@ -336,7 +336,7 @@ class World:
             node.proposals = []
 
     def _acknowledge(self, node: Node, engine: Engine) -> None:
-        """The transaction is durable: tell the clients."""
+        """Respond to the clients, now that the transaction is durable."""
         for index, term, payload in node.applied_now:
             expected = node.waiting.pop(index, None)
             if expected == (term, payload):
@@ -387,7 +387,7 @@ class World:
     # --- network ------------------------------------------------------------------------------------------------------
 
     def link(self, a: str, b: str) -> None:
-        """Connect two nodes, if both are up and neither way is blocked; else try again later."""
+        """Connect two nodes if both are up and neither direction is blocked. Otherwise retry later."""
         pair = frozenset((a, b))
         both = self.nodes[a], self.nodes[b]
         if pair in self.epochs or not all(node.is_up for node in both):
@@ -402,7 +402,7 @@ class World:
             self._notify(node, other.name, epoch, connected=True, initialized=other.engine.initialized)
 
     def cut(self, a: str, b: str) -> None:
-        """Break the connection; each end notices in its own time. They connect again by themselves."""
+        """Break the connection. Each end notices after its own delay, and they reconnect automatically."""
         if self.epochs.pop(frozenset((a, b)), None) is None:
             return
         for end, other in ((a, b), (b, a)):
@@ -423,7 +423,7 @@ class World:
                 node.notices.append(lambda engine: engine.disconnected(peer))
             self._wake(node, 0.0)
 
-        # A notice never overtakes, and is never overtaken by, what the connection carries.
+        # Connection events stay in order with the messages on that connection.
         self.at(0.0 if connected else self.rng.uniform(0.0, 0.002), arrive)
 
     def _transmit(self, source: str, target: str, message: Message) -> None:
@@ -450,7 +450,7 @@ class World:
         self.at(at_s - self.now_s, arrive)
 
     def block(self, source: str, target: str) -> None:
-        """Nothing gets from `source` to `target`, but the connection stands and what was sent arrives later."""
+        """Delay all messages from `source` to `target` until they are unblocked. The connection stays open."""
         self.blocked.add((source, target))
 
     def unblock(self, source: str, target: str) -> None:
@@ -492,7 +492,7 @@ class World:
         for index in range(node.seen_commit + 1, engine.commit_index + 1):
             logged = node.store.get_entry(index)
             if logged is None and index < node.store.first_index:
-                continue  # applied and compacted in one tick: the digest has vouched for it
+                continue  # applied and compacted in one tick, and already verified by the digest
             if logged is None:
                 raise Violation(f"{node.name} committed entry {index}, which it does not hold")
             entry = self.committed.setdefault(index, (logged.term, logged.payload))
@@ -506,7 +506,7 @@ class World:
             raise Violation(f"{node.name} holds another entry {index} than was committed: {logged} for {entry}")
 
     def check_all_caught_up(self) -> None:
-        """Every node has applied the same, and everything that was acknowledged."""
+        """Check that all nodes have applied the same entries, including all acknowledged ones."""
         digests = {node.store.get(DIGEST) for node in self.nodes.values()}
         if len(digests) != 1:
             raise Violation(f"the nodes' states differ: {self}")

@@ -1,4 +1,4 @@
-"""Certificates for tests: of this authority or another, valid or not, for whom one likes."""
+"""Certificates for tests, with any authority, node name and validity period."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ from trimaran.node.certificates import CA_CERT, NODE_CERT, NODE_KEY, issue, make
 
 
 class Authority:
-    """An authority in `directory`, made when first asked for."""
+    """Return the authority in `directory`, creating it on first use."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
         make_authority(directory)
 
     def files(self, node: str, *, days_ago: int = 0) -> TlsFiles:
-        """A new certificate for `node`, valid for 60 days after it was made `days_ago`."""
+        """Issue a certificate for `node`, dated `days_ago` and valid for 60 days."""
         [place] = issue(self.directory, [node], days=60, replace=True, now=datetime.now(UTC) - timedelta(days=days_ago))
         return TlsFiles(*(str(place / name) for name in (CA_CERT, NODE_CERT, NODE_KEY)))
 

@@ -1,4 +1,4 @@
-"""Who is let in at the port."""
+"""Admission checks on a shard's port."""
 
 from __future__ import annotations
 
@@ -52,17 +52,17 @@ KEPT_OUT = {
 
 
 @pytest.mark.parametrize("who", LET_IN)
-def test_who_belongs_is_let_in(who: str) -> None:
+def test_members_are_accepted(who: str) -> None:
     assert refuse(LET_IN[who], here()) is None
 
 
-def test_whoever_knows_a_leader_lets_in_members_only() -> None:
+def test_replica_with_leader_accepts_only_members() -> None:
     let_in = {who for who, said in LET_IN.items() if refuse(said, here(has_leader=True)) is None}
     assert LET_IN.keys() - let_in == {"a gateway of a node that is not known here yet", "a member of later times"}
 
 
 @pytest.mark.parametrize("who", KEPT_OUT)
-def test_who_does_not_is_told_why(who: str) -> None:
+def test_refusal_states_the_reason(who: str) -> None:
     said, words = KEPT_OUT[who]
     refusal = refuse(said, here())
     assert refusal is not None
@@ -70,19 +70,19 @@ def test_who_does_not_is_told_why(who: str) -> None:
     assert refusal.removed == ("removed" in who)
 
 
-def test_a_removed_name_of_another_cluster_is_just_a_stranger() -> None:
+def test_removed_name_from_other_cluster_is_not_told_it_was_removed() -> None:
     refusal = refuse(hello("old", cluster="c2"), here())
     assert refusal is not None
     assert not refusal.removed, "that cluster may have one of this name"
 
 
-def test_new_nodes_found_a_cluster_together() -> None:
+def test_new_nodes_accept_each_other() -> None:
     new = Membership("c1", {"n1": "one:1", "n2": "two:1"})
     assert refuse(hello("n2", blank=True), here(is_blank=True, membership=new)) is None
     assert refuse(hello("n2", blank=True, cluster="c2"), here(is_blank=True, membership=new)) is not None
 
 
-def test_a_blank_one_lets_in_whom_it_is_configured_with_and_nobody_else() -> None:
+def test_blank_replica_accepts_only_configured_nodes() -> None:
     mine = here(is_blank=True, membership=Membership("what it was configured with", {"n1": "", "n2": "", "n3": ""}))
     assert refuse(hello("n2"), mine) is None
     assert refuse(hello("n2", cluster="c2"), mine) is None, "it will see which of them has a leader"
@@ -94,7 +94,7 @@ def test_a_blank_one_lets_in_whom_it_is_configured_with_and_nobody_else() -> Non
     assert refusal.detail == "n1 is empty, and has not found a leader to join yet"
 
 
-def test_no_stranger_is_told_the_identity_of_the_cluster() -> None:
+def test_refusal_does_not_reveal_cluster_id() -> None:
     secret = msgspec.structs.replace(MEMBERS, cluster="4c13cf217bf4c4af")
     for said, _ in KEPT_OUT.values():
         refusal = refuse(msgspec.structs.replace(said, cluster="x"), here(membership=secret))

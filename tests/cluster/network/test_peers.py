@@ -1,4 +1,4 @@
-"""Connections between replicas, against a peer that does not do what it should."""
+"""Connections between replicas, tested against a misbehaving peer."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ def hello(name: str) -> Hello:
     return Hello(VERSION, "c", 0, "replica", name, True)
 
 
-async def test_a_peer_that_did_not_answer_is_dialled_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    """As one is that was stopped (SIGSTOP): its kernel takes connections, and nobody says hello."""
+async def test_unresponsive_peer_is_redialled(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Like a process under SIGSTOP: the kernel accepts connections, but no hello is sent."""
     monkeypatch.setattr(peers, "HELLO_TIMEOUT_S", 0.01)
     hellos: list[Connection] = []
     connected: asyncio.Future[str] = asyncio.get_running_loop().create_future()
@@ -51,14 +51,14 @@ async def test_a_peer_that_did_not_answer_is_dialled_again(monkeypatch: pytest.M
 
 
 class Other:
-    """Another replica of a few lines, listening."""
+    """A minimal fake replica that listens for connections."""
 
     def __init__(self, name: str) -> None:
         self.hello = hello(name)
         self.refuses: tuple[int, str] | None = None
         self.present: list[Connection] = []
         self.kinds: asyncio.Queue[int] = asyncio.Queue()
-        """Of the frames after a hello."""
+        """The kinds of the frames received after a hello."""
 
     async def start(self) -> str:
         loop = asyncio.get_running_loop()
@@ -82,7 +82,7 @@ class Other:
 
 
 class Mine:
-    """Replica n1's connections, and what it was told of them, in order."""
+    """The `Peers` of replica n1, and the callbacks that it made, in order."""
 
     def __init__(self) -> None:
         self.told: asyncio.Queue[str] = asyncio.Queue()
@@ -121,7 +121,7 @@ async def other() -> AsyncIterator[Other]:
     other.server.close()
 
 
-async def test_members_come_and_go(mine: Mine, other: Other) -> None:
+async def test_connections_follow_membership(mine: Mine, other: Other) -> None:
     mine.peers.follow({"n2": (other.address,)})
     assert await mine.next() == "+n2"
     mine.peers.follow({"n2": (other.address,)})
@@ -133,7 +133,7 @@ async def test_members_come_and_go(mine: Mine, other: Other) -> None:
     assert mine.told.empty()
 
 
-async def test_a_message_stands_for_one_ping(other: Other, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_message_replaces_one_ping(other: Other, monkeypatch: pytest.MonkeyPatch) -> None:
     beats, mine = asyncio.Queue[None](), Mine()
     monkeypatch.setattr(peers, "sleep_until_aligned", lambda period_s: beats.get())
     mine.peers.start()
@@ -148,7 +148,7 @@ async def test_a_message_stands_for_one_ping(other: Other, monkeypatch: pytest.M
     await mine.peers.close()
 
 
-async def test_a_member_is_looked_for_wherever_it_may_be(mine: Mine, other: Other) -> None:
+async def test_all_addresses_of_a_member_are_tried(mine: Mine, other: Other) -> None:
     elsewhere = Other("n3")
     mine.peers.follow({"n2": (await elsewhere.start(), other.address)})
     assert await mine.next() == "+n2"
@@ -156,7 +156,7 @@ async def test_a_member_is_looked_for_wherever_it_may_be(mine: Mine, other: Othe
     elsewhere.server.close()
 
 
-async def test_one_that_is_not_known_yet_is_dialled_as_long_as_it_stays(mine: Mine, other: Other) -> None:
+async def test_unknown_member_is_dialled_while_it_stays_connected(mine: Mine, other: Other) -> None:
     inbound = Connection(lambda connection, kind, payload: None, lambda connection: None)
     inbound.introduce(msgspec.structs.replace(other.hello, address=other.address))
     mine.peers.accepted("n2", inbound)
@@ -171,7 +171,7 @@ async def test_one_that_is_not_known_yet_is_dialled_as_long_as_it_stays(mine: Mi
     assert [await mine.next() for _ in range(2)] == ["-n2", "+n2"], "a member is dialled again"
 
 
-async def test_what_answers_must_be_welcome(mine: Mine, other: Other) -> None:
+async def test_dialled_peer_must_pass_admission(mine: Mine, other: Other) -> None:
     mine.unwelcome = "it belongs to another cluster"
     mine.peers.follow({"n2": (other.address,)})
     assert await mine.next() == "unwelcome"
@@ -180,13 +180,13 @@ async def test_what_answers_must_be_welcome(mine: Mine, other: Other) -> None:
     assert await mine.next() == "+n2"
 
 
-async def test_it_is_told_that_it_was_removed(mine: Mine, other: Other) -> None:
+async def test_removal_is_reported(mine: Mine, other: Other) -> None:
     other.refuses = (REMOVED, "n1 is gone")
     mine.peers.follow({"n2": (other.address,)})
     assert await mine.next() == "removed: n1 is gone"
 
 
-async def test_a_second_one_with_other_data_is_known_as_such_while_the_first_lives(mine: Mine, other: Other) -> None:
+async def test_duplicate_name_with_other_store_is_detected(mine: Mine, other: Other) -> None:
     first, second = (msgspec.structs.replace(other.hello, data=data) for data in ("1", "2"))
     mine.peers.follow({"n2": (other.address,)})
     await mine.next()
@@ -200,7 +200,7 @@ async def test_a_second_one_with_other_data_is_known_as_such_while_the_first_liv
     assert not mine.peers.has_other_data(second), "it may have lost its disk"
 
 
-async def test_a_task_that_should_go_on_and_ends_is_told_at_once() -> None:
+async def test_unexpected_task_exit_is_reported_immediately() -> None:
     told: list[dict[str, Any]] = []
     asyncio.get_running_loop().set_exception_handler(lambda loop, context: told.append(context))
 
@@ -223,10 +223,8 @@ async def test_a_task_that_should_go_on_and_ends_is_told_at_once() -> None:
     assert [type(context["exception"]) for context in told] == [ValueError, RuntimeError]
 
 
-async def test_those_that_are_no_members_any_more_are_left_in_the_order_of_the_members(
-    mine: Mine, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Not in that of a set, which differs from process to process: a simulated run repeats exactly."""
+async def test_removed_members_are_dropped_in_deterministic_order(mine: Mine, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A set's order would differ between processes, and make simulated runs nondeterministic."""
     names = [f"n{number}" for number in range(2, 22)]
     mine.peers.follow(dict.fromkeys(names, ("127.0.0.1:1",)))
     left: list[str] = []

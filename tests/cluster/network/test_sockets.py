@@ -1,4 +1,4 @@
-"""The port of a shard and those who come to it: members are let in, strangers cost little and get nothing parsed."""
+"""A shard's listener: members are accepted, and unidentified peers use few resources and reach no parser."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def hello(name: str) -> bytes:
 
 
 class Host:
-    """A port that greets whoever says a hello. `parsed`: what got as far as a frame; `met`: who was let in."""
+    """A listener that responds to every hello. `parsed`: the frames that it received. `met`: the accepted peers."""
 
     def __init__(self, tls: Tls | None) -> None:
         self.port_ = ShardListener(self._make, tls)
@@ -79,7 +79,7 @@ class Host:
 
 
 async def until(condition: Callable[[], object]) -> None:
-    """Let the loop run until it holds."""
+    """Run the event loop until the condition holds."""
     async with asyncio.timeout(PATIENCE_S):
         while not condition():  # noqa: ASYNC110
             await asyncio.sleep(0)
@@ -98,7 +98,7 @@ async def host(tls: Tls | None = None) -> AsyncIterator[tuple[Host, int]]:
 
 
 async def visit(port: int, said: bytes, context: ssl.SSLContext | None = None) -> bytes:
-    """What still came until the port closed the connection."""
+    """Return the data received until the listener closed the connection."""
     writer = None
     try:
         async with asyncio.timeout(PATIENCE_S):
@@ -113,7 +113,7 @@ async def visit(port: int, said: bytes, context: ssl.SSLContext | None = None) -
 
 
 async def come_in(port: int, name: str, tls: Tls | None, target: str = "n1") -> Connection:
-    """Dial as the node `name` and wait for the answer to the hello. Raises `ConnectionError`."""
+    """Dial as the node `name`, and wait for the response to the hello. Raises `ConnectionError`."""
     answered = asyncio.Event()
 
     def on_frame(connection: Connection, kind: int, payload: memoryview) -> None:
@@ -143,7 +143,7 @@ GARBAGE = {
 
 @pytest.mark.parametrize("encrypted", [False, True])
 @pytest.mark.parametrize("said", GARBAGE)
-async def test_garbage_is_cut_at_once_and_unparsed(
+async def test_garbage_closes_connection_unparsed(
     authority: Authority, monkeypatch: pytest.MonkeyPatch, said: str, encrypted: bool
 ) -> None:
     monkeypatch.setattr(sockets, "HELLO_TIMEOUT_S", 600.0)
@@ -152,7 +152,7 @@ async def test_garbage_is_cut_at_once_and_unparsed(
         assert served.parsed == []
 
 
-async def test_plaintext_at_a_port_with_tls_gets_nowhere(authority: Authority) -> None:
+async def test_plaintext_is_refused_on_tls_port(authority: Authority) -> None:
     async with host(authority.tls("n1")) as (served, port):
         assert b"n1" not in await visit(port, hello("n2") + frame(PING) * 10)
         with pytest.raises(ConnectionError):
@@ -160,7 +160,7 @@ async def test_plaintext_at_a_port_with_tls_gets_nowhere(authority: Authority) -
         assert served.parsed == []
 
 
-async def test_tls_at_a_port_without_it_gets_nowhere(authority: Authority) -> None:
+async def test_tls_is_refused_on_plaintext_port(authority: Authority) -> None:
     async with host() as (served, port):
         with pytest.raises(ConnectionError):
             await come_in(port, "n2", authority.tls("n2"))
@@ -168,7 +168,7 @@ async def test_tls_at_a_port_without_it_gets_nowhere(authority: Authority) -> No
 
 
 def trusting(authority: Authority) -> ssl.SSLContext:
-    """One that believes the authority and shows nothing."""
+    """Return a client context that trusts the authority but presents no certificate."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.load_verify_locations(authority.files("n9").ca)
@@ -176,7 +176,7 @@ def trusting(authority: Authority) -> ssl.SSLContext:
 
 
 @pytest.mark.parametrize("shown", ["nothing", "another authority's", "an expired one", "TLS 1.2"])
-async def test_without_a_good_certificate_nothing_is_parsed(
+async def test_invalid_certificate_is_refused_before_parsing(
     authority: Authority, other: Authority, log: list[dict[str, object]], shown: str
 ) -> None:
     context = trusting(authority)
@@ -204,7 +204,7 @@ async def test_without_a_good_certificate_nothing_is_parsed(
         assert reasons[shown] in str(log[-1]["cause"])
 
 
-async def test_a_certificate_does_not_speak_for_another_node(authority: Authority) -> None:
+async def test_certificate_must_match_name_in_hello(authority: Authority) -> None:
     async with host(authority.tls("n1")) as (served, port):
         with pytest.raises(ConnectionError):
             await come_in(port, "n3", authority.tls("n2"))
@@ -214,7 +214,7 @@ async def test_a_certificate_does_not_speak_for_another_node(authority: Authorit
         connection.close()
 
 
-async def test_whoever_dials_talks_only_to_the_node_that_it_means(authority: Authority, other: Authority) -> None:
+async def test_dialler_checks_name_in_certificate(authority: Authority, other: Authority) -> None:
     async with host(authority.tls("n3")) as (served, port):
         with pytest.raises(ConnectionError, match="its certificate was issued to n3"):
             await come_in(port, "n2", authority.tls("n2"))
@@ -225,7 +225,7 @@ async def test_whoever_dials_talks_only_to_the_node_that_it_means(authority: Aut
         assert served.parsed == []
 
 
-async def test_what_was_recorded_is_of_no_use_when_it_is_played_again(authority: Authority) -> None:
+async def test_replayed_tls_session_is_refused(authority: Authority) -> None:
     async with host(authority.tls("n1")) as (served, port):
         recorded = bytearray()
 
@@ -257,7 +257,7 @@ async def test_what_was_recorded_is_of_no_use_when_it_is_played_again(authority:
             member.close()
 
 
-async def test_one_who_was_let_in_and_then_sends_garbage_is_cut(authority: Authority) -> None:
+async def test_garbage_after_hello_closes_connection(authority: Authority) -> None:
     async with host(authority.tls("n1")) as (served, port):
         member = await come_in(port, "n2", authority.tls("n2"))
         assert member.transport is not None
@@ -268,7 +268,7 @@ async def test_one_who_was_let_in_and_then_sends_garbage_is_cut(authority: Autho
 
 @pytest.mark.parametrize("encrypted", [False, True])
 @pytest.mark.parametrize("said", [b"", b"\x16\x03\x01\x02\x00\x01\x00", hello("n2")[:9]])
-async def test_slow_ones_have_one_deadline_for_handshake_and_hello(
+async def test_handshake_and_hello_share_one_deadline(
     authority: Authority, monkeypatch: pytest.MonkeyPatch, encrypted: bool, said: bytes
 ) -> None:
     monkeypatch.setattr(sockets, "HELLO_TIMEOUT_S", 0.2)
@@ -278,7 +278,7 @@ async def test_slow_ones_have_one_deadline_for_handshake_and_hello(
         closed = asyncio.create_task(reader.read())
         trickle = iter(bytes(1000))
         async with asyncio.timeout(PATIENCE_S):
-            while not closed.done():  # a byte at a time buys no time
+            while not closed.done():  # sending one byte at a time does not extend the deadline
                 if said:
                     writer.write(bytes([next(trickle)]))
                 await asyncio.wait([closed], timeout=0.02)
@@ -288,9 +288,7 @@ async def test_slow_ones_have_one_deadline_for_handshake_and_hello(
         assert served.parsed == []
 
 
-async def test_a_handshake_that_was_done_in_time_leaves_no_more_time_for_the_hello(
-    authority: Authority, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_handshake_does_not_extend_hello_deadline(authority: Authority, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sockets, "HELLO_TIMEOUT_S", 0.3)
     context = trusting(authority)
     files = authority.files("n2")
@@ -301,10 +299,10 @@ async def test_a_handshake_that_was_done_in_time_leaves_no_more_time_for_the_hel
 
 
 @pytest.mark.parametrize("encrypted", [False, True])
-async def test_a_crowd_of_silent_ones_does_not_keep_a_member_out(
+async def test_unidentified_connections_do_not_lock_out_member(
     authority: Authority, monkeypatch: pytest.MonkeyPatch, encrypted: bool
 ) -> None:
-    monkeypatch.setattr(sockets, "HELLO_TIMEOUT_S", 600.0)  # only the bound on strangers can end them
+    monkeypatch.setattr(sockets, "HELLO_TIMEOUT_S", 600.0)  # only the limit on unidentified connections can close them
     async with host(authority.tls("n1") if encrypted else None) as (served, port):
         crowd = []
         try:
@@ -322,7 +320,7 @@ async def test_a_crowd_of_silent_ones_does_not_keep_a_member_out(
                 each.close()
 
 
-async def test_strangers_do_not_fill_the_log(log: list[dict[str, object]]) -> None:
+async def test_refusals_are_logged_with_rate_limit(log: list[dict[str, object]]) -> None:
     async with host() as (served, port):
         for _ in range(20):
             await visit(port, GARBAGE["HTTP"])
@@ -334,7 +332,7 @@ async def test_strangers_do_not_fill_the_log(log: list[dict[str, object]]) -> No
         assert [line["count"] for line in log] == [1, 20]
 
 
-async def test_a_system_without_room_for_connections_is_waited_for(
+async def test_accept_is_retried_after_resource_error(
     log: list[dict[str, object]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sockets, "PAUSE_S", 0.01)
@@ -355,7 +353,7 @@ async def test_a_system_without_room_for_connections_is_waited_for(
         member.close()
 
 
-async def test_new_certificates_are_for_new_connections_and_the_old_ones_go_on(authority: Authority) -> None:
+async def test_certificate_reload_affects_only_new_connections(authority: Authority) -> None:
     files = authority.files("n1")
     async with host(Tls(files, "n1")) as (served, port):
         first = await come_in(port, "n2", authority.tls("n2"))
@@ -386,8 +384,8 @@ async def test_large_frames_arrive_whole_over_tls(authority: Authority) -> None:
         member.close()
 
 
-async def test_a_dead_node_is_noticed_at_once_over_tls(authority: Authority) -> None:
-    """A process that is killed says no goodbye in TLS: its socket is closed by the kernel."""
+async def test_dead_node_is_detected_immediately_over_tls(authority: Authority) -> None:
+    """A killed process sends no TLS close_notify: the kernel closes its socket."""
     async with host(authority.tls("n1")) as (served, port):
         files = authority.files("n2")
         code = (
@@ -407,7 +405,7 @@ async def test_a_dead_node_is_noticed_at_once_over_tls(authority: Authority) -> 
         assert list(served.met) == ["n2"]
 
 
-async def test_a_socket_is_for_its_user_alone_whatever_the_umask(tmp_path: Path) -> None:
+async def test_unix_socket_is_private_regardless_of_umask(tmp_path: Path) -> None:
     served = Host(None)
     before = os.umask(0)
     try:

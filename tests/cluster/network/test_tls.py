@@ -1,4 +1,4 @@
-"""A node's certificates: what is accepted, what is refused with which words, and how they are replaced."""
+"""Node certificates: validation, error messages and reloading."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def log() -> Iterator[list[dict[str, object]]]:
 
 
 def shake_hands(server_context: ssl.SSLContext, client_context: ssl.SSLContext) -> tuple[str, str, str]:
-    """What each end learns of the other, and the serial number of the accepting one. Raises `ssl.SSLError`."""
+    """Return the name that each end sees, and the server certificate's serial number. Raises `ssl.SSLError`."""
     there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
     server, client = server_context.wrap_bio(there, back, server_side=True), client_context.wrap_bio(back, there)
     for side in (client, server) * 3:
@@ -46,19 +46,19 @@ def shake_hands(server_context: ssl.SSLContext, client_context: ssl.SSLContext) 
 
 
 def copy(source: str, target: str) -> None:
-    """Replace a file as an operator would: at once."""
+    """Replace a file atomically, as an operator would."""
     Path(f"{target}.new").write_bytes(Path(source).read_bytes())
     os.chmod(f"{target}.new", 0o600)
     os.replace(f"{target}.new", target)
 
 
-def test_both_ends_learn_the_others_name(authority: Authority) -> None:
+def test_handshake_identifies_both_ends(authority: Authority) -> None:
     n1, n2 = authority.tls("n1"), authority.tls("n2")
     assert shake_hands(n1.server_context(), n2.client_context())[:2] == ("n2", "n1")
 
 
 @pytest.mark.parametrize("trouble", ["of another authority", "of an older TLS", "without a certificate"])
-def test_a_stranger_does_not_get_through(authority: Authority, other: Authority, trouble: str) -> None:
+def test_untrusted_peer_is_refused(authority: Authority, other: Authority, trouble: str) -> None:
     n1, stranger = authority.tls("n1"), other.tls("n2").client_context()
     stranger.load_verify_locations(authority.files("n3").ca)
     if trouble == "of an older TLS":
@@ -72,7 +72,7 @@ def test_a_stranger_does_not_get_through(authority: Authority, other: Authority,
         shake_hands(n1.server_context(), stranger)
 
 
-def test_nobody_comes_back_with_a_ticket_instead_of_a_certificate(authority: Authority) -> None:
+def test_session_tickets_are_disabled(authority: Authority) -> None:
     assert authority.tls("n1").server_context().num_tickets == 0
 
 
@@ -124,13 +124,13 @@ BROKEN = {
 
 
 @pytest.mark.parametrize("trouble", BROKEN)
-def test_what_does_not_work_is_refused_from_the_start(authority: Authority, other: Authority, trouble: str) -> None:
+def test_unusable_files_are_refused_at_startup(authority: Authority, other: Authority, trouble: str) -> None:
     with pytest.raises(TlsError, match=BROKEN[trouble]):
         Tls(_broken(authority, other, trouble), "n1")
 
 
 @pytest.mark.parametrize("trouble", [trouble for trouble in BROKEN if "another" not in trouble or "key" in trouble])
-def test_what_does_not_work_later_is_told_once_and_changes_nothing(
+def test_unusable_replacement_is_logged_once_and_ignored(
     authority: Authority, other: Authority, log: list[dict[str, object]], trouble: str
 ) -> None:
     files = authority.files("n1")
@@ -148,7 +148,7 @@ def test_what_does_not_work_later_is_told_once_and_changes_nothing(
     assert shake_hands(n1.server_context(), n2.client_context())[2] != serial, "good ones are taken up again"
 
 
-def test_files_replaced_one_by_one_are_taken_up_when_they_fit(
+def test_files_replaced_one_at_a_time_are_loaded_once_consistent(
     authority: Authority, log: list[dict[str, object]]
 ) -> None:
     files = authority.files("n1")
@@ -165,7 +165,7 @@ def test_files_replaced_one_by_one_are_taken_up_when_they_fit(
     assert [line["log_level"] for line in log] == ["error", "info"]
 
 
-def test_an_authority_is_replaced_step_by_step(authority: Authority, other: Authority) -> None:
+def test_authority_can_be_rotated_without_downtime(authority: Authority, other: Authority) -> None:
     old, new = authority.files("n1"), other.files("n1")
     bundle = Path(old.ca).read_bytes() + Path(new.ca).read_bytes()
     nodes = {}
@@ -179,22 +179,22 @@ def test_an_authority_is_replaced_step_by_step(authority: Authority, other: Auth
             shake_hands(nodes[a][0].server_context(), nodes[b][0].client_context())[:2] == (b, a) for a, b in pairs
         )
 
-    for _, files in nodes.values():  # first, everybody believes both
+    for _, files in nodes.values():  # first, all nodes trust both authorities
         Path(files.ca).write_bytes(bundle)
         assert everybody_talks()
-    for name, (_, files) in nodes.items():  # then, everybody shows the new one
+    for name, (_, files) in nodes.items():  # then all present a certificate from the new one
         made = other.files(name)
         copy(made.key, files.key)
         copy(made.cert, files.cert)
         assert everybody_talks()
-    for _, files in nodes.values():  # at last, nobody believes the old one
+    for _, files in nodes.values():  # finally, all stop trusting the old one
         copy(new.ca, files.ca)
         assert everybody_talks()
     with pytest.raises(ssl.SSLError):
         shake_hands(nodes["n1"][0].server_context(), authority.tls("n2").client_context())
 
 
-def test_the_end_is_told_of_once_a_day_from_a_month_before(authority: Authority, log: list[dict[str, object]]) -> None:
+def test_expiry_warning_is_logged_daily_for_last_month(authority: Authority, log: list[dict[str, object]]) -> None:
     now_s = ssl.cert_time_to_seconds("Nov 24 12:00:00 2026 GMT")
     n1 = Tls(authority.files("n1"), "n1", lambda: now_s)
     expires_s = n1._loaded.expires_s
@@ -214,7 +214,7 @@ def test_the_end_is_told_of_once_a_day_from_a_month_before(authority: Authority,
     assert "has expired" in str(n1.warnings())
 
 
-def test_a_key_that_everybody_may_read_is_told_of(authority: Authority, log: list[dict[str, object]]) -> None:
+def test_world_readable_key_logs_warning(authority: Authority, log: list[dict[str, object]]) -> None:
     files = authority.files("n1")
     os.chmod(files.key, 0o644)
     Tls(files, "n1")
@@ -230,5 +230,5 @@ def test_a_key_that_everybody_may_read_is_told_of(authority: Authority, log: lis
         ((), ""),
     ],
 )
-def test_a_certificate_speaks_for_its_one_common_name(subject: object, name: str) -> None:
+def test_certificate_identifies_node_by_single_common_name(subject: object, name: str) -> None:
     assert certified_name({"subject": subject, "subjectAltName": (("DNS", "n3"),)}) == name

@@ -1,4 +1,4 @@
-"""One engine on a bench: messages in by hand, messages out in a list, a clock that stands still until it is moved."""
+"""Drives a single engine by hand: the test supplies its messages, inspects what it sends, and steps its clock."""
 
 from __future__ import annotations
 
@@ -22,7 +22,9 @@ def payload(text: str) -> bytes:
 
 
 class EngineHarness(NullHost):
-    """Engine "a" of a, b and c, unless told otherwise; what it sends is kept in `sent` as (node, message)."""
+    """The host of engine "a", by default in a cluster of a, b and c. `sent` has the last tick's (node, message)
+    pairs.
+    """
 
     def __init__(
         self,
@@ -78,7 +80,7 @@ class EngineHarness(NullHost):
         self.store.commit()
 
     def tick(self, *arrivals: tuple[str, Message], propose: tuple[str, ...] = (), sync: bool = True) -> None:
-        """One tick; `sync=False` leaves out that its entries are durable."""
+        """Run one tick. With `sync=False`, the engine is not told that its entries are durable."""
         self.sent.clear()
         self.store.begin()
         for node, message in arrivals:
@@ -95,24 +97,24 @@ class EngineHarness(NullHost):
         self.now_s += seconds
 
     def got(self, kind: type[M], node: str | None = None) -> list[M]:
-        """The messages of one kind that the last tick sent."""
+        """Return the messages of one type that the last tick sent."""
         return [m for to, m in self.sent if isinstance(m, kind) and node in (None, to)]
 
     def lead(self) -> None:
-        """Be elected, and have the first entry acknowledged."""
+        """Win an election, and commit the first entry of the term."""
         self.elect()
         peers = sorted(self.engine.membership.members.keys() - {"a"})
         self.tick(*((n, self.ack(self.engine.last_index)) for n in peers))
         assert self.engine.commit_index == self.engine.last_index
 
     def elect(self) -> None:
-        """Be elected: two pre-votes and two votes."""
+        """Win an election, with pre-votes and votes from all peers."""
         peers = sorted(self.engine.membership.members.keys() - {"a"})
         self.connect(*peers)
         self.wait(2.0)
         self.tick()
-        question = self.got(PreVote)[0]
-        self.tick(*((n, PreVoteResponse(question.term - 1, question.round, True)) for n in peers))
+        request = self.got(PreVote)[0]
+        self.tick(*((n, PreVoteResponse(request.term - 1, request.round, True)) for n in peers))
         self.tick(*((n, Vote(self.engine.current_term)) for n in peers))
         assert self.engine.is_leader
 
@@ -126,6 +128,6 @@ class EngineHarness(NullHost):
         return AppendEntries(term, *prev, [(t, payload(text)) for t, text in entries], commit, 0, 0.0)
 
     def log(self) -> list[tuple[int, str]]:
-        """(term, text) of every entry after the first."""
+        """Return the (term, text) of every entry after the first."""
         found = [self.store.get_entry(index) for index in range(2, self.store.last_index + 1)]
         return [(entry.term, entry.payload[1:].decode()) for entry in found if entry is not None]

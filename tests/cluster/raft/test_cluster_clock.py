@@ -1,6 +1,7 @@
-"""One node's wall clock an hour off, or jumping by an hour: no lease ends early, no delayed message comes late.
+"""Cluster time with wrong wall clocks.
 
-And most of them wrong after a power cut: nothing is deleted, and nothing comes weeks late.
+If one node's clock is off or jumps by an hour, no lease ends early and no delayed message is late. If most clocks are
+wrong after a power failure, no message expires and none is delayed by weeks.
 """
 
 from __future__ import annotations
@@ -24,7 +25,9 @@ JUMPS = [HOUR_MS, -HOUR_MS]
 
 
 def busy(trio: MemoryCluster) -> tuple[str, list[str]]:
-    """Start it, lease one message for LEASE_MS and put back another for DELAY_MS. Returns leader and followers."""
+    """Start the cluster, lease one message for LEASE_MS and delay another by DELAY_MS. Return the leader and
+    followers.
+    """
     trio.start()
     trio.run(1.0)
     trio.do(PutQueue("q", QueueSettings()))
@@ -43,12 +46,12 @@ def counts(trio: MemoryCluster) -> tuple[int, int, int]:
 
 
 def check_times(trio: MemoryCluster, passed_s: float = 0.0) -> None:
-    """From here on the delay and the lease end when they should, give or take the slew and a tenth of a second."""
+    """Check that the delay and the lease end on time, within the slew plus 100 ms."""
     slack_s = 0.1 + SLEW * LEASE_MS / 1000
     began_s = trio.now_s - passed_s
 
     def counts_after(seconds: float) -> tuple[int, int, int]:
-        trio.run(began_s + seconds - trio.now_s)  # to count takes time, too
+        trio.run(began_s + seconds - trio.now_s)  # counting takes time too
         return counts(trio)
 
     assert counts_after(DELAY_MS / 1000 - slack_s) == (0, 1, 1), "the delay ended early"
@@ -59,7 +62,7 @@ def check_times(trio: MemoryCluster, passed_s: float = 0.0) -> None:
 
 @pytest.mark.parametrize("jump_ms", JUMPS)
 @pytest.mark.parametrize("who", ["the leader", "a follower"])
-def test_a_wall_clock_jumps_while_leases_run(who: str, jump_ms: int) -> None:
+def test_wall_clock_jump_does_not_affect_leases(who: str, jump_ms: int) -> None:
     trio = MemoryCluster()
     leader, followers = busy(trio)
     trio.wrong_ms[leader if who == "the leader" else followers[0]] = jump_ms
@@ -67,7 +70,7 @@ def test_a_wall_clock_jumps_while_leases_run(who: str, jump_ms: int) -> None:
 
 
 @pytest.mark.parametrize("jump_ms", JUMPS)
-def test_a_node_whose_wall_clock_is_off_takes_over(jump_ms: int) -> None:
+def test_failover_to_node_with_wrong_wall_clock(jump_ms: int) -> None:
     trio = MemoryCluster()
     leader, followers = busy(trio)
     # Whichever of the others is elected, its clock is off; the dead leader's was right.
@@ -82,7 +85,7 @@ def test_a_node_whose_wall_clock_is_off_takes_over(jump_ms: int) -> None:
 
 @pytest.mark.parametrize("jump_ms", JUMPS)
 @pytest.mark.parametrize("wrong", "abc")
-def test_all_start_anew_and_one_wall_clock_is_off(wrong: str, jump_ms: int) -> None:
+def test_full_restart_ignores_one_wrong_wall_clock(wrong: str, jump_ms: int) -> None:
     trio = MemoryCluster()
     busy(trio)
     for name in trio.names:
@@ -95,7 +98,7 @@ def test_all_start_anew_and_one_wall_clock_is_off(wrong: str, jump_ms: int) -> N
 
 @pytest.mark.parametrize("jump_ms", JUMPS)
 @pytest.mark.parametrize("wrong", "abc")
-def test_a_new_cluster_takes_the_median(wrong: str, jump_ms: int) -> None:
+def test_new_cluster_starts_at_median_wall_clock(wrong: str, jump_ms: int) -> None:
     trio = MemoryCluster()
     trio.wrong_ms[wrong] = jump_ms
     trio.start()
@@ -106,7 +109,7 @@ def test_a_new_cluster_takes_the_median(wrong: str, jump_ms: int) -> None:
     assert abs(sent.at_ms - START_MS - (trio.now_s - 1000.0) * 1000) < 100
 
 
-def test_a_long_time_of_following_does_not_add_up_to_a_step() -> None:
+def test_slew_does_not_accumulate_while_following() -> None:
     now_s = 0.0
     clock = ClusterClock(lambda: now_s)
     for now_s in range(0, 36_000, 10):
@@ -119,8 +122,8 @@ def test_a_long_time_of_following_does_not_add_up_to_a_step() -> None:
     assert clock.now_ms() == pytest.approx(before_ms + 100, abs=5)
 
 
-def test_a_long_wait_for_the_others_does_not_add_up_to_a_step() -> None:
-    """Who has waited for them alone for hours is told the time by them, and leads."""
+def test_slew_does_not_accumulate_while_waiting_for_quorum() -> None:
+    """A node that has waited alone for hours learns the time from the others, and becomes leader."""
     now_s = 0.0
     clock = ClusterClock(lambda: now_s)
     now_s = 36_000.0
@@ -132,7 +135,7 @@ def test_a_long_wait_for_the_others_does_not_add_up_to_a_step() -> None:
     assert clock.now_ms() == pytest.approx(START_MS + 100, abs=5)
 
 
-def test_cluster_time_never_runs_back_and_comes_nearer_by_one_in_a_hundred() -> None:
+def test_cluster_time_is_monotonic_and_slews_by_one_percent() -> None:
     trio = MemoryCluster()
     leader, followers = busy(trio)
     clock = trio.replicas[leader].clock
@@ -148,8 +151,8 @@ def test_cluster_time_never_runs_back_and_comes_nearer_by_one_in_a_hundred() -> 
     assert followers
 
 
-def test_a_leader_that_does_not_know_the_time_tells_nobody() -> None:
-    """Its followers would believe that it is 1970, and go on from there when it dies."""
+def test_leader_without_cluster_time_sends_no_timestamp() -> None:
+    """Otherwise its followers would adopt a time in 1970, and continue from there after a failover."""
     now_s = 5.0
     leader, follower = ClusterClock(lambda: now_s), ClusterClock(lambda: now_s)
     now_s += 1.0
@@ -161,7 +164,7 @@ def test_a_leader_that_does_not_know_the_time_tells_nobody() -> None:
     assert follower.now_ms() == leader.now_ms() == START_MS
 
 
-def test_stamps_that_were_long_on_their_way_do_not_hold_a_clock_back() -> None:
+def test_delayed_timestamps_do_not_hold_back_follower() -> None:
     now_s = 0.0
     clock = ClusterClock(lambda: now_s)
     clock.observe(START_MS)
@@ -170,7 +173,7 @@ def test_stamps_that_were_long_on_their_way_do_not_hold_a_clock_back() -> None:
     assert clock.now_ms() == pytest.approx(START_MS + 9000, abs=200)
 
 
-def test_a_follower_gives_way_to_a_leader_that_slews_back() -> None:
+def test_follower_tracks_leader_that_slews_back() -> None:
     now_s = 0.0
     clock = ClusterClock(lambda: now_s)
     for now_s in range(1000):
@@ -179,8 +182,8 @@ def test_a_follower_gives_way_to_a_leader_that_slews_back() -> None:
     assert clock.now_ms() == pytest.approx(stamp_ms, abs=5)
 
 
-def test_a_new_leader_goes_on_where_a_majority_has_come_to() -> None:
-    """However little it has heard itself."""
+def test_new_leader_resumes_from_majority_time() -> None:
+    """This holds even if the new leader itself has received few timestamps."""
     trio = MemoryCluster()
     leader, (heir, other) = busy(trio)
     ahead_ms = trio.replicas[leader].clock.now_ms() + 60_000
@@ -191,8 +194,8 @@ def test_a_new_leader_goes_on_where_a_majority_has_come_to() -> None:
     assert trio.replicas[heir].clock.now_ms() >= ahead_ms
 
 
-def test_all_start_anew_with_an_old_state_and_no_lease_is_from_the_future(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The last entry tells the time, which the leader has not applied again when it begins to lead."""
+def test_full_restart_from_old_checkpoint_leaves_no_future_lease(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The time comes from the last log entry, which the new leader has not reapplied yet."""
     monkeypatch.setattr(MemoryStore, "_is_checkpoint_due", lambda store: store.checkpoint_index == 0)
     trio = MemoryCluster()
     busy(trio)
@@ -212,7 +215,7 @@ def test_all_start_anew_with_an_old_state_and_no_lease_is_from_the_future(monkey
     assert trio.replicas[trio.leader].clock.now_ms() >= last_ms
 
 
-def test_wall_clocks_that_are_days_ahead_after_a_power_cut_delete_nothing() -> None:
+def test_wall_clocks_days_ahead_after_power_failure_expire_nothing() -> None:
     trio = MemoryCluster()
     busy(trio)
     for name in trio.names:
@@ -228,7 +231,7 @@ def test_wall_clocks_that_are_days_ahead_after_a_power_cut_delete_nothing() -> N
 
 
 class Led:
-    """The clock of a leader and that of its follower, and one wall clock for all."""
+    """A leader's and a follower's cluster clock, with one wall clock for all nodes."""
 
     def __init__(self, floor_ms: int = 0) -> None:
         self.now_s, self.wrong_ms = 0.0, 0
@@ -248,7 +251,7 @@ class Led:
         return self.clock.now_ms() - START_MS - 1000 * self.now_s
 
 
-def test_wall_clocks_that_begin_where_they_stopped_are_followed_when_they_are_put_right() -> None:
+def test_stopped_wall_clocks_are_followed_once_corrected() -> None:
     led = Led(floor_ms=START_MS - 10 * HOUR_MS)
     led.wrong_ms = -10 * HOUR_MS
     led.run(60.0)
@@ -260,7 +263,7 @@ def test_wall_clocks_that_begin_where_they_stopped_are_followed_when_they_are_pu
     assert abs(led.ahead_ms) < 1
 
 
-def test_a_time_of_another_zone_is_left_in_a_day_without_running_back() -> None:
+def test_time_zone_error_is_corrected_within_a_day_without_going_back() -> None:
     led = Led()
     led.wrong_ms = 9 * HOUR_MS
     led.run(60.0)
@@ -271,7 +274,7 @@ def test_a_time_of_another_zone_is_left_in_a_day_without_running_back() -> None:
 
 
 @pytest.mark.parametrize("age_s", [0.0, STARTUP_S])
-def test_a_long_time_without_power_is_believed_soon_after_the_start_and_never_later(age_s: float) -> None:
+def test_long_downtime_is_accepted_only_shortly_after_startup(age_s: float) -> None:
     led = Led(floor_ms=START_MS)
     led.run(1 + age_s)
     led.wrong_ms = LEAP_MS + HOUR_MS
@@ -279,7 +282,7 @@ def test_a_long_time_without_power_is_believed_soon_after_the_start_and_never_la
     assert led.ahead_ms == pytest.approx(0 if age_s else led.wrong_ms, abs=3000)
 
 
-def test_after_a_weekend_the_time_is_right_at_once() -> None:
+def test_weekend_downtime_is_accepted_immediately() -> None:
     led = Led(floor_ms=START_MS - 63 * HOUR_MS)
     led.run(1.0)
     assert abs(led.ahead_ms) < 1

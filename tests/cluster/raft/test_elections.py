@@ -1,4 +1,4 @@
-"""Who may be elected, by whom, and when: one engine's answers, case by case."""
+"""Elections and pre-votes: one engine's responses, case by case."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ TUNING = Tuning()
 
 
 def settled(members: str = "abc") -> EngineHarness:
-    """A born replica with an entry of term 1 at index 2, in term 1, long after its start, that hears nobody."""
+    """Return an initialized replica in term 1, with an entry at index 2, that started long ago and has no leader."""
     first = EngineHarness(members)
     first.connect("b", "c")
     first.tick(("b", first.append(START, (1, "x"), term=1)))
@@ -45,12 +45,12 @@ LOGS = [((2, 1), True), ((9, 1), True), ((2, 2), True), ((1, 0), False), ((1, 1)
 
 
 @pytest.mark.parametrize(("last", "granted"), LOGS)
-def test_only_who_has_everything_is_helped(last: tuple[int, int], granted: bool) -> None:
+def test_vote_requires_up_to_date_log(last: tuple[int, int], granted: bool) -> None:
     assert grants_pre_vote(settled(), last=last) is granted
     assert votes(settled(), last=last) is granted
 
 
-def test_who_has_dropped_a_torn_write_lets_those_go_first_who_have_more() -> None:
+def test_torn_write_gives_longer_logs_a_head_start() -> None:
     store = settled().store.crashed()
     usual = EngineHarness(store=store.crashed())
     store.was_torn = True
@@ -65,18 +65,18 @@ def test_who_has_dropped_a_torn_write_lets_those_go_first_who_have_more() -> Non
     assert grants_pre_vote(torn, last=(2, 1))
 
 
-def test_no_pre_vote_for_a_term_that_has_begun() -> None:
+def test_pre_vote_is_refused_for_current_term() -> None:
     assert not grants_pre_vote(settled(), term=1)
 
 
-def test_a_pre_vote_promises_nothing() -> None:
+def test_pre_vote_is_not_binding() -> None:
     harness = settled()
     assert grants_pre_vote(harness, node="b")
     assert harness.engine.current_term == 1
     assert grants_pre_vote(harness, node="c")
 
 
-def test_one_vote_in_a_term_also_after_a_restart() -> None:
+def test_vote_is_granted_once_per_term_across_restarts() -> None:
     harness = settled()
     assert votes(harness, node="b")
     assert not votes(harness, node="c")
@@ -87,7 +87,7 @@ def test_one_vote_in_a_term_also_after_a_restart() -> None:
     assert votes(again, node="c", term=3)
 
 
-def test_nobody_is_helped_while_the_leader_is_heard_unless_it_wants_it() -> None:
+def test_vote_is_refused_while_leader_is_live_unless_forced() -> None:
     harness = settled()
     harness.tick(("c", harness.append((2, 1), term=1)))
     assert not grants_pre_vote(harness)
@@ -99,14 +99,14 @@ def test_nobody_is_helped_while_the_leader_is_heard_unless_it_wants_it() -> None
     assert votes(harness, forced=True)
 
 
-def test_whoever_lost_its_connection_to_the_leader_helps_at_once() -> None:
+def test_pre_vote_is_granted_immediately_after_leader_disconnects() -> None:
     harness = settled()
     harness.tick(("c", harness.append((2, 1), term=1)))
     harness.engine.disconnected("c")
     assert grants_pre_vote(harness)
 
 
-def test_a_leader_helps_nobody() -> None:
+def test_leader_grants_no_vote() -> None:
     harness = EngineHarness()
     harness.lead()
     assert not grants_pre_vote(harness, last=(9, 9))
@@ -114,7 +114,7 @@ def test_a_leader_helps_nobody() -> None:
     assert harness.engine.is_leader
 
 
-def test_nobody_is_helped_in_the_first_moments_after_a_restart() -> None:
+def test_vote_is_refused_just_after_restart() -> None:
     again = EngineHarness(store=settled().store.crashed())
     again.connect("b", "c", initialized=True)
     assert not grants_pre_vote(again)
@@ -123,7 +123,7 @@ def test_nobody_is_helped_in_the_first_moments_after_a_restart() -> None:
     assert votes(again)
 
 
-def test_of_two_that_ask_each_other_only_one_is_helped() -> None:
+def test_simultaneous_pre_votes_have_one_winner() -> None:
     for peer, granted in (("b", True), ("0", False)):
         harness = EngineHarness(f"a{peer}c")
         harness.connect(peer, "c")
@@ -141,20 +141,20 @@ def asking(members: str = "abcde") -> tuple[EngineHarness, PreVote]:
     return harness, harness.got(PreVote)[0]
 
 
-def test_pre_votes_of_an_earlier_round_do_not_count() -> None:
-    harness, question = asking("abc")
+def test_pre_votes_of_earlier_round_are_ignored() -> None:
+    harness, request = asking("abc")
     harness.wait(1.0)
     harness.tick()
-    assert harness.got(PreVote)[0].round == question.round + 1
-    harness.tick(("b", PreVoteResponse(1, question.round, True)))
+    assert harness.got(PreVote)[0].round == request.round + 1
+    harness.tick(("b", PreVoteResponse(1, request.round, True)))
     assert harness.engine.current_term == 1
-    harness.tick(("b", PreVoteResponse(1, question.round + 1, True)))
+    harness.tick(("b", PreVoteResponse(1, request.round + 1, True)))
     assert harness.engine.current_term == 2
 
 
-def test_a_vote_counts_once() -> None:
-    harness, question = asking()
-    harness.tick(*((node, PreVoteResponse(1, question.round, True)) for node in "bc"))
+def test_duplicate_vote_is_ignored() -> None:
+    harness, request = asking()
+    harness.tick(*((node, PreVoteResponse(1, request.round, True)) for node in "bc"))
     assert len(harness.got(RequestVote)) == 4
     harness.tick(("b", Vote(2)), ("b", Vote(2)), ("b", Vote(2)))
     assert not harness.engine.is_leader
@@ -164,13 +164,13 @@ def test_a_vote_counts_once() -> None:
     assert harness.engine.is_leader
 
 
-def test_a_refusal_tells_the_term() -> None:
-    harness, question = asking()
-    harness.tick(("b", PreVoteResponse(7, question.round, False)))
+def test_pre_vote_refusal_carries_term() -> None:
+    harness, request = asking()
+    harness.tick(("b", PreVoteResponse(7, request.round, False)))
     assert harness.engine.current_term == 7
 
 
-def test_only_the_leader_can_ask_for_a_campaign_and_gets_it_without_pre_votes() -> None:
+def test_timeout_now_skips_pre_vote_and_must_come_from_leader() -> None:
     harness = settled()
     harness.tick(("c", harness.append((2, 1), term=1)))
     harness.tick(("b", TimeoutNow(1)))
@@ -179,10 +179,11 @@ def test_only_the_leader_can_ask_for_a_campaign_and_gets_it_without_pre_votes() 
     assert [request.forced for request in harness.got(RequestVote)] == [True, True]
 
 
-# --- unborn -----------------------------------------------------------------------------------------------------------
+# --- uninitialized replicas
+# ---------------------------------------------------------------------------------------------
 
 
-def test_an_unborn_replica_helps_only_to_found_a_cluster() -> None:
+def test_uninitialized_replica_votes_only_to_found_cluster() -> None:
     early = EngineHarness()
     early.connect("b")
     assert not grants_pre_vote(early, last=(1, 0)), "c may know of data"
@@ -195,7 +196,7 @@ def test_an_unborn_replica_helps_only_to_found_a_cluster() -> None:
     assert votes(early, last=(1, 0), term=3), "it has promised, and remembers: it needs nobody's leave any more"
 
 
-def test_a_wiped_replica_that_has_met_a_born_one_helps_nobody() -> None:
+def test_wiped_replica_does_not_vote_after_meeting_initialized_peer() -> None:
     wiped = EngineHarness()
     wiped.connect("b", initialized=True)
     wiped.engine.disconnected("b")
@@ -205,7 +206,7 @@ def test_a_wiped_replica_that_has_met_a_born_one_helps_nobody() -> None:
     assert not votes(wiped, last=(9, 9), forced=True)
 
 
-def test_a_wiped_replica_that_was_sent_entries_helps_nobody_after_a_restart_either() -> None:
+def test_wiped_replica_with_entries_does_not_vote_after_restart() -> None:
     wiped = EngineHarness()
     wiped.tick(("b", wiped.append(START, (1, "x"), term=1)))
     again = EngineHarness(store=wiped.store.crashed())
@@ -213,7 +214,7 @@ def test_a_wiped_replica_that_was_sent_entries_helps_nobody_after_a_restart_eith
     assert not grants_pre_vote(again, last=(9, 9))
 
 
-def test_a_founder_is_born_by_the_first_entry() -> None:
+def test_founder_is_initialized_by_first_entry() -> None:
     harness = EngineHarness()
     harness.connect("b", "c")
     assert votes(harness, term=1, last=(1, 0))
@@ -222,7 +223,7 @@ def test_a_founder_is_born_by_the_first_entry() -> None:
     assert harness.engine.initialized
 
 
-def test_a_founder_is_born_by_another_replicas_state() -> None:
+def test_founder_is_initialized_by_snapshot() -> None:
     harness = EngineHarness()
     harness.connect("b", "c")
     assert votes(harness, term=1, last=(1, 0))
@@ -234,7 +235,7 @@ def test_a_founder_is_born_by_another_replicas_state() -> None:
     assert again.engine.initialized
 
 
-def test_a_welcomed_replica_waits_before_it_votes() -> None:
+def test_admitted_replica_waits_before_voting() -> None:
     harness = EngineHarness()
     harness.connect("b", "c", initialized=True)
     harness.tick(("b", harness.append(START, (1, "x"), term=1)))
@@ -256,18 +257,18 @@ def test_a_welcomed_replica_waits_before_it_votes() -> None:
         (AckReminder(1, 2, None), False),
         (AckReminder(1, 3, 1), True),
         (AckReminder(1, 3, None), True),
-        (AckReminder(2, 2, 2), True),  # the entry that was replaced is back, and the term before
-        (AckReminder(0, 3, 0), False),  # a later leader may have taken it back
+        (AckReminder(2, 2, 2), True),  # the overwritten entry and the earlier term are back
+        (AckReminder(0, 3, 0), False),  # a later leader may have truncated it
     ],
 )
-def test_who_lacks_what_it_has_acknowledged_votes_no_more(reminder: AckReminder, is_lost: bool) -> None:
+def test_replica_that_lost_acknowledged_entry_stops_voting(reminder: AckReminder, is_lost: bool) -> None:
     harness = settled()
     harness.tick(("b", reminder))
     assert EngineHarness(store=harness.store.crashed()).engine.is_lost is is_lost
     assert votes(harness, term=3, forced=True) is not is_lost
 
 
-def test_a_leader_remembers_what_was_acknowledged_over_any_number_of_connections() -> None:
+def test_ack_reminder_survives_repeated_reconnects() -> None:
     harness = EngineHarness()
     harness.lead()
     harness.tick(propose=("not acknowledged",))

@@ -1,4 +1,4 @@
-"""An entry too large for one message: sent in parts, each of which is a heartbeat too, and gathered by the follower."""
+"""Entries too large for one message are sent in parts, which also serve as heartbeats, and are reassembled."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def append(prev: tuple[int, int], part: EntryPart, *, term: int = 1, echo: float
 
 
 def follower() -> EngineHarness:
-    """It follows b in term 1, whose first entry is durable."""
+    """Return a follower of b in term 1, with that term's first entry durable."""
     harness = EngineHarness()
     harness.connect("b", "c", initialized=True)
     harness.tick(("b", harness.append((1, 0), (1, ""), term=1)))
@@ -33,12 +33,12 @@ def follower() -> EngineHarness:
 
 
 def taken(harness: EngineHarness, *messages: AppendEntries, leader: str = "b") -> list[tuple[bool, int, int]]:
-    """What the follower answers in one tick."""
+    """Return the follower's responses in one tick."""
     harness.tick(*((leader, message) for message in messages))
     return [(answer.ok, answer.match_index, answer.part_end) for answer in harness.got(AppendResponse, leader)]
 
 
-def test_a_leader_sends_as_much_as_the_window_takes_and_goes_on_where_it_was() -> None:
+def test_parts_fill_window_and_resume() -> None:
     harness = EngineHarness(tuning=replace(TUNING, window_bytes=20))
     harness.lead()
     harness.tick(propose=(LARGE, "small"))
@@ -53,7 +53,7 @@ def test_a_leader_sends_as_much_as_the_window_takes_and_goes_on_where_it_was() -
     assert (small.prev_index, small.entries) == (3, [(1, payload("small"))])
 
 
-def test_a_follower_says_how_much_it_has_and_logs_the_entry_when_it_is_whole() -> None:
+def test_follower_reports_progress_and_appends_complete_entry() -> None:
     harness = follower()
     first, second, last = (append((2, 1), part) for part in parts_of(LARGE))
     assert taken(harness, first, second) == [(True, 2, 10), (True, 2, 20)]
@@ -62,7 +62,7 @@ def test_a_follower_says_how_much_it_has_and_logs_the_entry_when_it_is_whole() -
     assert harness.log() == [(1, ""), (1, LARGE)]
 
 
-def test_a_part_needs_no_tick_but_the_last() -> None:
+def test_only_last_part_needs_a_tick() -> None:
     harness = follower()
     *firsts, last = (append((2, 1), part) for part in parts_of(LARGE))
     assert [harness.engine.receive_now("b", message) for message in firsts] == [True, True]
@@ -70,7 +70,7 @@ def test_a_part_needs_no_tick_but_the_last() -> None:
     assert taken(harness, last) == [(True, 3, 0)]
 
 
-def test_an_entry_that_is_there_already_is_not_gathered_again() -> None:
+def test_parts_of_existing_entry_are_ignored() -> None:
     harness = follower()
     first, *_ = (append((1, 0), part) for part in parts_of(""))
     assert taken(harness, first) == [(True, 2, 0)]
@@ -85,14 +85,14 @@ def test_an_entry_that_is_there_already_is_not_gathered_again() -> None:
         ([1, 1, 2], [(True, 2, 10), (True, 2, 20), (True, 2, 20), (True, 3, 0)]),
     ],
 )
-def test_parts_are_put_together_in_order(then: list[int], expected: list[tuple[bool, int, int]]) -> None:
+def test_parts_are_assembled_in_order(then: list[int], expected: list[tuple[bool, int, int]]) -> None:
     harness = follower()
     messages = [append((2, 1), part) for part in parts_of(LARGE)]
     assert taken(harness, messages[0], *(messages[position] for position in then)) == expected
     assert harness.log() == [(1, ""), (1, LARGE)][: 1 + (expected[-1][1] == 3)]
 
 
-def test_parts_of_different_terms_are_never_put_together() -> None:
+def test_parts_of_different_terms_are_never_mixed() -> None:
     harness = follower()
     old, new = parts_of(LARGE), parts_of(LARGE.upper(), term=2)
     taken(harness, append((2, 1), old[0]), append((2, 1), old[1]))
@@ -102,7 +102,7 @@ def test_parts_of_different_terms_are_never_put_together() -> None:
     assert harness.log() == [(1, ""), (2, LARGE.upper())]
 
 
-def test_what_was_gathered_is_forgotten_with_the_connection() -> None:
+def test_parts_are_discarded_on_disconnect() -> None:
     harness = follower()
     messages = [append((2, 1), part) for part in parts_of(LARGE)]
     taken(harness, messages[0])
@@ -112,7 +112,7 @@ def test_what_was_gathered_is_forgotten_with_the_connection() -> None:
     assert taken(harness, *messages)[-1] == (True, 3, 0)
 
 
-def test_parts_that_were_forgotten_are_sent_again() -> None:
+def test_discarded_parts_are_resent() -> None:
     harness = EngineHarness(tuning=TUNING)
     harness.lead()
     harness.tick(propose=(LARGE,))
@@ -122,7 +122,7 @@ def test_parts_that_were_forgotten_are_sent_again() -> None:
     assert [message.part for message in harness.got(AppendEntries, "b")] == parts_of(LARGE)[:1]
 
 
-def test_a_large_entry_in_another_ones_place_replaces_it_when_it_is_whole() -> None:
+def test_large_entry_replaces_conflicting_entry_once_complete() -> None:
     harness = follower()
     harness.tick(("b", harness.append((2, 1), (1, "never committed"), term=1)))
     messages = [append((2, 1), part, term=2) for part in parts_of(LARGE, term=2)]

@@ -1,4 +1,4 @@
-"""Handing over, at one engine: to whom, how soon, and what whoever takes over knows."""
+"""Leadership transfer on one engine: the choice of target, the timing, and the target's state."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def leading() -> EngineHarness:
 
 
 def answer(harness: EngineHarness, *names: str, index: int | None = None) -> None:
-    """These hold the log up to `index`, or all of it."""
+    """Acknowledge the log up to `index`, or all of it, from the given followers."""
     last_index = harness.engine.last_index if index is None else index
     harness.tick(*((name, harness.ack(last_index)) for name in names))
 
@@ -26,7 +26,7 @@ def asked(harness: EngineHarness) -> list[str]:
     return [node for node, message in harness.sent if isinstance(message, TimeoutNow)]
 
 
-def test_whoever_has_everything_already_is_asked_without_waiting_for_anything_to_arrive() -> None:
+def test_handover_to_caught_up_follower_starts_immediately() -> None:
     harness = leading()
     answer(harness, *"bcde")
     assert harness.engine.next_wakeup() > harness.now_s
@@ -37,7 +37,7 @@ def test_whoever_has_everything_already_is_asked_without_waiting_for_anything_to
     assert harness.engine.next_wakeup() > harness.now_s
 
 
-def test_who_is_to_be_avoided_is_asked_only_if_nobody_else_has_everything() -> None:
+def test_handover_uses_last_choice_only_if_no_other_is_caught_up() -> None:
     harness = leading()
     harness.engine.last_choice = frozenset("de")
     answer(harness, *"bde")
@@ -51,12 +51,12 @@ def test_who_is_to_be_avoided_is_asked_only_if_nobody_else_has_everything() -> N
     assert asked(harness) == ["d"]
 
 
-def test_who_could_take_over_at_once_is_sound_and_keeps_up() -> None:
+def test_handover_candidates_are_healthy_and_caught_up() -> None:
     harness = leading()
     harness.engine.ineligible = frozenset("e")
     answer(harness, *"bcde")
     assert harness.engine.handover_candidates == dict.fromkeys("bcd", harness.engine.last_index)
-    for _ in range(3):  # d is silent, and c does not come up to where the log was long ago
+    for _ in range(3):  # d is silent, and c stays far behind
         harness.wait(0.4)
         harness.tick(propose=("y",))
         answer(harness, "b")
@@ -66,7 +66,7 @@ def test_who_could_take_over_at_once_is_sound_and_keeps_up() -> None:
     assert harness.engine.handover_candidates == {}
 
 
-def test_whoever_was_handed_over_to_knows_it() -> None:
+def test_handover_target_reports_that_it_was_one() -> None:
     harness = leading()
     assert not harness.engine.was_handover_target, "it was elected by itself"
     harness = EngineHarness("abc")
@@ -79,7 +79,7 @@ def test_whoever_was_handed_over_to_knows_it() -> None:
     assert harness.engine.was_handover_target
 
 
-def test_it_is_counted_why_a_leader_hands_over_and_one_that_is_under_way_is_not_begun_again() -> None:
+def test_handovers_are_counted_by_cause_and_not_restarted() -> None:
     harness = leading()
     harness.engine.transfer(cause="no_room")
     harness.engine.transfer(cause="damage")

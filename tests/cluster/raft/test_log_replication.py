@@ -1,4 +1,4 @@
-"""What a follower takes in, what a leader counts, and what neither may ever do."""
+"""Log replication on one engine: appending, committing, compacting and confirming leadership."""
 
 from __future__ import annotations
 
@@ -27,27 +27,27 @@ def follower_with(*entries: tuple[int, str], term: int = 1, commit: int = 1) -> 
 # --- following --------------------------------------------------------------------------------------------------------
 
 
-def test_a_smaller_batch_sent_again_shrinks_nothing() -> None:
+def test_resent_smaller_batch_truncates_nothing() -> None:
     harness = follower_with((1, "x"), (1, "y"), (1, "z"))
     harness.tick(("b", harness.append(START, (1, "x"), term=1)))
     assert harness.log() == [(1, "x"), (1, "y"), (1, "z")]
     assert harness.got(AppendResponse)[0].match_index == 2, "and no more is claimed than this message has shown"
 
 
-def test_the_first_other_entry_is_replaced_with_all_that_follow_it() -> None:
+def test_conflicting_entry_is_truncated_with_its_successors() -> None:
     harness = follower_with((1, "x"), (1, "y"), (1, "z"))
     harness.tick(("c", harness.append(START, (1, "x"), (2, "other"), term=2)))
     assert harness.log() == [(1, "x"), (2, "other")]
 
 
-def test_only_entries_that_the_message_has_shown_to_be_the_same_are_committed() -> None:
+def test_follower_commits_only_verified_entries() -> None:
     harness = follower_with((1, "x"), (1, "mine"), (1, "mine too"))
     harness.tick(("c", harness.append((2, 1), term=2, commit=4)))
     assert harness.engine.commit_index == 2
     assert harness.applied == [(2, 1, "x")]
 
 
-def test_a_committed_entry_is_never_replaced() -> None:
+def test_committed_entry_is_never_replaced() -> None:
     harness = follower_with((1, "x"), (1, "y"), commit=3)
     assert harness.engine.commit_index == 3
     with pytest.raises(ConflictError, match="entry 3 is committed"):
@@ -56,7 +56,7 @@ def test_a_committed_entry_is_never_replaced() -> None:
 
 
 @pytest.mark.parametrize("prev", [(9, 1), (4, 2)], ids=["beyond the end", "of another term"])
-def test_a_refusal_names_the_place_where_the_logs_surely_agree(prev: tuple[int, int]) -> None:
+def test_rejection_reports_index_where_logs_match(prev: tuple[int, int]) -> None:
     harness = follower_with((1, "x"), (1, "y"), (1, "z"), commit=2)
     harness.tick(("c", harness.append(prev, (2, "new"), term=2)))
     (answer,) = harness.got(AppendResponse, "c")
@@ -64,7 +64,7 @@ def test_a_refusal_names_the_place_where_the_logs_surely_agree(prev: tuple[int, 
     assert len(harness.log()) == 3
 
 
-def test_a_leader_of_an_older_term_learns_the_term_and_changes_nothing() -> None:
+def test_stale_leader_learns_term_and_changes_nothing() -> None:
     harness = follower_with((3, "x"), term=3)
     harness.tick(("c", harness.append(START, (2, "old"), term=2)))
     (answer,) = harness.got(AppendResponse, "c")
@@ -73,7 +73,7 @@ def test_a_leader_of_an_older_term_learns_the_term_and_changes_nothing() -> None
     assert harness.engine.leader == "b"
 
 
-def test_what_was_applied_before_a_restart_is_not_applied_again() -> None:
+def test_applied_entries_are_not_reapplied_after_restart() -> None:
     harness = follower_with((1, "x"), (1, "y"), (1, "z"), commit=3)
     assert [text for _, _, text in harness.applied] == ["x", "y"]
     again = EngineHarness(store=harness.store.crashed())
@@ -83,7 +83,7 @@ def test_what_was_applied_before_a_restart_is_not_applied_again() -> None:
     assert again.applied == [(4, 1, "z")]
 
 
-def test_a_long_journal_is_applied_in_portions() -> None:
+def test_long_backlog_is_applied_in_batches() -> None:
     harness = EngineHarness(tuning=Tuning(apply_entries=2))
     harness.connect("b", "c")
     harness.tick(("b", harness.append(START, *((1, str(n)) for n in range(5)), term=1, commit=6)))
@@ -94,7 +94,7 @@ def test_a_long_journal_is_applied_in_portions() -> None:
     assert portions == [2, 4, 5]
 
 
-def test_the_log_goes_only_up_to_what_is_saved(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_compaction_stops_at_checkpoint(monkeypatch: pytest.MonkeyPatch) -> None:
     harness = EngineHarness(tuning=SHORT)
     harness.connect("b", "c")
     monkeypatch.setattr(harness.store, "_is_checkpoint_due", lambda: False)
@@ -108,7 +108,7 @@ def test_the_log_goes_only_up_to_what_is_saved(monkeypatch: pytest.MonkeyPatch) 
     assert harness.store.first_index == 5
 
 
-def test_a_single_replica_keeps_no_journal_for_others() -> None:
+def test_single_replica_retains_no_log() -> None:
     harness = EngineHarness("a")
     harness.wait(2.0)
     harness.tick()
@@ -118,7 +118,7 @@ def test_a_single_replica_keeps_no_journal_for_others() -> None:
     assert harness.store.first_index == harness.engine.last_index + 1 == 11
 
 
-def test_the_log_of_the_last_seconds_is_kept_for_members_that_are_away() -> None:
+def test_compaction_retains_recent_entries_for_disconnected_members() -> None:
     harness = EngineHarness(tuning=Tuning(log_retention_s=10.0, cache_bytes=500))
     harness.lead()
     for number in range(100):
@@ -133,7 +133,7 @@ def test_the_log_of_the_last_seconds_is_kept_for_members_that_are_away() -> None
     assert harness.store.first_index == last_index, "only who is there still needs it"
 
 
-def test_what_is_in_memory_is_kept_however_old_it_is() -> None:
+def test_compaction_retains_cached_entries() -> None:
     harness = EngineHarness(tuning=Tuning(log_retention_s=1.0, cache_bytes=1000))
     harness.lead()
     for number in range(100):
@@ -145,7 +145,7 @@ def test_what_is_in_memory_is_kept_however_old_it_is() -> None:
     assert harness.store.first_index == harness.engine.last_index - 9
 
 
-def test_the_log_is_kept_for_whoever_is_there() -> None:
+def test_compaction_retains_entries_for_connected_followers() -> None:
     harness = EngineHarness(tuning=SHORT)
     harness.lead()
     for number in range(100):
@@ -162,7 +162,7 @@ def test_the_log_is_kept_for_whoever_is_there() -> None:
     assert harness.store.first_index == 21, "where it stands now is not known yet"
 
 
-def test_a_follower_that_is_told_who_has_what_it_lacks_goes_on_when_it_has_that() -> None:
+def test_replication_resumes_after_snapshot() -> None:
     harness = EngineHarness(tuning=SHORT)
     harness.lead()
     harness.disconnect("c")
@@ -188,7 +188,7 @@ def test_a_follower_that_is_told_who_has_what_it_lacks_goes_on_when_it_has_that(
     assert harness.engine.snapshot_percent("c") is None
 
 
-def test_what_apply_raises_is_fatal() -> None:
+def test_apply_error_is_fatal() -> None:
     harness = follower_with((1, "x"))
 
     def fail(index: int, term: int, data: bytes) -> None:
@@ -199,7 +199,7 @@ def test_what_apply_raises_is_fatal() -> None:
         harness.tick(("b", harness.append((2, 1), term=1, commit=2)))
 
 
-def test_a_stranger_is_not_heard() -> None:
+def test_message_from_unknown_peer_is_ignored() -> None:
     harness = EngineHarness()
     harness.tick(("mallory", harness.append(START, (9, "mine"), term=9)))
     assert harness.log() == []
@@ -209,7 +209,7 @@ def test_a_stranger_is_not_heard() -> None:
 # --- leading ----------------------------------------------------------------------------------------------------------
 
 
-def test_an_entry_counts_for_its_leader_only_when_it_is_durable() -> None:
+def test_leader_counts_own_entry_only_when_durable() -> None:
     harness = EngineHarness()
     harness.lead()
     harness.tick(propose=("x",), sync=False)
@@ -221,7 +221,7 @@ def test_an_entry_counts_for_its_leader_only_when_it_is_durable() -> None:
     assert harness.applied == [(3, 1, "x")]
 
 
-def test_a_cluster_of_one_needs_nobody_but_its_disk() -> None:
+def test_single_node_commits_once_durable() -> None:
     harness = EngineHarness("a")
     harness.wait(0.06)
     harness.tick(sync=False)
@@ -235,7 +235,7 @@ def test_a_cluster_of_one_needs_nobody_but_its_disk() -> None:
     assert harness.engine.initialized
 
 
-def test_an_answer_of_another_term_counts_for_nothing() -> None:
+def test_response_from_other_term_is_ignored() -> None:
     harness = EngineHarness()
     harness.lead()
     harness.tick(propose=("x",))
@@ -243,7 +243,7 @@ def test_an_answer_of_another_term_counts_for_nothing() -> None:
     assert harness.engine.commit_index == 2
 
 
-def test_a_leader_that_hears_of_a_higher_term_follows() -> None:
+def test_leader_steps_down_on_higher_term() -> None:
     harness = EngineHarness()
     harness.lead()
     harness.tick(("b", harness.ack(0, term=5)))
@@ -252,7 +252,7 @@ def test_a_leader_that_hears_of_a_higher_term_follows() -> None:
         harness.engine.propose(b"\0")
 
 
-def test_who_contradicts_what_is_certain_is_left_and_ends_nobody() -> None:
+def test_conflicting_peer_is_ignored_without_crashing() -> None:
     told: list[tuple[str, str]] = []
     harness = EngineHarness(contradicted=lambda *words: told.append(words))
     harness.lead()
@@ -269,7 +269,7 @@ def test_who_contradicts_what_is_certain_is_left_and_ends_nobody() -> None:
     assert harness.engine.commit_index == 3, "it goes on with the others"
 
 
-def test_what_another_leader_does_not_know_makes_way_for_what_it_has() -> None:
+def test_new_leader_overwrites_uncommitted_entries() -> None:
     harness = EngineHarness()
     harness.lead()
     harness.tick(propose=("x", "y"))
@@ -277,7 +277,7 @@ def test_what_another_leader_does_not_know_makes_way_for_what_it_has() -> None:
     assert harness.log() == [(1, ""), (2, "z")]
 
 
-def test_a_follower_is_sent_bounded_batches_in_a_bounded_window() -> None:
+def test_replication_respects_batch_and_window_limits() -> None:
     harness = EngineHarness(tuning=Tuning(batch_bytes=20, batch_entries=3, window_messages=2, window_bytes=1000))
     harness.lead()
     harness.tick(propose=("1", "2", "3", "4", "five is larger than any message", "6", "7"))
@@ -291,7 +291,7 @@ def test_a_follower_is_sent_bounded_batches_in_a_bounded_window() -> None:
     assert batches == [["6", "7"]]
 
 
-def test_a_follower_that_comes_back_is_asked_before_it_is_sent_more() -> None:
+def test_reconnected_follower_is_probed_first() -> None:
     harness = EngineHarness(tuning=Tuning(batch_entries=1))
     harness.lead()
     harness.tick(propose=("x", "y"))
@@ -309,15 +309,15 @@ def test_a_follower_that_comes_back_is_asked_before_it_is_sent_more() -> None:
     ("probing", "match", "next_index", "refusal", "expected"),
     [
         (True, 0, 10, (9, 3), 3),
-        (True, 0, 10, (8, 3), 10),  # an older question's
-        (True, 9, 10, (9, 3), 10),  # it has said that it has 9
+        (True, 0, 10, (8, 3), 10),  # rejects an earlier probe
+        (True, 9, 10, (9, 3), 10),  # the follower has acknowledged 9
         (False, 5, 10, (7, 6), 6),
-        (False, 5, 10, (4, 3), 10),  # it has said that it has 4
-        (False, 5, 10, (12, 3), 10),  # never asked
+        (False, 5, 10, (4, 3), 10),  # the follower has acknowledged 4
+        (False, 5, 10, (12, 3), 10),  # never sent
         (True, 0, 10, (9, 30), 9),  # always back, never forward
     ],
 )
-def test_old_refusals_change_nothing(
+def test_stale_rejections_are_ignored(
     probing: bool, match: int, next_index: int, refusal: tuple[int, int], expected: int
 ) -> None:
     follower = Progress(next_index, match_index=match, probing=probing)
@@ -328,7 +328,7 @@ def test_old_refusals_change_nothing(
 # --- queries ----------------------------------------------------------------------------------------------------------
 
 
-def test_leadership_is_confirmed_by_the_answers_of_a_majority() -> None:
+def test_leadership_is_confirmed_by_majority() -> None:
     harness = EngineHarness("abcde")
     harness.lead()
     asked_s = harness.now_s
@@ -341,7 +341,7 @@ def test_leadership_is_confirmed_by_the_answers_of_a_majority() -> None:
     assert harness.engine.confirmed_since() == -inf
 
 
-def test_nothing_is_confirmed_before_the_first_entry_of_the_term_is_applied() -> None:
+def test_leadership_is_not_confirmed_before_first_entry_of_term_is_applied() -> None:
     harness = EngineHarness(tuning=Tuning(apply_entries=1))
     harness.connect("b", "c")
     harness.tick(("b", harness.append(START, (1, "x"), (1, "y"), term=1)))
@@ -357,7 +357,7 @@ def test_nothing_is_confirmed_before_the_first_entry_of_the_term_is_applied() ->
     assert harness.engine.confirmed_since() == harness.now_s
 
 
-def test_a_query_has_a_heartbeat_sent_at_once() -> None:
+def test_leadership_confirmation_sends_heartbeat_immediately() -> None:
     harness = EngineHarness()
     harness.lead()
     harness.tick()

@@ -1,4 +1,4 @@
-"""Members come and go: when a change is in force, who counts meanwhile, and what is refused."""
+"""Membership changes: when they take effect, which members count meanwhile, and which changes are refused."""
 
 from __future__ import annotations
 
@@ -42,14 +42,14 @@ def change(harness: EngineHarness, membership: Membership) -> int:
 
 
 def committed(harness: EngineHarness, membership: Membership) -> None:
-    """A change, acknowledged by b and c."""
+    """Make a change, and have b and c acknowledge it."""
     index = change(harness, membership)
     harness.tick(("b", harness.ack(index)), ("c", harness.ack(index)))
     assert harness.engine.commit_index == index
 
 
 def following(*memberships: Membership, commit: int = 1) -> EngineHarness:
-    """Replica a after b has sent it these memberships, each in an entry of term 1."""
+    """Return replica a after b has sent it these memberships, each in an entry of term 1."""
     harness = EngineHarness("abc")
     harness.connect("b", "c")
     entries = [(1, encode_membership(membership)) for membership in memberships]
@@ -60,10 +60,10 @@ def following(*memberships: Membership, commit: int = 1) -> EngineHarness:
     return harness
 
 
-# --- when a change is in force ----------------------------------------------------------------------------------------
+# --- when a change takes effect ---------------------------------------------------------------------------------------
 
 
-def test_a_change_is_in_force_when_it_is_appended_also_for_its_own_commit() -> None:
+def test_change_takes_effect_on_append_including_its_own_commit() -> None:
     harness = leading()
     committed(harness, WITH_D)
     harness.connect("d")
@@ -75,7 +75,7 @@ def test_a_change_is_in_force_when_it_is_appended_also_for_its_own_commit() -> N
     assert harness.engine.commit_index == index
 
 
-def test_reads_need_a_majority_of_the_voters_that_are_in_force() -> None:
+def test_reads_need_majority_of_current_voters() -> None:
     harness = leading()
     committed(harness, WITH_D)
     harness.connect("d")
@@ -87,7 +87,7 @@ def test_reads_need_a_majority_of_the_voters_that_are_in_force() -> None:
     assert harness.engine.confirmed_since() == before_s, "a and b are two of four"
 
 
-def test_who_has_lost_its_memory_confirms_nothing_any_more() -> None:
+def test_untrusted_follower_does_not_confirm_leadership() -> None:
     harness = leading()
     before_s = harness.now_s
     harness.wait(0.05)
@@ -96,7 +96,7 @@ def test_who_has_lost_its_memory_confirms_nothing_any_more() -> None:
     assert harness.engine.confirmed_since() == before_s
 
 
-def test_a_follower_takes_it_over_when_it_is_appended_and_back_when_it_is_truncated() -> None:
+def test_follower_adopts_membership_on_append_and_reverts_on_truncation() -> None:
     harness = following(WITH_D, FOUR, commit=2)
     assert harness.engine.membership == FOUR
     harness.tick(("c", AppendEntries(2, 2, 1, [(2, payload("other"))], 2, 0, 0.0)))
@@ -105,14 +105,14 @@ def test_a_follower_takes_it_over_when_it_is_appended_and_back_when_it_is_trunca
 
 
 @pytest.mark.parametrize("commit", [1, 2, 3], ids=["nothing applied", "one applied", "all applied"])
-def test_it_survives_a_restart(commit: int) -> None:
+def test_membership_survives_restart(commit: int) -> None:
     harness = following(WITH_D, FOUR, commit=commit)
     again = EngineHarness("abc", store=harness.store.crashed())
     assert again.engine.membership == FOUR
     assert again.engine.memberships.applied == (None, WITH_D, FOUR)[commit - 1]
 
 
-def test_it_outlives_the_entry_that_made_it() -> None:
+def test_membership_survives_compaction() -> None:
     harness = EngineHarness("abc", tuning=Tuning(log_retention_s=0.0, cache_bytes=0))
     harness.connect("b", "c")
     entries = [(1, encode_membership(WITH_D)), (1, payload("x")), (1, payload("y"))]
@@ -122,14 +122,14 @@ def test_it_outlives_the_entry_that_made_it() -> None:
     assert EngineHarness("abc", store=harness.store.crashed()).engine.membership == WITH_D
 
 
-def test_it_travels_with_the_state() -> None:
+def test_membership_is_included_in_snapshot() -> None:
     source = following(WITH_D, FOUR, commit=3)
     copy, store = source.store.start_snapshot(), EngineHarness("abcd").store
     install(store, snapshot_chunks(copy), copy.applied)
     assert EngineHarness("abcd", store=store.crashed()).engine.membership == FOUR
 
 
-def test_a_store_that_never_saw_a_change_has_the_configured_members() -> None:
+def test_initial_membership_is_the_configured_one() -> None:
     old = EngineHarness("abc")
     old.connect("b", "c")
     old.tick(("b", old.append((1, 0), (1, "x"), term=1, commit=2)))
@@ -141,20 +141,20 @@ def test_a_store_that_never_saw_a_change_has_the_configured_members() -> None:
 # --- one at a time ----------------------------------------------------------------------------------------------------
 
 
-def test_no_change_before_an_entry_of_the_term_is_committed() -> None:
+def test_change_waits_for_committed_entry_of_term() -> None:
     harness = EngineHarness("abc")
     harness.connect("b", "c")
     harness.wait(2.0)
     harness.tick()
-    question = harness.got(PreVote)[0]
-    harness.tick(*((n, PreVoteResponse(0, question.round, True)) for n in "bc"))
+    request = harness.got(PreVote)[0]
+    harness.tick(*((n, PreVoteResponse(0, request.round, True)) for n in "bc"))
     harness.tick(("b", Vote(1)))
     assert harness.engine.is_leader
     with pytest.raises(ChangeRefusedError, match="in progress"):
         change(harness, WITH_D)
 
 
-def test_no_change_while_another_is_not_committed() -> None:
+def test_change_waits_for_previous_change() -> None:
     harness = leading()
     change(harness, WITH_D)
     with pytest.raises(ChangeRefusedError, match="in progress"):
@@ -165,7 +165,7 @@ def test_no_change_while_another_is_not_committed() -> None:
     assert harness.engine.membership.removed == ("c",)
 
 
-def test_only_a_leader_changes_anything() -> None:
+def test_change_requires_leader() -> None:
     with pytest.raises(NotLeaderError):
         change(following(), WITH_D)
 
@@ -175,7 +175,7 @@ def test_only_a_leader_changes_anything() -> None:
     [Membership("", {"a": ""}), Membership("", {"a": "", "b": "", "c": "", "d": "", "e": ""}), THREE.without("a")],
     ids=["two fewer", "two more", "without the leader itself"],
 )
-def test_a_step_that_is_none_is_a_bug(membership: Membership) -> None:
+def test_invalid_change_breaks_invariant(membership: Membership) -> None:
     with pytest.raises(BrokenInvariantError, match="more than one step"):
         change(leading(), membership)
 
@@ -183,7 +183,7 @@ def test_a_step_that_is_none_is_a_bug(membership: Membership) -> None:
 # --- learners ---------------------------------------------------------------------------------------------------------
 
 
-def test_a_learner_counts_for_nothing() -> None:
+def test_learner_does_not_count_towards_quorum() -> None:
     harness = leading()
     committed(harness, WITH_D)
     harness.connect("d")
@@ -200,7 +200,7 @@ def test_a_learner_counts_for_nothing() -> None:
     assert not harness.engine.is_leader, "nor does it keep the leader in office"
 
 
-def test_a_learner_becomes_a_voter_when_it_holds_everything_and_its_word_counts() -> None:
+def test_learner_is_promoted_when_caught_up_and_trusted() -> None:
     harness = leading()
     committed(harness, WITH_D)
     harness.connect("d")
@@ -213,7 +213,7 @@ def test_a_learner_becomes_a_voter_when_it_holds_everything_and_its_word_counts(
     assert harness.engine.membership == FOUR
 
 
-def test_a_learner_is_level_when_it_keeps_up_though_never_quite_there() -> None:
+def test_learner_with_small_constant_lag_is_caught_up() -> None:
     harness = leading()
     committed(harness, WITH_D)
     harness.connect("d")
@@ -232,7 +232,7 @@ def test_a_learner_is_level_when_it_keeps_up_though_never_quite_there() -> None:
     assert harness.engine.membership == FOUR
 
 
-def test_a_learner_does_not_campaign_but_votes() -> None:
+def test_learner_votes_but_does_not_campaign() -> None:
     learner = EngineHarness("abc")
     learner.connect("b", "c", "d", initialized=True)
     as_learner = Membership("", {"b": "", "c": "", "d": ""}, {"a": ""})
@@ -251,16 +251,16 @@ def test_a_learner_does_not_campaign_but_votes() -> None:
     assert learner.got(RequestVote) == [], "nor when it is asked to"
 
 
-def test_only_voters_elect() -> None:
+def test_only_votes_of_voters_count() -> None:
     harness = following(WITH_D, commit=2)
     harness.connect("d", initialized=True)
     harness.wait(2.0)
     harness.tick()
     assert harness.got(PreVote, "d") == []
-    (question, *_) = harness.got(PreVote)
-    harness.tick(("d", PreVoteResponse(1, question.round, True)))
+    (request, *_) = harness.got(PreVote)
+    harness.tick(("d", PreVoteResponse(1, request.round, True)))
     assert harness.got(RequestVote) == []
-    harness.tick(("b", PreVoteResponse(1, question.round, True)))
+    harness.tick(("b", PreVoteResponse(1, request.round, True)))
     assert sorted(node for node, m in harness.sent if isinstance(m, RequestVote)) == ["b", "c"]
     harness.tick(("d", Vote(2)))
     assert not harness.engine.is_leader
@@ -268,7 +268,7 @@ def test_only_voters_elect() -> None:
     assert harness.engine.is_leader
 
 
-def test_nobody_hands_over_to_a_learner() -> None:
+def test_handover_skips_learners() -> None:
     harness = leading()
     committed(harness, WITH_D)
     harness.connect("d")
@@ -282,7 +282,7 @@ def test_nobody_hands_over_to_a_learner() -> None:
 # --- removal ----------------------------------------------------------------------------------------------------------
 
 
-def test_a_removed_voter_is_sent_nothing_and_counts_for_nothing() -> None:
+def test_removed_voter_gets_no_messages_and_does_not_count() -> None:
     harness = leading()
     index = change(harness, THREE.without("c"))
     assert {node for node, m in harness.sent if isinstance(m, AppendEntries) and m.entries} == {"b"}
@@ -294,7 +294,7 @@ def test_a_removed_voter_is_sent_nothing_and_counts_for_nothing() -> None:
     assert harness.engine.commit_index == index
 
 
-def test_what_two_of_four_held_is_committed_when_they_are_two_of_three() -> None:
+def test_removal_commits_entries_held_by_new_majority() -> None:
     harness = leading()
     committed(harness, WITH_D)
     harness.connect("d")
@@ -307,7 +307,7 @@ def test_what_two_of_four_held_is_committed_when_they_are_two_of_three() -> None
 
 
 @pytest.mark.parametrize("trouble", ["gone", "silent", "wiped"])
-def test_nobody_is_removed_when_those_who_are_left_would_be_no_majority(trouble: str) -> None:
+def test_removal_is_refused_without_remaining_majority(trouble: str) -> None:
     harness = leading()
     if trouble == "gone":
         harness.engine.disconnected("b")
@@ -323,24 +323,24 @@ def test_nobody_is_removed_when_those_who_are_left_would_be_no_majority(trouble:
     assert harness.engine.membership.voters.keys() == {"a", "c"}
 
 
-class Manual(LeaderRole):
-    """Makes voters only when the story says so."""
+class ManualPromotion(LeaderRole):
+    """Never promotes learners automatically."""
 
     def promote_learner(self) -> None:
         pass
 
 
-class Hasty(Manual):
+class ChangesEarly(ManualPromotion):
     """Changes the membership before an entry of its term is committed."""
 
     may_change = LeaderRole.may_propose
 
 
 def two_leaders_change_the_membership(engine_class: Callable[..., Engine]) -> World:
-    """The fault of single-server changes that was found in 2015.
+    """Reproduce the bug in single-server membership changes that was found in 2015.
 
-    In a cluster of a, b, c and d, leader a makes a voter of e, of which only e hears. The next leader, whose first
-    entry reaches only one other, makes a voter of f. Their majorities of five, {a, d, e} and {b, c, f}, share nobody.
+    In a cluster of a, b, c and d, leader a promotes e, and only e receives that entry. The next leader, whose first
+    entry reaches only one follower, promotes f. Their majorities of five, {a, d, e} and {b, c, f}, do not overlap.
     """
 
     def engine(name: str, members: object, *args: Any, **kwargs: Any) -> Engine:
@@ -391,17 +391,17 @@ def two_leaders_change_the_membership(engine_class: Callable[..., Engine]) -> Wo
     return world
 
 
-def test_a_leader_commits_an_entry_of_its_term_before_it_changes_the_membership() -> None:
+def test_change_before_commit_in_term_would_be_unsafe() -> None:
     with pytest.raises(ChangeRefusedError, match="in progress"):
-        two_leaders_change_the_membership(engine_with(Manual))
+        two_leaders_change_the_membership(engine_with(ManualPromotion))
     with pytest.raises(Violation):
-        two_leaders_change_the_membership(engine_with(Hasty))
+        two_leaders_change_the_membership(engine_with(ChangesEarly))
 
 
-# --- who knows less or more -------------------------------------------------------------------------------------------
+# --- replicas with an outdated membership or lost data ----------------------------------------------------------------
 
 
-def test_a_replica_votes_for_and_follows_one_that_its_journal_does_not_know() -> None:
+def test_replica_votes_for_and_follows_unknown_member() -> None:
     harness = following(WITH_D, commit=2)
     harness.connect("x", initialized=True)
     harness.engine.disconnected("b")
@@ -413,19 +413,19 @@ def test_a_replica_votes_for_and_follows_one_that_its_journal_does_not_know() ->
     assert harness.applied == [(3, 5, "new")]
 
 
-def test_a_vote_that_comes_after_the_candidacy_elects_nobody() -> None:
+def test_vote_after_candidacy_expired_is_ignored() -> None:
     harness = following(WITH_D, commit=2)
     harness.wait(2.0)
     harness.tick()
-    (question, *_) = harness.got(PreVote)
-    harness.tick(("b", PreVoteResponse(1, question.round, True)))
+    (request, *_) = harness.got(PreVote)
+    harness.tick(("b", PreVoteResponse(1, request.round, True)))
     assert harness.got(RequestVote)
     harness.wait(TUNING.candidacy_s)
     harness.tick(("b", Vote(2)))
     assert not harness.engine.is_leader, "b may have been wiped and welcomed meanwhile, and vote again"
 
 
-def test_a_welcome_waits_until_earlier_candidacies_are_over() -> None:
+def test_admission_waits_for_earlier_candidacies() -> None:
     harness = leading()
     harness.tick(("c", harness.ack(2, trusted=False)))
     harness.wait(TUNING.candidacy_s - 0.01)
@@ -436,7 +436,7 @@ def test_a_welcome_waits_until_earlier_candidacies_are_over() -> None:
     assert harness.got(Admit, "c"), "b has answered a message sent after they were"
 
 
-def test_a_welcomed_replica_votes_in_no_term_in_which_it_may_have_voted() -> None:
+def test_admitted_replica_does_not_vote_twice_in_a_term() -> None:
     harness = EngineHarness()
     harness.connect("b", "c", initialized=True)
     harness.tick(("b", harness.append((1, 0), (1, "x"), term=1)))
@@ -465,14 +465,14 @@ def test_a_welcomed_replica_votes_in_no_term_in_which_it_may_have_voted() -> Non
         (lambda m: Membership("", {str(n): str(n) for n in range(8)}).with_learner("x", "X"), "too_many_members"),
     ],
 )
-def test_what_cannot_be_is_refused(attempt: object, code: str) -> None:
+def test_invalid_changes_are_refused(attempt: object, code: str) -> None:
     membership = Membership("", {"a": "A", "b": "B"}, {"d": "D"}, ("old",))
     with pytest.raises(ChangeRefusedError) as refused:
         attempt(membership)  # type: ignore[operator]
     assert refused.value.code == code
 
 
-def test_the_same_again_changes_nothing() -> None:
+def test_changes_are_idempotent() -> None:
     membership = Membership("", {"a": "A", "b": "B"}, {"d": "D"}, ("old",))
     assert membership.with_learner("d", "D") == membership
     assert membership.with_learner("b", "B") == membership

@@ -1,7 +1,7 @@
-"""Seeded histories in which members come and go while replicas crash, are cut off, and lose their disks.
+"""Seeded histories of membership changes while replicas crash, are partitioned, and lose their disks.
 
-The world checks every step (one leader per term, committed entries never change, …). At the end the members that are
-left must serve, be level, and have everything that was acknowledged; those that were removed disturb nobody.
+Raft's invariants are checked at every step. At the end the remaining members must serve, be caught up, and hold all
+acknowledged entries. Removed members must not disrupt them.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from trimaran.cluster.raft.leader import LeaderRole, NotLeaderError
 from trimaran.cluster.raft.membership import ChangeRefusedError
 
 FOUNDERS, JOINERS = "abc", "defghijk"
-TROUBLE_S, PEACE_S = 10.0, 60.0
+FAULTS_S, RECOVERY_S = 10.0, 60.0
 
 
 class MembershipChaos:
@@ -47,23 +47,23 @@ class MembershipChaos:
         world.at(0.0, self._client)
         world.at(1.0, self._change)
         world.at(1.0, self._trouble)
-        world.run(TROUBLE_S)
+        world.run(FAULTS_S)
         self.peaceful = True
         world.heal()
         for node in world.nodes.values():
             node.doomed = False
         world.start(*self._members(), *FOUNDERS)
-        world.run_until(self._is_level, PEACE_S)
-        world.run_until(self._is_served, PEACE_S)
+        world.run_until(self._is_caught_up, RECOVERY_S)
+        world.run_until(self._is_served, RECOVERY_S)
         assert world.leader is not None
         term = world.engine(world.leader.name).current_term
         world.run(5.0)
-        world.run_until(self._is_level, PEACE_S)
+        world.run_until(self._is_caught_up, RECOVERY_S)
         self._check(term)
         return self
 
     def _is_served(self) -> bool:
-        """A proposal made in peace was acknowledged, at last."""
+        """Return whether a proposal made after the faults ended has been acknowledged."""
         leader = self.world.leader
         if leader is not None and self.world.now_s >= self.ask_again_s:
             self.label += 1
@@ -72,11 +72,11 @@ class MembershipChaos:
         return any(label in self.world.acknowledged for label in self.asked)
 
     def _members(self) -> set[str]:
-        """All who belong to it, as the one who knows most has it."""
+        """Return the members according to the replica with the highest commit index."""
         up = [node.engine for node in self.world.nodes.values() if node.engine is not None]
         return set(max(up, key=lambda engine: engine.commit_index).membership.members)
 
-    def _is_level(self) -> bool:
+    def _is_caught_up(self) -> bool:
         members = self._members()
         self.world.start(*members)
         engines = [self.world.nodes[name].engine for name in sorted(members)]
@@ -129,7 +129,7 @@ class MembershipChaos:
         world.at(rng.uniform(0.05, 0.6), self._change)
 
     def _attempt(self, engine: Engine, *, add: str = "", remove: str = "") -> None:
-        """What a leader does when it is asked for a change."""
+        """Attempt a membership change as a leader would."""
         try:
             if remove == engine.name:
                 engine.transfer()
@@ -141,7 +141,7 @@ class MembershipChaos:
             else:
                 engine.change_membership(engine.membership.without(remove))
                 self.changes += 1
-                # Somebody switches it off, now or later; until then it asks for votes.
+                # The operator stops it at a random time. Until then it keeps requesting votes.
                 self.world.at(self.rng.uniform(0.0, 10.0), lambda: self._switch_off(remove))
         except (ChangeRefusedError, NotLeaderError):
             pass
@@ -182,7 +182,7 @@ class MembershipChaos:
             self.world.leader.notices.append(lambda engine: engine.transfer())
 
     def _wipe(self, a: str, b: str) -> None:
-        """A disk is lost: one at a time, and only while everyone else has its own."""
+        """Wipe one disk, but only while every other member still has its data."""
 
         def remembers(node: Node) -> bool:
             return node.store.crashed().meta("born") is not None
@@ -204,8 +204,8 @@ def failure_of(seed: int, engine_class: Callable[..., Engine] = Engine) -> str |
     return None
 
 
-class Blind(LeaderRole):
-    """Takes a learner for a voter as soon as it is connected."""
+class PromotesEarly(LeaderRole):
+    """Promotes a learner as soon as it responds."""
 
     def on_append_response(self, peer: Any, message: Any) -> None:
         super().on_append_response(peer, message)
@@ -214,9 +214,9 @@ class Blind(LeaderRole):
 
 
 @pytest.mark.parametrize("first", range(0, 8, 4))
-def test_nothing_is_lost_while_members_come_and_go(first: int) -> None:
+def test_membership_changes_under_faults_lose_nothing(first: int) -> None:
     assert [failure for seed in range(first, first + 4) if (failure := failure_of(seed))] == []
 
 
-def test_a_learner_that_votes_too_soon_is_noticed() -> None:
-    assert any(failure_of(seed, engine_with(Blind)) for seed in range(10))
+def test_premature_learner_promotion_is_detected() -> None:
+    assert any(failure_of(seed, engine_with(PromotesEarly)) for seed in range(10))

@@ -1,4 +1,4 @@
-"""The replicas' messages: what may leave early, and that nothing but messages is ever decoded."""
+"""Raft messages: encoding, rejection of invalid bytes, and which ones may be sent before the commit."""
 
 from __future__ import annotations
 
@@ -56,11 +56,11 @@ HELD = [
 
 
 @pytest.mark.parametrize("message", URGENT + HELD, ids=lambda message: type(message).__name__)
-def test_every_message_survives_the_wire(message: AppendEntries) -> None:
+def test_messages_round_trip(message: AppendEntries) -> None:
     assert decode_message(encode_message(message)) == message
 
 
-def test_promises_are_held_back_and_nothing_else() -> None:
+def test_only_messages_that_depend_on_commit_are_held_back() -> None:
     assert [type(message).__name__ for message in URGENT + HELD if not message.urgent] == [
         "AppendResponse",
         "RequestVote",
@@ -72,6 +72,6 @@ def test_promises_are_held_back_and_nothing_else() -> None:
 @pytest.mark.parametrize(
     "data", [b"", b"\x80", b"\x91\x63", encode_message(URGENT[0])[:-1], b"cos\nsystem\n(S'id'\ntR."]
 )
-def test_other_bytes_are_refused(data: bytes) -> None:
+def test_invalid_bytes_are_rejected(data: bytes) -> None:
     with pytest.raises(msgspec.DecodeError):
         decode_message(data)

@@ -1,4 +1,4 @@
-"""How the engine stands on PySyncObj: the version it was made for, and nothing of it left running."""
+"""The PySyncObj adapter (pinned version, no threads or files), and the journal underneath it."""
 
 from __future__ import annotations
 
@@ -31,19 +31,19 @@ def import_again() -> None:
     specification.loader.exec_module(importlib.util.module_from_spec(specification))
 
 
-def test_another_version_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_other_pysyncobj_version_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pysyncobj.version, "VERSION", "0.3.18")
     with pytest.raises(ImportError, match=r"0\.3\.18 is installed, but Trimaran requires exactly 0\.3\.17"):
         import_again()
 
 
-def test_a_missing_name_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_pysyncobj_name_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delattr(pysyncobj.syncobj.SyncObj, "_SyncObj__connectedToAnyone")
     with pytest.raises(ImportError, match="lacks private names that Trimaran relies on: connectedToAnyone"):
         import_again()
 
 
-def test_an_engine_opens_nothing_and_starts_nothing() -> None:
+def test_engine_opens_no_files_and_starts_no_threads() -> None:
     EngineHarness()
     before = len(os.listdir("/proc/self/fd")), threading.active_count()
     harnesses = [EngineHarness() for _ in range(10)]
@@ -53,7 +53,7 @@ def test_an_engine_opens_nothing_and_starts_nothing() -> None:
 
 
 def compacted() -> MemoryStore:
-    """Of a leader whose journal does not begin with the first entry any more."""
+    """Return the store of a leader whose log has been compacted."""
     harness = EngineHarness("a", tuning=Tuning(log_retention_s=0.0))
     harness.wait(2.0)
     harness.tick()
@@ -80,10 +80,10 @@ STORES: dict[str, Callable[[], MemoryStore]] = {
 
 
 @pytest.mark.parametrize("make", STORES.values(), ids=STORES)
-def test_every_property_can_be_read_while_the_engine_is_built(
+def test_adapter_properties_are_readable_during_construction(
     make: Callable[[], MemoryStore], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The stock constructor reads all that `dir` names, when nothing is known yet of where the store stands."""
+    """PySyncObj's constructor reads every attribute that `dir` lists, before the adapter is fully initialized."""
     properties = [name for name in dir(RaftCore) if isinstance(getattr(RaftCore, name), property)]
     failures: list[dict[str, Exception]] = []
 
@@ -103,7 +103,7 @@ def test_every_property_can_be_read_while_the_engine_is_built(
     assert failures == [{}] * len(failures), "make them methods, or give them what they need before the constructor"
 
 
-def test_each_engine_reads_its_own_clock() -> None:
+def test_each_engine_uses_its_own_clock() -> None:
     early, late = EngineHarness("a"), EngineHarness("a")
     late.wait(5.0)
     late.tick()
@@ -112,7 +112,7 @@ def test_each_engine_reads_its_own_clock() -> None:
     assert not early.engine.is_leader
 
 
-def test_entries_that_left_the_cache_are_read_from_the_store() -> None:
+def test_journal_reads_evicted_entries_from_store() -> None:
     store = MemoryStore()
     store.begin()
     journal = Journal(store, 25)
@@ -128,7 +128,7 @@ def test_entries_that_left_the_cache_are_read_from_the_store() -> None:
         journal.entry(9)
 
 
-def test_small_entries_do_not_pile_up_in_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_journal_cache_is_limited_by_entry_count(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("trimaran.cluster.raft.journal.CACHED_ENTRIES_MAX", 3)
     store = MemoryStore()
     store.begin()
@@ -142,7 +142,7 @@ def test_small_entries_do_not_pile_up_in_memory(monkeypatch: pytest.MonkeyPatch)
     assert (journal.cached_index, list(journal._cache)) == (6, [6, 7, 8])
 
 
-def test_what_was_truncated_is_durable_again_only_when_its_successor_is() -> None:
+def test_journal_truncation_lowers_durable_index() -> None:
     store = MemoryStore()
     store.begin()
     journal = Journal(store, 1000)

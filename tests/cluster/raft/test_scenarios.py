@@ -1,4 +1,4 @@
-"""Replicas living together in a simulated world: elections, hand-overs, lost disks, followers far behind."""
+"""Several engines in a simulated network: elections, handovers, lost disks and snapshots."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from trimaran.storage.database.memory_store import MemorySnapshot
 
 
 def grown(names: str = "abc", seed: int = 1, tuning: Tuning | None = None) -> tuple[World, str, list[str]]:
-    """A world whose replicas are all born and level, its leader and its followers."""
+    """Return a world whose replicas are all initialized and caught up, with its leader and followers."""
     world = World(names, seed, tuning)
     world.start()
     world.run_until(lambda: all(node.engine is not None and node.engine.initialized for node in world.nodes.values()))
@@ -48,14 +48,14 @@ def sent(world: World, kind: type, source: str | None = None) -> int:
 # --- elections --------------------------------------------------------------------------------------------------------
 
 
-def test_a_new_cluster_has_a_leader_at_once() -> None:
+def test_new_cluster_elects_leader_immediately() -> None:
     for seed in range(10):
         world = World("abc", seed)
         world.start()
         assert world.run_until(lambda world=world: world.leader) < 0.3
 
 
-def test_after_a_kill_there_is_a_new_leader_within_a_fifth_of_a_second() -> None:
+def test_failover_after_kill_takes_under_200_ms() -> None:
     took_s = []
     for seed in range(30):
         world, leader, _followers = grown(seed=seed)
@@ -66,14 +66,14 @@ def test_after_a_kill_there_is_a_new_leader_within_a_fifth_of_a_second() -> None
     assert max(took_s) < 0.2
 
 
-def test_a_silent_leader_is_replaced_when_its_time_is_over() -> None:
+def test_silent_leader_is_replaced_after_election_timeout() -> None:
     world, leader, followers = grown()
     world.isolate(leader)
     took_s = world.run_until(lambda: any(world.engine(name).is_leader for name in followers), 3.0)
     assert took_s > 0.5, "silence alone must last"
 
 
-def test_an_isolated_leader_gives_up_and_answers_nothing_meanwhile() -> None:
+def test_isolated_leader_steps_down_and_serves_no_reads() -> None:
     world, leader, _followers = grown()
     world.isolate(leader)
     isolated_s, engine = world.now_s, world.engine(leader)
@@ -89,7 +89,7 @@ def test_an_isolated_leader_gives_up_and_answers_nothing_meanwhile() -> None:
     assert lost not in world.acknowledged
 
 
-def test_a_replica_that_was_cut_off_comes_back_without_disturbing_anyone() -> None:
+def test_partitioned_replica_rejoins_without_disruption() -> None:
     world, leader, (lonely, _other) = grown()
     term = world.engine(leader).current_term
     world.isolate(lonely)
@@ -102,7 +102,7 @@ def test_a_replica_that_was_cut_off_comes_back_without_disturbing_anyone() -> No
     assert sent(world, RequestVote) == 0
 
 
-def test_one_broken_connection_is_no_reason_for_an_election() -> None:
+def test_one_broken_connection_causes_no_election() -> None:
     world, leader, (lonely, _other) = grown()
     term = world.engine(leader).current_term
     world.block(leader, lonely)
@@ -113,7 +113,7 @@ def test_one_broken_connection_is_no_reason_for_an_election() -> None:
     assert world.engine(leader).current_term == term
 
 
-def test_a_busy_machine_is_no_reason_for_an_election() -> None:
+def test_scheduling_delays_cause_no_election() -> None:
     world, leader, _followers = grown()
     for _ in range(20):
         for name in world.nodes:
@@ -126,7 +126,7 @@ def test_a_busy_machine_is_no_reason_for_an_election() -> None:
 # --- logs that differ -------------------------------------------------------------------------------------------------
 
 
-def test_three_hundred_entries_that_differ_are_resolved_in_one_refusal() -> None:
+def test_long_divergent_log_is_resolved_by_one_rejection() -> None:
     world, leader, followers = grown()
     world.isolate(leader)
     for label in range(300):
@@ -150,7 +150,7 @@ def test_three_hundred_entries_that_differ_are_resolved_in_one_refusal() -> None
 # --- handing over -----------------------------------------------------------------------------------------------------
 
 
-def test_a_hand_over_takes_a_moment_and_loses_nothing() -> None:
+def test_handover_is_quick_and_loses_nothing() -> None:
     world, leader, (heir, _other) = grown()
     labels = [world.propose(leader, label) for label in range(100, 110)]
     world.nodes[leader].notices.append(lambda engine: engine.transfer(heir))
@@ -161,7 +161,7 @@ def test_a_hand_over_takes_a_moment_and_loses_nothing() -> None:
     assert sum(label in world.acknowledged for label in labels) in (0, len(labels))
 
 
-def test_the_heir_is_whoever_has_most() -> None:
+def test_handover_picks_most_up_to_date_follower() -> None:
     world, leader, (lagging, heir) = grown()
     world.block(leader, lagging)
     commit(world, leader, 2)
@@ -169,7 +169,7 @@ def test_the_heir_is_whoever_has_most() -> None:
     world.run_until(lambda: world.engine(heir).is_leader, 1.0)
 
 
-def test_a_hand_over_that_fails_is_given_up() -> None:
+def test_handover_times_out() -> None:
     world, leader, (heir, _other) = grown()
     world.block(leader, heir)
     world.propose(leader, 2)
@@ -185,10 +185,10 @@ def test_a_hand_over_that_fails_is_given_up() -> None:
     commit(world, leader, 3)
 
 
-# --- replicas that have forgotten -------------------------------------------------------------------------------------
+# --- wiped replicas ---------------------------------------------------------------------------------------------------
 
 
-def test_a_cluster_is_founded_by_all_its_members() -> None:
+def test_founding_needs_all_members() -> None:
     world = World("abc", 1)
     world.log_messages = True
     world.start("a", "b")
@@ -201,7 +201,7 @@ def test_a_cluster_is_founded_by_all_its_members() -> None:
     world.run_until(lambda: world.leader and commit(world, world.leader.name, 1), 5.0)
 
 
-def test_a_wiped_replica_and_one_that_never_took_part_do_not_found_another_cluster() -> None:
+def test_wiped_and_never_started_replicas_do_not_found_second_cluster() -> None:
     world, leader, (wiped, behind) = grown()
     world.wipe(behind)
     for name in world.nodes:
@@ -216,7 +216,7 @@ def test_a_wiped_replica_and_one_that_never_took_part_do_not_found_another_clust
     assert world.leader is None
 
 
-def test_a_founding_survives_a_crash_at_any_moment() -> None:
+def test_founding_survives_crash_at_any_step() -> None:
     for step in range(40):
         world = World("abc", step)
         world.start()
@@ -229,7 +229,7 @@ def test_a_founding_survives_a_crash_at_any_moment() -> None:
         )
 
 
-def test_a_wiped_replica_does_not_count_until_it_knows_everything_again() -> None:
+def test_wiped_replica_does_not_count_until_caught_up() -> None:
     world, leader, (wiped, dead) = grown()
     world.crash(dead)
     commit(world, leader, 2)
@@ -246,7 +246,7 @@ def test_a_wiped_replica_does_not_count_until_it_knows_everything_again() -> Non
     commit(world, world.leader.name, 4)
 
 
-def test_a_wiped_replica_cannot_elect_one_that_lacks_what_it_had_acknowledged() -> None:
+def test_wiped_replica_cannot_elect_candidate_without_its_acknowledged_entries() -> None:
     world, leader, (wiped, behind) = grown()
     world.isolate(behind)
     commit(world, leader, 2)
@@ -262,7 +262,7 @@ def test_a_wiped_replica_cannot_elect_one_that_lacks_what_it_had_acknowledged() 
     world.check_all_caught_up()
 
 
-def test_a_wiped_replica_is_not_born_by_the_first_entries_of_the_term() -> None:
+def test_wiped_replica_is_not_admitted_by_first_entries_of_term() -> None:
     # Entry 2 is of the leader's term, and the wiped replica had acknowledged later ones: it must have those too.
     world, leader, (wiped, behind) = grown()
     world.isolate(behind)
@@ -282,7 +282,7 @@ def test_a_wiped_replica_is_not_born_by_the_first_entries_of_the_term() -> None:
     assert world.leader is None, "neither of the others has what was acknowledged"
 
 
-# --- a follower that is behind the leader's log ----------------------------------------------------------------------
+# --- snapshots --------------------------------------------------------------------------------------------------------
 
 SHORT = Tuning(
     log_retention_s=0.5,
@@ -296,7 +296,7 @@ SHORT = Tuning(
 
 
 def left_behind(names: str = "abc", count: int = 50, size: int = 0) -> tuple[World, str, str, list[str]]:
-    """A world in which a follower comes back to a leader whose log has gone on without it; leader, it, the others."""
+    """Return a world in which a returning follower needs a snapshot, the leader, that follower, and the others."""
     world, leader, (behind, *others) = grown(names, tuning=SHORT)
     world.crash(behind)
     for label in range(100, 100 + count):
@@ -308,7 +308,7 @@ def left_behind(names: str = "abc", count: int = 50, size: int = 0) -> tuple[Wor
     return world, leader, behind, others
 
 
-def is_level(world: World, name: str) -> bool:
+def is_caught_up(world: World, name: str) -> bool:
     engine, leader = world.nodes[name].engine, world.leader
     return (
         engine is not None
@@ -319,19 +319,19 @@ def is_level(world: World, name: str) -> bool:
 
 
 def finish(world: World, behind: str, within_s: float = 10.0) -> None:
-    world.run_until(lambda: world.counts["installs"] and is_level(world, behind), within_s)
+    world.run_until(lambda: world.counts["installs"] and is_caught_up(world, behind), within_s)
     world.run(0.3)
     world.check_all_caught_up()
 
 
 def asked(world: World, name: str) -> dict[str, int]:
-    """How many questions each replica got from `name`."""
+    """Count the snapshot requests that each replica received from `name`."""
     return Counter(
         target for _, source, target, m in world.sent_log if source == name and isinstance(m, SnapshotRequest)
     )
 
 
-def test_it_gets_what_it_lacks_from_another_follower_while_the_leader_serves() -> None:
+def test_snapshot_comes_from_follower_while_leader_serves() -> None:
     world, leader, behind, (other,) = left_behind()
     commit(world, leader, 200)
     finish(world, behind)
@@ -340,7 +340,7 @@ def test_it_gets_what_it_lacks_from_another_follower_while_the_leader_serves() -
     assert asked(world, behind).keys() == {other}
 
 
-def test_the_leader_gives_when_nobody_else_can() -> None:
+def test_snapshot_comes_from_leader_as_last_resort() -> None:
     world, leader, behind, (other,) = left_behind()
     world.block(behind, other)
     world.cut(behind, other)
@@ -348,28 +348,28 @@ def test_the_leader_gives_when_nobody_else_can() -> None:
     assert leader in asked(world, behind)
 
 
-def test_another_one_goes_on_when_the_giver_dies() -> None:
-    """What has come stays: nothing is asked for twice but a piece."""
+def test_snapshot_continues_from_other_source_after_crash() -> None:
+    """Fetched data is kept: at most one chunk is requested twice."""
     world, leader, behind, others = left_behind("abcde", count=100, size=300)
     world.run_until(lambda: bodies_upto(world, behind) > 30)
-    (giver,) = asked(world, behind)
+    (source,) = asked(world, behind)
     upto = bodies_upto(world, behind)
     world.sent_log.clear()
-    world.crash(giver)
+    world.crash(source)
     finish_without(world, behind)
-    assert asked(world, behind).keys() == {min({*others} - {giver})}
+    assert asked(world, behind).keys() == {min({*others} - {source})}
     assert min(m.after for _, _, _, m in world.sent_log if isinstance(m, SnapshotRequest)) >= upto
     assert world.engine(leader).is_leader
 
 
-def test_a_giver_that_is_silent_makes_way_for_another() -> None:
+def test_snapshot_source_is_replaced_after_timeout() -> None:
     world, _, behind, _ = left_behind("abcde", count=100, size=300)
     world.run_until(lambda: bodies_upto(world, behind) > 30)
-    (giver,) = asked(world, behind)
-    world.pause(giver, 30.0)
+    (source,) = asked(world, behind)
+    world.pause(source, 30.0)
     finish_without(world, behind)
     assert len(asked(world, behind)) == 2
-    assert world.nodes[giver].paused
+    assert world.nodes[source].paused
 
 
 def bodies_upto(world: World, name: str) -> int:
@@ -377,11 +377,11 @@ def bodies_upto(world: World, name: str) -> int:
 
 
 def finish_without(world: World, behind: str) -> None:
-    world.run_until(lambda: world.counts["installs"] and is_level(world, behind))
+    world.run_until(lambda: world.counts["installs"] and is_caught_up(world, behind))
 
 
 @pytest.mark.parametrize("moment_s", [0.02, 0.05, 0.1, 0.15, 0.2, 0.25, 0.3])
-def test_it_may_die_at_any_moment_and_keeps_what_has_come(moment_s: float) -> None:
+def test_snapshot_progress_survives_receiver_crash(moment_s: float) -> None:
     world, _, behind, _ = left_behind(count=60, size=300)
     world.run(moment_s)
     upto = bodies_upto(world, behind)
@@ -393,7 +393,7 @@ def test_it_may_die_at_any_moment_and_keeps_what_has_come(moment_s: float) -> No
     assert all(m.after >= upto for _, _, _, m in world.sent_log if isinstance(m, SnapshotRequest))
 
 
-def test_another_leader_changes_nothing() -> None:
+def test_snapshot_transfer_survives_leader_change() -> None:
     world, leader, behind, _ = left_behind("abcde", count=100, size=300)
     world.run_until(lambda: bodies_upto(world, behind) > 30)
     world.crash(leader)
@@ -401,8 +401,8 @@ def test_another_leader_changes_nothing() -> None:
     assert world.counts["installs"] == 1
 
 
-def test_the_log_goes_on_meanwhile() -> None:
-    """However much comes in: it gets there if its link carries more."""
+def test_snapshot_transfer_completes_while_log_grows() -> None:
+    """The transfer completes as long as the link is faster than the rate of new entries."""
     world, leader, behind, _ = left_behind(count=60, size=300)
     label = 1000
     while not world.counts["installs"]:
@@ -413,13 +413,13 @@ def test_the_log_goes_on_meanwhile() -> None:
     finish(world, behind)
 
 
-def test_a_link_that_is_slow_only_takes_longer() -> None:
+def test_snapshot_transfer_completes_on_slow_link() -> None:
     world, _, behind, _ = left_behind(count=60, size=300)
     world.delay_s = (0.05, 0.1)
     finish(world, behind, 60.0)
 
 
-def test_a_damaged_state_acknowledges_nothing_and_another_one_is_had(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_damaged_snapshot_is_not_acknowledged_and_is_fetched_again(monkeypatch: pytest.MonkeyPatch) -> None:
     world, leader, behind, (other,) = left_behind()
     read, damaged = MemorySnapshot.read, []
 
@@ -442,7 +442,7 @@ def test_a_damaged_state_acknowledges_nothing_and_another_one_is_had(monkeypatch
     finish(world, behind)
 
 
-def test_what_would_be_sent_again_may_be_gone_by_then() -> None:
+def test_resend_of_compacted_entries_falls_back_to_snapshot() -> None:
     world, leader, (mute, _other) = grown(tuning=SHORT)
     world.block(mute, leader)
     for label in range(100, 150):
@@ -454,16 +454,16 @@ def test_what_would_be_sent_again_may_be_gone_by_then() -> None:
     world.check_all_caught_up()
 
 
-def test_a_giver_keeps_its_log_for_the_state_that_it_gives_and_no_longer() -> None:
-    world, leader, behind, (giver,) = left_behind()
-    giving = world.engine(giver)._snapshot_sender
-    world.run_until(lambda: bool(giving.floors))
+def test_snapshot_source_retains_log_only_during_transfer() -> None:
+    world, leader, behind, (source,) = left_behind()
+    senders = world.engine(source)._snapshot_sender
+    world.run_until(lambda: bool(senders.floors))
     for label in range(200, 250):
         world.propose(leader, label)
         world.run(0.03)
-    (floor,) = giving.floors
-    assert world.nodes[giver].store.first_index <= floor < world.engine(giver).last_index - 20
+    (floor,) = senders.floors
+    assert world.nodes[source].store.first_index <= floor < world.engine(source).last_index - 20
     finish(world, behind)
     world.run(2 * SHORT.snapshot_linger_s)
-    assert giving.floors == []
-    assert world.engine(giver).next_wakeup() > world.now_s
+    assert senders.floors == []
+    assert world.engine(source).next_wakeup() > world.now_s

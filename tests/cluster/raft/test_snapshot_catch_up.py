@@ -1,4 +1,4 @@
-"""Replicas on real files that get everything from others: bodies first, and the state last."""
+"""Snapshot transfer between replicas with real files."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ BODY_BYTES = 5000
 
 @pytest.fixture
 def ward() -> Iterator[DiskCluster]:
-    """A ward whose log does not go back to its beginning: 60 messages wait that were sent in 20 entries."""
+    """Return a cluster with a compacted log, and 60 waiting messages that were sent in 20 entries."""
     with quick_directory() as directory:
         ward = DiskCluster(Path(directory))
         ward.tuning = SHORT
@@ -41,7 +41,7 @@ def ward() -> Iterator[DiskCluster]:
             send(ward, 3 * number)
         for lifecycle in ward.lifecycles.values():
             assert lifecycle.store is not None
-            lifecycle.store.request_checkpoint()  # it has a clock of its own
+            lifecycle.store.request_checkpoint()  # the store's checkpoint timer uses real time
         ward.run(3.0)
         assert all(replica.engine.first_index > 20 for replica in ward.replicas.values())
         yield ward
@@ -69,7 +69,7 @@ def is_back(ward: DiskCluster, name: str) -> bool:
 
 
 def check_it_serves(ward: DiskCluster, name: str, count: int) -> None:
-    """Have `name` lead, and give out all messages, with their bodies."""
+    """Make `name` the leader, and receive all messages with their bodies."""
     ward.replicas[ward.leader].engine.transfer(name)
     ward.run_until(lambda: ward.replicas[name].report().serving)
     received = ward.do(Receive("q", 100, 60_000, 5))
@@ -78,7 +78,7 @@ def check_it_serves(ward: DiskCluster, name: str, count: int) -> None:
     assert [bytes(message.body) for message in messages_in(ward.last_block, count)] == list(map(body, range(count)))
 
 
-def test_a_wiped_replica_gets_every_message_from_a_follower(ward: DiskCluster) -> None:
+def test_wiped_replica_fetches_all_messages_from_follower(ward: DiskCluster) -> None:
     wiped = next(name for name in ward.names if name != ward.leader)
     wipe(ward, wiped)
     ward.run_until(lambda: is_back(ward, wiped))
@@ -86,8 +86,8 @@ def test_a_wiped_replica_gets_every_message_from_a_follower(ward: DiskCluster) -
     check_it_serves(ward, wiped, 60)
 
 
-def test_it_dies_at_every_step_and_gets_there(ward: DiskCluster) -> None:
-    """Whatever has come stays, so that it comes further in each life."""
+def test_snapshot_transfer_survives_crash_at_every_step(ward: DiskCluster) -> None:
+    """Fetched data survives each crash, so every attempt gets further."""
     wiped = next(name for name in ward.names if name != ward.leader)
     wipe(ward, wiped)
     lives = 0
@@ -101,40 +101,42 @@ def test_it_dies_at_every_step_and_gets_there(ward: DiskCluster) -> None:
     check_it_serves(ward, wiped, 60)
 
 
-def test_two_go_on_though_one_has_bodies_of_which_the_other_does_not_know_that_they_count(ward: DiskCluster) -> None:
-    """The giver dies. The next leader needs the taker to commit its last entry, and the taker a state with that one."""
-    giver = ward.leader
-    taker, heir = (name for name in ward.names if name != giver)
+def test_snapshot_bodies_ahead_of_new_leader_do_not_block_quorum(ward: DiskCluster) -> None:
+    """The source crashes. The next leader needs the receiver to commit its last entry, and the receiver needs a state
+    that includes that entry.
+    """
+    source = ward.leader
+    receiver, heir = (name for name in ward.names if name != source)
 
     def save() -> None:
         for lifecycle in ward.lifecycles.values():
             assert lifecycle.store is not None
             lifecycle.store.request_checkpoint()
 
-    ward.stop(taker)
+    ward.stop(receiver)
     send(ward, 60)
     send(ward, 63)
     ward.run(0.2)
     save()
     ward.run(3.0)
     send(ward, 66)
-    assert ward.replicas[heir].engine.commit_index < ward.replicas[giver].engine.commit_index
+    assert ward.replicas[heir].engine.commit_index < ward.replicas[source].engine.commit_index
     ward.stop(heir)
     save()
-    ward.start(taker)
-    ward.run_until(lambda: ward.replicas[taker].engine._snapshot_receiver._has_all_bodies)
-    assert ward.replicas[taker].engine.applied_index < ward.replicas[giver].engine.applied_index
-    ward.stop(giver)
+    ward.start(receiver)
+    ward.run_until(lambda: ward.replicas[receiver].engine._snapshot_receiver._has_all_bodies)
+    assert ward.replicas[receiver].engine.applied_index < ward.replicas[source].engine.applied_index
+    ward.stop(source)
     ward.start(heir)
     ward.run_until(lambda: ward.replicas[heir].report().serving)
-    check_it_serves(ward, taker, 69)
+    check_it_serves(ward, receiver, 69)
 
 
-def test_messages_come_and_go_meanwhile(ward: DiskCluster) -> None:
+def test_snapshot_transfer_completes_under_traffic(ward: DiskCluster) -> None:
     wiped = next(name for name in ward.names if name != ward.leader)
     wipe(ward, wiped)
     sent, token = 60, 1000
-    while not ward.replicas[wiped].engine.is_trusted:  # it has all that there was when it came
+    while not ward.replicas[wiped].engine.is_trusted:  # until it has all entries that existed when it connected
         send(ward, sent)
         sent, token = sent + 3, token + 1
         received = ward.do(Receive("q", 2, 60_000, token))

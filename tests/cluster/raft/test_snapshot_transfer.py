@@ -1,4 +1,4 @@
-"""The two ends of what a follower gets from others, without an engine: what fails, and when it is tried again."""
+"""`SnapshotSender` and `SnapshotReceiver` without an engine: failures and retries."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ TERM, LAST = 3, 40
 
 
 class Pair:
-    """Replicas b and c give to a, which holds nothing. Each step takes a hundredth of a second."""
+    """Replicas b and c serve snapshots to the empty replica a. Each step takes 10 ms."""
 
     def __init__(self) -> None:
         self.now_s = 100.0
@@ -36,39 +36,39 @@ class Pair:
         self.stores = {name: filled(LAST) for name in "bc"}
         self.connected = {"b", "c"}
         self.sent: list[tuple[str, Message]] = []
-        self.taking = SnapshotReceiver(
+        self.receiver = SnapshotReceiver(
             self.store, TUNING, lambda node, message: self.sent.append((node, message)), self.connected
         )
-        self.giving = {name: self._giving(name) for name in "bc"}
+        self.senders = {name: self._giving(name) for name in "bc"}
         self.refusals = dict.fromkeys("bc", "")
         self.asked: list[tuple[float, str, SnapshotRequest]] = []
         self.doubted: list[str] = []
-        self.taking.start(["b", "c"], LAST)
+        self.receiver.start(["b", "c"], LAST)
 
     def _giving(self, name: str) -> SnapshotSender:
         def send(node: str, message: Message) -> None:
             assert isinstance(message, SnapshotChunk)
             assert len(message.data) <= TUNING.snapshot_chunk_bytes
             if name in self.connected:
-                self.taking.on_chunk(name, message, self.now_s)
+                self.receiver.on_chunk(name, message, self.now_s)
 
         return SnapshotSender(self.stores[name], TUNING, send)
 
     def step(self) -> bool:
-        """Returns whether another replica's state has taken the place of the store's."""
+        """Run one step. Return whether the snapshot has been installed."""
         self.now_s += 0.01
-        self.taking.step(TERM, 1, self.now_s)
+        self.receiver.step(TERM, 1, self.now_s)
         for node, message in self.sent:
             if isinstance(message, SnapshotRequest):
                 self.asked.append((self.now_s, node, message))
-                self.giving[node].on_request("a", message, self.now_s)
+                self.senders[node].on_request("a", message, self.now_s)
             elif isinstance(message, SnapshotRejected):
                 self.doubted.append(node)
-                self.giving[node].on_rejected("a")
+                self.senders[node].on_rejected("a")
         self.sent.clear()
         for name in "bc":
-            self.giving[name].step(TERM, self.refusals[name], self.now_s)
-        return self.taking.finish_install(TERM, 1, self.now_s)
+            self.senders[name].step(TERM, self.refusals[name], self.now_s)
+        return self.receiver.finish_install(TERM, 1, self.now_s)
 
     def run(self, seconds: float) -> bool:
         return any(self.step() for _ in range(round(100 * seconds)))
@@ -86,14 +86,14 @@ def filled(last_index: int) -> MemoryStore:
     return store
 
 
-def test_bodies_come_first_and_the_state_last() -> None:
+def test_snapshot_sends_bodies_before_state() -> None:
     pair = Pair()
     assert pair.run(5.0)
     assert pair.store.crashed().applied == (LAST, 2)
     kinds = [ask.of_state for _, _, ask in pair.asked]
     assert kinds == sorted(kinds)
     assert {node for _, node, _ in pair.asked} == {"b"}
-    assert pair.taking.error is None
+    assert pair.receiver.error is None
 
 
 @pytest.mark.parametrize(
@@ -101,32 +101,34 @@ def test_bodies_come_first_and_the_state_last() -> None:
     [([LAST] * 3, True), ([LAST - 3, LAST - 2, LAST - 1], True), ([LAST - 1] * 2, True), ([LAST - 1] * 3, False)],
     ids=["the leader has them", "it is getting there", "it stands for a moment", "it stands for long"],
 )
-def test_bodies_are_given_up_only_if_they_stay_ahead_of_the_leader(commit_indexes: list[int], is_kept: bool) -> None:
+def test_snapshot_bodies_are_discarded_only_if_they_stay_ahead_of_leader(
+    commit_indexes: list[int], is_kept: bool
+) -> None:
     pair = Pair()
-    while not pair.taking.resume_after:
+    while not pair.receiver.resume_after:
         pair.step()
     for commit_index in commit_indexes:
-        pair.taking.on_leader_commit(commit_index, pair.now_s)
+        pair.receiver.on_leader_commit(commit_index, pair.now_s)
         pair.now_s += 0.6 * TUNING.snapshot_timeout_s
     assert pair.store.start_install().bodies_upto == (LAST if is_kept else 1)
     assert pair.run(5.0)
 
 
-def test_what_is_given_in_one_tick_is_bounded() -> None:
+def test_snapshot_bytes_per_tick_are_limited() -> None:
     pair = Pair()
     given: list[Message] = []
-    pair.giving["b"]._send = lambda node, message: given.append(message)
-    pair.giving["b"].on_request("a", SnapshotRequest(TERM, 1, False, 1, 0, 400), 200.0)
-    pair.giving["b"].step(TERM, "", 200.0)
+    pair.senders["b"]._send = lambda node, message: given.append(message)
+    pair.senders["b"].on_request("a", SnapshotRequest(TERM, 1, False, 1, 0, 400), 200.0)
+    pair.senders["b"].step(TERM, "", 200.0)
     assert len(given) == 2
-    pair.giving["b"].step(TERM, "", 200.0)
+    pair.senders["b"].step(TERM, "", 200.0)
     assert len(given) == 2, "nor are ticks in a row used for it"
-    pair.giving["b"].step(TERM, "", pair.giving["b"].next_s)
+    pair.senders["b"].step(TERM, "", pair.senders["b"].next_s)
     assert len(given) == 4
 
 
 class Endless:
-    """Something that is never ready."""
+    """Background work that never finishes."""
 
     ready = False
 
@@ -134,48 +136,48 @@ class Endless:
         pass
 
 
-def test_a_copy_that_takes_long_is_waited_for(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_snapshot_receiver_waits_for_slow_copy(monkeypatch: pytest.MonkeyPatch) -> None:
     pair = Pair()
     monkeypatch.setattr(pair.stores["b"], "start_snapshot", Endless)
     pair.run(10 * TUNING.snapshot_timeout_s)
     assert {node for _, node, _ in pair.asked} == {"b"}, "it gives signs of life"
-    assert pair.taking.error is None
+    assert pair.receiver.error is None
     assert TUNING.snapshot_timeout_s > 2 * KEEPALIVE_S
 
 
-def test_a_state_that_is_half_there_goes_on_after_a_lost_connection(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_snapshot_state_resumes_after_reconnect(monkeypatch: pytest.MonkeyPatch) -> None:
     pair = Pair()
-    while pair.taking._state_bytes < 100:
+    while pair.receiver._state_bytes < 100:
         pair.step()
-    state, came = pair.taking._state, pair.taking._state_bytes
-    pair.taking.disconnected("b")
+    state, came = pair.receiver._state, pair.receiver._state_bytes
+    pair.receiver.disconnected("b")
     pair.asked.clear()
     assert pair.run(5.0)
     assert (pair.asked[0][2].after, pair.asked[0][2].offset) == (LAST, came)
     assert state is not None
 
 
-def test_a_state_of_which_the_giver_has_forgotten_the_beginning_begins_anew() -> None:
+def test_snapshot_state_restarts_if_source_dropped_its_copy() -> None:
     pair = Pair()
-    while pair.taking._state_bytes < 100:
+    while pair.receiver._state_bytes < 100:
         pair.step()
     store = pair.stores["b"]
     store.begin()
     store.append(LAST + 1, 2, b"x")
     store.set_applied(LAST + 1, 2)
     store.commit()
-    pair.giving["b"] = pair._giving("b")
-    pair.taking.disconnected("b")
+    pair.senders["b"] = pair._giving("b")
+    pair.receiver.disconnected("b")
     assert pair.run(5.0)
     assert pair.store.crashed().applied == (LAST + 1, 2)
 
 
-def test_who_cannot_give_makes_way_for_another() -> None:
+def test_snapshot_refusal_moves_to_next_source() -> None:
     pair = Pair()
     pair.refusals["b"] = "there is no room for a copy"
     assert pair.run(2.0)
     assert [node for _, node, _ in pair.asked][:2] == ["b", "c"]
-    assert pair.taking.error is None
+    assert pair.receiver.error is None
 
 
 def fail_for_room(pair: Pair, patch: pytest.MonkeyPatch) -> str:
@@ -205,16 +207,16 @@ def fail_for_format(pair: Pair, patch: pytest.MonkeyPatch) -> str:
 
 
 @pytest.mark.parametrize("fail", [fail_for_room, fail_for_refusals, fail_for_damage, fail_for_format])
-def test_what_cannot_be_had_is_asked_for_ever_more_seldom(fail: object) -> None:
+def test_snapshot_failures_back_off_exponentially(fail: object) -> None:
     assert callable(fail)
     pair, tries = Pair(), list[float]()
     with pytest.MonkeyPatch.context() as patch:
         trouble = fail(pair, patch)
         while len(tries) < 10:
             assert not pair.run(0.5)
-            assert trouble in str(pair.taking.error)
+            assert trouble in str(pair.receiver.error)
             tries.append(pair.now_s)
-            pair.now_s = pair.taking.next_s
+            pair.now_s = pair.receiver.next_s
         pauses = [round(later - earlier, 3) for earlier, later in pairwise(tries)]
         assert pauses[0] >= RETRY_S[0]
         assert pauses == sorted(pauses)
@@ -222,40 +224,40 @@ def test_what_cannot_be_had_is_asked_for_ever_more_seldom(fail: object) -> None:
     assert pair.run(2.0), "it is tried for ever"
 
 
-def test_a_state_that_is_no_good_makes_its_giver_and_the_leader_doubt() -> None:
+def test_snapshot_rejection_is_sent_to_source_and_leader() -> None:
     pair = Pair()
     with pytest.MonkeyPatch.context() as patch:
         fail_for_damage(pair, patch)
         pair.run(2.0)
     assert pair.doubted == ["b", "c", "c"], "c leads, and gives when b has failed"
-    assert all(taker.copy is None for giving in pair.giving.values() for taker in giving._transfers.values())
+    assert all(receiver.copy is None for senders in pair.senders.values() for receiver in senders._transfers.values())
 
 
-def test_trouble_is_over_when_the_log_was_enough() -> None:
+def test_snapshot_error_clears_when_log_suffices() -> None:
     pair = Pair()
     pair.refusals = {"b": "b is full", "c": "c is full"}
     pair.run(1.0)
-    assert pair.taking.error is not None
-    pair.taking.stop()
-    assert pair.taking.error is None
+    assert pair.receiver.error is not None
+    pair.receiver.stop()
+    assert pair.receiver.error is None
     pair.asked.clear()
     pair.run(20.0)
     assert pair.asked == []
 
 
-def test_what_came_while_the_log_went_on_is_not_installed() -> None:
+def test_snapshot_overtaken_by_log_is_not_installed() -> None:
     pair = Pair()
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(MemoryInstaller, "checked", False)
         pair.run(2.0)
-        assert pair.taking.is_verifying
-        pair.taking.stop()
+        assert pair.receiver.is_verifying
+        pair.receiver.stop()
     assert not pair.run(2.0)
     assert pair.store.last_index == 1
 
 
-def test_a_state_older_than_what_was_left_out_of_the_bodies_is_not_taken() -> None:
-    """Its giver had kept no log, and has lost what was dead by the time at which it gave the bodies."""
+def test_snapshot_state_that_needs_omitted_bodies_is_dropped() -> None:
+    """The source retained no log, and omitted the bodies that were dead when it sent them."""
     pair = Pair()
     start_body_read = pair.stores["b"].start_body_read
 
@@ -274,17 +276,17 @@ def test_a_state_older_than_what_was_left_out_of_the_bodies_is_not_taken() -> No
     assert pair.run(2.0)
 
 
-def test_a_giver_lets_go_of_what_nobody_asks_for_any_more(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_snapshot_source_releases_idle_transfer(monkeypatch: pytest.MonkeyPatch) -> None:
     closed: list[MemorySnapshot] = []
     monkeypatch.setattr(MemorySnapshot, "close", lambda copy: closed.append(copy))
     pair = Pair()
     assert pair.run(5.0)
-    giving = pair.giving["b"]
+    senders = pair.senders["b"]
     now_s = pair.now_s
-    while giving.next_s < inf:
+    while senders.next_s < inf:
         assert not closed
-        now_s = giving.next_s
-        giving.step(TERM, "", now_s)
+        now_s = senders.next_s
+        senders.step(TERM, "", now_s)
     assert len(closed) == 1
     assert now_s == pytest.approx(pair.now_s + TUNING.snapshot_linger_s, abs=0.5)
-    assert giving.floors == []
+    assert senders.floors == []

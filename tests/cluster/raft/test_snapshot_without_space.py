@@ -1,4 +1,4 @@
-"""A returning follower whose old store leaves no free space for a snapshot deletes it, once the others can spare it."""
+"""A returning follower whose old store leaves no space for a snapshot deletes it, once the others approve."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ MESSAGES = 6
 
 
 class SmallDisk(DiskCluster):
-    """The node `small` has space for `capacity` bytes of store. Answers of `silent` nodes to its request are lost."""
+    """The node `small` has space for `capacity` bytes of store. Approvals from `silent` nodes are lost."""
 
     small, capacity, silent = "", 1 << 40, frozenset()
 
@@ -96,7 +96,7 @@ def test_follower_without_space_for_a_snapshot_deletes_its_old_store_and_catches
     assert ward.reported_damage() == {}
 
 
-def test_follower_without_space_keeps_its_store_and_spares_no_other_until_a_majority_spares_it(ward):
+def test_follower_without_space_keeps_store_and_approves_no_reset_until_majority_approves(ward):
     (other,) = ward.silent = set(ward.names) - {ward.small, ward.leader}
     wait_for_request(ward)
     assert ward.has_queue("old")
@@ -110,7 +110,7 @@ def test_follower_without_space_keeps_its_store_and_spares_no_other_until_a_majo
     ward.run_until(ward.is_back)
 
 
-def test_follower_that_gets_more_space_while_it_asks_keeps_its_vote_and_is_healthy_again(ward):
+def test_follower_that_gains_space_before_reset_stays_trusted_and_recovers(ward):
     ward.silent = {ward.leader}
     wait_for_request(ward)
     ward.capacity *= 10
