@@ -193,4 +193,4 @@ BROKEN: dict[str, dict[str, Any]] = {
     "acks-before-sync": {"release_early": True},
     **{name: {"engine_class": engine_with(part)} for name, part in PARTS.items() if part is not MixesParts},
 }
-"""Arguments for `tests.simulation.chaos.failure_of`. Only the full simulation covers `MixesParts`."""
+"""Arguments for `tests.simulation.engine_chaos.failure_of`. Only the full simulation covers `MixesParts`."""

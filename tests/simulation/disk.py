@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from tests.simulation.clockwork import Killed, Process
+from tests.simulation.event_loop import Killed, Process
 from trimaran.storage.base.background import Pace
 from trimaran.storage.base.digests import SpanDigest
 from trimaran.storage.base.protocols import BodyBatch, DamagedEntry, DamageError, LogEntry, Patch, StorageFailure

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from itertools import permutations
 
-from tests.simulation.clockwork import Killed
 from tests.simulation.disk import StepFault
+from tests.simulation.event_loop import Killed
 from tests.simulation.machines import RESTART_S, Machine, World
 from tests.simulation.plan import Event
 from trimaran.storage.base.protocols import StorageFailure

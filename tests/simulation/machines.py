@@ -38,10 +38,10 @@ import trimaran.cluster.replica.replica
 import trimaran.cluster.runtime.process
 import trimaran.cluster.shard
 from tests.simulation.broken import Variant
-from tests.simulation.clockwork import Killed, Process, Scheduler
 from tests.simulation.cluster_time import EPOCH_MS
 from tests.simulation.disk import Disk, DiskStore
 from tests.simulation.disk_space import HANDOVER_BACKOFF_S
+from tests.simulation.event_loop import Killed, Process, Scheduler
 from tests.simulation.levels import level_of
 from tests.simulation.network import Network, Socket
 from tests.simulation.oracle import Oracle
@@ -240,7 +240,7 @@ class World:
         self.tuning = variant.tuning(TUNINGS[plan.tuning])
         self.healed = 0
         self.story_over_s = 0.0
-        """Only one scenario runs at a time (`tests.simulation.stories`)."""
+        """Only one scenario runs at a time (`tests.simulation.scenarios`)."""
         self.changes = 0
         """Membership changes in progress."""
         self.is_upgrading = False

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from math import ceil
 from typing import Any
 
-from tests.simulation.clockwork import Process, Scheduler
+from tests.simulation.event_loop import Process, Scheduler
 
 LOCAL_DELAY_S = (0.00002, 0.0001)
 SYN_AGAIN_S = 1.0

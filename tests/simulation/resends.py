@@ -10,7 +10,7 @@ from contextlib import suppress
 
 from tests.simulation.machines import BrokenError, Machine, World
 from tests.simulation.plan import Event
-from tests.simulation.stories import after, labelled, scenario, when
+from tests.simulation.scenarios import after, labelled, scenario, when
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.block import encode_block
 from trimaran.storage.operations.entry import Operation

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.simulation.broken_engines import BROKEN
-from tests.simulation.chaos import Chaos, failure_of
+from tests.simulation.engine_chaos import Chaos, failure_of
 
 NOTICED = [
     "truncates-matching-entries",

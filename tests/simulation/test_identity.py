@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 import trimaran.cluster.replica.handshake
-from tests.simulation.clockwork import Killed
 from tests.simulation.disk import Disk, StepFault
-from tests.simulation.life import ManualCluster
+from tests.simulation.event_loop import Killed
+from tests.simulation.manual_cluster import ManualCluster
 
 
 def earlier_disk(restarts: int) -> Disk:

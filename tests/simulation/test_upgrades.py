@@ -3,7 +3,7 @@
 import pytest
 
 from tests.simulation.broken import BROKEN
-from tests.simulation.life import ManualCluster
+from tests.simulation.manual_cluster import ManualCluster
 from tests.simulation.plan import Clients, Event
 from tests.simulation.run import run_plan
 from tests.simulation.test_simulation import describe, quiet

@@ -9,7 +9,7 @@ from functools import partial
 from tests.simulation.faults import fault, kill_now
 from tests.simulation.machines import BrokenError, Machine, World
 from tests.simulation.plan import Event
-from tests.simulation.stories import after
+from tests.simulation.scenarios import after
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.levels import LEVEL_MAX, LEVEL_MIN
 from trimaran.storage.operations.levels import RaiseLevel

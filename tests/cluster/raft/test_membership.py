@@ -10,7 +10,7 @@ import pytest
 
 from tests.cluster.raft.harness import EngineHarness, payload
 from tests.simulation.broken_engines import engine_with
-from tests.simulation.world import Violation, World
+from tests.simulation.engine_world import Violation, World
 from tests.storage.harness import install, snapshot_chunks
 from trimaran.cluster.raft.engine import Engine
 from trimaran.cluster.raft.journal import BrokenInvariantError

@@ -13,8 +13,8 @@ from typing import Any
 import pytest
 
 from tests.simulation.broken_engines import engine_with
-from tests.simulation.chaos import TIGHT
-from tests.simulation.world import Node, Violation, World
+from tests.simulation.engine_chaos import TIGHT
+from tests.simulation.engine_world import Node, Violation, World
 from trimaran.cluster.raft.engine import Engine
 from trimaran.cluster.raft.leader import LeaderRole, NotLeaderError
 from trimaran.cluster.raft.membership import ChangeRefusedError

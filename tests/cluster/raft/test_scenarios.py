@@ -7,7 +7,7 @@ from math import inf
 
 import pytest
 
-from tests.simulation.world import World
+from tests.simulation.engine_world import World
 from trimaran.cluster.raft.leader import NotLeaderError
 from trimaran.cluster.raft.messages import (
     AppendEntries,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.simulation.life import ManualCluster
+from tests.simulation.manual_cluster import ManualCluster
 
 
 def test_pre_vote_is_logged_once_a_minute_without_quorum() -> None:

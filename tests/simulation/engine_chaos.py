@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable
 
-from tests.simulation.world import Node, Violation, World
+from tests.simulation.engine_world import Node, Violation, World
 from trimaran.cluster.raft.engine import Engine
 from trimaran.cluster.raft.tuning import Tuning
 

@@ -7,8 +7,8 @@ import random
 
 import pytest
 
-from tests.simulation.life import ManualCluster
 from tests.simulation.machines import BrokenError
+from tests.simulation.manual_cluster import ManualCluster
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.block import encode_block
 from trimaran.storage.operations.receive import Receive, Received
