@@ -228,7 +228,7 @@ async def test_removed_members_are_dropped_in_deterministic_order(mine: Mine, mo
     names = [f"n{number}" for number in range(2, 22)]
     mine.peers.follow(dict.fromkeys(names, ("127.0.0.1:1",)))
     left: list[str] = []
-    leave = mine.peers._leave
-    monkeypatch.setattr(mine.peers, "_leave", lambda name: (left.append(name), leave(name)))
+    leave = mine.peers._drop
+    monkeypatch.setattr(mine.peers, "_drop", lambda name: (left.append(name), leave(name)))
     mine.peers.follow({})
     assert left == names

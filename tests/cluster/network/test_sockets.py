@@ -335,7 +335,7 @@ async def test_refusals_are_logged_with_rate_limit(log: list[dict[str, object]])
 async def test_accept_is_retried_after_resource_error(
     log: list[dict[str, object]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(sockets, "PAUSE_S", 0.01)
+    monkeypatch.setattr(sockets, "ACCEPT_RETRY_S", 0.01)
     refusals = iter([OSError(24, "Too many open files"), ConnectionAbortedError(103, "gone")])
     accept = socket.socket.accept
 
