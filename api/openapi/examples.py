@@ -280,7 +280,7 @@ EXAMPLES: tuple[Example, ...] = (
     Example("GET /v1/queues/dead/redrive/1"),
     Example("POST /v1/queues/dead/redrive/1/undo", {}, 201),
     Example("GET /v1/queues/dead/redrive"),
-    Example("POST /v1/queues/dead/messages/1/retry", answer={"queue": "trips", "message_id": 2}),
+    Example("POST /v1/queues/dead/messages/1/retry", response={"queue": "trips", "message_id": 2}),
     # --- schedules ----------------------------------------------------------------------------------------------------
     Example("PUT /v1/schedules/digest", _DIGEST, 201, {"schedule": "digest", "changed": True, "next": _MORNINGS}),
     Example(
