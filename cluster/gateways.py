@@ -149,8 +149,7 @@ class Gateways:
         if self._local_gone is not None and not self._local_gone.done() and not any(own):
             self._local_gone.set_result(None)
 
-    # --- frames from gateways
-    # ------------------------------------------------------------------------------------------
+    # --- frames from gateways -----------------------------------------------------------------------------------------
 
     def on_frame(self, gateway: Connection, kind: int, payload: memoryview) -> None:
         """Handle a frame. Raises `ValueError` if it is not a valid gateway frame."""
@@ -203,8 +202,7 @@ class Gateways:
         replica.scrub.request_pass()
         return ScrubResponse(number, None, replica.clock.now_ms())
 
-    # --- responses and reports after a tick
-    # ----------------------------------------------------------------------------
+    # --- responses and reports after a tick ---------------------------------------------------------------------------
 
     def after_tick(self) -> Report:
         """Answer local reads and digest requests, and send a report if it has changed or is due. Return the report."""

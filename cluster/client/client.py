@@ -308,8 +308,7 @@ class ClusterClient(ControlClient):
             self._unsent = resend + self._unsent
         self._schedule_flush()
 
-    # --- responses
-    # -----------------------------------------------------------------------------------------------------
+    # --- responses ----------------------------------------------------------------------------------------------------
 
     def _on_outcomes(self, payload: memoryview, source: Connection) -> None:
         position = 0

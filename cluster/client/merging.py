@@ -236,7 +236,7 @@ class Merging:
             del self._merge_queues[merge_queue.name]
 
 
-# --- merging and splitting each kind of operation --------------------------------------------------------------------
+# --- merging and splitting each kind of operation ---------------------------------------------------------------------
 
 
 def _merge_key(operation: Mergeable) -> tuple[object, ...]:

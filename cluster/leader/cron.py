@@ -193,7 +193,7 @@ def _runs(schedule: Schedule, after_ms: int) -> Iterator[int]:
         found = schedule.next_after(found)
 
 
-# --- parsing ---------------------------------------------------------------------------------------------------------
+# --- parsing ----------------------------------------------------------------------------------------------------------
 
 
 def parse_every(every_ms: int) -> Every:

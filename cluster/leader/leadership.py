@@ -155,8 +155,7 @@ class Leadership:
             self._next_handover_s = now_s + HANDOVER_BACKOFF_S
             self._engine.transfer(target, cause="no_room")
 
-    # --- proposing
-    # -----------------------------------------------------------------------------------------------------
+    # --- proposing ----------------------------------------------------------------------------------------------------
 
     @property
     def has_only_data_entries(self) -> bool:
@@ -376,8 +375,7 @@ class Leadership:
             outcome = redrive.answer(self._store, query, budget)
         self._outbox.reply(request, outcome)
 
-    # --- wake-ups
-    # ------------------------------------------------------------------------------------------------------
+    # --- wake-ups -----------------------------------------------------------------------------------------------------
 
     def compute_next_due(self) -> None:
         """Compute when timed work is next due. This reads the store, so it may hit damage."""

@@ -71,8 +71,7 @@ class Handshake:
             replica.migrated_index,
         )
 
-    # --- peers
-    # ---------------------------------------------------------------------------------------------------------
+    # --- peers --------------------------------------------------------------------------------------------------------
 
     def check_incoming(self, connection: Connection, hello: Hello, *, is_local: bool = False) -> Refusal | None:
         """Return the reason to reject an incoming connection, or None to accept it.
@@ -162,8 +161,7 @@ class Handshake:
         self._conflicts[node] = self._hellos[node].data, refusal
         self._peers().refuse(node, refusal.detail)
 
-    # --- this replica's cluster
-    # ----------------------------------------------------------------------------------------
+    # --- this replica's cluster ---------------------------------------------------------------------------------------
 
     def join_cluster(self, node: str | None) -> str:
         """Join the cluster of `node`, or found a new one if `node` is None. Return the cluster id.

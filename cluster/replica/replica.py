@@ -123,8 +123,7 @@ class Replica:
             term=lambda: self.engine.current_term,
         )
 
-    # --- incoming events
-    # -----------------------------------------------------------------------------------------------
+    # --- incoming events ----------------------------------------------------------------------------------------------
 
     def connected(
         self, node: str, initialized: bool, level_max: int = LEVEL_MAX, migrated_index: int | None = None
@@ -481,8 +480,7 @@ class Replica:
         self.scrub.verify_log()
         self.scrub.request_pass()
 
-    # --- status
-    # --------------------------------------------------------------------------------------------------------
+    # --- status -------------------------------------------------------------------------------------------------------
 
     @property
     def initialized(self) -> bool:

@@ -1,4 +1,4 @@
-"""What runs on an event loop here runs on the one that shards run on."""
+"""Run the async tests in this folder on uvloop, the event loop that shards use."""
 
 import asyncio
 from collections.abc import Callable, Mapping

@@ -1,4 +1,4 @@
-"""Whole replicas on real files, with their lifecycles: what is damaged is found, set aside, and got from the others."""
+"""An in-process cluster of replicas on real files, each with its `Lifecycle`, for testing damage and repair."""
 
 from __future__ import annotations
 
@@ -18,17 +18,17 @@ STORE_BYTES = 64 * 1024 * 1024
 
 
 class DiskCluster(MemoryCluster):
-    """A trio on LMDB stores, with a lifecycle for each replica. `replicas` also holds those who stand in for one."""
+    """A `MemoryCluster` on disk stores. `replicas` also holds the stubs of replicas that are being repaired."""
 
     def __init__(self, directory: Path, names: str = "abc", scrub: ScrubSettings | None = None) -> None:
         super().__init__(names, scrub or ScrubSettings(interval_ms=0))
         self.directory = directory
         self.lifecycles: dict[str, Lifecycle] = {}
         self.given_bytes = 0
-        """Of bodies that replicas got from each other, beside replication."""
+        """Bytes of message bodies that were transferred by repairs and snapshots, as opposed to replication."""
 
     def path(self, name: str) -> Path:
-        """Where the store of `name` lies."""
+        """Return the directory of a replica's store."""
         return self.directory / name
 
     def open_store(self, name: str) -> DiskStore:
@@ -53,7 +53,7 @@ class DiskCluster(MemoryCluster):
         change = lifecycle.tick()
         for thread in threading.enumerate():
             if thread.name.startswith(("store-", "log-giving", "log-taking")):
-                thread.join()  # time does not pass by itself here
+                thread.join()  # simulated time does not wait for background threads
         if change is TickResult.NONE:
             return
         self.replicas[name] = cast(Replica, lifecycle.replica)
@@ -85,16 +85,16 @@ class DiskCluster(MemoryCluster):
                 other.disconnected(name)
 
     def run_until(self, condition: object, patience_s: float = 30.0) -> None:
-        """Let time pass until `condition()` holds."""
+        """Advance time until `condition()` is true."""
         assert callable(condition)
         for _ in range(round(patience_s / STEP_S)):
             if condition():
                 return
             self.run(STEP_S)
-        raise AssertionError(f"it does not come about within {patience_s} s")
+        raise AssertionError(f"the condition was not met within {patience_s} s")
 
     def scrub_now(self) -> None:
-        """Have a pass done, and wait until everybody who is up has read everything, or is known to be damaged."""
+        """Request a scrub pass, and wait until every running replica has finished it or found damage."""
         before = {name: lifecycle.counters.passes for name, lifecycle in self.lifecycles.items()}
         self.replicas[self.leader].scrub.request_pass()
         self.run_until(lambda: all(self._is_through(name, before[name]) for name in self.lifecycles))
@@ -104,7 +104,7 @@ class DiskCluster(MemoryCluster):
         return lifecycle.counters.passes > passes or bool(lifecycle.counters.damages)
 
     def digests(self) -> set[tuple[int, bytes]]:
-        """Applied index and digest of everybody who is up."""
+        """Return the distinct (applied index, digest) pairs of the running replicas."""
         found = set()
         for lifecycle in self.lifecycles.values():
             assert lifecycle.store is not None

@@ -1,4 +1,4 @@
-"""Whole replicas side by side, without I/O: one monotonic clock for all, a wall clock for each, messages at once."""
+"""An in-process cluster without I/O: a shared simulated clock, a wall clock per replica, and instant messages."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ STEP_S = 0.02
 
 
 class MemoryCluster:
-    """Replicas a, b and c. `wrong_ms`: how far each one's wall clock is off; `replicas` holds those that are up."""
+    """Replicas a, b and c. `wrong_ms` is the error of each wall clock, and `replicas` holds the running replicas."""
 
     def __init__(self, names: str = "abc", scrub: ScrubSettings = NO_SCRUB) -> None:
         self.names, self.now_s, self.scrub, self.tuning = names, 1000.0, scrub, Tuning()
@@ -34,10 +34,10 @@ class MemoryCluster:
         self._mail: deque[tuple[str, str, Message]] = deque()
         self._answers: dict[int, Outcome] = {}
         self.last_block = b""
-        """The messages that came with the last answer."""
+        """The block of messages in the latest response."""
         self._seq = 0
 
-    # --- the world ----------------------------------------------------------------------------------------------------
+    # --- nodes, network and time --------------------------------------------------------------------------------------
 
     def start(self, *names: str) -> None:
         for name in names or self.names:
@@ -90,28 +90,28 @@ class MemoryCluster:
             other.disconnected(name)
 
     def block(self, *names: str) -> None:
-        """Whatever these send or are sent is lost from now on; their connections stand."""
+        """Drop all messages to and from these replicas, without closing their connections."""
         self._blocked.update(names)
 
     def fill(self, *names: str) -> None:
-        """The disks of these have too little room from now on, until there is less to be kept free."""
+        """Make the disks of these replicas count as full, by raising their reserve."""
         for name in names:
             self.replicas[name]._disk_space.reserve_bytes = 1 << 62
 
     def make_room(self, *names: str) -> None:
-        """The disks of these have room again."""
+        """Undo `fill`."""
         for name in names:
             self.replicas[name]._disk_space.reserve_bytes = 0
 
     def heal(self) -> None:
-        """Nobody is blocked any more."""
+        """Unblock all replicas."""
         self._blocked.clear()
 
     def run(self, seconds: float) -> None:
-        """Let so much time pass, a step at a time."""
+        """Advance time in steps of `STEP_S`, ticking every replica."""
         for _ in range(round(seconds / STEP_S)):
             self.now_s += STEP_S
-            for _ in range(4):  # a round trip and what follows from it
+            for _ in range(4):  # enough for a round trip and its consequences
                 for name in list(self.replicas):
                     self._tick(name)
                 self._deliver()
@@ -129,10 +129,10 @@ class MemoryCluster:
         if not self.replicas[target].receive_now(source, message):
             self.replicas[target].deliver(source, message)
 
-    # --- what a gateway does ------------------------------------------------------------------------------------------
+    # --- acting as a gateway ------------------------------------------------------------------------------------------
 
     def lead_again(self, name: str) -> None:
-        """Stop whoever leads, one after the other, until `name` does."""
+        """Restart each leader in turn until `name` is elected."""
         while self.leader != name:
             other = self.leader
             self.crash(other)
@@ -142,18 +142,18 @@ class MemoryCluster:
 
     @property
     def leader(self) -> str:
-        """Who leads; whoever is cut off does not count."""
+        """The name of the serving leader, ignoring blocked replicas."""
         (leader,) = {n for n, r in self.replicas.items() if n not in self._blocked and r.report().serving}
         return leader
 
     def ask(self, operation: Operation, block: bytes = b"") -> int:
-        """Ask the leader."""
+        """Submit an operation to the leader, and return its seq."""
         self._seq += 1
         assert self.replicas[self.leader].request("gateway", memoryview(encode_item(7, self._seq, operation, block)))
         return self._seq
 
     def do(self, operation: Operation, block: bytes = b"") -> Outcome:
-        """Ask, and wait for the answer."""
+        """Submit an operation, and advance time until its outcome arrives."""
         seq = self.ask(operation, block)
         for _ in range(100):
             if seq in self._answers:
@@ -162,7 +162,7 @@ class MemoryCluster:
         raise AssertionError(f"{operation} is not answered")
 
     def answer(self, seq: int) -> Outcome | None:
-        """The answer to what was asked, taken; None if there is none yet."""
+        """Remove and return the outcome of a request, or None if it has not arrived yet."""
         return self._answers.pop(seq, None)
 
     def _answered(self, gateway: object, parts: list[bytes]) -> None:

@@ -1,4 +1,4 @@
-"""A publish as a leader routes it, without the leader."""
+"""Runs the leader's routing and scheduling on a state, without a replica."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from trimaran.storage.operations.refusals import Refused
 
 
 def routed(state: State, request: GatewayRequest) -> GatewayRequest | Refused:
-    """The request as it is logged, or why it is refused."""
+    """Return the request as it would be logged, or its refusal."""
     matching = Matching(lambda: 0.0)
     router = Router(state, matching)
     if not router.submit(request):
@@ -23,7 +23,7 @@ def routed(state: State, request: GatewayRequest) -> GatewayRequest | Refused:
 
 
 def due(state: State, now_ms: int) -> list[bytes]:
-    """What schedules have a leader propose now, where it is all known."""
+    """Return the items that a leader would propose for the due schedules, with their routing completed."""
     matching = Matching(lambda: 0.0)
     occurrences = Occurrences(state, Router(state, matching), matching)
     items = occurrences.due(now_ms, "")

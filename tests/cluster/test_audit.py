@@ -1,4 +1,4 @@
-"""The file of a node's audit log outlives the node, a torn line, and a full disk; and it does not grow for ever."""
+"""The audit log survives a restart, a torn line and a full disk, and its size is bounded."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ def record(number: int) -> ChangeRecord:
     return ChangeRecord(number, "n1", "", "127.0.0.1", "delete queue", "jobs", 204)
 
 
-def test_it_is_there_after_a_restart_also_when_the_last_line_is_torn(tmp_path: Path) -> None:
+def test_audit_log_survives_a_restart_with_a_torn_last_line(tmp_path: Path) -> None:
     path = tmp_path / "audit.log"
     AuditLog(path).append([record(1), record(2)])
     path.write_bytes(path.read_bytes() + b'{"at_ms":3,"no')
@@ -27,7 +27,7 @@ def test_it_is_there_after_a_restart_also_when_the_last_line_is_torn(tmp_path: P
     assert path.stat().st_mode & 0o77 == 0, "others do not read it"
 
 
-def test_a_large_file_takes_the_place_of_the_one_before(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_audit_log_rotates_a_large_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(audit, "FILE_BYTES_MAX", 300)
     log = AuditLog(tmp_path / "audit.log")
     for number in range(100):
@@ -37,7 +37,7 @@ def test_a_large_file_takes_the_place_of_the_one_before(tmp_path: Path, monkeypa
     assert log.latest(1) == [record(99)]
 
 
-def test_what_cannot_be_written_is_said_and_kept_in_memory(tmp_path: Path) -> None:
+def test_audit_write_error_is_logged_and_the_record_kept_in_memory(tmp_path: Path) -> None:
     log = AuditLog(tmp_path / "none" / "audit.log")
     with capture_logs() as logged:
         log.append([record(1)])

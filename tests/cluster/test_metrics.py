@@ -1,4 +1,4 @@
-"""What a replica measures of itself, and how gateways get it."""
+"""The metrics that a replica and its process collect."""
 
 from __future__ import annotations
 
@@ -12,53 +12,53 @@ from trimaran.storage.settings import QueueSettings
 PROCESS = ProcessMetrics(7, 1.0)
 
 
-def test_a_leader_tells_its_peers_and_its_entries() -> None:
-    trio = MemoryCluster()
-    trio.start()
-    trio.run(3.0)
-    before = trio.replicas[trio.leader].metrics.replications.count
+def test_leader_metrics_include_peers_and_entries() -> None:
+    cluster = MemoryCluster()
+    cluster.start()
+    cluster.run(3.0)
+    before = cluster.replicas[cluster.leader].metrics.replications.count
     for name in "qrs":
-        trio.do(PutQueue(name, QueueSettings(), True))
-    leader = trio.replicas[trio.leader]
-    away, other = sorted(set("abc") - {trio.leader})
-    trio.run(1.0)
-    trio.block(away)
-    trio.do(PutQueue("t", QueueSettings(), True))
-    told = leader.measure(PROCESS, [other])
-    assert (told.role, told.queues, told.process) == ("leader", 4, PROCESS)
-    assert told.replica.replications.count >= before + 4
-    assert told.replica.operations >= 4
-    assert told.replica.commits.count >= 5, "those with something in them"
-    assert {name: peer.connected for name, peer in told.peers.items()} == {away: False, other: True}
-    held = {name: peer.held_index or 0 for name, peer in told.peers.items()}
-    assert held[away] < told.last_index
-    assert held[other] == told.last_index
-    assert told.first_index <= told.last_index == leader.engine.last_index
-    assert told.clock_ms > 0
+        cluster.do(PutQueue(name, QueueSettings(), True))
+    leader = cluster.replicas[cluster.leader]
+    away, other = sorted(set("abc") - {cluster.leader})
+    cluster.run(1.0)
+    cluster.block(away)
+    cluster.do(PutQueue("t", QueueSettings(), True))
+    response = leader.measure(PROCESS, [other])
+    assert (response.role, response.queues, response.process) == ("leader", 4, PROCESS)
+    assert response.replica.replications.count >= before + 4
+    assert response.replica.operations >= 4
+    assert response.replica.commits.count >= 5, "those with something in them"
+    assert {name: peer.connected for name, peer in response.peers.items()} == {away: False, other: True}
+    held = {name: peer.held_index or 0 for name, peer in response.peers.items()}
+    assert held[away] < response.last_index
+    assert held[other] == response.last_index
+    assert response.first_index <= response.last_index == leader.engine.last_index
+    assert response.clock_ms > 0
 
 
-def test_ticks_in_which_nothing_is_written_are_not_taken_for_fast_commits() -> None:
-    trio = MemoryCluster()
-    trio.start()
-    trio.run(3.0)
-    trio.do(PutQueue("q", QueueSettings(), True))
-    trio.run(1.0)
-    before = {name: replica.metrics.commits.count for name, replica in trio.replicas.items()}
-    trio.run(5.0)
-    assert {name: replica.metrics.commits.count for name, replica in trio.replicas.items()} == before
+def test_commit_latency_ignores_ticks_without_entries() -> None:
+    cluster = MemoryCluster()
+    cluster.start()
+    cluster.run(3.0)
+    cluster.do(PutQueue("q", QueueSettings(), True))
+    cluster.run(1.0)
+    before = {name: replica.metrics.commits.count for name, replica in cluster.replicas.items()}
+    cluster.run(5.0)
+    assert {name: replica.metrics.commits.count for name, replica in cluster.replicas.items()} == before
 
 
-def test_a_follower_tells_its_role_and_nothing_of_what_others_hold() -> None:
-    trio = MemoryCluster()
-    trio.start()
-    trio.run(3.0)
-    follower = min(set("abc") - {trio.leader})
-    told = trio.replicas[follower].measure(PROCESS, [])
-    assert told.role == "follower"
-    assert [peer.held_index for peer in told.peers.values()] == [None, None]
+def test_follower_metrics_have_its_role_but_no_match_indexes() -> None:
+    cluster = MemoryCluster()
+    cluster.start()
+    cluster.run(3.0)
+    follower = min(set("abc") - {cluster.leader})
+    response = cluster.replicas[follower].measure(PROCESS, [])
+    assert response.role == "follower"
+    assert [peer.held_index for peer in response.peers.values()] == [None, None]
 
 
-async def test_a_loop_that_is_held_up_is_late() -> None:
+async def test_loop_lag_measures_a_blocked_event_loop() -> None:
     meter = ProcessMeter()
     meter.start()
     loop = asyncio.get_running_loop()

@@ -1,4 +1,4 @@
-"""When a shard's process has a short tick, when a whole one, and when it turns to its sockets first."""
+"""How a shard process chooses between a short tick, a full tick, and reading its sockets first."""
 
 from __future__ import annotations
 
@@ -24,21 +24,21 @@ BLOCK = encode_block([(b"x", b"")])
 
 
 @pytest.fixture
-def ward(tmp_path: Path) -> Iterator[DiskCluster]:
-    ward = DiskCluster(tmp_path)
-    with patch("time.monotonic", lambda: ward.now_s):
-        ward.start()
-        ward.run_until(lambda: any(replica.report().serving for replica in ward.replicas.values()))
-        ward.do(PutQueue("jobs", QueueSettings()))
-        yield ward
-        ward.close()
+def cluster(tmp_path: Path) -> Iterator[DiskCluster]:
+    cluster = DiskCluster(tmp_path)
+    with patch("time.monotonic", lambda: cluster.now_s):
+        cluster.start()
+        cluster.run_until(lambda: any(replica.report().serving for replica in cluster.replicas.values()))
+        cluster.do(PutQueue("jobs", QueueSettings()))
+        yield cluster
+        cluster.close()
 
 
 @pytest.fixture
-def shard(ward: DiskCluster, tmp_path: Path) -> Iterator[Shard]:
-    """The process around the leader, after a whole tick. The test is its loop."""
+def shard(cluster: DiskCluster, tmp_path: Path) -> Iterator[Shard]:
+    """The leader's shard process, after a full tick. The test acts as its event loop."""
     with (
-        patch("trimaran.cluster.shard.Lifecycle", return_value=ward.lifecycles[ward.leader]),
+        patch("trimaran.cluster.shard.Lifecycle", return_value=cluster.lifecycles[cluster.leader]),
         patch("trimaran.cluster.shard.asyncio"),
         patch.object(Shard, "_check_members"),
         patch.object(Shard, "_follow_members"),
@@ -46,35 +46,37 @@ def shard(ward: DiskCluster, tmp_path: Path) -> Iterator[Shard]:
         (tmp_path / "node" / "shard-0").mkdir(parents=True)
         shard = Shard(shard_config(load({"data": str(tmp_path / "node")})))
         shard._tick()
-        assert shard._wakeup_s > ward.now_s
+        assert shard._wakeup_s > cluster.now_s
         yield shard
 
 
-def test_after_a_slow_sync_a_leader_hears_its_followers_before_it_misses_them(ward: DiskCluster, shard: Shard) -> None:
-    leader = ward.replicas[ward.leader]
+def test_leader_reads_responses_after_a_slow_fsync_before_timing_out_followers(
+    cluster: DiskCluster, shard: Shard
+) -> None:
+    leader = cluster.replicas[cluster.leader]
     commit = leader._store.commit
 
     def slowly(index: int) -> None:
         commit(index)
-        ward._deliver()
-        for name in ward.replicas.keys() - {leader.name}:
-            ward._tick(name)  # their answers wait in the sockets
-        ward.now_s += ward.tuning.election_min_s + TICK_S
+        cluster._deliver()
+        for name in cluster.replicas.keys() - {leader.name}:
+            cluster._tick(name)  # their responses stay in the sockets
+        cluster.now_s += cluster.tuning.election_min_s + TICK_S
 
-    seq = ward.ask(Send("jobs", 1), BLOCK)
+    seq = cluster.ask(Send("jobs", 1), BLOCK)
     with patch.object(leader._store, "commit", slowly):
         shard._tick()
-    ward._deliver()
+    cluster._deliver()
     shard._tick()
     assert leader.engine.is_leader
-    assert isinstance(ward.answer(seq), Sent)
+    assert isinstance(cluster.answer(seq), Sent)
 
 
-def test_damage_in_a_slow_short_tick_is_dealt_with_before_anything_arrives(ward: DiskCluster, shard: Shard) -> None:
-    leader = ward.replicas[ward.leader]
+def test_damage_in_a_slow_short_tick_is_handled_before_further_input(cluster: DiskCluster, shard: Shard) -> None:
+    leader = cluster.replicas[cluster.leader]
 
     def badly(index: int) -> None:
-        ward.now_s += TICK_S
+        cluster.now_s += TICK_S
         raise DamageError("a bad page")
 
     with patch.object(leader._store, "commit", badly):
@@ -82,11 +84,11 @@ def test_damage_in_a_slow_short_tick_is_dealt_with_before_anything_arrives(ward:
     assert shard._lifecycle.counters.damages == 1
 
 
-def test_local_reads_that_a_tick_has_left_are_answered_in_the_next(ward: DiskCluster, shard: Shard) -> None:
+def test_deferred_local_reads_are_answered_in_the_next_tick(cluster: DiskCluster, shard: Shard) -> None:
     gateway, read = Mock(), shard._lifecycle.read_local
 
     def slowly(question: LocalReadRequest) -> LocalReadResponse:
-        ward.now_s += 1.1 * TICK_S
+        cluster.now_s += 1.1 * TICK_S
         return read(question)
 
     for number in (1, 2):
@@ -94,7 +96,7 @@ def test_local_reads_that_a_tick_has_left_are_answered_in_the_next(ward: DiskClu
     shard._tick_soon()
     with (
         patch.object(shard._lifecycle, "read_local", slowly),
-        patch.object(shard._lifecycle, "next_wakeup", return_value=ward.now_s + 1),
+        patch.object(shard._lifecycle, "next_wakeup", return_value=cluster.now_s + 1),
     ):
         for answered in (1, 2):
             assert shard._scheduled

@@ -1,4 +1,4 @@
-"""Shards of a few lines, for the gateway's client: one that does nothing, and one that has the rules in memory."""
+"""Fake shards for testing `ClusterClient`: one with scripted responses, and one that applies the real rules."""
 
 from __future__ import annotations
 
@@ -48,13 +48,13 @@ from trimaran.storage.queries.deliveries import DeliveryReader
 ControlResponse = Callable[[Connection, Item], None]
 
 
-class Shard:
-    """Says that it leads, and hands every operation to `on_operation`."""
+class FakeShard:
+    """Reports that it is the leader, and passes every operation to `on_operation`."""
 
     def __init__(self) -> None:
         self.seen: list[tuple[int, int]] = []
         self.on_operation: ControlResponse = self.done
-        self.on_question: Callable[[Connection, ControlRequest], None] = self.tell
+        self.on_control_request: Callable[[Connection, ControlRequest], None] = self.tell
         self.term = 1
         self.level_max = LEVEL_MAX
 
@@ -73,7 +73,7 @@ class Shard:
                     self.seen.append((item.session, item.seq))
                     self.on_operation(connection, item)
         elif kind == CONTROL_REQUEST:
-            self.on_question(connection, control_request_decoder.decode(payload))
+            self.on_control_request(connection, control_request_decoder.decode(payload))
 
     def report(self, connection: Connection) -> None:
         report = Report("n1", "n1", self.term, 1, 1, True, True, None, level_max=self.level_max)
@@ -98,8 +98,8 @@ class Shard:
         self.report(connection)
 
 
-class RulesShard(Shard):
-    """Applies every operation, an entry each. While `is_holding`, they wait for `release`."""
+class RulesShard(FakeShard):
+    """Applies each operation as its own entry. While `is_holding` is set, operations wait for `release`."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -111,7 +111,7 @@ class RulesShard(Shard):
         self.on_operation = self.take
 
     def take(self, connection: Connection, item: Item) -> None:
-        """Hold an operation, or do it."""
+        """Hold an operation, or apply it."""
         self.asked.append(item.operation)
         if self.is_holding:
             self.held.append((connection, item))
@@ -119,13 +119,13 @@ class RulesShard(Shard):
             self.do(connection, item)
 
     def release(self) -> None:
-        """Do what was held, and hold nothing more."""
+        """Apply the held operations, and stop holding."""
         self.is_holding, held, self.held = False, self.held, []
         for connection, item in held:
             self.do(connection, item)
 
     def apply(self, item: Item) -> tuple[Outcome, bytes]:
-        """Do an operation. Returns its outcome, with the bodies of what was received."""
+        """Apply an operation. Return its outcome and the bodies of any received messages."""
         entry = encode_entry(self.now_ms, [encode_item(item.session, item.seq, item.operation, item.block)])
         index = self.store.last_index + 1
         self.store.begin()
@@ -140,14 +140,14 @@ class RulesShard(Shard):
         return outcome, block
 
     def do(self, connection: Connection, item: Item) -> None:
-        """Do an operation, and answer."""
+        """Apply an operation, and send its outcome."""
         outcome, block = self.apply(item)
         encoded = encode_outcome(outcome)
         connection.send(OUTCOMES, ITEM_HEADER.pack(item.session, item.seq, len(encoded), len(block)), encoded, block)
 
 
 async def connected(path: Path) -> ClusterClient:
-    """A client of the shard at this path, which knows by now that it leads."""
+    """Return a client that is connected to the shard at `path` and has seen that it is the leader."""
     client = ClusterClient("n1", f"unix:{path}")
     await client.start()
     async with asyncio.timeout(30):

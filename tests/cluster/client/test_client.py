@@ -1,4 +1,4 @@
-"""The gateway's client against a shard of a few lines, which loses connections when the story wants it."""
+"""`ClusterClient` against a fake shard that loses connections and leadership on demand."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from tests.cluster.client.fake_shard import Shard, connected
+from tests.cluster.client.fake_shard import FakeShard, connected
 from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.errors import NO_MAJORITY, ClusterError
 from trimaran.cluster.network.wire import (
@@ -31,37 +31,37 @@ Answer = Callable[[Connection, Item], None]
 
 
 @pytest.fixture
-async def shard(tmp_path: Path) -> AsyncIterator[Shard]:
-    shard = Shard()
+async def shard(tmp_path: Path) -> AsyncIterator[FakeShard]:
+    shard = FakeShard()
     await shard.start(tmp_path / "s")
     yield shard
     shard.server.close()
 
 
 @pytest.fixture
-async def client(shard: Shard, tmp_path: Path) -> AsyncIterator[ClusterClient]:
-    """Connected: what is not answered soon has been sent at least."""
+async def client(shard: FakeShard, tmp_path: Path) -> AsyncIterator[ClusterClient]:
+    """A connected client, so that any request that times out has at least been sent."""
     client = await connected(tmp_path / "s")
     yield client
     await client.close()
 
 
-async def test_an_operation_is_answered(shard: Shard, client: ClusterClient) -> None:
+async def test_operation_gets_its_outcome(shard: FakeShard, client: ClusterClient) -> None:
     assert (await client.submit(PurgeQueue("q"), timeout_ms=5000)).outcome == Done()
 
 
 @pytest.mark.parametrize("trouble", ["lose", "elect"])
-async def test_what_was_not_answered_is_sent_again_under_its_id(
-    shard: Shard, client: ClusterClient, trouble: str
+async def test_unanswered_operation_is_resent_with_the_same_id(
+    shard: FakeShard, client: ClusterClient, raised: str
 ) -> None:
-    shard.on_operation = getattr(shard, trouble)
+    shard.on_operation = getattr(shard, raised)
     assert (await client.submit(PurgeQueue("q"), timeout_ms=5000)).outcome == Done()
     assert len(shard.seen) == 2
     assert len(set(shard.seen)) == 1
 
 
-async def test_who_waits_is_told_when_the_majority_is_lost(
-    shard: Shard, client: ClusterClient, monkeypatch: pytest.MonkeyPatch
+async def test_waiting_request_fails_when_the_majority_is_lost(
+    shard: FakeShard, client: ClusterClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("trimaran.cluster.client.links.NO_QUORUM_S", 0.01)
     client._links._tasks.pop("").cancel()  # it began without a majority, and may not have seen one yet
@@ -72,15 +72,15 @@ async def test_who_waits_is_told_when_the_majority_is_lost(
         await client.submit(PurgeQueue("q"), timeout_ms=5000)
 
 
-async def test_a_follower_without_a_majority_does_not_wait_for_its_silent_leader(
-    shard: Shard, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+async def test_isolated_follower_does_not_wait_for_a_silent_leader(
+    shard: FakeShard, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The others are stopped, or cut off: no goodbye comes, and the leader's last report says that it serves."""
+    """The other nodes are frozen or partitioned: no connection closes, and the leader's last report is "serving"."""
     monkeypatch.setattr("trimaran.cluster.client.links.NO_QUORUM_S", 0.01)
     monkeypatch.setattr("trimaran.cluster.client.links.SILENCE_S", 0.01)
     monkeypatch.setattr("trimaran.cluster.client.links.DISCONNECT_AFTER_S", 60.0)
     members = [MemberReport("n1", f"unix:{tmp_path / 's'}", True), MemberReport("n2", "", True)]
-    own, gateways = Shard(), list[Connection]()
+    own, gateways = FakeShard(), list[Connection]()
 
     def report(connection: Connection, has_quorum: bool = True) -> None:
         gateways.append(connection)
@@ -102,10 +102,10 @@ async def test_a_follower_without_a_majority_does_not_wait_for_its_silent_leader
         own.server.close()
 
 
-async def test_a_silent_connection_is_dialled_again(
-    shard: Shard, client: ClusterClient, monkeypatch: pytest.MonkeyPatch
+async def test_silent_connection_is_redialled(
+    shard: FakeShard, client: ClusterClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As when a machine loses its power: no goodbye comes, and its next life does not know the connection."""
+    """A machine that loses power does not close its connections, and does not know them after a reboot."""
     monkeypatch.setattr("trimaran.cluster.client.links.DISCONNECT_AFTER_S", 0.1)
 
     def fall_silent(connection: Connection, item: Item) -> None:
@@ -116,25 +116,25 @@ async def test_a_silent_connection_is_dialled_again(
     assert len(shard.seen) == 2
 
 
-async def test_what_was_sent_and_not_answered_is_unknown(shard: Shard, client: ClusterClient) -> None:
+async def test_timeout_after_sending_has_an_unknown_outcome(shard: FakeShard, client: ClusterClient) -> None:
     shard.on_operation = lambda connection, item: None
-    with pytest.raises(ClusterError) as trouble:
+    with pytest.raises(ClusterError) as raised:
         await client.submit(PurgeQueue("q"), timeout_ms=50)
-    assert trouble.value.outcome == "unknown"
+    assert raised.value.outcome == "unknown"
 
 
-async def test_what_was_never_sent_is_not_done(tmp_path: Path) -> None:
+async def test_timeout_before_sending_is_not_done(tmp_path: Path) -> None:
     client = ClusterClient("n1", f"unix:{tmp_path / 'nobody'}")
     await client.start()
-    with pytest.raises(ClusterError) as trouble:
+    with pytest.raises(ClusterError) as raised:
         await client.submit(PurgeQueue("q"), timeout_ms=50)
-    assert trouble.value.outcome == "not_done"
+    assert raised.value.outcome == "not_done"
     await client.close()
 
 
 @pytest.mark.parametrize("is_keyed", [False, True])
-async def test_a_lease_that_comes_too_late_is_given_back_unless_it_can_be_asked_for_again(
-    is_keyed: bool, shard: Shard, client: ClusterClient
+async def test_late_lease_is_released_unless_it_has_an_idempotency_key(
+    is_keyed: bool, shard: FakeShard, client: ClusterClient
 ) -> None:
     receive, asked = Receive("q", 1, 1000, 7), list[tuple[Connection, Item]]()
     shard.on_operation = lambda connection, item: asked.append((connection, item))
@@ -151,14 +151,12 @@ async def test_a_lease_that_comes_too_late_is_given_back_unless_it_can_be_asked_
     shard.on_operation = note
     connection.send(OUTCOMES, ITEM_HEADER.pack(item.session, item.seq, len(late), 0), late)
     await client.submit(PurgeQueue("q"), timeout_ms=1000)
-    await client.submit(PurgeQueue("q"), timeout_ms=1000)  # by now the client has read what was late, and acted on it
+    await client.submit(PurgeQueue("q"), timeout_ms=1000)  # by now the client has handled the late outcome
     given_back = [operation for operation in settled if isinstance(operation, Nack)]
     assert given_back == ([] if is_keyed else [Nack("q", [Claim(7, 4, 1)], 0, given_back[0].reason, unseen=True)])
 
 
-async def test_a_lease_whose_consumer_goes_in_the_moment_of_the_answer_is_given_back(
-    shard: Shard, client: ClusterClient
-) -> None:
+async def test_lease_is_released_if_the_consumer_leaves_as_it_arrives(shard: FakeShard, client: ClusterClient) -> None:
     settled = list[Operation]()
     leased = encode_outcome(Received(7, 1, [Delivery(4, 1, 1, 0)]))
 
@@ -179,22 +177,24 @@ async def test_a_lease_whose_consumer_goes_in_the_moment_of_the_answer_is_given_
     assert isinstance(settled[1], Nack)
 
 
-async def test_the_own_replica_is_asked_for_what_it_has(shard: Shard, client: ClusterClient) -> None:
-    await client.submit(PurgeQueue("q"), timeout_ms=5000)  # it is connected then
-    told = await client.read_local(GetQueue("q"), timeout_ms=5000)
-    assert (told.outcome, told.block, told.applied_index, told.staleness_ms) == (Done(), b"x", 7, None)
+async def test_local_read_goes_to_the_own_replica(shard: FakeShard, client: ClusterClient) -> None:
+    await client.submit(PurgeQueue("q"), timeout_ms=5000)  # this waits until it is connected
+    expected = await client.read_local(GetQueue("q"), timeout_ms=5000)
+    assert (expected.outcome, expected.block, expected.applied_index, expected.staleness_ms) == (Done(), b"x", 7, None)
     assert shard.seen == [(shard.seen[0][0], 1)], "nothing more went to the leader"
 
 
-async def test_a_question_to_a_replica_that_goes_away_is_given_up_at_once(shard: Shard, client: ClusterClient) -> None:
+async def test_control_request_fails_immediately_when_the_replica_disconnects(
+    shard: FakeShard, client: ClusterClient
+) -> None:
     await client.submit(PurgeQueue("q"), timeout_ms=5000)
-    shard.on_question = lambda connection, question: connection.close()
-    with pytest.raises(ClusterError, match="is not responding") as trouble:
+    shard.on_control_request = lambda connection, question: connection.close()
+    with pytest.raises(ClusterError, match="is not responding") as raised:
         await client.read_local(GetQueue("q"), timeout_ms=60_000)
-    assert trouble.value.outcome == "not_done"
+    assert raised.value.outcome == "not_done"
 
 
-async def test_level_gate_sends_an_old_leader_nothing_that_it_cannot_decode(shard: Shard, tmp_path: Path) -> None:
+async def test_level_gate_sends_an_old_leader_nothing_that_it_cannot_decode(shard: FakeShard, tmp_path: Path) -> None:
     shard.level_max = 7
     client = await connected(tmp_path / "s")
     try:

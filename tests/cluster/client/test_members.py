@@ -1,4 +1,4 @@
-"""A gateway that learns from reports who the members are, and asks for changes of them."""
+"""`ClusterClient` discovers the members from reports, and requests membership changes."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ from trimaran.storage.operations.queues import PurgeQueue
 
 
 class Member:
-    """One replica of a few lines. It says what the story has it say."""
+    """A fake replica whose reports the test controls."""
 
     def __init__(self, name: str) -> None:
         self.name, self.address = name, ""
@@ -43,7 +43,7 @@ class Member:
         self.asked: list[MemberChangeRequest] = []
         self.answers = True
         self.refuses: tuple[int, str] | None = None
-        self.told = MemberChangeResponse(0)
+        self.response = MemberChangeResponse(0)
         self.report = Report(name, None, 0, 1, 1, False, True, None, "c")
         self.changed = asyncio.Condition()
 
@@ -74,8 +74,8 @@ class Member:
             assert isinstance(question, MemberChangeRequest)
             self.asked.append(question)
             if self.answers:
-                told = msgspec.structs.replace(self.told, number=question.number)
-                connection.send(CONTROL_RESPONSE, msgspec.msgpack.encode(told))
+                response = msgspec.structs.replace(self.response, number=question.number)
+                connection.send(CONTROL_RESPONSE, msgspec.msgpack.encode(response))
         self.notify()
 
     def on_lost(self, connection: Connection) -> None:
@@ -95,7 +95,7 @@ class Member:
             await self.changed.wait_for(condition)  # type: ignore[arg-type]
 
     def say(self, *members: Member, leads: int = 0, is_removed: bool = False) -> None:
-        """Report; with members: that those are the members now. `leads`: in this term."""
+        """Send a report, with new members if given. `leads` is the term in which this replica is the leader."""
         report = msgspec.structs.replace(self.report, is_removed=is_removed)
         if members:
             reports = [MemberReport(m.name, m.address, m.name != "n4", 7, None) for m in members]
@@ -127,7 +127,7 @@ async def client(members: list[Member]) -> AsyncIterator[ClusterClient]:
     await client.close()
 
 
-async def test_it_finds_the_members_that_its_own_replica_names(members: list[Member], client: ClusterClient) -> None:
+async def test_members_are_discovered_from_the_local_replica(members: list[Member], client: ClusterClient) -> None:
     one, two, three, _ = members
     one.say(one, two)
     await two.until(lambda: two.gateways)
@@ -139,7 +139,7 @@ async def test_it_finds_the_members_that_its_own_replica_names(members: list[Mem
     assert [node.name for node in client.status().nodes] == ["n1", "n3"]
 
 
-async def test_the_leader_knows_better_than_its_own_replica(members: list[Member], client: ClusterClient) -> None:
+async def test_members_reported_by_the_leader_take_precedence(members: list[Member], client: ClusterClient) -> None:
     one, two, three, four = members
     one.say(one, two)
     await two.until(lambda: two.gateways)
@@ -152,9 +152,7 @@ async def test_the_leader_knows_better_than_its_own_replica(members: list[Member
     assert four.gateways, "what a replica that lags says changes nothing"
 
 
-async def test_a_change_is_asked_of_the_leader_and_of_the_next_one_again(
-    members: list[Member], client: ClusterClient
-) -> None:
+async def test_membership_change_is_resent_to_the_next_leader(members: list[Member], client: ClusterClient) -> None:
     one, two, three, _ = members
     one.say(one, two, three)
     await three.until(lambda: three.gateways)
@@ -168,9 +166,9 @@ async def test_a_change_is_asked_of_the_leader_and_of_the_next_one_again(
     assert (asked.verb, asked.name, asked.address) == ("add", "n9", "nine:1")
 
 
-async def test_a_refusal_is_raised(members: list[Member], client: ClusterClient) -> None:
+async def test_refused_membership_change_raises(members: list[Member], client: ClusterClient) -> None:
     one = members[0]
-    one.told = MemberChangeResponse(0, "last_voter", "n1 is the only voter")
+    one.response = MemberChangeResponse(0, "last_voter", "n1 is the only voter")
     one.say(one, leads=1)
     with pytest.raises(ChangeRefusedError, match="the only voter") as refused:
         await client.change_members("remove", "n1", timeout_ms=5000)
@@ -178,16 +176,18 @@ async def test_a_refusal_is_raised(members: list[Member], client: ClusterClient)
 
 
 @pytest.mark.parametrize("outcome", ["unknown", "not_done"])
-async def test_what_a_change_has_come_to_is_said(members: list[Member], client: ClusterClient, outcome: str) -> None:
+async def test_membership_change_timeout_reports_its_outcome(
+    members: list[Member], client: ClusterClient, outcome: str
+) -> None:
     one = members[0]
     one.answers = False
     one.say(one, leads=1 if outcome == "unknown" else 0)
-    with pytest.raises(ClusterError) as trouble:
+    with pytest.raises(ClusterError) as raised:
         await client.change_members("remove", "n2", timeout_ms=200)
-    assert trouble.value.outcome == outcome
+    assert raised.value.outcome == outcome
 
 
-async def test_a_removed_node_does_nothing_for_anybody(members: list[Member], client: ClusterClient) -> None:
+async def test_removed_node_refuses_all_requests(members: list[Member], client: ClusterClient) -> None:
     one = members[0]
     one.say(one, leads=1)
     await client.change_members("remove", "n2", timeout_ms=5000)
@@ -199,22 +199,22 @@ async def test_a_removed_node_does_nothing_for_anybody(members: list[Member], cl
 
     with pytest.raises(ClusterError, match="n1 was removed from the cluster"):
         await refused()
-    with pytest.raises(ClusterError, match="n1 was removed from the cluster") as trouble:
+    with pytest.raises(ClusterError, match="n1 was removed from the cluster") as raised:
         await client.submit(PurgeQueue("q"), timeout_ms=5000)
-    assert trouble.value.outcome == "not_done"
+    assert raised.value.outcome == "not_done"
 
 
 @pytest.mark.parametrize("kind", [REFUSED, REMOVED])
-async def test_a_gateway_that_is_refused_says_why_and_dials_more_and_more_seldom(
+async def test_rejected_gateway_reports_the_reason_and_backs_off(
     members: list[Member], client: ClusterClient, kind: int
 ) -> None:
-    """What is no trouble is dialled again at once, and twenty handshakes a second are a burden to the members."""
+    """An ordinary disconnect is redialled immediately. Twenty rejected handshakes a second would burden the members."""
     one, two, *_ = members
     two.refuses = (kind, "n1 is not welcome here")
     with capture_logs() as logs:
         one.say(one, two)
         await two.until(lambda: len(two.hellos) > 1)
-    told = [(line["peer"], line["cause"]) for line in logs if line["event"] == "cannot reach shard"]
-    assert told == [("n2", "n1 is not welcome here")]
+    response = [(line["peer"], line["cause"]) for line in logs if line["event"] == "cannot reach shard"]
+    assert response == [("n2", "n1 is not welcome here")]
     troubles = {node.name: node.trouble for node in client.status().nodes if not node.reachable}
     assert troubles == {"n2": "n1 is not welcome here"}

@@ -1,4 +1,4 @@
-"""What several requests ask at the same time leaves as one operation, and each gets what it would have got alone."""
+"""Concurrent requests are merged into one operation, and each gets the result that it would have got alone."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ def ask(client: ClusterClient, operation: Operation, timeout_ms: int = 5000) -> 
 
 
 async def fill(shard: RulesShard, client: ClusterClient) -> list[asyncio.Task[Reply]]:
-    """Have as many sends under way as there may be, so that the next ones wait for each other."""
+    """Put the maximum number of sends in flight, so that further ones wait and are merged."""
     shard.is_holding = True
     sends = []
     for number in range(IN_FLIGHT_MAX):
@@ -81,7 +81,7 @@ async def outcomes(tasks: list[asyncio.Task[Reply]]) -> list[Outcome]:
 
 
 async def received(client: ClusterClient, count: int) -> dict[int, bytes]:
-    """Body of each message by its id."""
+    """Return the body of each message by its id."""
     reply = await client.submit(Receive("q", count, 0, 99), timeout_ms=5000)
     assert isinstance(reply.outcome, Received)
     ids = [each.message_id + position for each in reply.outcome.deliveries for position in range(each.count)]
@@ -89,24 +89,20 @@ async def received(client: ClusterClient, count: int) -> dict[int, bytes]:
     return dict(zip(ids, bodies, strict=True))
 
 
-async def test_sends_that_wait_for_each_other_leave_together_and_each_learns_its_own_ids(
-    shard: RulesShard, client: ClusterClient
-) -> None:
+async def test_merged_sends_each_get_their_own_ids(shard: RulesShard, client: ClusterClient) -> None:
     first = await fill(shard, client)
     sent = [send(client, b"a"), send(client, b"b", b"c"), send(client, b"d")]
     await until(lambda: client.in_flight == len(first) + len(sent))
     shard.release()
-    told = await outcomes(sent)
+    expected = await outcomes(sent)
     assert shard.asked[IN_FLIGHT_MAX:] == [Send("q", 4)]
-    assert [(each.message_id, each.count) for each in told if isinstance(each, Sent)] == [(3, 1), (4, 2), (6, 1)]
+    assert [(each.message_id, each.count) for each in expected if isinstance(each, Sent)] == [(3, 1), (4, 2), (6, 1)]
     await asyncio.gather(*first)
     bodies = await received(client, 10)
     assert [bodies[number] for number in range(3, 7)] == [b"a", b"b", b"c", b"d"]
 
 
-async def test_if_one_of_them_is_refused_the_others_are_sent_all_the_same(
-    shard: RulesShard, client: ClusterClient
-) -> None:
+async def test_refusal_of_one_merged_send_does_not_affect_the_others(shard: RulesShard, client: ClusterClient) -> None:
     await client.submit(PutQueue("q", QueueSettings(body_bytes_max=10)), timeout_ms=5000)
     first = await fill(shard, client)
     sent = [send(client, b"a"), send(client, b"b" * 11), send(client, b"c", b"d" * 11), send(client, b"e")]
@@ -123,7 +119,7 @@ async def test_if_one_of_them_is_refused_the_others_are_sent_all_the_same(
 
 
 @pytest.mark.parametrize("was_done", [True, False])
-async def test_what_was_merged_takes_effect_once_when_the_leader_is_lost(
+async def test_merged_operation_takes_effect_once_across_a_failover(
     shard: RulesShard, client: ClusterClient, was_done: bool
 ) -> None:
     first = await fill(shard, client)
@@ -131,7 +127,7 @@ async def test_what_was_merged_takes_effect_once_when_the_leader_is_lost(
     await until(lambda: client.in_flight == len(first) + len(sent))
 
     def lose(connection: Connection, item: Item) -> None:
-        """The leader dies before it answers; its followers have the entry, or not."""
+        """Kill the leader before it responds. Its followers may or may not have the entry."""
         if was_done:
             shard.apply(item)
         shard.on_operation = shard.take
@@ -139,14 +135,14 @@ async def test_what_was_merged_takes_effect_once_when_the_leader_is_lost(
 
     shard.on_operation = lose
     shard.release()
-    told = await outcomes(sent)
+    expected = await outcomes(sent)
     assert shard.seen[-1] == shard.seen[-2], "it is asked again under its id"
-    assert [each.message_id for each in told if isinstance(each, Sent)] == [3, 4, 5, 6, 7]
+    assert [each.message_id for each in expected if isinstance(each, Sent)] == [3, 4, 5, 6, 7]
     await asyncio.gather(*first)
     assert len(await received(client, 100)) == len(first) + len(sent)
 
 
-async def test_who_goes_before_it_is_sent_has_sent_nothing_and_who_goes_later_keeps_nobody(
+async def test_cancelled_request_is_not_sent_and_does_not_block_others(
     shard: RulesShard, client: ClusterClient
 ) -> None:
     first = await fill(shard, client)
@@ -164,21 +160,21 @@ async def test_who_goes_before_it_is_sent_has_sent_nothing_and_who_goes_later_ke
     assert list((await received(client, 10)).values()) == [b"first 0", b"first 1", b"late", b"other"]
 
 
-async def test_who_waits_too_long_learns_whether_it_may_have_happened_and_those_who_come_later_are_served(
+async def test_timeout_reports_the_outcome_and_later_requests_are_served(
     shard: RulesShard, client: ClusterClient
 ) -> None:
     first = await fill(shard, client)
     waiting = send(client, b"never", timeout_ms=20)
-    with pytest.raises(ClusterError) as trouble:
+    with pytest.raises(ClusterError) as raised:
         await waiting
-    assert trouble.value.outcome == "not_done"
+    assert raised.value.outcome == "not_done"
     for each in first:
-        each.cancel()  # the last who waited for what is under way: nothing needs to be waited for any more
+        each.cancel()  # it was the last waiter, so the operation in flight is abandoned
     await asyncio.wait(first)
     sent = [send(client, b"%d" % number, timeout_ms=200) for number in range(3)]
-    with pytest.raises(ClusterError) as trouble:
+    with pytest.raises(ClusterError) as raised:
         await sent[0]
-    assert trouble.value.outcome == "unknown"
+    assert raised.value.outcome == "unknown"
     await asyncio.gather(*sent, return_exceptions=True)
     shard.release()
     assert isinstance((await send(client, b"last")).outcome, Sent)
@@ -186,22 +182,20 @@ async def test_who_waits_too_long_learns_whether_it_may_have_happened_and_those_
     assert b"never" not in (await received(client, 100)).values()
 
 
-async def test_those_who_wait_when_there_is_no_majority_any_more_learn_that_nothing_was_done(
-    shard: RulesShard, client: ClusterClient
-) -> None:
+async def test_unsent_requests_are_not_done_when_the_majority_is_lost(shard: RulesShard, client: ClusterClient) -> None:
     first = await fill(shard, client)
     waiting = send(client, b"never")
     await until(lambda: client.in_flight == len(first) + 1)
     client._on_isolated()
-    told = await asyncio.gather(*first, waiting, return_exceptions=True)
-    assert [each.outcome for each in told if isinstance(each, ClusterError)] == ["unknown"] * len(first) + ["not_done"]
+    expected = await asyncio.gather(*first, waiting, return_exceptions=True)
+    assert [each.outcome for each in expected if isinstance(each, ClusterError)] == ["unknown"] * len(first) + [
+        "not_done"
+    ]
     shard.release()
     assert isinstance((await send(client, b"last")).outcome, Sent)
 
 
-async def test_each_request_learns_which_of_its_messages_were_duplicates(
-    shard: RulesShard, client: ClusterClient
-) -> None:
+async def test_merged_sends_each_get_their_own_duplicates(shard: RulesShard, client: ClusterClient) -> None:
     settings = QueueSettings(dedup_by="content", dedup_window_ms=60_000)
     await client.submit(PutQueue("q", settings), timeout_ms=5000)
     first = await fill(shard, client)
@@ -217,7 +211,7 @@ async def test_each_request_learns_which_of_its_messages_were_duplicates(
     await asyncio.gather(*first)
 
 
-async def test_each_request_learns_which_of_its_acks_were_stale(shard: RulesShard, client: ClusterClient) -> None:
+async def test_merged_acks_each_get_their_own_stale_claims(shard: RulesShard, client: ClusterClient) -> None:
     await send(client, *[b"%d" % number for number in range(8)])
     assert len(await received(client, 8)) == 8
     shard.is_holding = True
@@ -245,7 +239,9 @@ ALONE = {
 
 
 @pytest.mark.parametrize("kind", ALONE)
-async def test_what_is_special_goes_alone_and_at_once(shard: RulesShard, client: ClusterClient, kind: str) -> None:
+async def test_unmergeable_request_is_sent_alone_immediately(
+    shard: RulesShard, client: ClusterClient, kind: str
+) -> None:
     operation, block = ALONE[kind]
     first = await fill(shard, client)
     alone = asyncio.create_task(client.submit(operation, block, timeout_ms=5000))
@@ -255,9 +251,7 @@ async def test_what_is_special_goes_alone_and_at_once(shard: RulesShard, client:
     await asyncio.gather(alone, *first)
 
 
-async def test_what_a_consumer_leaves_with_its_ack_is_not_lost_among_others(
-    shard: RulesShard, client: ClusterClient
-) -> None:
+async def test_ack_with_notes_keeps_them_next_to_merged_acks(shard: RulesShard, client: ClusterClient) -> None:
     shard.is_holding = True
     asked = [Ack("q", [Claim(1, each, 1)], notes={each: f"result {each}"}) for each in range(1, 6)]
     acks = [ask(client, each) for each in asked]
@@ -268,15 +262,15 @@ async def test_what_a_consumer_leaves_with_its_ack_is_not_lost_among_others(
 
 
 @pytest.mark.parametrize(("requests", "size"), [(3 * MERGED_MESSAGES_MAX, 10), (60, REQUEST_BYTES_MAX - 100)])
-async def test_one_operation_is_never_large_and_who_comes_first_is_first(
+async def test_merged_operation_is_bounded_and_keeps_arrival_order(
     shard: RulesShard, client: ClusterClient, requests: int, size: int
 ) -> None:
     first = await fill(shard, client)
     sent = [send(client, b"x" * size) for _ in range(requests)]
     await until(lambda: client.in_flight == len(first) + requests)
     shard.release()
-    told = await outcomes(sent)
-    assert [each.message_id for each in told if isinstance(each, Sent)] == list(range(3, 3 + requests))
+    expected = await outcomes(sent)
+    assert [each.message_id for each in expected if isinstance(each, Sent)] == list(range(3, 3 + requests))
     counts = [each.count for each in shard.asked if isinstance(each, Send)]
     assert max(counts) <= MERGED_MESSAGES_MAX
     assert max(counts) * size <= MERGED_BYTES_MAX
@@ -284,9 +278,7 @@ async def test_one_operation_is_never_large_and_who_comes_first_is_first(
     await asyncio.gather(*first)
 
 
-async def test_nothing_is_left_of_those_who_were_answered_or_have_gone(
-    shard: RulesShard, client: ClusterClient
-) -> None:
+async def test_finished_and_cancelled_requests_leave_no_state_behind(shard: RulesShard, client: ClusterClient) -> None:
     for number in range(20):
         assert (await client.submit(Ack(f"none-{number}", [Claim(1, 1, 1)]), timeout_ms=5000)).outcome == Refused(
             QUEUE_NOT_FOUND
@@ -307,7 +299,7 @@ async def test_nothing_is_left_of_those_who_were_answered_or_have_gone(
 
 
 async def backlog(client: ClusterClient, count: int) -> None:
-    """Have a backlog, and let the client know of it."""
+    """Create a backlog, and let the client learn of it."""
     await client.submit(
         Send("q", count), encode_block([(b"%d" % number, b"") for number in range(count)]), timeout_ms=5000
     )
@@ -315,7 +307,7 @@ async def backlog(client: ClusterClient, count: int) -> None:
 
 
 async def fill_receives(shard: RulesShard, client: ClusterClient) -> list[asyncio.Task[Reply]]:
-    """Have as many receives under way as there may be."""
+    """Put the maximum number of receives in flight."""
     shard.is_holding, first = True, []
     for number in range(IN_FLIGHT_MAX):
         first.append(ask(client, Receive("q", 1, 0, 10 + number)))
@@ -323,15 +315,15 @@ async def fill_receives(shard: RulesShard, client: ClusterClient) -> list[asynci
     return first
 
 
-def told(reply: Reply) -> tuple[int, int, bytes]:
-    """Token, id and body of the one message that was received."""
+def expected(reply: Reply) -> tuple[int, int, bytes]:
+    """Return the token, id and body of the single message that was received."""
     assert isinstance(reply.outcome, Received)
     (delivery,) = reply.outcome.deliveries
     (message,) = messages_in(reply.block, 1)
     return reply.outcome.token, delivery.message_id, bytes(message.body)
 
 
-async def test_receives_from_a_backlog_leave_together_and_each_has_a_token_of_its_own(
+async def test_receives_from_a_backlog_are_merged_with_separate_tokens(
     shard: RulesShard, client: ClusterClient
 ) -> None:
     await backlog(client, BACKLOG_MESSAGES + 20)
@@ -339,7 +331,7 @@ async def test_receives_from_a_backlog_leave_together_and_each_has_a_token_of_it
     receives = [ask(client, Receive("q", 1, 0, 100 + number, 20_000)) for number in range(5)]
     await until(lambda: client.in_flight == len(first) + len(receives))
     shard.release()
-    assert [told(each) for each in await asyncio.gather(*receives)] == [
+    assert [expected(each) for each in await asyncio.gather(*receives)] == [
         (100 + number, 4 + number, b"%d" % (3 + number)) for number in range(5)
     ]
     assert shard.asked[-1] == Receive("q", 5, 0, 100, others=[101, 102, 103, 104])
@@ -348,7 +340,7 @@ async def test_receives_from_a_backlog_leave_together_and_each_has_a_token_of_it
     assert stale.outcome == Settled([5], [1, 0]), "no receipt is good for a neighbour's message"
 
 
-async def test_who_gets_nothing_together_waits_alone(shard: RulesShard, client: ClusterClient) -> None:
+async def test_merged_receive_that_gets_nothing_waits_alone(shard: RulesShard, client: ClusterClient) -> None:
     await backlog(client, BACKLOG_MESSAGES + 1)
     first = await fill_receives(shard, client)
     receives = [ask(client, Receive("q", 1, 0, 100 + number, 20_000)) for number in range(5)]
@@ -357,13 +349,13 @@ async def test_who_gets_nothing_together_waits_alone(shard: RulesShard, client: 
     shard.apply(Item(99, 1, Receive("q", rest, 0, 99), memoryview(b""), 0))
     shard.release()
     await asyncio.wait(receives[:2])
-    assert [told(each.result())[0] for each in receives[:2]] == [100, 101]
+    assert [expected(each.result())[0] for each in receives[:2]] == [100, 101]
     await asyncio.gather(*first, *receives)
     assert shard.asked[-3:] == [Receive("q", 1, 0, 102 + number, 20_000) for number in range(3)]
 
 
 @pytest.mark.parametrize("when", ["before the answer", "with the answer"])
-async def test_the_message_of_a_consumer_that_has_gone_is_given_back_and_the_others_keep_theirs(
+async def test_cancelled_merged_receive_releases_only_its_own_message(
     shard: RulesShard, client: ClusterClient, when: str
 ) -> None:
     await backlog(client, BACKLOG_MESSAGES + 20)
@@ -385,11 +377,11 @@ async def test_the_message_of_a_consumer_that_has_gone_is_given_back_and_the_oth
     nack = shard.asked[-1]
     assert isinstance(nack, Nack)
     assert nack.claims == [Claim(101, 5, 1)]
-    assert [told(await receives[number])[:2] for number in (0, 2)] == [(100, 4), (102, 6)]
+    assert [expected(await receives[number])[:2] for number in (0, 2)] == [(100, 4), (102, 6)]
     await asyncio.gather(*first)
 
 
-async def test_if_all_have_gone_all_their_messages_are_given_back(shard: RulesShard, client: ClusterClient) -> None:
+async def test_cancelling_all_merged_receives_releases_all_messages(shard: RulesShard, client: ClusterClient) -> None:
     await backlog(client, BACKLOG_MESSAGES + 20)
     first = await fill_receives(shard, client)
     receives = [ask(client, Receive("q", 1, 0, 100 + number)) for number in range(3)]
@@ -408,7 +400,7 @@ async def test_if_all_have_gone_all_their_messages_are_given_back(shard: RulesSh
 
 
 @pytest.mark.parametrize("is_keyed", [False, True])
-async def test_who_leaves_just_as_its_message_comes_gives_it_back_unless_it_may_ask_again(
+async def test_receive_cancelled_as_its_message_arrives_releases_it_unless_keyed(
     shard: RulesShard, client: ClusterClient, monkeypatch: pytest.MonkeyPatch, is_keyed: bool
 ) -> None:
     await send(client, b"a")
@@ -422,10 +414,10 @@ async def test_who_leaves_just_as_its_message_comes_gives_it_back_unless_it_may_
 
 @pytest.mark.parametrize("size", [1, REQUEST_BYTES_MAX + 1], ids=["merged", "alone"])
 @pytest.mark.parametrize("end", ["answered", "cancelled", "timed out"])
-async def test_a_request_that_has_ended_is_forgotten_without_the_garbage_collector(
+async def test_finished_request_is_freed_without_the_garbage_collector(
     shard: RulesShard, client: ClusterClient, end: str, size: int
 ) -> None:
-    """A request holds its body, an answer all that arrived with it; a busy gateway looks for cycles once an hour."""
+    """A request holds its body and a reply its whole frame, but a busy gateway collects cycles only once an hour."""
 
     def kept() -> int:
         return sum(type(each) in (MergePart, _Call) for each in gc.get_objects())
@@ -459,6 +451,6 @@ async def test_a_request_that_has_ended_is_forgotten_without_the_garbage_collect
 
 async def test_merged_acks_touch_a_bounded_number_of_chunks(shard: RulesShard, client: ClusterClient) -> None:
     acks = [Ack("q", [Claim(1, 1 + number * CHUNK_MESSAGES_MAX, 1)]) for number in range(3 * SPANS_MAX)]
-    told = await outcomes([ask(client, ack) for ack in acks])
-    assert told == [Settled([ack.claims[0].message_id]) for ack in acks]
+    expected = await outcomes([ask(client, ack) for ack in acks])
+    assert expected == [Settled([ack.claims[0].message_id]) for ack in acks]
     assert max(len(each.claims) for each in shard.asked if isinstance(each, Ack)) == SPANS_MAX

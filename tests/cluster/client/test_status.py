@@ -1,4 +1,4 @@
-"""What is wrong with a cluster is said in words, by whichever node is asked; and a full disk by the log, once."""
+"""The cluster's problems are described with a remedy, and a full disk is logged once."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ SILENT = [NodeStatus("n2", "b:1", False), NodeStatus("n3", "c:1", False)]
 
 
 @pytest.mark.parametrize(
-    ("nodes", "leader", "told"),
+    ("nodes", "leader", "expected"),
     [
         ([FINE, *OTHERS], "n1", []),
         ([FINE], "n1", []),
@@ -55,14 +55,16 @@ SILENT = [NodeStatus("n2", "b:1", False), NodeStatus("n3", "c:1", False)]
         ),
     ],
 )
-def test_what_is_wrong_is_said_in_words(nodes: list[NodeStatus], leader: str | None, told: list[str]) -> None:
+def test_problems_have_a_description_and_a_remedy(
+    nodes: list[NodeStatus], leader: str | None, expected: list[str]
+) -> None:
     found = list(find_problems(nodes, ShardStatus(0, leader, 3, 50_000, 50_000)))
-    assert [each.what for each in found] == told
+    assert [each.what for each in found] == expected
     assert all(each.remedy.endswith(".") for each in found), "each says what to do"
     assert all(each.node == "n3" for each in found if each.what.startswith("n3"))
 
 
-def test_a_problem_is_dated_when_it_is_first_seen_and_begins_anew_when_it_comes_back() -> None:
+def test_finding_is_dated_when_first_seen_and_again_when_it_returns() -> None:
     now_ms = iter(range(1000, 9000, 1000))
     dates = FindingTracker(lambda: next(now_ms))
     silent, behind = Finding("node-silent", "warning", "n3", ""), Finding("node-behind", "warning", "n2 lacks 7", "")
@@ -75,7 +77,7 @@ def test_a_problem_is_dated_when_it_is_first_seen_and_begins_anew_when_it_comes_
     assert [each.since_ms for each in dates.stamp([silent])] == [4000]
 
 
-def test_the_worst_comes_first_and_of_equals_the_oldest() -> None:
+def test_findings_sort_by_severity_then_age() -> None:
     found = [
         Finding("c", "note", "", "", since_ms=1),
         Finding("q", "warning", "", "", queue="jobs", since_ms=1),
@@ -94,7 +96,7 @@ def test_the_worst_comes_first_and_of_equals_the_oldest() -> None:
     ]
 
 
-def test_the_log_says_once_that_a_disk_is_full_and_once_that_it_has_room_again() -> None:
+def test_full_disk_is_logged_once_and_so_is_its_recovery() -> None:
     space = DiskSpace(1000)
     with capture_logs() as logged:
         for free_bytes in (5000, 999, 10, 0, 1000, 5000):

@@ -1,4 +1,4 @@
-"""A consumer that goes away costs the leader the same, however many others wait: thousands may go at once."""
+"""Cancelling a request costs the same however many others are waiting, since thousands may be cancelled together."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from trimaran.storage.filters.budget import Resumable
 
 
 class Asked:
-    """A request that tells who looks at it."""
+    """A request that records accesses to it."""
 
     def __init__(self, seq: int) -> None:
         self._seq = seq
@@ -49,5 +49,5 @@ def _cost(others: int) -> int:
     return calls(cancel)
 
 
-def test_who_goes_away_costs_the_same_however_many_wait() -> None:
+def test_cancellation_cost_is_independent_of_the_number_of_waiters() -> None:
     assert _cost(1000) == _cost(10)

@@ -1,4 +1,4 @@
-"""Who waits for the end of a message: each is kept once, until it has come, or he has waited for long enough."""
+"""Requests that wait for a message's final state are tracked once each."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ def waiting(completion_waiters: CompletionWaiters, message_id: int, gateway: str
     return request
 
 
-def test_who_asks_again_by_a_key_that_another_message_has_by_now_waits_for_that_one_alone() -> None:
+def test_resent_wait_replaces_the_earlier_one_when_its_key_was_reused() -> None:
     completion_waiters = CompletionWaiters()
     waiting(completion_waiters, 1)
     again = waiting(completion_waiters, 2, "the same, connected anew")

@@ -1,4 +1,4 @@
-"""When schedules fire: stories around changes of the clocks, and beside a walk through every minute."""
+"""Fire times of schedules: examples around clock changes, and comparison with a minute-by-minute search."""
 
 import re
 from collections.abc import Iterator
@@ -24,14 +24,14 @@ def ms(text: str) -> int:
 
 
 def runs(cron: str, zone: str, after: str, count: int) -> list[str]:
-    """What local clocks show when it fires, with their offset where that is not plain."""
+    """Return the local fire times, with their UTC offset where it matters."""
     found = parse_cron(cron, zone)
     return [
         f"{datetime.fromtimestamp(at / 1000, found.zone):%m-%d %H:%M%z}" for at in next_runs(found, ms(after), count)
     ]
 
 
-def test_the_page_is_true() -> None:
+def test_documented_examples_are_correct() -> None:
     page = (Path(__file__).parents[3] / "docs" / "use" / "schedules.md").read_text()
     rows = re.findall(r"^\| `(.+?)` \| (\S+) \| (.+?) \| (.+?) \|$", page, re.M)
     assert len(rows) == 7
@@ -47,7 +47,7 @@ def test_the_page_is_true() -> None:
 # --- clocks put forward -----------------------------------------------------------------------------------------------
 
 
-def test_a_time_that_does_not_exist_comes_at_once_when_clocks_were_put_forward() -> None:
+def test_skipped_fixed_time_fires_right_after_the_clock_change() -> None:
     assert runs("30 2 * * *", "Europe/Berlin", "2026-03-28T12:00:00", 2) == ["03-29 03:00+0200", "03-30 02:30+0200"]
     assert runs("5 2 * * *", "America/New_York", "2026-03-07T12:00:00", 2) == ["03-08 03:00-0400", "03-09 02:05-0400"]
     assert runs("15 2 * * *", "Australia/Lord_Howe", "2026-10-03T12:00:00", 2) == [
@@ -58,7 +58,7 @@ def test_a_time_that_does_not_exist_comes_at_once_when_clocks_were_put_forward()
     assert runs("0 12 * * *", "Pacific/Apia", "2011-12-30T06:00:00", 2) == ["12-31 00:00+1400", "12-31 12:00+1400"]
 
 
-def test_several_such_times_come_once() -> None:
+def test_several_skipped_times_fire_once() -> None:
     assert runs("0,20,40 2,3 * * *", "Europe/Berlin", "2026-03-28T12:00:00", 3) == [
         "03-29 03:00+0200",
         "03-29 03:20+0200",
@@ -66,7 +66,7 @@ def test_several_such_times_come_once() -> None:
     ]
 
 
-def test_an_interval_goes_on_by_what_clocks_show() -> None:
+def test_wildcard_schedule_follows_the_local_clock_over_a_gap() -> None:
     assert runs("*/30 * * * *", "Europe/Berlin", "2026-03-29T00:20:00", 3) == [
         "03-29 01:30+0100",
         "03-29 03:00+0200",
@@ -84,18 +84,18 @@ def test_an_interval_goes_on_by_what_clocks_show() -> None:
 # --- clocks put back --------------------------------------------------------------------------------------------------
 
 
-def test_a_time_that_exists_twice_comes_the_first_time() -> None:
+def test_repeated_fixed_time_fires_at_its_first_occurrence() -> None:
     assert runs("30 2 * * *", "Europe/Berlin", "2026-10-24T12:00:00", 2) == ["10-25 02:30+0200", "10-26 02:30+0100"]
     assert runs("30 1 * * *", "America/New_York", "2026-10-31T12:00:00", 2) == ["11-01 01:30-0400", "11-02 01:30-0500"]
     assert runs("45 1 * * *", "Australia/Lord_Howe", "2026-04-04T12:00:00", 2) == [
         "04-05 01:45+1100",
         "04-06 01:45+1030",
     ]
-    # Asked in the repeated hour, it has been: the next is tomorrow's.
+    # During the repeated hour it has already fired, so the next time is tomorrow.
     assert runs("45 2 * * *", "Europe/Berlin", "2026-10-25T02:10:00+01:00", 1) == ["10-26 02:45+0100"]
 
 
-def test_an_interval_comes_both_times() -> None:
+def test_wildcard_schedule_fires_twice_in_a_repeated_hour() -> None:
     assert runs("*/30 * * * *", "Europe/Berlin", "2026-10-24T23:50:00", 5) == [
         "10-25 02:00+0200",
         "10-25 02:30+0200",
@@ -112,16 +112,16 @@ def test_an_interval_comes_both_times() -> None:
     ]
 
 
-def test_with_seconds_the_hour_still_says_whether_times_are_fixed() -> None:
+def test_six_field_expression_is_fixed_or_wildcard_by_its_hour_too() -> None:
     day = "2026-10-24T12:00:00"
     assert runs("0 30 2 * * *", "Europe/Berlin", day, 2) == ["10-25 02:30+0200", "10-26 02:30+0100"]
     assert runs("0 30 */2 * * *", "Europe/Berlin", "2026-10-24T23:50:00", 2) == ["10-25 02:30+0200", "10-25 02:30+0100"]
-    # The last second before clocks are put back: the next is the same, an hour later.
+    # From the last second before clocks are put back, the same local time comes again.
     last = parse_cron("59 59 * * * *", "Europe/Berlin")
     assert last.next_after(ms("2026-10-25T02:59:59+02:00")) == ms("2026-10-25T02:59:59+01:00")
 
 
-def test_hourly_is_every_real_hour_and_the_named_ones_are_what_they_say() -> None:
+def test_hourly_fires_every_real_hour_and_aliases_match_their_names() -> None:
     hours = next_runs(parse_cron("@hourly", "Europe/Berlin"), ms("2026-10-24T20:30:00"), 8)
     assert {later - earlier for earlier, later in pairwise(hours)} == {3_600_000}
     assert runs(" @Daily ", "America/New_York", "2026-03-07T12:00:00", 2) == ["03-08 00:00-0500", "03-09 00:00-0400"]
@@ -134,7 +134,7 @@ def test_hourly_is_every_real_hour_and_the_named_ones_are_what_they_say() -> Non
 # --- the calendar -----------------------------------------------------------------------------------------------------
 
 
-def test_days() -> None:
+def test_day_fields() -> None:
     assert runs("0 0 29 2 *", "UTC", "2026-01-01", 2) == ["02-29 00:00+0000"] * 2
     assert runs("0 9 L * *", "UTC", "2027-01-31T09:00:00", 2) == ["02-28 09:00+0000", "03-31 09:00+0000"]
     assert runs("0 9 * * MON#1", "UTC", "2026-11-24", 1) == ["12-07 09:00+0000"]
@@ -143,7 +143,7 @@ def test_days() -> None:
     assert runs("0 0 13 * FRI", "UTC", "2026-11-24", 3) == ["11-27 00:00+0000", "12-04 00:00+0000", "12-11 00:00+0000"]
 
 
-def test_seconds() -> None:
+def test_seconds_field() -> None:
     found = parse_cron("*/20 59 23 * * *")
     assert next_runs(found, ms("2026-11-24T23:59:20"), 3) == [
         ms("2026-11-24T23:59:40"),
@@ -154,7 +154,7 @@ def test_seconds() -> None:
     assert found.next_after(ms("2026-11-24T23:59:20") - 1) == ms("2026-11-24T23:59:20")
 
 
-def test_the_end_of_time_is_quiet() -> None:
+def test_nothing_fires_after_the_last_year() -> None:
     assert parse_cron("@yearly").next_after(2**62) is None
     assert next_runs(parse_cron("0 0 1 1 *", "Europe/Berlin"), ms("8999-06-01T00:00:00"), 3) == [
         ms("9000-01-01T00:00:00+01:00")
@@ -162,7 +162,7 @@ def test_the_end_of_time_is_quiet() -> None:
     assert parse_cron("@yearly").next_after(-(10**12)) == ms("1939-01-01T00:00:00")
 
 
-def test_intervals() -> None:
+def test_interval_fire_times() -> None:
     every = parse_every(90_000)
     assert next_runs(every, 0, 3) == [90_000, 180_000, 270_000]
     assert every.next_after(179_999) == 180_000
@@ -197,7 +197,7 @@ def test_intervals() -> None:
         ("0 " * 128 + "0", CRON_CHARACTERS_MAX, "at most 256 characters"),
     ],
 )
-def test_refused_expressions(cron: str, position: int, reason: str) -> None:
+def test_invalid_expressions_are_refused(cron: str, position: int, reason: str) -> None:
     with pytest.raises(ScheduleError) as caught:
         parse_cron(cron)
     assert (caught.value.field, caught.value.position) == ("cron", position)
@@ -207,19 +207,19 @@ def test_refused_expressions(cron: str, position: int, reason: str) -> None:
 @pytest.mark.parametrize(
     "zone", ["", "Mars/Olympus", "europe/berlin", "Europe", "../etc/passwd", "localtime", "right/UTC"]
 )
-def test_refused_time_zones(zone: str) -> None:
+def test_invalid_time_zones_are_refused(zone: str) -> None:
     with pytest.raises(ScheduleError) as caught:
         parse_cron("@daily", zone)
     assert caught.value.field == "time_zone"
 
 
-def test_a_misspelt_time_zone_is_told_its_name() -> None:
+def test_misspelt_time_zone_gets_a_suggestion() -> None:
     with pytest.raises(ScheduleError, match="did you mean Europe/Berlin"):
         parse_cron("@daily", "Europe/Berln")
 
 
 @pytest.mark.parametrize("every_ms", [0, -1, SCHEDULE_EVERY_MS_MIN - 1, SCHEDULE_EVERY_MS_MAX + 1])
-def test_refused_intervals(every_ms: int) -> None:
+def test_invalid_intervals_are_refused(every_ms: int) -> None:
     with pytest.raises(ScheduleError) as caught:
         parse_every(every_ms)
     assert caught.value.field == "every_ms"
@@ -232,7 +232,7 @@ def test_refused_intervals(every_ms: int) -> None:
     st.text(alphabet="0123456789*/,-#LW MONFRIäx?@٣²", max_size=30)
     | st.lists(st.text(alphabet="01239*/,-#LWMON", min_size=1, max_size=6), min_size=4, max_size=7).map(" ".join)
 )
-def test_reading_raises_nothing_but_its_error(cron: str) -> None:
+def test_parser_raises_only_schedule_errors(cron: str) -> None:
     try:
         found = parse_cron(cron)
     except ScheduleError:
@@ -240,7 +240,7 @@ def test_reading_raises_nothing_but_its_error(cron: str) -> None:
     assert found.next_after(0)
 
 
-# --- beside a walk through every minute -------------------------------------------------------------------------------
+# --- comparison with a brute-force search -----------------------------------------------------------------------------
 
 ZONES = [
     "Europe/Berlin",
@@ -260,14 +260,14 @@ WALK = timedelta(days=2)
 
 @cache
 def changes(zone: str) -> list[datetime]:
-    """About when clocks were touched: within the day after each of these."""
+    """Return instants that each precede a clock change by less than a day."""
     info, day = ZoneInfo(zone), timedelta(days=1)
     days = [datetime(2011, 1, 1, tzinfo=UTC) + number * day for number in range(16 * 366)]
     return [at for at in days if at.astimezone(info).utcoffset() != (at + day).astimezone(info).utcoffset()] or days[:1]
 
 
 def walked(cron: Cron, wanted: tuple[set[int], set[int], set[int]], after: datetime) -> datetime | None:
-    """The first time after `after`, by looking at local clocks each minute: at what they newly show, if it is fixed."""
+    """Find the first fire time after `after` by checking every minute. A fixed schedule counts only new local times."""
     minutes, hours, weekdays = wanted
     fixed = not any(field.startswith("*") for field in cron.expression.split()[:2])
 
@@ -294,7 +294,7 @@ def walked(cron: Cron, wanted: tuple[set[int], set[int], set[int]], after: datet
 
 
 def fields(highest: int, likely: int) -> st.SearchStrategy[tuple[str, set[int]]]:
-    """A field as text and as what it means. Lists and ranges are of values up to `likely`."""
+    """Generate a field's text with the values that it stands for. Lists and ranges use values up to `likely`."""
     values, listed = range(highest + 1), range(likely + 1)
     return st.one_of(
         st.just(("*", set(values))),
@@ -323,7 +323,7 @@ def fields(highest: int, likely: int) -> st.SearchStrategy[tuple[str, set[int]]]
     ("Europe/Berlin", datetime(2026, 10, 24, tzinfo=UTC)),
     25 * 3600 + 600,
 )
-def test_the_next_time_is_the_one_that_a_walk_finds(
+def test_next_fire_time_matches_a_brute_force_search(
     minute: tuple[str, set[int]],
     hour: tuple[str, set[int]],
     weekday: tuple[str, set[int]],
@@ -346,7 +346,7 @@ def test_the_next_time_is_the_one_that_a_walk_finds(
     st.sampled_from(ZONES),
     st.integers(0, 4 * 10**12),
 )
-def test_times_are_strictly_later_and_what_is_asked_in_between_is_the_same(cron: str, zone: str, after: int) -> None:
+def test_fire_times_increase_and_are_stable_between_occurrences(cron: str, zone: str, after: int) -> None:
     found = parse_cron(cron, zone)
     times = next_runs(found, after, 5)
     assert times == sorted(set(times))
@@ -356,7 +356,7 @@ def test_times_are_strictly_later_and_what_is_asked_in_between_is_the_same(cron:
             assert found.next_after(between) == later
 
 
-def test_in_utc_it_is_cronsim_itself() -> None:
+def test_utc_fire_times_match_cronsim() -> None:
     for expression in ("*/7 3 * * *", "0 0 L * *", "5 4 * 2 MON#2", "10 */5 1 1-15/3 * *"):
         times: Iterator[Any] = CronSim(expression, datetime(2026, 1, 1))
         found = next_runs(parse_cron(expression), ms("2026-01-01"), 20)

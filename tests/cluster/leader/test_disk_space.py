@@ -1,4 +1,4 @@
-"""Room: who must have some before what adds is taken, and what it is that adds."""
+"""Full disks: which operations are refused, which replicas need free space, and when leadership moves."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ VOTERS = ["a", "b", "c"]
 @pytest.mark.parametrize(
     ("here", "others", "may_accept_data"),
     [
-        (True, {}, True),  # without a majority nothing is committed, but not for lack of room
+        (True, {}, True),  # without a majority nothing commits, but a full disk is not the reason
         (True, {"b": False}, False),
         (True, {"b": True, "c": False}, True),
         (True, {"b": False, "c": False}, False),
@@ -32,7 +32,9 @@ VOTERS = ["a", "b", "c"]
         (True, {"d": False}, True),  # it has no vote
     ],
 )
-def test_the_leader_and_a_majority_must_have_room(here: bool, others: dict[str, bool], may_accept_data: bool) -> None:
+def test_adding_data_needs_space_on_the_leader_and_a_majority(
+    here: bool, others: dict[str, bool], may_accept_data: bool
+) -> None:
     space = DiskSpace(100)
     space.measured(100 if here else 99, 0.0)
     for node, has_room in others.items():
@@ -40,7 +42,7 @@ def test_the_leader_and_a_majority_must_have_room(here: bool, others: dict[str, 
     assert space.may_accept_data(VOTERS, SETTLE_S) is may_accept_data
 
 
-def test_a_leader_hears_of_the_others_before_it_minds_its_own_lack_of_room() -> None:
+def test_full_leader_waits_for_peer_reports_before_acting() -> None:
     space = DiskSpace(100)
     space.measured(99, 0.0)
     for node in "bc":
@@ -53,7 +55,7 @@ def test_a_leader_hears_of_the_others_before_it_minds_its_own_lack_of_room() -> 
     assert not space.may_accept_data(VOTERS, 0.2)
 
 
-def test_who_has_room_again_is_handed_over_to_when_it_has_had_it_for_a_while() -> None:
+def test_handover_target_must_have_had_space_for_a_while() -> None:
     space, able = DiskSpace(100), {"b": 7, "c": 8}
     space.measured(99, 0.0)
     space.update_peer("b", True, 0.0)
@@ -67,7 +69,7 @@ def test_who_has_room_again_is_handed_over_to_when_it_has_had_it_for_a_while() -
     assert space.transfer_target(VOTERS, able, 2.0 + 2 * SETTLE_S) == "c"
 
 
-def test_who_is_not_heard_any_more_has_no_say() -> None:
+def test_disconnected_peer_is_ignored() -> None:
     space = DiskSpace(100)
     space.update_peer("b", False, 0.0)
     space.disconnected("b")
@@ -87,184 +89,186 @@ def test_who_is_not_heard_any_more_has_no_say() -> None:
         (DeleteQueue("q"), False),
     ],
 )
-def test_what_adds_is_told_from_what_makes_room(operation: Operation, expected: bool) -> None:
+def test_operations_are_classified_by_whether_they_add_data(operation: Operation, expected: bool) -> None:
     assert adds_data(operation) is expected
 
 
-# --- a replica that has none, among others ----------------------------------------------------------------------------
+# --- a full replica in a cluster --------------------------------------------------------------------------------------
 
 
 def serving(names: str = "abc") -> MemoryCluster:
-    trio = MemoryCluster(names)
-    trio.start()
-    trio.run(1.0)
-    trio.do(PutQueue("q", QueueSettings()))
-    trio.run(0.2)
-    return trio
+    cluster = MemoryCluster(names)
+    cluster.start()
+    cluster.run(1.0)
+    cluster.do(PutQueue("q", QueueSettings()))
+    cluster.run(0.2)
+    return cluster
 
 
-def send(trio: MemoryCluster) -> Outcome:
-    return trio.do(Send("q", 1), encode_block([(b"x", b"")]))
+def send(cluster: MemoryCluster) -> Outcome:
+    return cluster.do(Send("q", 1), encode_block([(b"x", b"")]))
 
 
-def followers(trio: MemoryCluster) -> list[str]:
-    return [name for name in trio.names if name != trio.leader]
+def followers(cluster: MemoryCluster) -> list[str]:
+    return [name for name in cluster.names if name != cluster.leader]
 
 
-def test_a_leader_without_room_has_somebody_lead_who_has_some() -> None:
-    trio = serving()
-    leader = trio.leader
-    trio.fill(leader)
-    asked = trio.ask(Send("q", 1), encode_block([(b"x", b"")]))
-    engine, held_s = trio.replicas[leader].engine, 0.0
-    while not any(replica.report().serving for name, replica in trio.replicas.items() if name != leader):
-        trio.run(STEP_S)
+def test_full_leader_hands_over_to_a_replica_with_space() -> None:
+    cluster = serving()
+    leader = cluster.leader
+    cluster.fill(leader)
+    asked = cluster.ask(Send("q", 1), encode_block([(b"x", b"")]))
+    engine, held_s = cluster.replicas[leader].engine, 0.0
+    while not any(replica.report().serving for name, replica in cluster.replicas.items() if name != leader):
+        cluster.run(STEP_S)
         held_s += 0.0 if engine.is_leader and engine.may_propose else STEP_S
-        assert not isinstance(trio.answer(asked), Refused), "what is asked meanwhile is asked again of the next leader"
+        assert not isinstance(cluster.answer(asked), Refused), (
+            "what is asked meanwhile is asked again of the next leader"
+        )
         assert held_s <= 0.05
-    assert trio.leader != leader
-    assert isinstance(send(trio), Sent)
-    trio.run(2 * HANDOVER_BACKOFF_S)
-    assert trio.leader != leader
-    assert isinstance(send(trio), Sent)
-    trio.run(2 * trio.tuning.heartbeat_s)
-    assert trio.replicas[leader].engine.applied_index == trio.replicas[trio.leader].engine.applied_index
+    assert cluster.leader != leader
+    assert isinstance(send(cluster), Sent)
+    cluster.run(2 * HANDOVER_BACKOFF_S)
+    assert cluster.leader != leader
+    assert isinstance(send(cluster), Sent)
+    cluster.run(2 * cluster.tuning.heartbeat_s)
+    assert cluster.replicas[leader].engine.applied_index == cluster.replicas[cluster.leader].engine.applied_index
     assert engine.handovers == {"no_room": 1}
 
 
-def test_room_that_comes_back_everywhere_moves_nobody() -> None:
-    """The leader may hear of it before it has measured its own."""
-    trio = serving()
-    leader = trio.leader
+def test_space_returning_everywhere_causes_no_handover() -> None:
+    """The leader may learn of its peers' free space before it has measured its own."""
+    cluster = serving()
+    leader = cluster.leader
     for _ in range(5):
-        trio.fill(*trio.names)
-        trio.run(1.0)
-        assert isinstance(send(trio), Refused)
-        trio.make_room(*followers(trio))
-        trio.run(STEP_S)
-        trio.make_room(leader)
-        trio.run(0.73)
-        assert isinstance(send(trio), Sent)
-    assert trio.leader == leader
+        cluster.fill(*cluster.names)
+        cluster.run(1.0)
+        assert isinstance(send(cluster), Refused)
+        cluster.make_room(*followers(cluster))
+        cluster.run(STEP_S)
+        cluster.make_room(leader)
+        cluster.run(0.73)
+        assert isinstance(send(cluster), Sent)
+    assert cluster.leader == leader
 
 
 @pytest.mark.parametrize("crowd", [2, 3])
-def test_without_room_on_a_majority_nobody_hands_over_and_only_what_adds_is_refused(crowd: int) -> None:
-    trio = serving()
-    assert isinstance(send(trio), Sent)
-    leader, term = trio.leader, trio.replicas["a"].engine.current_term
-    trio.fill(*[leader, *followers(trio)][:crowd])
-    trio.run(0.3)
-    refused = send(trio)
+def test_full_majority_causes_no_handover_and_refuses_only_new_data(crowd: int) -> None:
+    cluster = serving()
+    assert isinstance(send(cluster), Sent)
+    leader, term = cluster.leader, cluster.replicas["a"].engine.current_term
+    cluster.fill(*[leader, *followers(cluster)][:crowd])
+    cluster.run(0.3)
+    refused = send(cluster)
     assert isinstance(refused, Refused)
     assert refused.code == STORE_FULL
-    received = trio.do(Receive("q", 1, 10_000, 1))
+    received = cluster.do(Receive("q", 1, 10_000, 1))
     assert isinstance(received, Received)
-    assert isinstance(trio.do(Ack("q", [Claim(1, 1, 1)])), Settled)
-    trio.run(2 * HANDOVER_BACKOFF_S)
-    assert (trio.leader, trio.replicas[leader].engine.current_term) == (leader, term)
+    assert isinstance(cluster.do(Ack("q", [Claim(1, 1, 1)])), Settled)
+    cluster.run(2 * HANDOVER_BACKOFF_S)
+    assert (cluster.leader, cluster.replicas[leader].engine.current_term) == (leader, term)
 
 
-def test_a_follower_without_room_keeps_nobody_from_sending_and_keeps_up() -> None:
-    trio = serving()
-    leader, (full_peers, _) = trio.leader, followers(trio)
-    trio.fill(full_peers)
-    trio.run(0.3)
+def test_full_follower_does_not_block_sends_and_keeps_up() -> None:
+    cluster = serving()
+    leader, (full_peers, _) = cluster.leader, followers(cluster)
+    cluster.fill(full_peers)
+    cluster.run(0.3)
     for _ in range(10):
-        assert isinstance(send(trio), Sent)
-    trio.run(0.2)
-    assert trio.leader == leader
-    assert trio.replicas[full_peers].engine.applied_index == trio.replicas[leader].engine.applied_index
+        assert isinstance(send(cluster), Sent)
+    cluster.run(0.2)
+    assert cluster.leader == leader
+    assert cluster.replicas[full_peers].engine.applied_index == cluster.replicas[leader].engine.applied_index
 
 
-def test_leadership_does_not_bounce_among_disks_that_have_little_room_in_turn() -> None:
-    trio = serving()
-    first = trio.leader
-    trio.fill(first)
-    trio.run(0.5)
-    second = trio.leader
+def test_leadership_does_not_flap_between_disks_that_fill_in_turn() -> None:
+    cluster = serving()
+    first = cluster.leader
+    cluster.fill(first)
+    cluster.run(0.5)
+    second = cluster.leader
     assert second != first
-    trio.make_room(first)
-    trio.fill(second)
-    trio.run(HANDOVER_BACKOFF_S - 1.0)
-    assert trio.leader == second, "it was handed over to a moment ago"
-    assert isinstance(send(trio), Refused)
-    trio.run(1.0)
-    assert trio.leader != second
-    assert isinstance(send(trio), Sent)
+    cluster.make_room(first)
+    cluster.fill(second)
+    cluster.run(HANDOVER_BACKOFF_S - 1.0)
+    assert cluster.leader == second, "it was handed over to a moment ago"
+    assert isinstance(send(cluster), Refused)
+    cluster.run(1.0)
+    assert cluster.leader != second
+    assert isinstance(send(cluster), Sent)
 
 
-def test_a_hand_over_that_came_to_nothing_is_not_tried_again_at_once() -> None:
-    trio = serving()
-    leader, (deaf, other) = trio.leader, followers(trio)
-    engine = trio.replicas[leader].engine
+def test_failed_handover_is_retried_only_after_a_backoff() -> None:
+    cluster = serving()
+    leader, (deaf, other) = cluster.leader, followers(cluster)
+    engine = cluster.replicas[leader].engine
     for name in (deaf, other):
-        trio.replicas[name].engine.mark_removed()  # it never campaigns
-    trio.fill(leader)
-    trio.run(HANDOVER_BACKOFF_S - 0.5)
+        cluster.replicas[name].engine.mark_removed()  # it never campaigns
+    cluster.fill(leader)
+    cluster.run(HANDOVER_BACKOFF_S - 0.5)
     assert engine.handovers == {"no_room": 1}
-    assert isinstance(send(trio), Refused), "it leads on"
-    trio.run(1.0)
+    assert isinstance(send(cluster), Refused), "it leads on"
+    cluster.run(1.0)
     assert engine.handovers == {"no_room": 2}
 
 
-def test_whoever_was_elected_without_room_hands_over_at_once() -> None:
-    """Only it had everything."""
-    trio = serving()
-    leader, (full_peers, other) = trio.leader, followers(trio)
-    trio.fill(full_peers)
-    trio.run(0.3)
-    trio.block(other)
-    assert isinstance(send(trio), Sent)
-    trio.heal()
-    trio.crash(leader)
-    trio.run(1.5)
-    assert trio.leader == full_peers
-    trio.start(leader)
-    trio.run(1.0)
-    assert trio.leader != full_peers
-    assert isinstance(send(trio), Sent)
+def test_leader_elected_with_a_full_disk_hands_over_immediately() -> None:
+    """It won because it alone had the complete log."""
+    cluster = serving()
+    leader, (full_peers, other) = cluster.leader, followers(cluster)
+    cluster.fill(full_peers)
+    cluster.run(0.3)
+    cluster.block(other)
+    assert isinstance(send(cluster), Sent)
+    cluster.heal()
+    cluster.crash(leader)
+    cluster.run(1.5)
+    assert cluster.leader == full_peers
+    cluster.start(leader)
+    cluster.run(1.0)
+    assert cluster.leader != full_peers
+    assert isinstance(send(cluster), Sent)
 
 
 @pytest.mark.parametrize("position", [0, 1])
-def test_a_replica_without_room_lets_others_campaign_first(position: int) -> None:
-    trio = serving()
-    full_peers = followers(trio)[position]
-    trio.fill(full_peers)
-    trio.run(1.0)
-    trio.crash(trio.leader)
-    trio.run(1.0)
-    assert trio.leader != full_peers
+def test_full_replica_delays_its_election(position: int) -> None:
+    cluster = serving()
+    full_peers = followers(cluster)[position]
+    cluster.fill(full_peers)
+    cluster.run(1.0)
+    cluster.crash(cluster.leader)
+    cluster.run(1.0)
+    assert cluster.leader != full_peers
 
 
-def test_replicas_without_room_lead_when_nobody_else_can() -> None:
-    trio = serving()
-    trio.fill(*followers(trio))
-    trio.run(1.0)
-    trio.crash(trio.leader)
-    trio.run(0.5)
-    assert isinstance(trio.do(Receive("q", 1, 10_000, 1)), Received)
+def test_full_replica_leads_if_no_other_can() -> None:
+    cluster = serving()
+    cluster.fill(*followers(cluster))
+    cluster.run(1.0)
+    cluster.crash(cluster.leader)
+    cluster.run(0.5)
+    assert isinstance(cluster.do(Receive("q", 1, 10_000, 1)), Received)
 
 
-def test_a_planned_stop_hands_over_to_who_has_room() -> None:
-    """Of all who have everything."""
-    trio = serving("abcde")
-    leader = trio.leader
-    full_peers = followers(trio)[2:]
-    trio.fill(*full_peers)
-    trio.run(1.0)
-    trio.replicas[leader].engine.transfer()
-    trio.run(0.2)
-    assert trio.leader in set(trio.names) - set(full_peers) - {leader}
+def test_graceful_stop_hands_over_to_a_replica_with_space() -> None:
+    """The target is chosen among the replicas with a complete log."""
+    cluster = serving("abcde")
+    leader = cluster.leader
+    full_peers = followers(cluster)[2:]
+    cluster.fill(*full_peers)
+    cluster.run(1.0)
+    cluster.replicas[leader].engine.transfer()
+    cluster.run(0.2)
+    assert cluster.leader in set(cluster.names) - set(full_peers) - {leader}
 
 
-def test_without_room_what_is_done_is_done_and_its_notes_are_not_kept() -> None:
-    trio = serving()
-    trio.do(Send("q", 4), encode_block([(b"x", b"")] * 4))
-    trio.do(Receive("q", 4, 60_000, 5))
-    trio.do(Extend("q", [Claim(5, 1, 1)], 60_000, notes={1: "half"}))
-    trio.fill(*trio.names)
-    trio.run(2 * SETTLE_S)
+def test_full_disk_applies_settlements_but_drops_their_notes() -> None:
+    cluster = serving()
+    cluster.do(Send("q", 4), encode_block([(b"x", b"")] * 4))
+    cluster.do(Receive("q", 4, 60_000, 5))
+    cluster.do(Extend("q", [Claim(5, 1, 1)], 60_000, notes={1: "half"}))
+    cluster.fill(*cluster.names)
+    cluster.run(2 * SETTLE_S)
     last_id = 4
     for operation in (
         Extend("q", [Claim(5, 1, 1)], 60_000, notes={1: "n" * 60_000}),
@@ -272,8 +276,8 @@ def test_without_room_what_is_done_is_done_and_its_notes_are_not_kept() -> None:
         Keyed(b"k" * 16, b"w" * 16, Ack("q", [Claim(5, 3, 1)], notes={3: "n" * 60_000})),
         Transaction([Ack("q", [Claim(5, last_id, 1)], notes={last_id: "n" * 60_000})]),
     ):
-        assert not isinstance(trio.do(operation), Refused)
-    fates = [trio.do(AwaitCompletion("q", message_id)) for message_id in range(1, last_id + 1)]
+        assert not isinstance(cluster.do(operation), Refused)
+    fates = [cluster.do(AwaitCompletion("q", message_id)) for message_id in range(1, last_id + 1)]
     assert [(fate.state, fate.note) for fate in fates if isinstance(fate, MessageStatus)] == [
         ("leased", "half"),
         *[("", None)] * 3,

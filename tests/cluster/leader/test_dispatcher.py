@@ -1,4 +1,4 @@
-"""Receives that wait: who is woken, who gives up, and what becomes of one that is asked twice."""
+"""The dispatcher of waiting receives: waking, timeouts, cancellation and resends."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def dispatcher() -> Dispatcher:
     return Dispatcher()
 
 
-def test_one_ready_message_wakes_exactly_one_and_the_first(dispatcher: Dispatcher) -> None:
+def test_ready_message_wakes_only_the_first_waiter(dispatcher: Dispatcher) -> None:
     first, second = request(1), request(2)
     dispatcher.park("q", first, 10.0)
     dispatcher.park("q", second, 10.0)
@@ -32,7 +32,7 @@ def test_one_ready_message_wakes_exactly_one_and_the_first(dispatcher: Dispatche
     assert dispatcher.wake("q", 1) == [second]
 
 
-def test_one_waits_until_its_time_is_over(dispatcher: Dispatcher) -> None:
+def test_receive_waits_until_its_deadline(dispatcher: Dispatcher) -> None:
     waiting = request(1)
     dispatcher.park("q", waiting, 10.0)
     assert dispatcher.pop_timed_out(9.9) == []
@@ -40,7 +40,7 @@ def test_one_waits_until_its_time_is_over(dispatcher: Dispatcher) -> None:
     assert len(dispatcher) == 0
 
 
-def test_nobody_is_told_that_nothing_is_there_while_it_is_only_claimed(dispatcher: Dispatcher) -> None:
+def test_receive_does_not_time_out_while_messages_are_only_claimed(dispatcher: Dispatcher) -> None:
     dispatcher.claim("q", 1)
     waiting = request(1)
     dispatcher.park("q", waiting, 10.0)
@@ -49,7 +49,7 @@ def test_nobody_is_told_that_nothing_is_there_while_it_is_only_claimed(dispatche
     assert dispatcher.pop_timed_out(11.0) == [waiting]
 
 
-def test_one_that_is_asked_again_takes_its_own_place(dispatcher: Dispatcher) -> None:
+def test_resent_receive_replaces_itself(dispatcher: Dispatcher) -> None:
     old, new = request(1, gateway="lost"), request(1, gateway="found")
     dispatcher.park("q", old, 10.0)
     dispatcher.park("q", new, 20.0)
@@ -59,7 +59,7 @@ def test_one_that_is_asked_again_takes_its_own_place(dispatcher: Dispatcher) -> 
     assert dispatcher.pop_timed_out(30.0) == []
 
 
-def test_who_has_gone_is_not_woken(dispatcher: Dispatcher) -> None:
+def test_cancelled_receive_is_not_woken(dispatcher: Dispatcher) -> None:
     dispatcher.park("q", request(1, gateway="gone"), 10.0)
     dispatcher.park("q", request(2), 10.0)
     dispatcher.forget_gateway("gone")
@@ -69,7 +69,7 @@ def test_who_has_gone_is_not_woken(dispatcher: Dispatcher) -> None:
     assert dispatcher.pop_timed_out(10.0) == []
 
 
-def test_what_is_woken_at_once_leaves_nothing_behind(dispatcher: Dispatcher) -> None:
+def test_woken_receives_leave_no_deadlines_behind(dispatcher: Dispatcher) -> None:
     for seq in range(10_000):
         dispatcher.park("q", request(seq), 1e9)
         dispatcher.unclaim("q", len(dispatcher.wake("q", 1)))
@@ -77,17 +77,15 @@ def test_what_is_woken_at_once_leaves_nothing_behind(dispatcher: Dispatcher) -> 
 
 
 @pytest.mark.parametrize("seqs", [range(100), range(99, -1, -1)], ids=["upwards", "downwards"])
-def test_those_whose_time_is_over_at_once_give_up_in_the_order_of_their_times(
-    dispatcher: Dispatcher, seqs: range
-) -> None:
-    """Whatever else they have in common, as where they lie in memory: a simulated run repeats exactly."""
+def test_receives_time_out_in_deadline_order(dispatcher: Dispatcher, seqs: range) -> None:
+    """The order must not depend on memory addresses, so that a simulated run repeats exactly."""
     requests = [request(seq) for seq in range(100)]
     for deadline_s, seq in enumerate(seqs):
         dispatcher.park("q", requests[seq], float(deadline_s))
     assert [found.seq for found in dispatcher.pop_timed_out(100.0)] == list(seqs)
 
 
-def test_whoever_waits_under_a_key_is_found_by_it_for_as_long_as_it_waits(dispatcher: Dispatcher) -> None:
+def test_waiting_receive_is_found_by_its_idempotency_key(dispatcher: Dispatcher) -> None:
     first, second, other = keyed(1, b"k"), keyed(2, b"k"), keyed(3, b"l")
     for each in (first, second, other, request(4)):
         dispatcher.park("q", each, 10.0)

@@ -1,4 +1,4 @@
-"""Requests that come while an entry is under way share the next one, and outcomes wait for no further sync."""
+"""Requests that arrive while an entry is in flight share the next entry, and outcomes wait for no extra fsync."""
 
 from __future__ import annotations
 
@@ -16,88 +16,88 @@ from trimaran.storage.settings import QueueSettings
 
 
 @pytest.fixture
-def trio() -> MemoryCluster:
-    trio = MemoryCluster()
-    trio.start()
-    trio.run(3.0)
-    trio.do(PutQueue("jobs", QueueSettings()))
-    return trio
+def cluster() -> MemoryCluster:
+    cluster = MemoryCluster()
+    cluster.start()
+    cluster.run(3.0)
+    cluster.do(PutQueue("jobs", QueueSettings()))
+    return cluster
 
 
-def send(trio: MemoryCluster, size: int = 1) -> int:
-    """Have the leader take a send, and tick. No follower hears of it yet."""
-    seq = trio.ask(Send("jobs", 1), encode_block([(b"x" * size, b"")]))
-    trio.replicas[trio.leader].tick()
+def send(cluster: MemoryCluster, size: int = 1) -> int:
+    """Submit a send and tick the leader, without delivering anything to the followers."""
+    seq = cluster.ask(Send("jobs", 1), encode_block([(b"x" * size, b"")]))
+    cluster.replicas[cluster.leader].tick()
     return seq
 
 
-def under_way(trio: MemoryCluster) -> int:
-    engine = trio.replicas[trio.leader].engine
+def under_way(cluster: MemoryCluster) -> int:
+    engine = cluster.replicas[cluster.leader].engine
     return engine.last_index - engine.commit_index
 
 
-def acknowledge(trio: MemoryCluster) -> None:
-    """Have the followers answer what they were sent, and the leader tick. No time passes."""
-    trio._deliver()
-    for name in sorted(trio.replicas.keys() - {trio.leader}):
-        trio.replicas[name].tick()
-    trio._deliver()
-    trio.replicas[trio.leader].tick()
+def acknowledge(cluster: MemoryCluster) -> None:
+    """Let the followers acknowledge what they were sent, and tick the leader. No time passes."""
+    cluster._deliver()
+    for name in sorted(cluster.replicas.keys() - {cluster.leader}):
+        cluster.replicas[name].tick()
+    cluster._deliver()
+    cluster.replicas[cluster.leader].tick()
 
 
-def test_the_first_goes_at_once_and_the_others_together_when_it_is_committed(trio: MemoryCluster) -> None:
-    first, *others = [send(trio) for _ in range(5)]
-    assert under_way(trio) == 1
-    acknowledge(trio)
-    assert isinstance(trio.answer(first), Sent)
-    assert under_way(trio) == 1
-    acknowledge(trio)
-    assert [type(trio.answer(seq)) for seq in others] == [Sent] * 4
+def test_first_request_is_proposed_immediately_and_later_ones_batched(cluster: MemoryCluster) -> None:
+    first, *others = [send(cluster) for _ in range(5)]
+    assert under_way(cluster) == 1
+    acknowledge(cluster)
+    assert isinstance(cluster.answer(first), Sent)
+    assert under_way(cluster) == 1
+    acknowledge(cluster)
+    assert [type(cluster.answer(seq)) for seq in others] == [Sent] * 4
 
 
-def test_on_slow_links_several_entries_are_under_way(trio: MemoryCluster) -> None:
-    leader = trio.replicas[trio.leader]
-    send(trio)
-    send(trio)
-    assert trio.now_s < leader.next_wakeup() <= leader.requests_due_s == trio.now_s + trio.tuning.linger_s
-    trio.now_s = leader.requests_due_s
+def test_slow_links_keep_several_entries_in_flight(cluster: MemoryCluster) -> None:
+    leader = cluster.replicas[cluster.leader]
+    send(cluster)
+    send(cluster)
+    assert cluster.now_s < leader.next_wakeup() <= leader.requests_due_s == cluster.now_s + cluster.tuning.linger_s
+    cluster.now_s = leader.requests_due_s
     leader.tick()
-    assert under_way(trio) == 2
+    assert under_way(cluster) == 2
 
 
-def test_a_large_request_does_not_linger(trio: MemoryCluster) -> None:
-    send(trio)
-    send(trio, trio.tuning.batch_bytes)
-    assert under_way(trio) == 2
+def test_large_request_does_not_linger(cluster: MemoryCluster) -> None:
+    send(cluster)
+    send(cluster, cluster.tuning.batch_bytes)
+    assert under_way(cluster) == 2
 
 
-def test_a_query_does_not_linger(trio: MemoryCluster) -> None:
-    send(trio)
-    trio.ask(GetQueue("jobs"))
-    assert trio.replicas[trio.leader].requests_due_s == -inf
+def test_query_does_not_linger(cluster: MemoryCluster) -> None:
+    send(cluster)
+    cluster.ask(GetQueue("jobs"))
+    assert cluster.replicas[cluster.leader].requests_due_s == -inf
 
 
-def test_an_outcome_does_not_wait_for_the_sync_of_the_next_entry(
-    trio: MemoryCluster, monkeypatch: pytest.MonkeyPatch
+def test_outcome_does_not_wait_for_the_fsync_of_the_next_entry(
+    cluster: MemoryCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    seqs, store = [send(trio), send(trio)], trio.stores[trio.leader]
+    seqs, store = [send(cluster), send(cluster)], cluster.stores[cluster.leader]
     commit, answered = store.commit, []
 
     def look_and_commit(index: int) -> None:
-        answered.extend(trio.answer(seq) is not None for seq in seqs)
+        answered.extend(cluster.answer(seq) is not None for seq in seqs)
         commit(index)
 
     monkeypatch.setattr(store, "commit", look_and_commit)
-    acknowledge(trio)
+    acknowledge(cluster)
     assert answered == [True, False]
 
 
-def test_gateways_can_be_told_of_a_new_key_before_its_maker_is_answered(trio: MemoryCluster) -> None:
-    leader, seq = trio.replicas[trio.leader], trio.ask(CreateAccessKey(ADMIN, b"sealed", ["admin"], ["*"]))
+def test_new_access_key_is_reported_before_its_creation_is_answered(cluster: MemoryCluster) -> None:
+    leader, seq = cluster.replicas[cluster.leader], cluster.ask(CreateAccessKey(ADMIN, b"sealed", ["admin"], ["*"]))
     leader.tick()
-    acknowledge(trio)
+    acknowledge(cluster)
     assert leader.report().access_index
-    assert trio.answer(seq) is None
-    assert leader.next_wakeup() == trio.now_s
+    assert cluster.answer(seq) is None
+    assert leader.next_wakeup() == cluster.now_s
     leader.tick()
-    assert trio.answer(seq) is not None
+    assert cluster.answer(seq) is not None

@@ -1,4 +1,4 @@
-"""Strangers' filters in the leader's loop: whoever asks for much waits for himself, and everybody gets on."""
+"""Filter matching on the leader is fair: an expensive job delays only its own line, and no line starves."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from trimaran.storage.settings import QueueSettings
 
 PIECE = 1000
 HEAVY = json.dumps({"a": [{"anything-but": {"wildcard": [f"*{n}x*" for n in range(16)]}}, {"numeric": ["<", 0]}]})
-"""With texts that have all of it, each message takes as long as a filter may."""
+"""A filter that uses its whole step limit on the matching texts."""
 COSTLY = json.dumps({"a": ["".join(f"{n}x" for n in range(16))] * 400}).encode()
 
 
@@ -39,7 +39,7 @@ def work(done: list[str], name: str, pieces: int, budget: Budget) -> Resumable[N
             yield
 
 
-def test_a_tick_has_one_budget_and_newcomers_with_little_to_ask_go_first() -> None:
+def test_matching_shares_one_budget_per_tick_and_serves_new_lines_early() -> None:
     done: list[str] = []
     asked = Matching(lambda: 0.0)
     for number in range(50):
@@ -54,7 +54,7 @@ def test_a_tick_has_one_budget_and_newcomers_with_little_to_ask_go_first() -> No
         assert len(done) <= limits.MATCHING_STEPS_MAX // PIECE + 1
 
 
-def test_everybody_gets_on_however_many_newcomers_there_are() -> None:
+def test_matching_starves_no_line_however_many_new_ones_arrive() -> None:
     done: list[str] = []
     asked = Matching(lambda: 0.0)
     asked.add("old", work(done, "old", 1000, asked.budget))
@@ -67,7 +67,7 @@ def test_everybody_gets_on_however_many_newcomers_there_are() -> None:
     assert done.count("old") > 20
 
 
-def test_what_waits_in_one_line_is_done_in_order_and_what_nobody_waits_for_is_not() -> None:
+def test_matching_runs_a_line_in_order_and_skips_cancelled_jobs() -> None:
     done: list[str] = []
     asked = Matching(lambda: 0.0)
     for seq in range(3):
@@ -79,7 +79,7 @@ def test_what_waits_in_one_line_is_done_in_order_and_what_nobody_waits_for_is_no
     assert done == ["0"] * 100 + ["2"] * 100
 
 
-def test_a_tick_ends_when_its_time_is_over(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_matching_stops_at_the_ticks_time_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     now_s, done = 0.0, list[str]()
 
     def slow(budget: Budget) -> Resumable[None]:
@@ -100,104 +100,104 @@ def test_a_tick_ends_when_its_time_is_over(monkeypatch: pytest.MonkeyPatch) -> N
 
 
 def started(subscriptions: int = 0, wanted: str = "") -> MemoryCluster:
-    trio = MemoryCluster()
-    trio.start()
-    trio.run(1.0)
-    trio.do(PutQueue("q", QueueSettings()))
-    trio.do(PutTopic("t"))
+    cluster = MemoryCluster()
+    cluster.start()
+    cluster.run(1.0)
+    cluster.do(PutQueue("q", QueueSettings()))
+    cluster.do(PutTopic("t"))
     for number in range(subscriptions):
-        trio.do(PutSubscription("t", f"s{number}", "q", "#", wanted, "body"))
-    return trio
+        cluster.do(PutSubscription("t", f"s{number}", "q", "#", wanted, "body"))
+    return cluster
 
 
-def ready(trio: MemoryCluster) -> int:
-    info = trio.do(GetQueue("q"))
+def ready(cluster: MemoryCluster) -> int:
+    info = cluster.do(GetQueue("q"))
     assert isinstance(info, QueueInfo)
     return info.ready
 
 
-def test_a_publish_reaches_a_subscription_that_is_changed_meanwhile() -> None:
-    trio = started()
-    trio.do(PutSubscription("t", "s", "q", "#"))
+def test_publish_is_rerouted_when_a_subscription_changes() -> None:
+    cluster = started()
+    cluster.do(PutSubscription("t", "s", "q", "#"))
     asked, block = list[int](), encode_block([(b"x", b"")])
     for change in range(20):
         for number in range(10):
             if number == 5:
-                trio.ask(PutSubscription("t", "s", "q", "#", enveloped=change % 2 == 0))
-            asked.append(trio.ask(Publish("t", 1), block))
+                cluster.ask(PutSubscription("t", "s", "q", "#", enveloped=change % 2 == 0))
+            asked.append(cluster.ask(Publish("t", 1), block))
             if number % 3 == 0:
-                trio.run(STEP_S)
-    trio.run(1.0)
-    assert all(isinstance(trio.answer(seq), Published) for seq in asked)
-    assert ready(trio) == len(asked)
+                cluster.run(STEP_S)
+    cluster.run(1.0)
+    assert all(isinstance(cluster.answer(seq), Published) for seq in asked)
+    assert ready(cluster) == len(asked)
 
 
-def test_a_schedule_reaches_a_subscription_that_is_changed_meanwhile() -> None:
-    trio = started()
-    trio.do(PutSubscription("t", "s", "q", "#"))
-    trio.do(PutSchedule("s", Plan("", b"x", topic="t", every_ms=1000)))
+def test_scheduled_publish_is_rerouted_when_a_subscription_changes() -> None:
+    cluster = started()
+    cluster.do(PutSubscription("t", "s", "q", "#"))
+    cluster.do(PutSchedule("s", Plan("", b"x", topic="t", every_ms=1000)))
     for change in range(400):
-        trio.ask(PutSubscription("t", "s", "q", "#", enveloped=change % 2 == 0))
-        trio.run(STEP_S)
-    trio.run(1.0)
-    assert ready(trio) in (8, 9)
+        cluster.ask(PutSubscription("t", "s", "q", "#", enveloped=change % 2 == 0))
+        cluster.run(STEP_S)
+    cluster.run(1.0)
+    assert ready(cluster) in (8, 9)
 
 
-def heavy_publish(trio: MemoryCluster) -> int:
-    return trio.ask(Publish("t", 10), encode_block([(COSTLY, b"")] * 10))
+def heavy_publish(cluster: MemoryCluster) -> int:
+    return cluster.ask(Publish("t", 10), encode_block([(COSTLY, b"")] * 10))
 
 
-def heavy_dry_run(trio: MemoryCluster) -> int:
-    return trio.ask(PreviewPublish("t", [Sample("", COSTLY, b"")] * 10))
+def heavy_dry_run(cluster: MemoryCluster) -> int:
+    return cluster.ask(PreviewPublish("t", [Sample("", COSTLY, b"")] * 10))
 
 
-def heavy_preview(trio: MemoryCluster) -> int:
-    return trio.ask(PreviewRedrive("q", "q", RedriveFilter(body=HEAVY)))
+def heavy_preview(cluster: MemoryCluster) -> int:
+    return cluster.ask(PreviewRedrive("q", "q", RedriveFilter(body=HEAVY)))
 
 
 @pytest.mark.parametrize(
-    ("ask", "told"), [(heavy_publish, Published), (heavy_dry_run, Verdicts)], ids=["publish", "dry run"]
+    ("ask", "response"), [(heavy_publish, Published), (heavy_dry_run, Verdicts)], ids=["publish", "dry run"]
 )
-def test_who_asks_for_much_matching_waits_and_others_do_not(ask: Callable[[MemoryCluster], int], told: type) -> None:
-    trio = started(20, HEAVY)
-    heavy = ask(trio)
+def test_expensive_matching_delays_only_its_own_topic(ask: Callable[[MemoryCluster], int], response: type) -> None:
+    cluster = started(20, HEAVY)
+    heavy = ask(cluster)
     for _ in range(5):
-        light = trio.ask(Send("q", 1), encode_block([(b"x", b"")]))
-        trio.run(STEP_S)
-        assert isinstance(trio.answer(light), Sent)
-        assert trio.answer(heavy) is None
-    trio.run(10.0)
-    assert isinstance(trio.answer(heavy), told)
+        light = cluster.ask(Send("q", 1), encode_block([(b"x", b"")]))
+        cluster.run(STEP_S)
+        assert isinstance(cluster.answer(light), Sent)
+        assert cluster.answer(heavy) is None
+    cluster.run(10.0)
+    assert isinstance(cluster.answer(heavy), response)
 
 
-def test_a_publish_that_would_take_all_too_long_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_publish_over_the_step_limit_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("trimaran.storage.filters.subscriptions.PUBLISH_STEPS_MAX", 100_000)
-    trio = started(20, HEAVY)
-    seq = heavy_publish(trio)
-    trio.run(1.0)
-    outcome = trio.answer(seq)
+    cluster = started(20, HEAVY)
+    seq = heavy_publish(cluster)
+    cluster.run(1.0)
+    outcome = cluster.answer(seq)
     assert isinstance(outcome, Refused)
     assert outcome.code == refusals.MATCHING_TOO_LONG
 
 
-def test_who_would_wait_for_too_long_is_told_why(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_matching_timeout_is_reported_to_the_client(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(matching, "TIMEOUT_S", 0.1)
-    trio = started(20, HEAVY)
-    asked = [heavy_publish(trio), heavy_dry_run(trio)]
-    trio.run(1.0)
-    assert {getattr(trio.answer(seq), "code", None) for seq in asked} == {refusals.MATCHING_TOO_LONG}
+    cluster = started(20, HEAVY)
+    asked = [heavy_publish(cluster), heavy_dry_run(cluster)]
+    cluster.run(1.0)
+    assert {getattr(cluster.answer(seq), "code", None) for seq in asked} == {refusals.MATCHING_TOO_LONG}
 
 
-def test_a_look_at_dead_letters_goes_as_far_as_its_turn() -> None:
-    trio = started()
-    trio.do(PutQueue("other", QueueSettings()))
-    trio.do(Send("q", 100), encode_block([(COSTLY, b"")] * 100))
+def test_redrive_dry_run_stops_at_the_end_of_its_turn() -> None:
+    cluster = started()
+    cluster.do(PutQueue("other", QueueSettings()))
+    cluster.do(Send("q", 100), encode_block([(COSTLY, b"")] * 100))
     after, looks = 0, 0
     while True:
-        found = trio.do(PreviewRedrive("q", "other", RedriveFilter(body=HEAVY), after))
+        found = cluster.do(PreviewRedrive("q", "other", RedriveFilter(body=HEAVY), after))
         assert isinstance(found, RedrivePreview)
         after, looks = found.upto, looks + 1
         if found.complete:
             break
     assert looks > 5
-    assert ready(trio) == 100
+    assert ready(cluster) == 100

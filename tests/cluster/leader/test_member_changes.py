@@ -1,4 +1,4 @@
-"""Changes of the membership as a leader works them off: when they are answered, and with what."""
+"""Membership changes at the leader: when they are answered, and with which result."""
 
 from __future__ import annotations
 
@@ -30,14 +30,14 @@ class Leader:
         arrivals = [(n, harness.ack(harness.engine.last_index)) for n in "bc"] if acked else []
         harness.tick(*arrivals)
         harness.store.begin()
-        told = self.changes.advance()
+        response = self.changes.advance()
         harness.engine.replicate()
         harness.store.commit()
         harness.engine.synced()
-        return told
+        return response
 
 
-def test_a_change_is_answered_when_it_is_committed() -> None:
+def test_change_is_answered_when_committed() -> None:
     leader = Leader()
     number = leader.ask("add", "d", "D")
     assert leader.advance() == []
@@ -46,7 +46,7 @@ def test_a_change_is_answered_when_it_is_committed() -> None:
     assert leader.advance(acked=True) == [("g", MemberChangeResponse(number))]
 
 
-def test_asked_again_it_is_answered_when_it_is_so_and_not_before() -> None:
+def test_resent_change_is_answered_only_when_committed() -> None:
     leader = Leader()
     leader.ask("add", "d", "D")
     leader.advance()
@@ -59,7 +59,7 @@ def test_asked_again_it_is_answered_when_it_is_so_and_not_before() -> None:
     assert leader.harness.engine.last_index == last_index
 
 
-def test_one_change_waits_for_the_other() -> None:
+def test_changes_run_one_at_a_time() -> None:
     leader = Leader()
     leader.ask("add", "d", "D")
     leader.ask("move", "b", "B2")
@@ -70,15 +70,15 @@ def test_one_change_waits_for_the_other() -> None:
     assert leader.harness.engine.membership.voters["b"] == "B2"
 
 
-def test_a_refusal_is_told_with_its_code() -> None:
+def test_refused_change_reports_its_code() -> None:
     leader = Leader()
     leader.ask("add", "b", "elsewhere")
-    ((asker, told),) = leader.advance()
-    assert (asker, told.code) == ("g", "name_in_use")
-    assert told.detail
+    ((asker, response),) = leader.advance()
+    assert (asker, response.code) == ("g", "name_in_use")
+    assert response.detail
 
 
-def test_a_leader_that_is_to_be_removed_hands_over() -> None:
+def test_leader_hands_over_before_its_own_removal() -> None:
     leader = Leader()
     leader.ask("remove", "a")
     assert leader.advance() == []
@@ -87,7 +87,7 @@ def test_a_leader_that_is_to_be_removed_hands_over() -> None:
     assert "a" in leader.harness.engine.membership.voters
 
 
-def test_without_an_heir_it_is_refused_and_leads_on() -> None:
+def test_leader_removal_is_refused_without_a_handover_target() -> None:
     leader = Leader()
     leader.harness.tick(propose=("x",))
     leader.ask("remove", "a")
@@ -95,12 +95,12 @@ def test_without_an_heir_it_is_refused_and_leads_on() -> None:
     for _ in range(5):
         leader.harness.wait(Tuning().handover_timeout_s / 4)
         leader.harness.tick(*((n, leader.harness.ack(2)) for n in "bc"))
-    ((_, told),) = leader.advance()
-    assert told.code == "no_heir"
+    ((_, response),) = leader.advance()
+    assert response.code == "no_heir"
     assert leader.harness.engine.is_leader
 
 
-def test_who_has_gone_is_not_answered() -> None:
+def test_disconnected_gateway_gets_no_response() -> None:
     leader = Leader()
     leader.ask("add", "d", "D", asker="gone")
     leader.changes.forget_gateway("gone")

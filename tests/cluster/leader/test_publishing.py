@@ -1,4 +1,4 @@
-"""Publishing through leader changes: what is published goes once to every queue that wants it, or to none."""
+"""Publishing across leader changes: a message reaches every subscribed queue exactly once, or none of them."""
 
 from __future__ import annotations
 
@@ -21,23 +21,23 @@ ALL, RED = b"\x80", b"\x81\xa1a\x81\xa6colour\xa3red"
 
 
 def started() -> MemoryCluster:
-    """Queues `all` and `red` that take what is published on `t`: all of it, and what is red."""
-    trio = MemoryCluster()
-    trio.start()
-    trio.run(1.0)
+    """Start a cluster with topic `t`. Queue `all` subscribes to every message, and queue `red` to the red ones."""
+    cluster = MemoryCluster()
+    cluster.start()
+    cluster.run(1.0)
     for queue in ("all", "red"):
-        trio.do(PutQueue(queue, QueueSettings(messages_max=20)))
-    trio.do(PutTopic("t"))
-    trio.do(PutSubscription("t", "s", "all"))
-    trio.do(PutSubscription("t", "u", "red", filter='{"colour": ["red"]}'))
-    return trio
+        cluster.do(PutQueue(queue, QueueSettings(messages_max=20)))
+    cluster.do(PutTopic("t"))
+    cluster.do(PutSubscription("t", "s", "all"))
+    cluster.do(PutSubscription("t", "u", "red", filter='{"colour": ["red"]}'))
+    return cluster
 
 
-def bodies(trio: MemoryCluster, queue: str) -> list[bytes]:
-    """What is in a queue, as every replica has it."""
+def bodies(cluster: MemoryCluster, queue: str) -> list[bytes]:
+    """Return the bodies in a queue, which must be the same on every replica."""
     found = []
-    trio.run(0.2)  # until followers have applied it as well
-    for replica in trio.replicas.values():
+    cluster.run(0.2)  # until followers have applied it as well
+    for replica in cluster.replicas.values():
         page, block = answer(replica._store, Browse(queue, 0, 1000))
         assert isinstance(page, MessageList)
         found.append([bytes(part.body) for part in messages_in(block, len(page.messages))])
@@ -45,50 +45,52 @@ def bodies(trio: MemoryCluster, queue: str) -> list[bytes]:
     return found[0]
 
 
-def again(trio: MemoryCluster, seq: int, operation: Publish, block: bytes) -> Outcome:
-    """Ask under the number of an earlier request, as a gateway does that has had no answer."""
-    assert trio.replicas[trio.leader].request("gateway", memoryview(encode_item(7, seq, operation, block)))
-    trio.run(0.2)
-    outcome = trio.answer(seq)
+def again(cluster: MemoryCluster, seq: int, operation: Publish, block: bytes) -> Outcome:
+    """Resend a request with its original seq, as a gateway does when it got no response."""
+    assert cluster.replicas[cluster.leader].request("gateway", memoryview(encode_item(7, seq, operation, block)))
+    cluster.run(0.2)
+    outcome = cluster.answer(seq)
     assert outcome is not None
     return outcome
 
 
 @pytest.mark.parametrize("steps", [0, 1, 2, 3])
-def test_a_publish_that_a_leaders_death_left_unanswered_happens_once(steps: int) -> None:
-    """`steps` after it was asked for its leader dies: before it is logged, before others have it, before it is told."""
-    trio, messages = started(), [b"1", b"2", b"3"]
+def test_publish_unanswered_at_a_failover_takes_effect_once(steps: int) -> None:
+    """The leader dies `steps` after the request: before it is logged, before it is replicated, or before the
+    response.
+    """
+    cluster, messages = started(), [b"1", b"2", b"3"]
     for number, body in enumerate(messages):
         operation, block = Publish("t", 1), encode_block([(body, RED if number else ALL)])
-        seq, lost = trio.ask(operation, block), trio.leader
-        trio.run(STEP_S * steps)
-        trio.crash(lost)
-        trio.run(1.5)
-        outcome = again(trio, seq, operation, block)
+        seq, lost = cluster.ask(operation, block), cluster.leader
+        cluster.run(STEP_S * steps)
+        cluster.crash(lost)
+        cluster.run(1.5)
+        outcome = again(cluster, seq, operation, block)
         assert isinstance(outcome, Published)
         assert (outcome.message_id, len(outcome.routed)) == (number + 1, 2 if number else 1)
-        trio.start(lost)
-        trio.run(0.5)
-    assert (bodies(trio, "all"), bodies(trio, "red")) == (messages, messages[1:])
+        cluster.start(lost)
+        cluster.run(0.5)
+    assert (bodies(cluster, "all"), bodies(cluster, "red")) == (messages, messages[1:])
 
 
-def test_a_publish_that_is_repeated_went_where_it_went() -> None:
-    trio = started()
+def test_resent_publish_keeps_its_original_targets() -> None:
+    cluster = started()
     operation, block = Publish("t", 1), encode_block([(b"1", RED)])
-    seq = trio.ask(operation, block)
-    trio.run(0.2)
-    first = trio.answer(seq)
-    trio.do(PutSubscription("t", "u", "red", "nothing.fits"))
-    assert again(trio, seq, operation, block) == first
-    assert (bodies(trio, "all"), bodies(trio, "red")) == ([b"1"], [b"1"])
+    seq = cluster.ask(operation, block)
+    cluster.run(0.2)
+    first = cluster.answer(seq)
+    cluster.do(PutSubscription("t", "u", "red", "nothing.fits"))
+    assert again(cluster, seq, operation, block) == first
+    assert (bodies(cluster, "all"), bodies(cluster, "red")) == ([b"1"], [b"1"])
 
 
-def test_a_queue_that_is_full_keeps_a_publish_from_all_on_every_replica() -> None:
-    trio = started()
-    trio.do(PutQueue("red", QueueSettings(messages_max=1)))
-    assert isinstance(trio.do(Publish("t", 1), encode_block([(b"1", RED)])), Published)
-    outcome = trio.do(Publish("t", 2), encode_block([(b"2", ALL), (b"3", RED)]))
+def test_full_queue_refuses_the_whole_publish_on_every_replica() -> None:
+    cluster = started()
+    cluster.do(PutQueue("red", QueueSettings(messages_max=1)))
+    assert isinstance(cluster.do(Publish("t", 1), encode_block([(b"1", RED)])), Published)
+    outcome = cluster.do(Publish("t", 2), encode_block([(b"2", ALL), (b"3", RED)]))
     assert isinstance(outcome, Refused)
     assert (outcome.code, outcome.queue) == (refusals.QUEUE_FULL, "red")
-    assert isinstance(trio.do(Publish("t", 1), encode_block([(b"4", ALL)])), Published)
-    assert (bodies(trio, "all"), bodies(trio, "red")) == ([b"1", b"4"], [b"1"])
+    assert isinstance(cluster.do(Publish("t", 1), encode_block([(b"4", ALL)])), Published)
+    assert (bodies(cluster, "all"), bodies(cluster, "red")) == ([b"1", b"4"], [b"1"])

@@ -1,4 +1,4 @@
-"""What the leader finds out about a publish before it is logged: where it goes, and in which form."""
+"""Routing of a publish before it is logged: its targets, and the forms of its messages."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ PLAIN, ENVELOPED = [(b"a", b"\x80"), (b"b", b"")], [(b"<a>", b""), (b"<b>", b"")
 
 
 def store(enveloped: Iterable[bool]) -> MemoryStore:
-    """A topic with a subscription for each: whether it is enveloped."""
+    """Return a store with a topic that has one subscription per argument, enveloped or not."""
     opened = at_level(MemoryStore())
     subscriptions = [PutSubscription("t", f"s{number}", "q", enveloped=each) for number, each in enumerate(enveloped)]
     asked: list[Operation] = [PutQueue("q", QueueSettings()), PutTopic("t"), *subscriptions]
@@ -59,17 +59,17 @@ def found(opened: MemoryStore, block: bytes) -> tuple[Publish, list[bytes]] | Re
         ([True, False], [b"a\x80", b"b", b"<a>", b"<b>"], True),
     ],
 )
-def test_only_the_forms_that_somebody_takes_are_logged(
+def test_router_logs_only_the_forms_that_a_target_needs(
     subscriptions: list[bool], kept: list[bytes], forms: bool
 ) -> None:
-    told = found(store(subscriptions), encode_block(PLAIN + ENVELOPED))
-    assert not isinstance(told, Refused)
-    publish, bodies = told
+    response = found(store(subscriptions), encode_block(PLAIN + ENVELOPED))
+    assert not isinstance(response, Refused)
+    publish, bodies = response
     assert (publish.enveloped, bodies) == (forms, kept)
     assert [target.wanted for target in publish.targets or []] == [[(0, 2)]] * len(subscriptions)
 
 
-def test_what_was_damaged_on_its_way_is_refused_and_not_put_together_anew() -> None:
+def test_router_refuses_a_block_that_was_corrupted_in_transit() -> None:
     block = bytearray(encode_block(PLAIN + ENVELOPED))
     block[-1] ^= 1
     assert found(store([True]), bytes(block)) == Refused(MALFORMED)

@@ -1,4 +1,4 @@
-"""Schedules through leader changes, outages and pauses: each of their times is sent for once, or as they want it."""
+"""Schedules across failovers, outages and pauses: each occurrence fires once, or as the catch-up policy says."""
 
 from __future__ import annotations
 
@@ -28,24 +28,24 @@ SECOND_MS = 1000
 
 
 def started() -> MemoryCluster:
-    trio = MemoryCluster()
-    trio.start()
-    trio.run(1.0)
-    trio.do(PutQueue("q", QueueSettings()))
-    return trio
+    cluster = MemoryCluster()
+    cluster.start()
+    cluster.run(1.0)
+    cluster.do(PutQueue("q", QueueSettings()))
+    return cluster
 
 
-def put(trio: MemoryCluster, name: str = "s", **plan: Any) -> None:
+def put(cluster: MemoryCluster, name: str = "s", **plan: Any) -> None:
     plan = {"queue": "q", "body": b"x", "every_ms": SECOND_MS} | plan
-    assert isinstance(trio.do(PutSchedule(name, Plan(**plan))), SchedulePut)
+    assert isinstance(cluster.do(PutSchedule(name, Plan(**plan))), SchedulePut)
 
 
-def sent(trio: MemoryCluster, queue: str = "q") -> list[int]:
-    """The times for which messages are in the queue, in order of the messages, as every replica has them."""
-    while len({replica.engine.applied_index for replica in trio.replicas.values()}) > 1:  # until the next heartbeat
-        trio.run(STEP_S)
+def sent(cluster: MemoryCluster, queue: str = "q") -> list[int]:
+    """Return the occurrence times of the queue's messages in order, which must be the same on every replica."""
+    while len({replica.engine.applied_index for replica in cluster.replicas.values()}) > 1:  # until the next heartbeat
+        cluster.run(STEP_S)
     pages = []
-    for replica in trio.replicas.values():
+    for replica in cluster.replicas.values():
         page, _ = answer(replica._store, Browse(queue, 0, 1000))
         assert isinstance(page, MessageList)
         pages.append([each.about.occurrence_ms for each in page.messages if each.about is not None])
@@ -53,199 +53,200 @@ def sent(trio: MemoryCluster, queue: str = "q") -> list[int]:
     return pages[0]
 
 
-def standing(trio: MemoryCluster, name: str = "s") -> Schedule:
-    told = trio.do(GetSchedule(name))
-    assert isinstance(told, ScheduleInfo)
-    return told.schedule
+def standing(cluster: MemoryCluster, name: str = "s") -> Schedule:
+    response = cluster.do(GetSchedule(name))
+    assert isinstance(response, ScheduleInfo)
+    return response.schedule
 
 
-def wait_for(trio: MemoryCluster, seconds: float) -> None:
-    """Let time pass on the wall clocks while nobody is up."""
-    for name in list(trio.replicas):
-        trio.crash(name)
-    trio.now_s += seconds
-    trio.start(*trio.names)
-    trio.run(1.5)
+def wait_for(cluster: MemoryCluster, seconds: float) -> None:
+    """Advance the wall clocks while all replicas are down."""
+    for name in list(cluster.replicas):
+        cluster.crash(name)
+    cluster.now_s += seconds
+    cluster.start(*cluster.names)
+    cluster.run(1.5)
 
 
-def test_each_time_is_sent_for_once_whoever_leads() -> None:
-    trio = started()
-    put(trio)
+def test_schedule_fires_once_per_occurrence_across_failovers() -> None:
+    cluster = started()
+    put(cluster)
     for _ in range(6):
-        trio.run(2.3)
-        lost = trio.leader
-        trio.crash(lost)
-        trio.run(1.0)
-        trio.start(lost)
-        trio.run(1.0)
-    times = sent(trio)
+        cluster.run(2.3)
+        lost = cluster.leader
+        cluster.crash(lost)
+        cluster.run(1.0)
+        cluster.start(lost)
+        cluster.run(1.0)
+    times = sent(cluster)
     assert len(times) >= 24
     assert times == list(range(times[0], times[0] + SECOND_MS * len(times), SECOND_MS))
     assert times[0] % SECOND_MS == 0
-    assert standing(trio).sent == len(times)
+    assert standing(cluster).sent == len(times)
 
 
-def test_a_cron_expression_is_read_in_its_time_zone() -> None:
-    trio = started()
+def test_cron_schedule_uses_its_time_zone() -> None:
+    cluster = started()
     start = parse_cron("14 3 * * *", "Asia/Kathmandu").next_after(START_MS)
     assert start is not None
-    put(trio, every_ms=0, cron="14 3 * * *", time_zone="Asia/Kathmandu")
-    trio.run(0.2)
-    assert standing(trio).next_ms == start
-    wait_for(trio, (start - START_MS) / 1000 - 3)
-    assert sent(trio) == []
-    trio.run(3.0)
-    assert sent(trio) == [start]
+    put(cluster, every_ms=0, cron="14 3 * * *", time_zone="Asia/Kathmandu")
+    cluster.run(0.2)
+    assert standing(cluster).next_ms == start
+    wait_for(cluster, (start - START_MS) / 1000 - 3)
+    assert sent(cluster) == []
+    cluster.run(3.0)
+    assert sent(cluster) == [start]
 
 
-def test_schedules_that_are_not_due_write_nothing_to_the_log() -> None:
-    trio = started()
-    put(trio, every_ms=3600 * SECOND_MS)
-    put(trio, "paused", paused=True)
-    trio.run(0.5)
-    engine = trio.replicas[trio.leader].engine
+def test_idle_schedules_write_nothing_to_the_log() -> None:
+    cluster = started()
+    put(cluster, every_ms=3600 * SECOND_MS)
+    put(cluster, "paused", paused=True)
+    cluster.run(0.5)
+    engine = cluster.replicas[cluster.leader].engine
     before = engine.last_index
-    trio.run(5.0)
+    cluster.run(5.0)
     assert engine.last_index == before
 
 
 @pytest.mark.parametrize(("catch_up", "count"), [("none", 0), ("one", 1), ("all", 60)])
-def test_what_an_outage_has_held_up_is_left_out_or_sent(catch_up: str, count: int) -> None:
-    trio = started()
-    put(trio, catch_up=catch_up)
-    trio.run(2.0)
-    before = sent(trio)
-    wait_for(trio, 60 + SCHEDULE_LATE_MS / 1000)
-    trio.run(5.0)
-    times = sent(trio)[len(before) :]
-    late = (SCHEDULE_LATE_MS // SECOND_MS, SCHEDULE_LATE_MS // SECOND_MS + 10)  # what is late by less is no less due
+def test_occurrences_missed_in_an_outage_follow_the_catch_up_policy(catch_up: str, count: int) -> None:
+    cluster = started()
+    put(cluster, catch_up=catch_up)
+    cluster.run(2.0)
+    before = sent(cluster)
+    wait_for(cluster, 60 + SCHEDULE_LATE_MS / 1000)
+    cluster.run(5.0)
+    times = sent(cluster)[len(before) :]
+    # an occurrence that is only slightly late is not missed
+    late = (SCHEDULE_LATE_MS // SECOND_MS, SCHEDULE_LATE_MS // SECOND_MS + 10)
     assert late[0] <= len(times) - count <= late[1]
     assert times[count:] == list(range(times[count], times[-1] + 1, SECOND_MS)), "none of these is left out"
     if catch_up == "all":
         assert times[0] == before[-1] + SECOND_MS
-        assert standing(trio).missed_ms == 0
+        assert standing(cluster).missed_ms == 0
     else:
-        assert standing(trio).missed_ms == before[-1] + SECOND_MS
+        assert standing(cluster).missed_ms == before[-1] + SECOND_MS
     if catch_up == "one":
         assert times[1] == times[0] + SECOND_MS
 
 
-def test_beyond_what_may_be_caught_up_only_the_last_time_is_sent_for(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_catch_up_over_the_limit_sends_only_the_last_occurrence(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(occurrences, "SCHEDULE_CATCH_UP_MAX", 5)
-    trio = started()
-    put(trio, catch_up="all", every_ms=60 * SECOND_MS)
-    trio.run(1.0)
-    wait_for(trio, 3600)
-    times = sent(trio)
+    cluster = started()
+    put(cluster, catch_up="all", every_ms=60 * SECOND_MS)
+    cluster.run(1.0)
+    wait_for(cluster, 3600)
+    times = sent(cluster)
     assert [one - other for one, other in zip(times[1:], times, strict=False)][:4] == [60 * SECOND_MS] * 4
     assert len(times) in (7, 8)
     assert times[5] > times[4] + 50 * 60 * SECOND_MS
-    assert standing(trio).caught_up in (0, 6)
+    assert standing(cluster).caught_up in (0, 6)
 
 
 @pytest.mark.parametrize(("catch_up", "count"), [("none", 0), ("one", 1), ("all", 5)])
-def test_what_a_pause_has_held_up_was_missed(catch_up: str, count: int) -> None:
-    trio = started()
-    put(trio, catch_up=catch_up)
-    trio.run(2.0)
-    put(trio, catch_up=catch_up, paused=True)
-    before = sent(trio)
-    trio.run(5.0)
-    assert sent(trio) == before
-    put(trio, catch_up=catch_up)
-    trio.run(0.3)
-    assert len(sent(trio)) - len(before) in (count, count + 1)
-    trio.run(3.0)
-    times = sent(trio)[len(before) + count :]
+def test_occurrences_during_a_pause_count_as_missed(catch_up: str, count: int) -> None:
+    cluster = started()
+    put(cluster, catch_up=catch_up)
+    cluster.run(2.0)
+    put(cluster, catch_up=catch_up, paused=True)
+    before = sent(cluster)
+    cluster.run(5.0)
+    assert sent(cluster) == before
+    put(cluster, catch_up=catch_up)
+    cluster.run(0.3)
+    assert len(sent(cluster)) - len(before) in (count, count + 1)
+    cluster.run(3.0)
+    times = sent(cluster)[len(before) + count :]
     assert times == list(range(times[0], times[-1] + 1, SECOND_MS))
 
 
-def test_a_queue_that_is_not_there_is_told_and_the_next_time_is_tried() -> None:
-    trio = started()
-    put(trio)
-    trio.run(2.0)
-    assert isinstance(trio.do(DeleteQueue("q")), Done)
-    trio.run(2.0)
-    schedule = standing(trio)
+def test_missing_queue_is_reported_and_the_next_occurrence_tried() -> None:
+    cluster = started()
+    put(cluster)
+    cluster.run(2.0)
+    assert isinstance(cluster.do(DeleteQueue("q")), Done)
+    cluster.run(2.0)
+    schedule = standing(cluster)
     assert schedule.trouble == refusals.QUEUE_NOT_FOUND
     assert schedule.trouble_ms > START_MS
-    trio.do(PutQueue("q", QueueSettings()))
-    trio.run(2.0)
-    assert len(sent(trio)) in (1, 2)
-    assert standing(trio).trouble == ""
+    cluster.do(PutQueue("q", QueueSettings()))
+    cluster.run(2.0)
+    assert len(sent(cluster)) in (1, 2)
+    assert standing(cluster).trouble == ""
 
 
-def test_where_there_is_no_room_nothing_is_sent_and_that_is_told() -> None:
-    trio = started()
-    put(trio)
-    trio.run(2.0)
-    before = sent(trio)
-    trio.fill(*trio.names)
-    trio.run(2.0)
-    assert standing(trio).trouble == "store_full"
-    trio.make_room(*trio.names)
-    trio.run(3.0)
-    assert len(sent(trio)) > len(before)
-    assert standing(trio).trouble == ""
+def test_full_disk_skips_the_occurrence_and_reports_it() -> None:
+    cluster = started()
+    put(cluster)
+    cluster.run(2.0)
+    before = sent(cluster)
+    cluster.fill(*cluster.names)
+    cluster.run(2.0)
+    assert standing(cluster).trouble == "store_full"
+    cluster.make_room(*cluster.names)
+    cluster.run(3.0)
+    assert len(sent(cluster)) > len(before)
+    assert standing(cluster).trouble == ""
 
 
-def test_a_schedule_may_wait_until_its_last_message_is_gone() -> None:
-    trio = started()
-    put(trio, overlap="skip")
-    trio.run(5.0)
-    (first,) = sent(trio)
-    schedule = standing(trio)
+def test_overlap_skip_waits_until_the_last_message_is_gone() -> None:
+    cluster = started()
+    put(cluster, overlap="skip")
+    cluster.run(5.0)
+    (first,) = sent(cluster)
+    schedule = standing(cluster)
     assert schedule.skipped in (3, 4)
     assert schedule.skipped_ms == first + schedule.skipped * SECOND_MS
-    trio.do(Receive("q", 1, 0, 1))
-    trio.run(2.0)
-    assert sent(trio) == [first], "it is being handled"
-    trio.do(DeleteQueue("q"))
-    trio.do(PutQueue("q", QueueSettings()))
-    trio.run(2.0)
-    assert len(sent(trio)) == 1
-    assert sent(trio)[0] > first
+    cluster.do(Receive("q", 1, 0, 1))
+    cluster.run(2.0)
+    assert sent(cluster) == [first], "it is being handled"
+    cluster.do(DeleteQueue("q"))
+    cluster.do(PutQueue("q", QueueSettings()))
+    cluster.run(2.0)
+    assert len(sent(cluster)) == 1
+    assert sent(cluster)[0] > first
 
 
-def test_a_deleted_schedule_sends_no_more() -> None:
-    trio = started()
-    put(trio)
-    trio.run(2.0)
-    assert isinstance(trio.do(DeleteSchedule("s")), Done)
-    before = sent(trio)
+def test_deleted_schedule_stops_firing() -> None:
+    cluster = started()
+    put(cluster)
+    cluster.run(2.0)
+    assert isinstance(cluster.do(DeleteSchedule("s")), Done)
+    before = sent(cluster)
     assert before
-    trio.run(3.0)
-    assert sent(trio) == before
+    cluster.run(3.0)
+    assert sent(cluster) == before
 
 
-def test_a_leader_that_cannot_read_a_schedule_says_so() -> None:
-    trio = started()
-    put(trio, every_ms=0, cron="* * * * * *", time_zone="Mars/Olympus_Mons")
-    put(trio, "other")
-    trio.run(2.0)
-    schedule = standing(trio)
+def test_unparsable_schedule_is_reported_by_the_leader() -> None:
+    cluster = started()
+    put(cluster, every_ms=0, cron="* * * * * *", time_zone="Mars/Olympus_Mons")
+    put(cluster, "other")
+    cluster.run(2.0)
+    schedule = standing(cluster)
     assert (schedule.next_ms, schedule.sent) == (NEVER, 0)
     assert schedule.trouble.startswith("time_zone, character 0: not an IANA time zone")
-    assert sent(trio)
-    put(trio, every_ms=0, cron="* * * * * *")
-    trio.run(2.0)
-    assert standing(trio).sent
+    assert sent(cluster)
+    put(cluster, every_ms=0, cron="* * * * * *")
+    cluster.run(2.0)
+    assert standing(cluster).sent
 
 
-def test_hundreds_at_once_are_shared_out_over_entries() -> None:
-    trio = started()
+def test_many_due_schedules_are_spread_over_several_entries() -> None:
+    cluster = started()
     for number in range(150):
-        put(trio, f"s{number}", every_ms=20 * SECOND_MS)
-    engine = trio.replicas[trio.leader].engine
-    due_ms = parse_every(20 * SECOND_MS).next_after(START_MS + round(1000 * (trio.now_s - 1000)))
-    trio.run((due_ms - START_MS) / 1000 - (trio.now_s - 1000) - 0.5)
+        put(cluster, f"s{number}", every_ms=20 * SECOND_MS)
+    engine = cluster.replicas[cluster.leader].engine
+    due_ms = parse_every(20 * SECOND_MS).next_after(START_MS + round(1000 * (cluster.now_s - 1000)))
+    cluster.run((due_ms - START_MS) / 1000 - (cluster.now_s - 1000) - 0.5)
     before = engine.last_index
-    trio.run(1.0)
-    assert sent(trio) == [due_ms] * 150
+    cluster.run(1.0)
+    assert sent(cluster) == [due_ms] * 150
     assert engine.last_index - before == 3
 
 
-def test_the_last_time_is_found_without_going_through_all() -> None:
+def test_last_occurrence_is_found_by_bisection() -> None:
     timing = parse_cron("*/7 9-10 * * MON-FRI", "Europe/Berlin")
     first = timing.next_after(START_MS)
     assert first is not None
@@ -259,27 +260,27 @@ def test_the_last_time_is_found_without_going_through_all() -> None:
     assert last_until(parse_every(SECOND_MS), 5000, 5999)[0] == 5000
 
 
-def test_a_leader_wakes_for_a_schedule(monkeypatch: pytest.MonkeyPatch) -> None:
-    trio = started()
-    put(trio)
-    trio.run(0.1)
-    due_ms, replica = standing(trio).next_ms, trio.replicas[trio.leader]
+def test_leader_wakes_up_for_a_schedule(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = started()
+    put(cluster)
+    cluster.run(0.1)
+    due_ms, replica = standing(cluster).next_ms, cluster.replicas[cluster.leader]
     monkeypatch.setattr(replica.engine, "next_wakeup", lambda: inf)  # heartbeats would wake it, too
-    assert round(replica.next_wakeup() * 1000) == round((trio.now_s - replica.clock.now_ms() / 1000) * 1000) + due_ms
+    assert round(replica.next_wakeup() * 1000) == round((cluster.now_s - replica.clock.now_ms() / 1000) * 1000) + due_ms
 
 
-def test_each_time_is_published_for_once_to_all_who_want_it() -> None:
-    trio = started()
-    trio.do(PutQueue("other", QueueSettings()))
-    trio.do(PutTopic("news"))
+def test_scheduled_publish_reaches_every_subscriber_once() -> None:
+    cluster = started()
+    cluster.do(PutQueue("other", QueueSettings()))
+    cluster.do(PutTopic("news"))
     for queue, pattern in (("q", "sea.#"), ("other", "#"), ("other", "sea.*")):
-        trio.do(PutSubscription("news", f"{queue}-{len(pattern)}", queue, pattern))
-    put(trio, queue="", topic="news", routing_key="sea.calm")
-    trio.run(2.3)
-    lost = trio.leader
-    trio.crash(lost)
-    trio.run(2.0)
-    times = sent(trio)
+        cluster.do(PutSubscription("news", f"{queue}-{len(pattern)}", queue, pattern))
+    put(cluster, queue="", topic="news", routing_key="sea.calm")
+    cluster.run(2.3)
+    lost = cluster.leader
+    cluster.crash(lost)
+    cluster.run(2.0)
+    times = sent(cluster)
     assert len(times) >= 3
     assert times == list(range(times[0], times[0] + SECOND_MS * len(times), SECOND_MS))
-    assert sent(trio, "other") == times
+    assert sent(cluster, "other") == times

@@ -1,4 +1,4 @@
-"""Mending, told on replicas with real files: only what is damaged comes from the others, and all come back."""
+"""Entry repair and state resync on real files: only the damaged data is fetched, and every replica recovers."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 from tests.cluster.disk_cluster import DiskCluster
-from tests.cluster.replica.test_repair import cut_short, damages, flip, follower, is_well, spoil, state_of
+from tests.cluster.replica.damage import corrupt_record, damages, flip, follower, is_healthy, state_of, truncate
 from tests.storage.harness import quick_directory
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.replica import entry_repair, health
@@ -33,256 +33,258 @@ BODIES = [mark.ljust(BODY_BYTES, b".") for mark in MARKS]
 
 
 @pytest.fixture
-def ward() -> Iterator[DiskCluster]:
-    """Three replicas whose messages lie in an older file, and are not replicated any more."""
+def cluster() -> Iterator[DiskCluster]:
+    """Three replicas whose messages are in an older log file, and are no longer replicated."""
     with quick_directory() as directory:
-        ward = DiskCluster(Path(directory))
-        ward.tuning = Tuning(log_retention_s=0.1, cache_bytes=0)
-        start(ward)
-        ward.do(PutQueue("q", QueueSettings()))
-        restart(ward)
+        cluster = DiskCluster(Path(directory))
+        cluster.tuning = Tuning(log_retention_s=0.1, cache_bytes=0)
+        start(cluster)
+        cluster.do(PutQueue("q", QueueSettings()))
+        restart(cluster)
         for body in BODIES:
-            ward.do(Send("q", 1), encode_block([(body, b"")]))
-        restart(ward)
+            cluster.do(Send("q", 1), encode_block([(body, b"")]))
+        restart(cluster)
         for _ in range(2):
-            ward.run(0.2)
-            ward.digests()  # saves the states, so that the first file goes
-        ward.given_bytes = 0
-        yield ward
-        ward.close()
+            cluster.run(0.2)
+            cluster.digests()  # takes checkpoints, so that the first file is dropped
+        cluster.given_bytes = 0
+        yield cluster
+        cluster.close()
 
 
-def start(ward: DiskCluster) -> None:
-    ward.start()
-    ward.run_until(lambda: is_well(ward))
+def start(cluster: DiskCluster) -> None:
+    cluster.start()
+    cluster.run_until(lambda: is_healthy(cluster))
 
 
-def restart(ward: DiskCluster) -> None:
-    ward.run_until(lambda: is_well(ward))
-    ward.stop(*ward.names)
-    start(ward)
+def restart(cluster: DiskCluster) -> None:
+    cluster.run_until(lambda: is_healthy(cluster))
+    cluster.stop(*cluster.names)
+    start(cluster)
 
 
-def check_all_is_at(ward: DiskCluster, name: str) -> None:
-    """Have `name` lead, and receive every message from it."""
-    if ward.leader != name:
-        ward.replicas[ward.leader].engine.transfer(name)
-        ward.run_until(lambda: is_well(ward) and ward.replicas[name].report().serving)
-    assert isinstance(ward.do(Receive("q", 100, 100, ord(name))), Received)
-    assert [bytes(message.body) for message in messages_in(ward.last_block, len(BODIES))] == BODIES
-    ward.run(0.2)
+def check_all_messages_on(cluster: DiskCluster, name: str) -> None:
+    """Make `name` the leader, and receive every message from it."""
+    if cluster.leader != name:
+        cluster.replicas[cluster.leader].engine.transfer(name)
+        cluster.run_until(lambda: is_healthy(cluster) and cluster.replicas[name].report().serving)
+    assert isinstance(cluster.do(Receive("q", 100, 100, ord(name))), Received)
+    assert [bytes(message.body) for message in messages_in(cluster.last_block, len(BODIES))] == BODIES
+    cluster.run(0.2)
 
 
-def wait_for_repairs(ward: DiskCluster, *names: str) -> None:
-    ward.run_until(lambda: all(ward.lifecycles[name].counters.repairs for name in names) and is_well(ward))
-    assert not any(read_damage_record(ward.path(name)) for name in names)
+def wait_for_repairs(cluster: DiskCluster, *names: str) -> None:
+    cluster.run_until(lambda: all(cluster.lifecycles[name].counters.repairs for name in names) and is_healthy(cluster))
+    assert not any(read_damage_record(cluster.path(name)) for name in names)
 
 
-def is_aside(ward: DiskCluster) -> bool:
-    return any((ward.path(name) / DAMAGED_FOLDER).exists() for name in ward.names)
+def is_aside(cluster: DiskCluster) -> bool:
+    return any((cluster.path(name) / DAMAGED_FOLDER).exists() for name in cluster.names)
 
 
-def file_with(ward: DiskCluster, name: str, mark: bytes) -> Path:
-    (path,) = (path for path in (ward.path(name) / STORE / LOG).glob("*.log") if mark in path.read_bytes())
+def file_with(cluster: DiskCluster, name: str, mark: bytes) -> Path:
+    (path,) = (path for path in (cluster.path(name) / STORE / LOG).glob("*.log") if mark in path.read_bytes())
     return path
 
 
-def test_three_replicas_that_are_damaged_in_different_places_all_come_back(ward: DiskCluster) -> None:
-    """Of three messages there is one sound copy each."""
-    for number, name in enumerate(ward.names):
-        flip(ward.path(name), MARKS[number])
-        flip(ward.path(name), MARKS[(number + 1) % 3])
-    ward.scrub_now()
-    wait_for_repairs(ward, *ward.names)
-    assert ward.given_bytes == 6 * (ROW_BYTES + BODY_BYTES)
-    assert not is_aside(ward)
-    restart(ward)
-    ward.scrub_now()
-    for name in ward.names:
-        check_all_is_at(ward, name)
-    assert set(damages(ward).values()) == {(0, 0)}
+def test_entry_repair_recovers_three_replicas_damaged_in_different_places(cluster: DiskCluster) -> None:
+    """Each of three messages has only one intact copy."""
+    for number, name in enumerate(cluster.names):
+        flip(cluster.path(name), MARKS[number])
+        flip(cluster.path(name), MARKS[(number + 1) % 3])
+    cluster.scrub_now()
+    wait_for_repairs(cluster, *cluster.names)
+    assert cluster.given_bytes == 6 * (ROW_BYTES + BODY_BYTES)
+    assert not is_aside(cluster)
+    restart(cluster)
+    cluster.scrub_now()
+    for name in cluster.names:
+        check_all_messages_on(cluster, name)
+    assert set(damages(cluster).values()) == {(0, 0)}
 
 
-def test_a_file_that_is_gone_is_mended_in_batches_from_the_one_other_replica(
-    ward: DiskCluster, monkeypatch: pytest.MonkeyPatch
+def test_entry_repair_restores_a_missing_file_in_batches_from_one_peer(
+    cluster: DiskCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(entry_repair, "BATCH_BYTES", 3 * BODY_BYTES)
-    wrong, away = (name for name in ward.names if name != ward.leader)
-    ward.stop(wrong, away)
-    file_with(ward, wrong, MARKS[0]).unlink()
-    ward.start(wrong)
-    ward.run_until(lambda: damages(ward)[wrong] == (1, 1))
-    assert len(list(ward.path(wrong).rglob("*.kept"))) == 3
-    ward.start(away)
-    wait_for_repairs(ward, wrong)
-    check_all_is_at(ward, wrong)
+    wrong, away = (name for name in cluster.names if name != cluster.leader)
+    cluster.stop(wrong, away)
+    file_with(cluster, wrong, MARKS[0]).unlink()
+    cluster.start(wrong)
+    cluster.run_until(lambda: damages(cluster)[wrong] == (1, 1))
+    assert len(list(cluster.path(wrong).rglob("*.kept"))) == 3
+    cluster.start(away)
+    wait_for_repairs(cluster, wrong)
+    check_all_messages_on(cluster, wrong)
 
 
-def test_a_message_that_has_become_zeros_is_not_delivered_as_an_empty_one(ward: DiskCluster) -> None:
-    """The leader meets it in a receive, and then looks for more."""
-    leader = ward.leader
-    path = file_with(ward, leader, MARKS[0])
+def test_zeroed_message_is_repaired_and_not_delivered_empty(cluster: DiskCluster) -> None:
+    """The leader hits the damage in a receive, and then verifies the rest of its log."""
+    leader = cluster.leader
+    path = file_with(cluster, leader, MARKS[0])
     with path.open("r+b") as file:
         file.seek(path.read_bytes().index(MARKS[0]) - ROW_BYTES)
         file.write(bytes(512))
-    flip(ward.path(leader), MARKS[5])
-    asked = ward.ask(Receive("q", 1, 100, 1))
-    ward.run_until(lambda: damages(ward)[leader] == (2, 2) and is_well(ward))
-    assert ward.answer(asked) is None
-    ward.run(0.2)
-    check_all_is_at(ward, leader)
+    flip(cluster.path(leader), MARKS[5])
+    asked = cluster.ask(Receive("q", 1, 100, 1))
+    cluster.run_until(lambda: damages(cluster)[leader] == (2, 2) and is_healthy(cluster))
+    assert cluster.answer(asked) is None
+    cluster.run(0.2)
+    check_all_messages_on(cluster, leader)
 
 
-def test_two_replicas_that_cannot_run_mend_each_other_without_a_leader(ward: DiskCluster) -> None:
+def test_entry_repair_works_between_two_stubs_without_a_leader(cluster: DiskCluster) -> None:
     """Their last entries are not applied, and each has lost another one."""
-    leader = ward.leader
-    wrong = [name for name in ward.names if name != leader]
-    ward.stop(*wrong)
-    engine, marks = ward.replicas[leader].engine, [b"the last but one", b"the very last"]
+    leader = cluster.leader
+    wrong = [name for name in cluster.names if name != leader]
+    cluster.stop(*wrong)
+    engine, marks = cluster.replicas[leader].engine, [b"the last but one", b"the very last"]
     for mark in marks:
-        ward.ask(Send("q", 1), encode_block([(mark, b"")]))
-        ward.run(0.02)
+        cluster.ask(Send("q", 1), encode_block([(mark, b"")]))
+        cluster.run(0.02)
     entries = [engine._journal.entry(index) for index in range(engine.commit_index + 1, engine.last_index + 1)]
-    ward.stop(leader)
+    cluster.stop(leader)
     for name, mark in zip(wrong, marks, strict=True):
-        store = ward.open_store(name)
+        store = cluster.open_store(name)
         store.begin()
         for entry in entries:
             store.append(entry.index, entry.term, entry.payload)
         store.commit()
         store.close()
-        flip(ward.path(name), mark)
-    ward.start(*wrong)
-    assert all(isinstance(replica, RepairStub) for replica in ward.replicas.values())
-    ward.run_until(lambda: any(replica.report().serving for replica in ward.replicas.values()))
-    ward.do(Receive("q", 100, 100, 1))
-    assert [bytes(message.body) for message in messages_in(ward.last_block, len(BODIES) + 2)] == BODIES + marks
+        flip(cluster.path(name), mark)
+    cluster.start(*wrong)
+    assert all(isinstance(replica, RepairStub) for replica in cluster.replicas.values())
+    cluster.run_until(lambda: any(replica.report().serving for replica in cluster.replicas.values()))
+    cluster.do(Receive("q", 100, 100, 1))
+    assert [bytes(message.body) for message in messages_in(cluster.last_block, len(BODIES) + 2)] == BODIES + marks
 
 
-def test_what_is_damaged_everywhere_has_nothing_set_aside(ward: DiskCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_entry_damaged_on_every_replica_causes_no_reset(cluster: DiskCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(entry_repair, "PASSES_MAX", 1)
-    for name in ward.names:
-        flip(ward.path(name), MARKS[0])
-    flip(ward.path("a"), MARKS[1])  # this one is mended
-    ward.scrub_now()
-    ward.run(4.0)
-    assert [lifecycle.damaged_entries for lifecycle in ward.lifecycles.values()] == [1, 1, 1]
-    assert set(damages(ward).values()) == {(1, 0)}
-    assert not is_aside(ward)
-    assert all(re.search(r"log entry \d+", str(replica.report().trouble)) for replica in ward.replicas.values())
+    for name in cluster.names:
+        flip(cluster.path(name), MARKS[0])
+    flip(cluster.path("a"), MARKS[1])  # this one can be repaired
+    cluster.scrub_now()
+    cluster.run(4.0)
+    assert [lifecycle.damaged_entries for lifecycle in cluster.lifecycles.values()] == [1, 1, 1]
+    assert set(damages(cluster).values()) == {(1, 0)}
+    assert not is_aside(cluster)
+    assert all(re.search(r"log entry \d+", str(replica.report().trouble)) for replica in cluster.replicas.values())
 
 
-def test_a_single_replica_is_sound_again_when_the_damaged_message_is_gone(tmp_path: Path) -> None:
-    """It lies in the file that is being written, which the scrub reads as well."""
-    ward = DiskCluster(tmp_path, "a")
-    start(ward)
-    ward.do(PutQueue("q", QueueSettings()))
-    ward.do(Send("q", 1), encode_block([(BODIES[0], b"")]))
-    flip(ward.path("a"), MARKS[0])
-    ward.scrub_now()
-    assert damages(ward) == {"a": (1, 0)}
-    ward.do(DeleteQueue("q"))
-    ward.run(0.5)
-    ward.digests()
-    wait_for_repairs(ward, "a")
-    ward.close()
+def test_single_replica_is_healthy_again_once_the_damaged_message_is_deleted(tmp_path: Path) -> None:
+    """The message is in the active log file, which the scrub also reads."""
+    cluster = DiskCluster(tmp_path, "a")
+    start(cluster)
+    cluster.do(PutQueue("q", QueueSettings()))
+    cluster.do(Send("q", 1), encode_block([(BODIES[0], b"")]))
+    flip(cluster.path("a"), MARKS[0])
+    cluster.scrub_now()
+    assert damages(cluster) == {"a": (1, 0)}
+    cluster.do(DeleteQueue("q"))
+    cluster.run(0.5)
+    cluster.digests()
+    wait_for_repairs(cluster, "a")
+    cluster.close()
 
 
-def test_a_state_that_differs_is_replaced_without_bodies_and_the_word_counts(ward: DiskCluster) -> None:
-    wrong = follower(ward)
-    spoil(ward, wrong)
-    ward.scrub_now()
-    while not ward.lifecycles[wrong].counters.repairs:
-        replica = ward.lifecycles[wrong].replica
+def test_state_resync_transfers_no_bodies_and_keeps_the_vote(cluster: DiskCluster) -> None:
+    wrong = follower(cluster)
+    corrupt_record(cluster, wrong)
+    cluster.scrub_now()
+    while not cluster.lifecycles[wrong].counters.repairs:
+        replica = cluster.lifecycles[wrong].replica
         assert isinstance(replica, RepairStub) or replica.engine.is_trusted
-        assert ward.now_s < 1060.0
-        ward.run(0.02)
-    wait_for_repairs(ward, wrong)
-    assert (ward.given_bytes < BODY_BYTES, is_aside(ward)) == (True, False)
-    check_all_is_at(ward, wrong)
+        assert cluster.now_s < 1060.0
+        cluster.run(0.02)
+    wait_for_repairs(cluster, wrong)
+    assert (cluster.given_bytes < BODY_BYTES, is_aside(cluster)) == (True, False)
+    check_all_messages_on(cluster, wrong)
 
 
-def test_two_damaged_states_and_a_damaged_log_all_come_back(ward: DiskCluster) -> None:
-    flip(ward.path("c"), MARKS[0])
-    ward.replicas["c"].scrub.verify_log()
+def test_state_resync_recovers_two_damaged_states_next_to_a_damaged_log(cluster: DiskCluster) -> None:
+    flip(cluster.path("c"), MARKS[0])
+    cluster.replicas["c"].scrub.verify_log()
     for name in "ab":
-        ward.lifecycles[name].report_damage(DamageError("a record does not match its checksum"))
-    wait_for_repairs(ward, *ward.names)
-    assert (ward.given_bytes < 2 * BODY_BYTES, is_aside(ward)) == (True, False)
-    for name in ward.names:
-        check_all_is_at(ward, name)
+        cluster.lifecycles[name].report_damage(DamageError("a record does not match its checksum"))
+    wait_for_repairs(cluster, *cluster.names)
+    assert (cluster.given_bytes < 2 * BODY_BYTES, is_aside(cluster)) == (True, False)
+    for name in cluster.names:
+        check_all_messages_on(cluster, name)
 
 
-def test_nobody_waits_for_ever_for_the_turn_of_another(ward: DiskCluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The first by name cannot open its state, and must be spared by the second."""
-    monkeypatch.setattr(health, "TURN_ROUNDS", 2)
-    first, second = (name for name in ward.names if name != ward.leader)
-    ward.stop(first)
-    cut_short(state_of(ward.path(first)))
-    ward.lifecycles[second].report_damage(DamageError("a record does not match its checksum"))
-    ward.start(first)
-    wait_for_repairs(ward, first, second)
-
-
-def test_a_damaged_size_does_not_get_into_the_state(ward: DiskCluster) -> None:
-    wrong = follower(ward)
-    flip(ward.path(wrong), encode_block([(BODIES[0], b"")])[:ROW_BYTES])
-    ward.do(ChangeMessage("q", 1, properties=b"\x80"))
-    wait_for_repairs(ward, wrong)
-
-
-@pytest.mark.parametrize(("harm", "was_wiped"), [(cut_short, False), (Path.unlink, False), (cut_short, True)])
-def test_without_its_state_a_replica_is_lost_but_keeps_its_bodies(
-    ward: DiskCluster, harm: Callable[[Path], None], was_wiped: bool
+def test_state_resync_does_not_wait_forever_for_another_replica(
+    cluster: DiskCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    wrong = follower(ward)
-    if was_wiped:  # then its bodies lie in files that count only with the state for which they were taken
-        ward.stop(wrong)
-        set_aside(ward.path(wrong))
-        ward.start(wrong)
-        ward.run_until(lambda: is_well(ward))
-        assert ward.given_bytes > BODY_BYTES
-        ward.given_bytes = 0
-    ward.stop(wrong)
-    harm(state_of(ward.path(wrong)))
-    ward.start(wrong)
-    assert isinstance(ward.replicas[wrong], RepairStub)
-    ward.run_until(lambda: not isinstance(ward.replicas[wrong], RepairStub))
-    assert ward.replicas[wrong].engine.is_lost
-    wait_for_repairs(ward, wrong)
-    assert damages(ward)[wrong] == (1, 1)
-    assert ward.given_bytes < BODY_BYTES
-    check_all_is_at(ward, wrong)
+    """The first replica by name cannot open its state, and needs the second to approve its reset."""
+    monkeypatch.setattr(health, "TURN_ROUNDS", 2)
+    first, second = (name for name in cluster.names if name != cluster.leader)
+    cluster.stop(first)
+    truncate(state_of(cluster.path(first)))
+    cluster.lifecycles[second].report_damage(DamageError("a record does not match its checksum"))
+    cluster.start(first)
+    wait_for_repairs(cluster, first, second)
 
 
-def test_a_replica_without_its_state_and_its_bodies_gets_everything_anew(ward: DiskCluster) -> None:
-    wrong = follower(ward)
-    ward.stop(wrong)
-    cut_short(state_of(ward.path(wrong)))
-    file_with(ward, wrong, MARKS[0]).unlink()
-    ward.start(wrong)
-    wait_for_repairs(ward, wrong)
-    assert (ward.path(wrong) / DAMAGED_FOLDER / LOG).exists()
-    check_all_is_at(ward, wrong)
+def test_damaged_size_field_does_not_reach_the_state(cluster: DiskCluster) -> None:
+    wrong = follower(cluster)
+    flip(cluster.path(wrong), encode_block([(BODIES[0], b"")])[:ROW_BYTES])
+    cluster.do(ChangeMessage("q", 1, properties=b"\x80"))
+    wait_for_repairs(cluster, wrong)
 
 
-def test_a_last_frame_that_was_acknowledged_and_looks_torn_is_missed_by_the_leader(ward: DiskCluster) -> None:
-    wrong, crashed = follower(ward), ward.directory / "crashed"
-    store = ward.lifecycles[wrong].store
+@pytest.mark.parametrize(("harm", "was_wiped"), [(truncate, False), (Path.unlink, False), (truncate, True)])
+def test_missing_state_marks_the_replica_lost_but_keeps_its_bodies(
+    cluster: DiskCluster, harm: Callable[[Path], None], was_wiped: bool
+) -> None:
+    wrong = follower(cluster)
+    if was_wiped:  # its bodies are then in snapshot files, which are valid only with that snapshot's state
+        cluster.stop(wrong)
+        set_aside(cluster.path(wrong))
+        cluster.start(wrong)
+        cluster.run_until(lambda: is_healthy(cluster))
+        assert cluster.given_bytes > BODY_BYTES
+        cluster.given_bytes = 0
+    cluster.stop(wrong)
+    harm(state_of(cluster.path(wrong)))
+    cluster.start(wrong)
+    assert isinstance(cluster.replicas[wrong], RepairStub)
+    cluster.run_until(lambda: not isinstance(cluster.replicas[wrong], RepairStub))
+    assert cluster.replicas[wrong].engine.is_lost
+    wait_for_repairs(cluster, wrong)
+    assert damages(cluster)[wrong] == (1, 1)
+    assert cluster.given_bytes < BODY_BYTES
+    check_all_messages_on(cluster, wrong)
+
+
+def test_missing_state_and_bodies_are_fetched_in_full(cluster: DiskCluster) -> None:
+    wrong = follower(cluster)
+    cluster.stop(wrong)
+    truncate(state_of(cluster.path(wrong)))
+    file_with(cluster, wrong, MARKS[0]).unlink()
+    cluster.start(wrong)
+    wait_for_repairs(cluster, wrong)
+    assert (cluster.path(wrong) / DAMAGED_FOLDER / LOG).exists()
+    check_all_messages_on(cluster, wrong)
+
+
+def test_torn_acknowledged_last_frame_is_detected_by_the_leader(cluster: DiskCluster) -> None:
+    wrong, crashed = follower(cluster), cluster.directory / "crashed"
+    store = cluster.lifecycles[wrong].store
     assert store is not None
-    store._space.housekeeping.close()  # no file comes or goes while they are copied
+    store._space.housekeeping.close()  # so that no file is created or deleted during the copy
     with pytest.MonkeyPatch.context() as patch:  # nothing follows the frame
         patch.setattr(disk_store, "time", SimpleNamespace(monotonic=lambda: 0.0))
-        ward.do(PutQueue("the very last", QueueSettings()))
-        shutil.copytree(ward.path(wrong), crashed)
-    ward.stop(wrong)
-    shutil.rmtree(ward.path(wrong))
-    flip(crashed.rename(ward.path(wrong)), b"the very last")
-    ward.do(PutQueue("meanwhile", QueueSettings()))
-    ward.start(wrong)
-    store = ward.lifecycles[wrong].store
+        cluster.do(PutQueue("the very last", QueueSettings()))
+        shutil.copytree(cluster.path(wrong), crashed)
+    cluster.stop(wrong)
+    shutil.rmtree(cluster.path(wrong))
+    flip(crashed.rename(cluster.path(wrong)), b"the very last")
+    cluster.do(PutQueue("meanwhile", QueueSettings()))
+    cluster.start(wrong)
+    store = cluster.lifecycles[wrong].store
     assert store is not None
     assert (store.was_torn, store.has_lost_data) == (True, False)
-    ward.run_until(lambda: ward.replicas[wrong].engine.is_lost, 1.0)
-    wait_for_repairs(ward, wrong)
-    assert damages(ward)[wrong] == (1, 1)
+    cluster.run_until(lambda: cluster.replicas[wrong].engine.is_lost, 1.0)
+    wait_for_repairs(cluster, wrong)
+    assert damages(cluster)[wrong] == (1, 1)

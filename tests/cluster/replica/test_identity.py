@@ -1,4 +1,4 @@
-"""When a replica comes to belong to a cluster, and that it does so once."""
+"""Cluster identity: a replica adopts a cluster id exactly once, and keeps it."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ START = (1, 0)
 
 
 class Asked:
-    """Stands for what a replica knows of others, and notes what it was asked."""
+    """Replaces the handshake, and records its calls."""
 
     def __init__(self) -> None:
         self.nodes: list[str | None] = []
@@ -20,7 +20,7 @@ class Asked:
         return f"of {node}"
 
 
-def test_a_blank_replica_belongs_to_whom_it_follows_first_through_a_crash() -> None:
+def test_blank_replica_durably_adopts_the_id_of_its_first_leader() -> None:
     asked = Asked()
     harness = EngineHarness(belong=asked)
     harness.connect("b", "c", initialized=True)
@@ -35,7 +35,7 @@ def test_a_blank_replica_belongs_to_whom_it_follows_first_through_a_crash() -> N
     assert asked.nodes == ["b"]
 
 
-def test_in_a_founding_it_belongs_to_whom_it_votes_for_or_founds_one() -> None:
+def test_first_election_adopts_the_candidates_id_or_generates_one() -> None:
     asked = Asked()
     voter = EngineHarness(belong=asked)
     voter.connect("b", "c")
@@ -44,8 +44,8 @@ def test_in_a_founding_it_belongs_to_whom_it_votes_for_or_founds_one() -> None:
     assert asked.nodes == ["b", None]
 
 
-def test_who_holds_something_keeps_the_identity_that_it_was_founded_with() -> None:
-    """As stores of earlier releases do, that were never told one."""
+def test_replica_with_data_keeps_its_original_cluster_id() -> None:
+    """Stores of earlier releases never adopted a cluster id."""
     asked, old = Asked(), EngineHarness()
     old.lead()
     harness = EngineHarness(store=old.store.crashed(), belong=asked)
@@ -53,7 +53,7 @@ def test_who_holds_something_keeps_the_identity_that_it_was_founded_with() -> No
     assert (harness.engine.membership.cluster, asked.nodes) == ("", [])
 
 
-def test_founders_come_to_the_same_identity_and_other_disks_to_another() -> None:
+def test_cluster_id_depends_only_on_the_founders_data_ids() -> None:
     first = new_cluster_id({"n1": "a", "n2": "b"})
     assert first == new_cluster_id({"n2": "b", "n1": "a"})
     assert len({first, new_cluster_id({"n1": "a", "n2": "c"}), new_cluster_id({"n1": "b", "n2": "a"})}) == 3

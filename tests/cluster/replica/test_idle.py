@@ -1,4 +1,4 @@
-"""What replicas say to one another while nothing happens: it is taken between ticks, and no transaction is opened."""
+"""Idle replicas handle heartbeats and their responses between ticks, without opening a transaction."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def but(message: AppendEntries | AppendResponse, **changes: object) -> Message:
     return msgspec.structs.replace(message, **changes)
 
 
-# --- who follows ------------------------------------------------------------------------------------------------------
+# --- followers --------------------------------------------------------------------------------------------------------
 
 
 def following() -> EngineHarness:
@@ -48,7 +48,7 @@ def heartbeat(harness: EngineHarness) -> AppendEntries:
     return harness.append((2, 1), term=1, commit=2)
 
 
-def test_a_heartbeat_is_answered_between_ticks_and_puts_the_election_off() -> None:
+def test_heartbeat_is_answered_between_ticks_and_resets_the_election_timer() -> None:
     harness = following()
     for _ in range(100):
         harness.wait(HEARTBEAT_S)
@@ -59,7 +59,7 @@ def test_a_heartbeat_is_answered_between_ticks_and_puts_the_election_off() -> No
     assert all((answer.ok, answer.term, answer.match_index) == (True, 1, 2) for answer in answers)
 
 
-def test_a_heartbeat_that_commits_something_has_a_tick_apply_it() -> None:
+def test_heartbeat_that_advances_the_commit_index_schedules_a_tick() -> None:
     harness = following()
     harness.tick(("b", harness.append((2, 1), (1, "y"), term=1, commit=2)))
     assert harness.engine.receive_now("b", harness.append((3, 1), term=1, commit=3))
@@ -90,7 +90,7 @@ NOT_TO_A_FOLLOWER: dict[str, tuple[Callable[[EngineHarness], object], str, Calla
 
 
 @pytest.mark.parametrize(("prepare", "node", "change"), NOT_TO_A_FOLLOWER.values(), ids=NOT_TO_A_FOLLOWER)
-def test_a_follower_leaves_all_else_to_the_tick(
+def test_follower_defers_all_other_messages_to_a_tick(
     prepare: Callable[[EngineHarness], object], node: str, change: Callable[[AppendEntries], Message]
 ) -> None:
     harness = following()
@@ -100,13 +100,13 @@ def test_a_follower_leaves_all_else_to_the_tick(
     assert harness.sent == []
 
 
-def test_an_answer_that_comes_late_is_nothing_to_a_follower() -> None:
+def test_late_append_response_is_ignored_by_a_follower() -> None:
     harness = following()
     assert not harness.engine.receive_now("b", harness.ack(2))
 
 
-def test_a_heartbeat_has_nothing_read_from_the_store(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Whoever reads may meet damage, which is dealt with in ticks."""
+def test_heartbeat_does_not_read_the_store(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A read could hit damage, which can only be handled in a tick."""
     harness = EngineHarness(store=following().store.crashed())  # nothing of its journal is in memory
     harness.connect("b", "c")
     harness.tick(("b", heartbeat(harness)))
@@ -114,7 +114,7 @@ def test_a_heartbeat_has_nothing_read_from_the_store(monkeypatch: pytest.MonkeyP
     assert harness.engine.receive_now("b", heartbeat(harness))
 
 
-def test_nothing_is_acknowledged_between_ticks_that_is_not_durable() -> None:
+def test_heartbeat_acknowledges_only_durable_entries() -> None:
     harness = following()
     harness.tick(("b", harness.append((2, 1), (1, "y"), term=1, commit=2)), sync=False)
     assert not harness.engine.receive_now("b", harness.append((3, 1), term=1, commit=2))
@@ -122,7 +122,7 @@ def test_nothing_is_acknowledged_between_ticks_that_is_not_durable() -> None:
     assert harness.engine.receive_now("b", harness.append((3, 1), term=1, commit=2))
 
 
-# --- who leads --------------------------------------------------------------------------------------------------------
+# --- leaders ----------------------------------------------------------------------------------------------------------
 
 
 def leading(members: str = "abc", tuning: Tuning | None = None) -> EngineHarness:
@@ -132,7 +132,7 @@ def leading(members: str = "abc", tuning: Tuning | None = None) -> EngineHarness
     return harness
 
 
-def test_an_answer_is_taken_between_ticks_and_confirms_the_leader() -> None:
+def test_append_response_between_ticks_confirms_leadership() -> None:
     harness = leading()
     for _ in range(100):
         harness.wait(HEARTBEAT_S)
@@ -145,7 +145,7 @@ def test_an_answer_is_taken_between_ticks_and_confirms_the_leader() -> None:
     assert harness.engine.is_leader
 
 
-def test_an_answer_that_completes_a_majority_has_a_tick_commit() -> None:
+def test_append_response_that_completes_a_majority_schedules_a_commit() -> None:
     harness = leading("abcde")
     harness.tick(propose=("x",))
     index = harness.engine.last_index
@@ -191,7 +191,7 @@ NOT_TO_A_LEADER: dict[str, tuple[Callable[[EngineHarness], object], str, Callabl
 
 
 @pytest.mark.parametrize(("prepare", "node", "change"), NOT_TO_A_LEADER.values(), ids=NOT_TO_A_LEADER)
-def test_a_leader_leaves_all_else_to_the_tick(
+def test_leader_defers_all_other_messages_to_a_tick(
     prepare: Callable[[EngineHarness], object], node: str, change: Callable[[AppendResponse], Message]
 ) -> None:
     harness = leading(tuning=Tuning(window_messages=1))
@@ -202,8 +202,8 @@ def test_a_leader_leaves_all_else_to_the_tick(
     assert len(harness.heard) == heard
 
 
-def test_the_answers_that_make_a_leader_serve_have_a_tick() -> None:
-    """Without them it serves nobody, and whoever waits for it is told when it does."""
+def test_responses_that_let_a_leader_start_serving_get_a_tick() -> None:
+    """The leader starts serving on these responses, and the gateways must get a report of that."""
     harness = leading("ab")
     forgetful, remembers = harness.ack(harness.engine.last_index, trusted=False), harness.ack(harness.engine.last_index)
     harness.tick(("b", forgetful))
@@ -215,8 +215,8 @@ def test_the_answers_that_make_a_leader_serve_have_a_tick() -> None:
 # --- whole replicas ---------------------------------------------------------------------------------------------------
 
 
-class Lazy(MemoryCluster):
-    """A trio whose replicas tick when they must, as their processes have them do. `ticks` counts."""
+class LazyCluster(MemoryCluster):
+    """A cluster whose replicas tick only when a shard process would tick them. `ticks` counts the ticks."""
 
     def __init__(self, scrub: ScrubSettings | None = None) -> None:
         super().__init__(scrub=scrub or ScrubSettings(interval_ms=0))
@@ -255,107 +255,107 @@ class Lazy(MemoryCluster):
         return [name for name in self.names if name != self.leader]
 
 
-def test_who_has_nothing_to_do_opens_no_transaction() -> None:
-    trio = Lazy()
-    trio.forget_ticks()
-    trio.run(10.0)
-    assert all(trio.ticks[name] == 0 for name in trio.followers)
-    assert trio.ticks[trio.leader] == trio.beats, "an answer has no tick"
-    assert trio.beats >= 10.0 // (HEARTBEAT_S + STEP_S) - 1
+def test_idle_replica_opens_no_transaction() -> None:
+    cluster = LazyCluster()
+    cluster.forget_ticks()
+    cluster.run(10.0)
+    assert all(cluster.ticks[name] == 0 for name in cluster.followers)
+    assert cluster.ticks[cluster.leader] == cluster.beats, "an answer has no tick"
+    assert cluster.beats >= 10.0 // (HEARTBEAT_S + STEP_S) - 1
 
 
-def test_an_entry_has_two_ticks_of_each() -> None:
-    """One to hold it, one to apply it. The leader's second comes with the first answer, the last answer has none."""
-    trio = Lazy()
-    trio.do(PutQueue("q", QueueSettings()))
-    trio.run(1.0)
-    trio.forget_ticks()
-    assert isinstance(trio.do(Send("q", 1), encode_block([(b"x", b"")])), Sent)
-    trio.run(1.0)
-    assert [trio.ticks[name] for name in trio.followers] == [2, 2]
-    assert trio.ticks[trio.leader] - trio.beats == 2
+def test_entry_costs_each_replica_two_ticks() -> None:
+    """One tick stores it and one applies it. The leader's second follows the first response; the last causes none."""
+    cluster = LazyCluster()
+    cluster.do(PutQueue("q", QueueSettings()))
+    cluster.run(1.0)
+    cluster.forget_ticks()
+    assert isinstance(cluster.do(Send("q", 1), encode_block([(b"x", b"")])), Sent)
+    cluster.run(1.0)
+    assert [cluster.ticks[name] for name in cluster.followers] == [2, 2]
+    assert cluster.ticks[cluster.leader] - cluster.beats == 2
 
 
-def test_a_read_is_answered_as_soon_as_a_majority_has_confirmed_the_leader() -> None:
-    trio = Lazy()
-    trio.do(PutQueue("q", QueueSettings()))
-    trio.run(1.0)
+def test_read_is_answered_as_soon_as_leadership_is_confirmed() -> None:
+    cluster = LazyCluster()
+    cluster.do(PutQueue("q", QueueSettings()))
+    cluster.run(1.0)
     for _ in range(10):
-        trio.run(0.02)
-        trio.forget_ticks()
-        trio.now_s += 0.001
-        seq = trio.ask(GetQueue("q"))
-        trio.run(0.02)
-        assert isinstance(trio.answer(seq), QueueInfo), "in the same step, which is shorter than a heartbeat"
-        assert all(trio.ticks[name] == 0 for name in trio.followers)
-        assert trio.ticks[trio.leader] == 2
+        cluster.run(0.02)
+        cluster.forget_ticks()
+        cluster.now_s += 0.001
+        seq = cluster.ask(GetQueue("q"))
+        cluster.run(0.02)
+        assert isinstance(cluster.answer(seq), QueueInfo), "in the same step, which is shorter than a heartbeat"
+        assert all(cluster.ticks[name] == 0 for name in cluster.followers)
+        assert cluster.ticks[cluster.leader] == 2
 
 
-def test_a_read_that_this_tick_has_no_room_for_is_answered_in_the_next(monkeypatch: pytest.MonkeyPatch) -> None:
-    trio = Lazy()
-    trio.do(PutQueue("q", QueueSettings()))
-    trio.do(Send("q", 1), encode_block([(b"x", b"")]))
-    trio.run(1.0)
+def test_read_over_the_ticks_limit_is_answered_in_the_next_tick(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = LazyCluster()
+    cluster.do(PutQueue("q", QueueSettings()))
+    cluster.do(Send("q", 1), encode_block([(b"x", b"")]))
+    cluster.run(1.0)
     monkeypatch.setattr(trimaran.cluster.leader.reads, "ENTRY_RECEIVE_BYTES_MAX", 0)
-    asked = [trio.ask(Browse("q", 0, 1)) for _ in range(2)]
-    trio.run(0.02)
-    assert all(isinstance(trio.answer(seq), MessageList) for seq in asked)
+    asked = [cluster.ask(Browse("q", 0, 1)) for _ in range(2)]
+    cluster.run(0.02)
+    assert all(isinstance(cluster.answer(seq), MessageList) for seq in asked)
 
 
-def test_who_has_nothing_to_do_knows_how_fresh_it_is() -> None:
-    trio = Lazy()
-    trio.do(PutQueue("q", QueueSettings()))
-    trio.run(5.0)
-    for name in trio.names:
-        told = trio.replicas[name].read_local(LocalReadRequest(9, GetQueue("q")))
-        assert told.staleness_ms is not None
-        assert told.staleness_ms <= 1000 * (HEARTBEAT_S + STEP_S)
+def test_idle_replica_keeps_its_staleness_current() -> None:
+    cluster = LazyCluster()
+    cluster.do(PutQueue("q", QueueSettings()))
+    cluster.run(5.0)
+    for name in cluster.names:
+        response = cluster.replicas[name].read_local(LocalReadRequest(9, GetQueue("q")))
+        assert response.staleness_ms is not None
+        assert response.staleness_ms <= 1000 * (HEARTBEAT_S + STEP_S)
 
 
-def idle(trio: MemoryCluster) -> tuple[str, str, AppendEntries]:
+def idle(cluster: MemoryCluster) -> tuple[str, str, AppendEntries]:
     """A leader, its follower, and a heartbeat that the follower would take between two ticks."""
-    leader = trio.leader
-    engine = trio.replicas[leader].engine
-    follower = min(set(trio.names) - {leader})
+    leader = cluster.leader
+    engine = cluster.replicas[leader].engine
+    follower = min(set(cluster.names) - {leader})
     last_index = engine.last_index
     return (
         leader,
         follower,
-        AppendEntries(engine.current_term, last_index, engine.current_term, [], last_index, 0, trio.now_s),
+        AppendEntries(engine.current_term, last_index, engine.current_term, [], last_index, 0, cluster.now_s),
     )
 
 
 @pytest.mark.parametrize("earlier", ["a message", "a connection"])
-def test_what_waits_for_a_tick_is_not_overtaken(earlier: str) -> None:
-    trio = Lazy()
-    leader, name, beat = idle(trio)
-    follower = trio.replicas[name]
+def test_message_between_ticks_does_not_overtake_queued_events(earlier: str) -> None:
+    cluster = LazyCluster()
+    leader, name, beat = idle(cluster)
+    follower = cluster.replicas[name]
     assert follower.receive_now(leader, beat)
     if earlier == "a message":
         assert not follower.receive_now(leader, Digest(1, 1, 1, 0, b""))
         follower.deliver(leader, Digest(1, 1, 1, 0, b""))
     else:
-        (other,) = set(trio.names) - {leader, name}
+        (other,) = set(cluster.names) - {leader, name}
         follower.connected(other, initialized=True)
     assert not follower.receive_now(leader, beat)
     follower.tick()
     assert follower.receive_now(leader, beat)
 
 
-def test_before_the_clock_is_anchored_there_are_ticks() -> None:
-    trio = Lazy()
-    leader, name, beat = idle(trio)
-    follower = trio.replicas[name]
+def test_ticks_continue_until_the_clock_is_anchored() -> None:
+    cluster = LazyCluster()
+    leader, name, beat = idle(cluster)
+    follower = cluster.replicas[name]
     follower.clock.anchored = False
     assert not follower.receive_now(leader, beat)
     follower.clock.anchored = True
     assert follower.receive_now(leader, beat)
 
 
-def test_while_the_store_is_read_beside_the_ticks_they_go_on() -> None:
-    trio = Lazy()
-    leader, name, beat = idle(trio)
-    follower = trio.replicas[name]
+def test_ticks_continue_during_a_background_scrub_read() -> None:
+    cluster = LazyCluster()
+    leader, name, beat = idle(cluster)
+    follower = cluster.replicas[name]
     follower.scrub.verify_log()
     assert not follower.receive_now(leader, beat)
     follower.tick()

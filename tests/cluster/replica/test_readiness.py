@@ -1,4 +1,4 @@
-"""A replica says that it is fit only when the others may do without one of themselves."""
+"""A replica reports that it is ready only when the cluster can rely on it while another node stops."""
 
 from __future__ import annotations
 
@@ -17,35 +17,35 @@ from trimaran.storage.settings import QueueSettings
 
 def with_one_wiped() -> tuple[MemoryCluster, str]:
     """Start three replicas, and a follower once more with an empty store; return them and its name."""
-    trio = MemoryCluster()
-    trio.start()
-    trio.run(1.0)
-    wiped = next(name for name in trio.names if name != trio.leader)
-    trio.crash(wiped)
-    trio.stores[wiped] = MemoryStore()
-    trio.start(wiped)
-    return trio, wiped
+    cluster = MemoryCluster()
+    cluster.start()
+    cluster.run(1.0)
+    wiped = next(name for name in cluster.names if name != cluster.leader)
+    cluster.crash(wiped)
+    cluster.stores[wiped] = MemoryStore()
+    cluster.start(wiped)
+    return cluster, wiped
 
 
-def test_a_wiped_replica_is_not_fit_before_its_word_counts() -> None:
-    trio, wiped = with_one_wiped()
-    replica, seen = trio.replicas[wiped], set()
+def test_readiness_fails_until_a_wiped_replica_counts_towards_the_quorum() -> None:
+    cluster, wiped = with_one_wiped()
+    replica, seen = cluster.replicas[wiped], set()
     for _ in range(300):
-        trio.run(STEP_S)
+        cluster.run(STEP_S)
         seen.add((replica.report().trouble is None, replica.engine.is_trusted))
     assert (True, True) in seen, "it becomes fit"
     assert (False, False) in seen, "it was not at first"
     assert (True, False) not in seen, "it said it was fit while its word did not count"
 
 
-def test_a_wiped_replica_says_why_it_cannot_get_what_it_lacks(monkeypatch: pytest.MonkeyPatch) -> None:
-    trio, wiped = with_one_wiped()
-    replica = trio.replicas[wiped]
+def test_readiness_reports_why_a_snapshot_transfer_fails(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster, wiped = with_one_wiped()
+    replica = cluster.replicas[wiped]
     monkeypatch.setattr(SnapshotReceiver, "trouble", "there is no room")
     for _ in range(300):
         if replica.engine.leader is not None:
             break
-        trio.run(STEP_S)
+        cluster.run(STEP_S)
     assert not replica.engine.is_trusted
     assert replica.report().trouble == "there is no room"
 
@@ -54,27 +54,27 @@ def test_a_wiped_replica_says_why_it_cannot_get_what_it_lacks(monkeypatch: pytes
     "tuning", [Tuning(apply_entries=2), Tuning(log_retention_s=0.1, cache_bytes=0)], ids=["log", "snapshot"]
 )
 def test_readiness_fails_until_a_restarted_replica_has_caught_up(tuning: Tuning) -> None:
-    trio = MemoryCluster()
-    trio.tuning = tuning
-    trio.start()
-    trio.run(1.0)
-    trio.do(PutQueue("q", QueueSettings()))
-    behind = next(name for name in trio.names if name != trio.leader)
-    trio.crash(behind)
+    cluster = MemoryCluster()
+    cluster.tuning = tuning
+    cluster.start()
+    cluster.run(1.0)
+    cluster.do(PutQueue("q", QueueSettings()))
+    behind = next(name for name in cluster.names if name != cluster.leader)
+    cluster.crash(behind)
     for _ in range(150):
-        trio.do(Send("q", 1), encode_block([(b"x", b"")]))
-    needed_index, reasons = trio.replicas[trio.leader].engine.commit_index, set()
-    trio.start(behind)
+        cluster.do(Send("q", 1), encode_block([(b"x", b"")]))
+    needed_index, reasons = cluster.replicas[cluster.leader].engine.commit_index, set()
+    cluster.start(behind)
     for _ in range(300):
-        trio.now_s += STEP_S
-        for name in trio.names:
+        cluster.now_s += STEP_S
+        for name in cluster.names:
             try:
-                trio.replicas[name].tick()
+                cluster.replicas[name].tick()
             except SnapshotInstalledError:
-                trio.crash(name)
-                trio.start(name)
-        trio._deliver()
-        report = trio.replicas[behind].report()
+                cluster.crash(name)
+                cluster.start(name)
+        cluster._deliver()
+        report = cluster.replicas[behind].report()
         reasons.add(report.trouble)
         assert report.trouble is not None or report.applied_index >= needed_index
     assert report.trouble is None

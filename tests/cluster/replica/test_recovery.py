@@ -1,4 +1,4 @@
-"""The last resort: what a lone survivor keeps, what it becomes, and what can never merge with it."""
+"""Forced recovery: which data a lone survivor keeps, and how the lost nodes are kept out of the new cluster."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from trimaran.storage.settings import QueueSettings
 FOUNDERS = configured({"a": "A", "b": "B", "c": "C"}, "old")
 ALONE = Membership("new", {"a": "A"}, {}, ("b", "c"))
 TEXTS = ["x-------", "y-------", "z-------"]
-"""Of entries that a bench takes for real ones: their stamp is what begins them."""
+"""Payloads that the harness accepts as entries: their first bytes serve as the timestamp."""
 
 
 def survivor(
@@ -38,7 +38,7 @@ def survivor(
 
 
 def start(store: MemoryStore, members: str = "abc") -> EngineHarness:
-    """Start it again; it is configured as it was."""
+    """Restart the replica with its original configuration."""
     harness = EngineHarness(members, store=store.crashed())
     harness.wait(0.1)
     for _ in range(4):
@@ -47,7 +47,7 @@ def start(store: MemoryStore, members: str = "abc") -> EngineHarness:
     return harness
 
 
-def test_a_survivor_without_its_majority_never_leads() -> None:
+def test_survivor_without_a_majority_is_never_elected() -> None:
     harness = start(survivor())
     harness.wait(100.0)
     harness.tick()
@@ -55,7 +55,7 @@ def test_a_survivor_without_its_majority_never_leads() -> None:
 
 
 @pytest.mark.parametrize("initialized", [True, False], ids=["whole", "once wiped, and never welcomed"])
-def test_recovered_it_leads_alone_and_has_all_it_had(initialized: bool) -> None:
+def test_recovery_makes_the_survivor_sole_leader_with_all_its_data(initialized: bool) -> None:
     store = survivor(initialized=initialized)
     assert recover(store, FOUNDERS, "a", "A", "new") == ALONE
     harness = start(store)
@@ -70,7 +70,7 @@ def test_recovered_it_leads_alone_and_has_all_it_had(initialized: bool) -> None:
     assert again.engine.membership == ALONE
 
 
-def test_a_change_that_was_under_way_is_overruled() -> None:
+def test_recovery_overrides_a_membership_change_in_flight() -> None:
     under_way = FOUNDERS.with_learner("d", "D")
     store = survivor(commit=1, entries=[(4, encode_membership(under_way))])
     assert summarize(store, FOUNDERS).membership == under_way
@@ -80,7 +80,7 @@ def test_a_change_that_was_under_way_is_overruled() -> None:
     assert harness.engine.memberships.applied == Membership("new", {"a": "A"}, {}, ("b", "c", "d"))
 
 
-def test_those_who_were_lost_are_strangers_and_their_names_are_gone() -> None:
+def test_recovery_rejects_the_lost_nodes_and_retires_their_names() -> None:
     store = survivor()
     recover(store, FOUNDERS, "a", "A", "new")
     engine = start(store).engine
@@ -94,7 +94,7 @@ def test_those_who_were_lost_are_strangers_and_their_names_are_gone() -> None:
     assert emptied.removed
 
 
-def test_what_the_lost_ones_still_say_counts_for_nothing() -> None:
+def test_recovery_ignores_raft_messages_from_the_lost_nodes() -> None:
     store = survivor()
     recover(store, FOUNDERS, "a", "A", "new")
     harness = start(store)
@@ -105,7 +105,7 @@ def test_what_the_lost_ones_still_say_counts_for_nothing() -> None:
     assert (harness.engine.last_index, harness.engine.is_leader) == (last_index, True)
 
 
-def test_a_removed_node_can_be_recovered_too() -> None:
+def test_recovery_works_on_a_removed_node() -> None:
     harness = EngineHarness("abc")
     harness.connect("b", "c", initialized=True)
     harness.tick(("b", harness.append((1, 0), (1, "x"), term=1, commit=2)))
@@ -119,7 +119,7 @@ def test_a_removed_node_can_be_recovered_too() -> None:
     assert not again.engine.is_removed
 
 
-def test_looking_changes_nothing_and_tells_what_is_there() -> None:
+def test_summary_describes_the_store_without_changing_it() -> None:
     store = survivor(initialized=False)
     found = summarize(store, FOUNDERS)
     assert (found.term, found.last_term, found.last_index, found.applied_index) == (4, 4, 4, 2)
@@ -127,7 +127,7 @@ def test_looking_changes_nothing_and_tells_what_is_there() -> None:
     assert summarize(store.crashed(), FOUNDERS) == found
 
 
-def test_an_empty_store_is_no_survivor() -> None:
+def test_recovery_refuses_an_empty_store() -> None:
     empty = EngineHarness("abc").store.crashed()
     with pytest.raises(NotRecoverableError):
         recover(empty, FOUNDERS, "a", "A", "new")
@@ -135,7 +135,7 @@ def test_an_empty_store_is_no_survivor() -> None:
         summarize(MemoryStore(), FOUNDERS)
 
 
-def test_a_store_that_was_set_aside_is_told_to_be_incomplete_and_recovered_counts() -> None:
+def test_recovery_of_a_reset_store_reports_it_incomplete_and_restores_its_vote() -> None:
     store = survivor()
     store.begin()
     mark_lost(store)
@@ -145,44 +145,44 @@ def test_a_store_that_was_set_aside_is_told_to_be_incomplete_and_recovered_count
     assert start(store).engine.is_leader
 
 
-def test_the_name_of_a_cluster_that_was_joined_is_what_is_told() -> None:
+def test_summary_reports_the_id_of_the_joined_cluster() -> None:
     harness = EngineHarness("abc", belong=lambda node: f"joined {node}")
     harness.connect("b", "c", initialized=True)
     harness.tick(("b", AppendEntries(4, 1, 0, [(4, payload(TEXTS[0]))], 2, 0, 0.0)))
     assert summarize(harness.store.crashed(), FOUNDERS).membership.cluster == "joined b"
 
 
-def test_one_never_took_part_and_another_lost_its_disk() -> None:
-    """All are up again, and yet nobody can lead: founding needs three that are new, and electing two that count."""
-    trio = MemoryCluster()
-    trio.start()
-    trio.block("c")
-    trio.run(3.0)
-    trio.do(PutQueue("q", QueueSettings(), True))
-    left = trio.leader
+def test_recovery_when_one_node_never_joined_and_another_lost_its_disk() -> None:
+    """All nodes are up, but none can be elected: a first election needs three new nodes, and a later one two voters."""
+    cluster = MemoryCluster()
+    cluster.start()
+    cluster.block("c")
+    cluster.run(3.0)
+    cluster.do(PutQueue("q", QueueSettings(), True))
+    left = cluster.leader
     (wiped,) = {"a", "b"} - {left}
-    trio.run(2.0)
+    cluster.run(2.0)
     for name in "abc":
-        trio.crash(name)
-    assert not trio.replicas
-    trio.stores[wiped] = MemoryStore()
-    trio.heal()
-    trio.start()
-    trio.run(60.0)
-    assert all(replica.report().leader is None for replica in trio.replicas.values())
+        cluster.crash(name)
+    assert not cluster.replicas
+    cluster.stores[wiped] = MemoryStore()
+    cluster.heal()
+    cluster.start()
+    cluster.run(60.0)
+    assert all(replica.report().leader is None for replica in cluster.replicas.values())
 
-    trio.crash(left)
-    found = summarize(trio.stores[left], FOUNDERS)
+    cluster.crash(left)
+    found = summarize(cluster.stores[left], FOUNDERS)
     assert found.is_complete
-    cut = trio.stores[left].crashed()
+    cut = cluster.stores[left].crashed()
     cut.has_lost_data = True
     assert not summarize(cut, FOUNDERS).is_complete, "no replica has run on it since, to write that down"
     assert START_MS < found.clock_ms < START_MS + 5_000, "when the last operation was entered"
-    recover(trio.stores[left], FOUNDERS, left, "A", "new")
+    recover(cluster.stores[left], FOUNDERS, left, "A", "new")
     for name in set("abc") - {left}:
-        trio.crash(name)
-    trio.start(left)
-    trio.run(3.0)
-    assert trio.leader == left
-    assert trio.replicas[left].report().cluster == "new"
-    assert trio.do(PutQueue("q", QueueSettings(), True)) == Refused(QUEUE_EXISTS), "the queue is there"
+        cluster.crash(name)
+    cluster.start(left)
+    cluster.run(3.0)
+    assert cluster.leader == left
+    assert cluster.replicas[left].report().cluster == "new"
+    assert cluster.do(PutQueue("q", QueueSettings(), True)) == Refused(QUEUE_EXISTS), "the queue is there"

@@ -1,4 +1,4 @@
-"""The garbage collector looks at nothing twice while a shard leads."""
+"""The garbage collector does not rescan surviving objects while a pause would delay requests."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def as_before() -> Iterator[None]:
     gc.unfreeze()
 
 
-def test_what_was_looked_through_once_is_left_alone_until_there_is_time() -> None:
+def test_survivors_stay_frozen_until_unfrozen() -> None:
     collector.configure_collector()
     kept = [[number] for number in range(10_000)]
     gc.collect()
@@ -30,7 +30,7 @@ def test_what_was_looked_through_once_is_left_alone_until_there_is_time() -> Non
     assert gc.get_freeze_count() == 0
 
 
-async def test_a_gateway_looks_through_everything_again_once_nobody_asks(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_gateway_collects_everything_when_idle(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(collector, "FULL_COLLECTION_S", 0)
     monkeypatch.setattr(collector, "IDLE_S", 0)
     collector.configure_collector()
@@ -56,7 +56,7 @@ async def test_a_gateway_looks_through_everything_again_once_nobody_asks(monkeyp
         gc.callbacks.remove(collected)
 
 
-async def test_objects_that_replace_each_other_do_not_pile_up_for_one_look(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_periodic_collection_keeps_replaced_objects_from_piling_up(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(collector, "COUNT_S", 1e-6)
     polls = [[number] for number in range(30_000)]
     collector.configure_collector()

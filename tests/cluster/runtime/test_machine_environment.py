@@ -1,4 +1,4 @@
-"""What a node takes from its machine: time zone data, memory limits and the LMDB format."""
+"""Settings that a node takes from its machine: time zone data, memory limits and the LMDB format."""
 
 from __future__ import annotations
 

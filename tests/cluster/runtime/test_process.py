@@ -1,4 +1,4 @@
-"""What the processes of a node have in common."""
+"""The set-up that all processes of a node share."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from trimaran.cluster.runtime.process import configure_logging
 
 
 class Unbuffered(io.StringIO):
-    """Stderr as PYTHONUNBUFFERED has it, in containers: whatever is written goes out at once."""
+    """Stderr with PYTHONUNBUFFERED, as in containers: every write goes out immediately."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -24,8 +24,8 @@ class Unbuffered(io.StringIO):
         return len(text)
 
 
-def test_a_line_of_the_log_is_one_write(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The processes of a node share its stderr: what is written in two parts gets into the others' lines."""
+def test_log_line_is_a_single_write(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A node's processes share stderr, so a line that is written in two parts could interleave with others."""
     monkeypatch.setattr(sys, "stderr", stderr := Unbuffered())
     try:
         configure_logging("json", "info", node="n1")

@@ -1,4 +1,4 @@
-"""A crowd is served in turns, and others between them."""
+"""Time slices spread a burst of requests over several event-loop iterations."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from trimaran.cluster.runtime import time_slices as module
 from trimaran.cluster.runtime.time_slices import TimeSlice
 
 
-async def test_a_crowd_is_served_in_order_and_others_between(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each piece of work takes 8 ms by the clock of this test: three of them make a pass old."""
+async def test_burst_is_served_in_order_with_other_work_in_between(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each piece of work takes 8 ms on the test's clock, so three of them use up a time slice."""
     clock = [1.0]
     monkeypatch.setattr(module.time, "monotonic", lambda: clock[0])
     time_slice, done, others = TimeSlice(), list[int](), list[int]()
