@@ -21,12 +21,12 @@ class Outbox:
         self,
         post: Callable[[str, Message], None],
         answer: Callable[[object, list[bytes]], None],
-        tell: Callable[[object, MemberChangeResponse], None],
+        answer_change: Callable[[object, MemberChangeResponse], None],
     ) -> None:
-        """`post` sends a message to a replica. `answer` sends a gateway a frame of outcomes, and `tell` the result of a
-        membership change.
+        """`post` sends a message to a replica. `answer` sends a gateway a frame of outcomes, and `answer_change` the
+        result of a membership change.
         """
-        self._post, self._answer, self._tell = post, answer, tell
+        self._post, self._answer, self._answer_change = post, answer, answer_change
         self._messages: list[tuple[str, Message]] = []
         self._answers: dict[object, list[tuple[bytes, bytes, bytes]]] = {}
         self._changes: list[tuple[object, MemberChangeResponse]] = []
@@ -61,7 +61,7 @@ class Outbox:
             self._post(node, message)
         changes, self._changes = self._changes, []
         for gateway, answer in changes:
-            self._tell(gateway, answer)
+            self._answer_change(gateway, answer)
 
     @property
     def has_outcomes(self) -> bool:

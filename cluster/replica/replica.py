@@ -23,7 +23,7 @@ from trimaran.cluster.leader.disk_space import DiskSpace
 from trimaran.cluster.leader.dispatcher import GatewayRequest
 from trimaran.cluster.leader.leadership import Leadership
 from trimaran.cluster.leader.outbox import Outbox
-from trimaran.cluster.metrics import PeerMetrics, ProcessMetrics, ReplicaMetrics, ShardMetrics
+from trimaran.cluster.metrics import ProcessMetrics, ReplicaMetrics, ShardMetrics
 from trimaran.cluster.network.wire import (
     LocalReadRequest,
     LocalReadResponse,
@@ -39,20 +39,21 @@ from trimaran.cluster.raft.messages import AppendEntries, Digest, Message, Reset
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.replica.health import Health
 from trimaran.cluster.replica.levels import Levels
-from trimaran.cluster.replica.migration import MigrationAgreement
 from trimaran.cluster.replica.readiness import not_ready_reason
+from trimaran.cluster.replica.reporting import member_reports, shard_metrics
 from trimaran.cluster.replica.reset import REPLICA_DAMAGED, ResetPoll
 from trimaran.cluster.replica.scrub import Scrub, ScrubCounters, ScrubSettings
 from trimaran.cluster.replica.staleness import Staleness
+from trimaran.cluster.replica.upgrades import Upgrades
 from trimaran.storage import machine
 from trimaran.storage.base.protocols import Store
 from trimaran.storage.levels import LEVEL_MAX
 from trimaran.storage.operations.checks import is_intact
-from trimaran.storage.operations.entry import ENTRY_HEADER, decode_items, encode_entry, encode_item
+from trimaran.storage.operations.entry import ENTRY_HEADER, decode_items
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.queries.access_keys import access_changed_index
 from trimaran.storage.queries.answer import answer
-from trimaran.storage.queries.shard import clock_ms, dead_lettered_count, queue_count
+from trimaran.storage.queries.shard import clock_ms
 
 NO_SCRUB = ScrubSettings(interval_ms=0)
 
@@ -77,9 +78,9 @@ class Replica:
         tuning: Tuning,
         room_reserve_bytes: int,
         cluster: str = "",
-        belong: Callable[[str | None], str] | None = None,
-        contradicted: Callable[[str, str], None] | None = None,
-        tell: Callable[[object, MemberChangeResponse], None] = lambda asker, answer: None,
+        choose_cluster: Callable[[str | None], str] | None = None,
+        on_conflict: Callable[[str, str], None] | None = None,
+        answer_change: Callable[[object, MemberChangeResponse], None] = lambda gateway, answer: None,
         scrub: ScrubSettings = NO_SCRUB,
         counters: ScrubCounters | None = None,
         damage: str | None = None,
@@ -95,7 +96,7 @@ class Replica:
         self.name, self.metrics = name, metrics or ReplicaMetrics()
         self._store, self._monotonic, self._wall_ms, self._tuning = store, monotonic, wall_ms, tuning
         self.clock = ClusterClock(monotonic)
-        self._outbox, self._disk_space = Outbox(post, answer, tell), DiskSpace(room_reserve_bytes)
+        self._outbox, self._disk_space = Outbox(post, answer, answer_change), DiskSpace(room_reserve_bytes)
         self._staleness = Staleness()
         self._connected: set[str] = set()
         self._inbox: list[Callable[[], None]] = []
@@ -104,12 +105,11 @@ class Replica:
         self._leadership: Leadership | None = None
         self._access_index = 0
         self._polled_s = -inf
-        self._choose_cluster, self._on_conflict = belong, contradicted
+        self._choose_cluster, self._on_conflict = choose_cluster, on_conflict
         self.engine = Engine(name, members, store, self, monotonic=monotonic, rng=rng, tuning=tuning, cluster=cluster)
         self._levels = Levels(store, self.engine, self._connected, level_max=level_max, auto_finish=auto_finish_upgrade)
-        self._migration = MigrationAgreement(store, self.engine, self._connected)
-        self._upgrade_entry = (0, 0)
-        """Term and index of the last entry that this replica proposed to raise the level or to adopt a migration."""
+        self._upgrades = Upgrades(store, self.engine, self._connected, self._levels)
+        self._migration = self._upgrades.migration
         self._health = Health(name, self.engine, post=post, connected=self._connected, cause=damage)
         self.scrub = Scrub(
             name,
@@ -132,8 +132,7 @@ class Replica:
 
         def on_connect() -> None:
             self._connected.add(node)
-            self._levels.announced(node, level_max)
-            self._migration.announced(node, migrated_index)
+            self._upgrades.announced(node, level_max, migrated_index)
             self.engine.connected(node, initialized)
             self.scrub.connected(node)
 
@@ -142,14 +141,14 @@ class Replica:
     def disconnected(self, node: str) -> None:
         """Queue the event that a replica has disconnected."""
 
-        def lose() -> None:
+        def on_disconnect() -> None:
             self._connected.discard(node)
             self._health.disconnected(node)
             self.engine.disconnected(node)
             self.clock.silent(node)
             self._disk_space.disconnected(node)
 
-        self._inbox.append(lose)
+        self._inbox.append(on_disconnect)
 
     def mark_removed(self) -> None:
         """Record that this replica was removed from the cluster, as reported by a member."""
@@ -305,7 +304,7 @@ class Replica:
             self._commit()
             return due_s
         # A leader without free space must try a handover before it refuses anything, which needs a full tick.
-        if self._holds_requests or not (
+        if self._upgrades.holds_requests or not (
             self._is_serving and leadership.has_only_data_entries and self._disk_space.has_local_space
         ):
             return now_s
@@ -330,11 +329,6 @@ class Replica:
     def _is_serving(self) -> bool:
         """Whether this leader may timestamp and propose entries."""
         return self.clock.anchored and self.engine.may_propose and self.engine.confirmed_since() > -inf
-
-    @property
-    def _holds_requests(self) -> bool:
-        """Whether requests must wait until the level of a new cluster, or the decision after a migration, is logged."""
-        return self._levels.holds_requests or self._migration.is_undecided
 
     def _read_inbox(self) -> None:
         inbox, self._inbox, self._appends = self._inbox, [], 0
@@ -375,33 +369,21 @@ class Replica:
         if not self.clock.anchored:
             self._poll_clock_and_disk(now_s)
         if self._is_serving:
-            self._propose_upgrade(now_s)
-        if self._holds_requests:
+            self._upgrades.propose(self.clock.now_ms(), now_s)
+        if self._upgrades.holds_requests:
             return
         leadership.hand_over_if_disk_full(now_s)
         leadership.refresh_scheduled_work()
         if self._is_serving:
             leadership.propose(now_s)
-            mark = self.scrub.due(self.clock.now_ms(), now_s)
-            if mark is not None:
-                self.scrub.proposed(self.engine.propose(mark), mark)
+            marker = self.scrub.due(self.clock.now_ms(), now_s)
+            if marker is not None:
+                self.scrub.proposed(self.engine.propose(marker), marker)
         leadership.answer_reads()
         self._outbox.reply_to_changes(leadership.changes.advance())
 
-    def _propose_upgrade(self, now_s: float) -> None:
-        """Propose a raise of the level, or the decision after a migration, if one is due and none is in flight."""
-        engine = self.engine
-        if not engine.has_applied_own_term or (engine.current_term, engine.applied_index) < self._upgrade_entry:
-            return
-        operation = self._migration.due(now_s) if self._migration.is_undecided else self._levels.due()
-        if operation is not None:
-            index = engine.propose(encode_entry(self.clock.now_ms(), [encode_item(0, 0, operation)]))
-            self._upgrade_entry = (engine.current_term, index)
-
     def _update_staleness(self) -> None:
-        """Update the staleness estimate. A leader's commit index is current as of its last confirmation by a
-        majority.
-        """
+        """Update the staleness estimate. A leader's commit index is current as of its last confirmation."""
         engine = self.engine
         if engine.is_leader:
             self._staleness.committed(engine.commit_index, engine.confirmed_since())
@@ -410,9 +392,9 @@ class Replica:
 
     def _poll_clock_and_disk(self, now_s: float) -> None:
         self._polled_s = now_s
-        room_bytes = self._store.available_bytes()
-        self._disk_space.measured(room_bytes, now_s)
-        self.engine.is_low_on_space = room_bytes < 2 * self._disk_space.reserve_bytes
+        free_bytes = self._store.available_bytes()
+        self._disk_space.measured(free_bytes, now_s)
+        self.engine.is_low_on_space = free_bytes < 2 * self._disk_space.reserve_bytes
         if self.engine.is_leader:
             self.clock.hear(self.name, self._wall_ms())
             last_ms = self.engine.last_clock_ms() or clock_ms(self._store)
@@ -431,13 +413,12 @@ class Replica:
         result = machine.apply(self._store, index, payload)
         self._levels.is_founding = False
         if result.is_upgrade:
-            self._levels.reload()
-            self._migration.reload()
+            self._upgrades.reload()
         if self._leadership is not None:
             self._leadership.applied(index, term, result)
 
     def on_mark(self, index: int, payload: bytes) -> None:
-        """Pass an applied mark to the scrub."""
+        """Pass an applied marker entry to the scrub."""
         self.scrub.on_marker(index, payload)
 
     def cluster_time_ms(self) -> int:
@@ -470,13 +451,13 @@ class Replica:
         """Record the clocks and the disk state that a follower reported."""
         self.clock.hear(node, wall_ms)
         if self.engine.confirmed_since() == -inf:
-            # Nothing is stamped before a majority has confirmed, so this hears how far a majority has come.
+            # Entries get timestamps only after a majority has responded, so the clock first catches up with theirs.
             self.clock.catch_up(clock_ms)
         self._disk_space.update_peer(node, has_space, self._monotonic())
         self.engine.last_choice = self._disk_space.full_peers
 
     def on_snapshot_rejected(self) -> None:
-        """Read the whole store again now, so that nobody gets a copy of a damaged one."""
+        """Verify the whole store now, so that no follower is sent a snapshot of a damaged one."""
         self.scrub.verify_log()
         self.scrub.request_pass()
 
@@ -529,7 +510,7 @@ class Replica:
             engine.current_term,
             engine.commit_index,
             engine.applied_index,
-            serving and not self._holds_requests,
+            serving and not self._upgrades.holds_requests,
             engine.has_quorum,
             not_ready_reason(engine, health.cause, self._staleness, is_migrating=self._migration.is_undecided),
             engine.membership.cluster,
@@ -548,38 +529,14 @@ class Replica:
 
     def measure(self, process: ProcessMetrics, connected: Container[str]) -> ShardMetrics:
         """Return the replica's metrics. `connected` has the names of the connected replicas. Raises `DamageError`."""
-        engine, members = self.engine, self.engine.membership.members
-        role = "leader" if engine.is_leader else "follower"
-        if self.name not in engine.membership.voters:
-            role = "learner" if self.name in members else "none"
-        return ShardMetrics(
-            process,
-            self.metrics,
-            {
-                name: PeerMetrics(name in connected, engine.match_index(name), engine.snapshot_percent(name))
-                for name in members
-                if name != self.name
-            },
-            role,
-            engine.first_index,
-            engine.last_index,
-            room_bytes=self._store.available_bytes(),
-            queues=queue_count(self._store),
-            given_up=dead_lettered_count(self._store),
-            clock_ms=clock_ms(self._store),
-            waiting_receives=len(self._leadership.receives.dispatcher) if self._leadership is not None else 0,
-            taking_trouble=engine.snapshot_error is not None,
-        )
+        metrics = shard_metrics(self.engine, self._store, process, self.metrics, connected)
+        if self._leadership is not None:
+            metrics.waiting_receives = len(self._leadership.receives.dispatcher)
+        return metrics
 
     def members(self) -> list[MemberReport]:
         """Return the current members, for the report to gateways."""
-        engine, membership = self.engine, self.engine.membership
-        return [
-            MemberReport(
-                name, address, name in membership.voters, engine.match_index(name), engine.snapshot_percent(name)
-            )
-            for name, address in membership.members.items()
-        ]
+        return member_reports(self.engine)
 
     @property
     def has_work(self) -> bool:
@@ -587,13 +544,13 @@ class Replica:
         engine = self.engine
         if self._leadership is None:
             return engine.commit_index > engine.applied_index
-        return engine.can_commit() or (self._leadership.has_reads_due and not self._holds_requests)
+        return engine.can_commit() or (self._leadership.has_reads_due and not self._upgrades.holds_requests)
 
     def next_wakeup(self) -> float:
         """Monotonic time in seconds at which `tick` must run even if nothing arrives."""
         if self._outbox.has_outcomes:
             return self._monotonic()
         wakeup_s = min(self.engine.next_wakeup(), self._health.next_s, self._store.due_s)
-        if self._leadership is None or self._health.must_step_down or self._holds_requests:
+        if self._leadership is None or self._health.must_step_down or self._upgrades.holds_requests:
             return wakeup_s
         return min(wakeup_s, self._leadership.next_wakeup())

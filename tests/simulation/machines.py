@@ -380,7 +380,7 @@ class World:
 
     def _make_replica(self, *args: Any, **kwargs: Any) -> Replica:
         if not self.has_foreign_nodes:
-            kwargs["contradicted"] = lambda node, words: self.oracle.violate("replicas agree", words)
+            kwargs["on_conflict"] = lambda node, words: self.oracle.violate("replicas agree", words)
         replica: Replica = self.variant.replica(self.oracle, *args, **kwargs, level_max=self.present.machine.level_max)
         self.oracle.began(replica)
         return replica

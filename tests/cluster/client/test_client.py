@@ -50,11 +50,11 @@ async def test_operation_gets_its_outcome(shard: FakeShard, client: ClusterClien
     assert (await client.submit(PurgeQueue("q"), timeout_ms=5000)).outcome == Done()
 
 
-@pytest.mark.parametrize("trouble", ["lose", "elect"])
+@pytest.mark.parametrize("fault", ["lose", "elect"])
 async def test_unanswered_operation_is_resent_with_the_same_id(
-    shard: FakeShard, client: ClusterClient, raised: str
+    shard: FakeShard, client: ClusterClient, fault: str
 ) -> None:
-    shard.on_operation = getattr(shard, raised)
+    shard.on_operation = getattr(shard, fault)
     assert (await client.submit(PurgeQueue("q"), timeout_ms=5000)).outcome == Done()
     assert len(shard.seen) == 2
     assert len(set(shard.seen)) == 1

@@ -249,7 +249,7 @@ def test_open_errors_other_than_damage_are_not_repaired(tmp_path: Path) -> None:
             configured("abc"),
             tmp_path,
             open_store=fail,
-            make=lambda store, counters, ailing: pytest.fail("there is no store"),
+            create_replica=lambda store, counters, ailing: pytest.fail("there is no store"),
             post=lambda node, message: None,
             monotonic=lambda: 0.0,
         )

@@ -76,7 +76,7 @@ def test_unopenable_store_is_repaired(cluster: DiskCluster, what: str) -> None:
     DAMAGE_AT_REST[what](state_of(cluster.path(wrong)))
     cluster.start(wrong)
     assert isinstance(cluster.replicas[wrong], RepairStub)
-    assert "cannot be used" in str(cluster.replicas[wrong].report().trouble)
+    assert "store is unusable" in str(cluster.replicas[wrong].report().trouble)
     cluster.run_until(lambda: is_healthy(cluster))
     assert damages(cluster)[wrong] == (1, 1)
     check_nothing_is_lost(cluster)

@@ -1,0 +1,46 @@
+"""The entries that a leader logs on its own for an upgrade: a level raise, or the decision after a migration."""
+
+from __future__ import annotations
+
+from collections.abc import Set
+
+from trimaran.cluster.raft.engine import Engine
+from trimaran.cluster.replica.levels import Levels
+from trimaran.cluster.replica.migration import MigrationAgreement
+from trimaran.storage.base.protocols import Store
+from trimaran.storage.operations.entry import encode_entry, encode_item
+
+
+class Upgrades:
+    """Coordinates one replica's `Levels` and `MigrationAgreement`. The migration is always decided first."""
+
+    def __init__(self, store: Store, engine: Engine, connected: Set[str], levels: Levels) -> None:
+        self._engine, self._levels = engine, levels
+        self.migration = MigrationAgreement(store, engine, connected)
+        self._proposed = (0, 0)
+        """Term and index of the last entry that was proposed here."""
+
+    def announced(self, node: str, level_max: int, migrated_index: int | None) -> None:
+        """Record what a replica has announced in its hello."""
+        self._levels.announced(node, level_max)
+        self.migration.announced(node, migrated_index)
+
+    def reload(self) -> None:
+        """Read the level and the migration record again, after an upgrade entry was applied."""
+        self._levels.reload()
+        self.migration.reload()
+
+    @property
+    def holds_requests(self) -> bool:
+        """Whether requests must wait until the level of a new cluster, or the decision after a migration, is logged."""
+        return self._levels.holds_requests or self.migration.is_undecided
+
+    def propose(self, now_ms: int, now_s: float) -> None:
+        """Propose the next upgrade entry, if one is due and none is in flight. Only a serving leader calls this."""
+        engine = self._engine
+        if not engine.has_applied_own_term or (engine.current_term, engine.applied_index) < self._proposed:
+            return
+        operation = self.migration.due(now_s) if self.migration.is_undecided else self._levels.due()
+        if operation is not None:
+            index = engine.propose(encode_entry(now_ms, [encode_item(0, 0, operation)]))
+            self._proposed = (engine.current_term, index)
