@@ -226,7 +226,7 @@ def test_unparsable_schedule_is_reported_by_the_leader() -> None:
     cluster.run(2.0)
     schedule = standing(cluster)
     assert (schedule.next_ms, schedule.sent) == (NEVER, 0)
-    assert schedule.trouble.startswith("time_zone, character 0: not an IANA time zone")
+    assert "cannot parse this schedule (time_zone, character 0: not an IANA time zone" in schedule.trouble
     assert sent(cluster)
     put(cluster, every_ms=0, cron="* * * * * *")
     cluster.run(2.0)

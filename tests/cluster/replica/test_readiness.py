@@ -41,7 +41,7 @@ def test_readiness_fails_until_a_wiped_replica_counts_towards_the_quorum() -> No
 def test_readiness_reports_why_a_snapshot_transfer_fails(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster, wiped = with_one_wiped()
     replica = cluster.replicas[wiped]
-    monkeypatch.setattr(SnapshotReceiver, "trouble", "there is no room")
+    monkeypatch.setattr(SnapshotReceiver, "error", "there is no room")
     for _ in range(300):
         if replica.engine.leader is not None:
             break

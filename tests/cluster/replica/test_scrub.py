@@ -213,9 +213,9 @@ def test_scrub_interval_survives_a_restart() -> None:
         cluster.crash(name)
     cluster.start()
     cluster.run(2.0)
-    (began_ms,) = {replica.scrub._marker.pass_ms for replica in cluster.replicas.values() if replica.scrub._mark}
+    (began_ms,) = {replica.scrub._marker.pass_ms for replica in cluster.replicas.values() if replica.scrub._marker}
     next_pass(cluster)
-    (next_ms,) = {replica.scrub._marker.pass_ms for replica in cluster.replicas.values() if replica.scrub._mark}
+    (next_ms,) = {replica.scrub._marker.pass_ms for replica in cluster.replicas.values() if replica.scrub._marker}
     assert next_ms - began_ms == pytest.approx(1000 * INTERVAL_S, abs=100)
 
 
