@@ -74,7 +74,7 @@ def without_notes(operation: Operation) -> Operation:
     return operation
 
 
-class DiskSpace:
+class ClusterDiskSpace:
     """Tracks which replicas have enough free disk space, including this one."""
 
     def __init__(self, reserve_bytes: int) -> None:

@@ -18,7 +18,13 @@ import msgspec
 
 from trimaran.cluster.leader.completion_waiters import CompletionWaiters, deadline_s
 from trimaran.cluster.leader.costly_requests import CostlyRequests
-from trimaran.cluster.leader.disk_space import HANDOVER_BACKOFF_S, STORE_FULL, DiskSpace, adds_data, without_notes
+from trimaran.cluster.leader.disk_space import (
+    HANDOVER_BACKOFF_S,
+    STORE_FULL,
+    ClusterDiskSpace,
+    adds_data,
+    without_notes,
+)
 from trimaran.cluster.leader.dispatcher import GatewayRequest
 from trimaran.cluster.leader.filter_indexes import Indexing
 from trimaran.cluster.leader.matching import Matching
@@ -83,7 +89,7 @@ class Leadership:
         store: Store,
         clock: ClusterClock,
         outbox: Outbox,
-        disk_space: DiskSpace,
+        disk_space: ClusterDiskSpace,
         *,
         monotonic: Callable[[], float],
         metrics: ReplicaMetrics,

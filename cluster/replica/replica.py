@@ -19,7 +19,7 @@ from collections.abc import Callable, Container, Iterable, Mapping, Set
 from math import inf
 
 from trimaran import __version__
-from trimaran.cluster.leader.disk_space import DiskSpace
+from trimaran.cluster.leader.disk_space import ClusterDiskSpace
 from trimaran.cluster.leader.dispatcher import GatewayRequest
 from trimaran.cluster.leader.leadership import Leadership
 from trimaran.cluster.leader.outbox import Outbox
@@ -96,7 +96,7 @@ class Replica:
         self.name, self.metrics = name, metrics or ReplicaMetrics()
         self._store, self._monotonic, self._wall_ms, self._tuning = store, monotonic, wall_ms, tuning
         self.clock = ClusterClock(monotonic)
-        self._outbox, self._disk_space = Outbox(post, answer, answer_change), DiskSpace(room_reserve_bytes)
+        self._outbox, self._disk_space = Outbox(post, answer, answer_change), ClusterDiskSpace(room_reserve_bytes)
         self._staleness = Staleness()
         self._connected: set[str] = set()
         self._inbox: list[Callable[[], None]] = []

@@ -77,7 +77,7 @@ class ScrubCounters:
     damages: int = 0
     repairs: int = 0
 
-    def report(self, disagreement: str | None, ailing: dict[str, str]) -> ScrubReport:
+    def report(self, disagreement: str | None, damaged_nodes: dict[str, str]) -> ScrubReport:
         """Return the counters for the report to gateways."""
         return ScrubReport(
             self.bytes,
@@ -87,7 +87,7 @@ class ScrubCounters:
             self.damages,
             self.repairs,
             disagreement,
-            ailing,
+            damaged_nodes,
         )
 
 

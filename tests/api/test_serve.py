@@ -21,7 +21,7 @@ from trimaran.cluster.network.wire import (
     control_response_decoder,
 )
 from trimaran.cluster.replica.identity import claim_directory
-from trimaran.cluster.shard import Shard
+from trimaran.cluster.shard import ShardProcess
 from trimaran.cluster.shard_config import ShardConfig
 from trimaran.node.config import Config, load
 from trimaran.node.serve import _check_certificates, _children, is_unsealed, tls_files
@@ -55,7 +55,7 @@ def test_a_single_node_has_no_port_for_others_until_it_is_told_one(tmp_path: Pat
 
 async def test_who_wants_to_join_a_node_without_such_a_port_is_told_what_to_do(tmp_path: Path) -> None:
     (tmp_path / "shard-0").mkdir()
-    lone = Shard(shard(load({"data": str(tmp_path)})))
+    lone = ShardProcess(shard(load({"data": str(tmp_path)})))
     gateway = Connection(lambda *_: None, lambda _: None)
     gateway.transport = sent = Mock()
     lone._gateways._on_control_request(gateway, MemberChangeRequest(1, "add", "n2", "127.0.0.1:7801"))

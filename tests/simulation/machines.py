@@ -1,7 +1,7 @@
 """Simulated machines that each run the product's shard process and gateway process.
 
-`Shard`, `Replica`, `Engine`, `Peers` and `ClusterClient` are the real classes. Within `World.installed`, the clock,
-random numbers, the store's disk, sockets and process exit are replaced underneath them.
+`ShardProcess`, `Replica`, `Engine`, `Peers` and `ClusterClient` are the real classes. Within `World.installed`, the
+clock, random numbers, the store's disk, sockets and process exit are replaced underneath them.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ from trimaran.cluster.replica.lifecycle import Lifecycle
 from trimaran.cluster.replica.replica import Replica
 from trimaran.cluster.replica.stub import RepairStub
 from trimaran.cluster.runtime.time_slices import TimeSlice
-from trimaran.cluster.shard import Shard
+from trimaran.cluster.shard import ShardProcess
 from trimaran.cluster.shard_config import ShardConfig
 from trimaran.storage import machine as rules
 from trimaran.storage.base.protocols import StorageFailure
@@ -435,7 +435,7 @@ class World:
             auto_finish_upgrade=plan.auto_finish,
         )
         try:
-            shard = Shard(config)
+            shard = ShardProcess(config)
         except (StorageFailure, UnsupportedLevelError) as error:
             raise Failed("cannot use the store", error) from error
 

@@ -9,7 +9,7 @@ from structlog.testing import capture_logs
 
 from trimaran.cluster.client.problems import Finding, FindingTracker, find_problems, sort_by_severity
 from trimaran.cluster.client.status import NodeStatus, ShardStatus, _node_status
-from trimaran.cluster.leader.disk_space import DiskSpace
+from trimaran.cluster.leader.disk_space import ClusterDiskSpace
 from trimaran.cluster.network.wire import MemberReport
 
 FINE = NodeStatus("n1", "a:1", True)
@@ -97,7 +97,7 @@ def test_findings_sort_by_severity_then_age() -> None:
 
 
 def test_full_disk_is_logged_once_and_so_is_its_recovery() -> None:
-    space = DiskSpace(1000)
+    space = ClusterDiskSpace(1000)
     with capture_logs() as logged:
         for free_bytes in (5000, 999, 10, 0, 1000, 5000):
             space.measured(free_bytes, 0.0)

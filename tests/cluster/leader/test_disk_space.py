@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.cluster.memory_cluster import STEP_S, MemoryCluster
-from trimaran.cluster.leader.disk_space import HANDOVER_BACKOFF_S, SETTLE_S, STORE_FULL, DiskSpace, adds_data
+from trimaran.cluster.leader.disk_space import HANDOVER_BACKOFF_S, SETTLE_S, STORE_FULL, ClusterDiskSpace, adds_data
 from trimaran.storage.block import encode_block
 from trimaran.storage.operations.entry import Keyed, Operation, Outcome
 from trimaran.storage.operations.messages import AwaitCompletion, MessageStatus
@@ -35,7 +35,7 @@ VOTERS = ["a", "b", "c"]
 def test_adding_data_needs_space_on_the_leader_and_a_majority(
     here: bool, others: dict[str, bool], may_accept_data: bool
 ) -> None:
-    space = DiskSpace(100)
+    space = ClusterDiskSpace(100)
     space.measured(100 if here else 99, 0.0)
     for node, has_room in others.items():
         space.update_peer(node, has_room, 0.0)
@@ -43,7 +43,7 @@ def test_adding_data_needs_space_on_the_leader_and_a_majority(
 
 
 def test_full_leader_waits_for_peer_reports_before_acting() -> None:
-    space = DiskSpace(100)
+    space = ClusterDiskSpace(100)
     space.measured(99, 0.0)
     for node in "bc":
         space.update_peer(node, True, 0.0)
@@ -56,7 +56,7 @@ def test_full_leader_waits_for_peer_reports_before_acting() -> None:
 
 
 def test_handover_target_must_have_had_space_for_a_while() -> None:
-    space, able = DiskSpace(100), {"b": 7, "c": 8}
+    space, able = ClusterDiskSpace(100), {"b": 7, "c": 8}
     space.measured(99, 0.0)
     space.update_peer("b", True, 0.0)
     space.update_peer("c", True, 0.0)
@@ -70,7 +70,7 @@ def test_handover_target_must_have_had_space_for_a_while() -> None:
 
 
 def test_disconnected_peer_is_ignored() -> None:
-    space = DiskSpace(100)
+    space = ClusterDiskSpace(100)
     space.update_peer("b", False, 0.0)
     space.disconnected("b")
     assert space.may_accept_data(VOTERS, 0.0)
