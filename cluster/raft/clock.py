@@ -102,11 +102,11 @@ class ClusterClock:
             self._base_s = self._steered_s = self._monotonic()  # as in `observe`
             self.anchored = True
 
-    def hear(self, node: str, wall_ms: int) -> None:
+    def record_wall_clock(self, node: str, wall_ms: int) -> None:
         """Record the current wall clock of `node`."""
         self._offsets_ms[node] = wall_ms - self._monotonic() * 1000
 
-    def silent(self, node: str) -> None:
+    def forget_wall_clock(self, node: str) -> None:
         """Exclude the wall clock of a disconnected node from the median."""
         self._offsets_ms.pop(node, None)
 

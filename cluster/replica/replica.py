@@ -145,7 +145,7 @@ class Replica:
             self._connected.discard(node)
             self._health.disconnected(node)
             self.engine.disconnected(node)
-            self.clock.silent(node)
+            self.clock.forget_wall_clock(node)
             self._disk_space.disconnected(node)
 
         self._inbox.append(on_disconnect)
@@ -396,7 +396,7 @@ class Replica:
         self._disk_space.measured(free_bytes, now_s)
         self.engine.is_low_on_space = free_bytes < 2 * self._disk_space.reserve_bytes
         if self.engine.is_leader:
-            self.clock.hear(self.name, self._wall_ms())
+            self.clock.record_wall_clock(self.name, self._wall_ms())
             last_ms = self.engine.last_clock_ms() or clock_ms(self._store)
             self.clock.steer(len(self.engine.membership.voters) // 2 + 1, last_ms)
 
@@ -449,7 +449,7 @@ class Replica:
 
     def on_follower_status(self, node: str, wall_ms: int, clock_ms: int, has_space: bool) -> None:
         """Record the clocks and the disk state that a follower reported."""
-        self.clock.hear(node, wall_ms)
+        self.clock.record_wall_clock(node, wall_ms)
         if self.engine.confirmed_since() == -inf:
             # Entries get timestamps only after a majority has responded, so the clock first catches up with theirs.
             self.clock.catch_up(clock_ms)

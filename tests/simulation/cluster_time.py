@@ -64,7 +64,7 @@ class ClusterTime:
             slack_ms = ARREARS_MS + SLEW * (true_ms - at_ms)
             if not known_ms - slack_ms <= lead_ms <= max(known_ms, self._lead_ms_max) + slack_ms:
                 self._violate(
-                    "cluster time goes on",
+                    "cluster time is continuous",
                     f"{where} it is {lead_ms:.0f} ms ahead of true time, and was {known_ms:.0f} ms when it was last "
                     f"known, {true_ms - at_ms:.0f} ms ago",
                 )

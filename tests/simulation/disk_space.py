@@ -44,6 +44,6 @@ class DiskSpaces:
             self._since_s.pop(replica, None)
         elif now_s - self._since_s.setdefault(replica, now_s) > GRACE_S:
             self._violate(
-                "sends go on while a majority has room",
+                "sends succeed while a majority has space",
                 f"{replica.name} has refused them for {GRACE_S} s, although {', '.join(roomy)} have room",
             )

@@ -79,7 +79,9 @@ class History:
         """Check the messages that a filtered receive returned."""
         for part in came:
             if not FILTERS[filter_id](bytes(part.properties)):
-                self._violate("what is received matches", f"{bytes(part.properties)!r} came for the filter {filter_id}")
+                self._violate(
+                    "received messages match the filter", f"{bytes(part.properties)!r} came for the filter {filter_id}"
+                )
 
     def settling(self, hold: Hold) -> None:
         """Record that the holder has requested to end or change a lease, which may therefore be over from now on."""

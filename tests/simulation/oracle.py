@@ -139,14 +139,15 @@ class Oracle(Watch):
             self.count("raises crossed by snapshot")
         if index < checkpoint_index:
             self.violate(
-                "a copy is newer", f"{store.name} had saved {checkpoint_index}, and takes a state up to {index}"
+                "an installed snapshot is newer",
+                f"{store.name} had saved {checkpoint_index}, and takes a state up to {index}",
             )
         if index in log and log[index][0] == term:  # the entries after it may have been acknowledged
             later = {each for each in log if each > index}
             lost = later - store._log.values.keys()
             if lost:
                 where = f"{store.name} loses {min(lost)} to {max(lost)}"
-                self.violate("what is held is kept", f"{where} by a state up to {index}")
+                self.violate("a snapshot keeps the log suffix", f"{where} by a state up to {index}")
 
     def began(self, replica: Replica) -> None:
         self._seen = {other: seen for other, seen in self._seen.items() if other.name != replica.name}
@@ -200,7 +201,7 @@ class Oracle(Watch):
                 found = store._log.values.get(index)
                 if found is None or (found[0], hash(found[1])) != self.committed[index]:
                     self.violate(
-                        "leaders have what is committed",
+                        "leaders hold all committed entries",
                         f"{replica.name} leads in term {term} without entry {index}, committed in term "
                         f"{self.committed_in[index]}",
                     )
@@ -262,12 +263,12 @@ class Oracle(Watch):
                 for position, (body, _) in enumerate(bodies):
                     self.sent_as[body] = (inner.queue, outcome.message_id + position)
                     if body in self.never:
-                        self.violate("what was not done is never done", f"{body!r} was sent at entry {index}")
+                        self.violate("refused operations have no effect", f"{body!r} was sent at entry {index}")
         self._count_queues(store, index, names)
 
     def _has_effect(self, index: int, call: tuple[int, int], encoded: bytes) -> None:
         if call in self.denials:
-            self.violate("what was not done is never done", f"operation {call} took effect at entry {index}")
+            self.violate("refused operations have no effect", f"operation {call} took effect at entry {index}")
         known = self.effects.setdefault(call, (index, encoded))
         if known[1] != encoded:
             self.violate("retried means once", f"operation {call} took effect at entries {known[0]} and {index}")
@@ -340,9 +341,9 @@ class Oracle(Watch):
         if isinstance(outcome, Received) and isinstance(right, Received):
             held = {message_id for each in right.deliveries for message_id in _ids(each)}
             if outcome.token != right.token or not {i for each in outcome.deliveries for i in _ids(each)} <= held:
-                self.violate("answers are what happened", f"{operation} was answered by {outcome}, not {right}")
+                self.violate("responses match outcomes", f"{operation} was answered by {outcome}, not {right}")
         elif right != outcome:
-            self.violate("answers are what happened", f"{operation} was answered by {outcome}, not {right}")
+            self.violate("responses match outcomes", f"{operation} was answered by {outcome}, not {right}")
         self.seen_index = max(self.seen_index, index)
 
     def answered_together(self, operation: Operation, block: bytes, reply: Reply) -> None:
@@ -352,19 +353,19 @@ class Oracle(Watch):
             told = [(operation.queue, outcome.message_id + position) for position in range(operation.count)]
             right = [self.sent_as.get(body) for body in _bodies(operation, block)]
             if told != right:
-                self.violate("answers are what happened", f"{operation} was answered by {outcome}, not {right}")
+                self.violate("responses match outcomes", f"{operation} was answered by {outcome}, not {right}")
 
     def never_sent(self, operation: Send, block: bytes) -> None:
         """Record that a gateway has reported a send as definitely failed."""
         self.never.update(_bodies(operation, block))
         if not self.never.isdisjoint(self.sent_as):
-            self.violate("what was not done is never done", f"{operation} had taken effect")
+            self.violate("refused operations have no effect", f"{operation} had taken effect")
 
     def denied(self, session: int, seq: int) -> None:
         """Record that a gateway has reported an operation as definitely not done."""
         self.denials.add((session, seq))
         if (session, seq) in self.effects:
-            self.violate("what was not done is never done", f"operation {(session, seq)} had taken effect")
+            self.violate("refused operations have no effect", f"operation {(session, seq)} had taken effect")
 
     def read_counts(self, name: str, asked_index: int, counts: Counts | None) -> None:
         """Check that a query's result matches a state that was current at some time since the query started."""

@@ -99,9 +99,11 @@ class Run:
             world.spawn(self._probe(name, served, selected))
         if not self.run_until(lambda: world.machines.keys() <= served.keys(), SERVES_S):
             silent = sorted(world.machines.keys() - served.keys())
-            self.oracle.violate("it serves again", f"{silent} do not serve {SERVES_S} s after all was healed: {self}")
+            self.oracle.violate(
+                "the cluster recovers", f"{silent} do not serve {SERVES_S} s after all was healed: {self}"
+            )
         if not self.run_until(self._is_caught_up, CATCH_UP_S):
-            self.oracle.violate("all catch up", f"not {CATCH_UP_S} s after all was healed: {self}")
+            self.oracle.violate("all replicas catch up", f"not {CATCH_UP_S} s after all was healed: {self}")
         if not self.run_until(lambda: world.machines.keys() <= selected, SERVES_S):
             silent = sorted(world.machines.keys() - selected)
             self.oracle.violate("waiting receives are woken", f"{silent} bring nothing through a filter: {self}")
@@ -129,9 +131,7 @@ class Run:
         world.network.unblock(ways)
         self.run_for(STABLE_S)
         if max(self.oracle.leaders) != term and not self._may_change_leaders():
-            self.oracle.violate(
-                "who comes back disturbs nobody", f"{alone} was alone, and there was an election: {self}"
-            )
+            self.oracle.violate("rejoining causes no election", f"{alone} was alone, and there was an election: {self}")
 
     def _may_change_leaders(self) -> bool:
         """Return whether a pending store reset or member removal may legitimately cause an election. An untrusted
@@ -166,7 +166,9 @@ class Run:
             if isinstance(left.outcome, Received):
                 there = {each.message_id + n for each in left.outcome.deliveries for n in range(each.count)}
                 if not skipped <= there:
-                    self.oracle.violate("what is skipped stays", f"of {skipped} at {name} there is only {there}")
+                    self.oracle.violate(
+                        "skipped messages stay available", f"of {skipped} at {name} there is only {there}"
+                    )
                 selected.add(name)
                 return
 

@@ -302,7 +302,7 @@ def damaged_quorum_member(world: World, leader: Machine, follower: Machine, othe
         except (ClusterError, BrokenError) as trouble:
             if world.healed == healed:
                 world.oracle.violate(
-                    "who is needed stays", f"{leader.name} does not serve with {follower.name}: {trouble}"
+                    "a quorum member is not reset", f"{leader.name} does not serve with {follower.name}: {trouble}"
                 )
 
     after(world, 2.0, spoil)

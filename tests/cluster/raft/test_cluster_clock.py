@@ -115,7 +115,7 @@ def test_slew_does_not_accumulate_while_following() -> None:
     for now_s in range(0, 36_000, 10):
         clock.observe(START_MS + 1000 * now_s)
     for node in "ab":
-        clock.hear(node, START_MS + 1000 * now_s - HOUR_MS)
+        clock.record_wall_clock(node, START_MS + 1000 * now_s - HOUR_MS)
     before_ms = clock.now_ms()
     now_s += 0.1
     clock.steer(2, 0)
@@ -129,7 +129,7 @@ def test_slew_does_not_accumulate_while_waiting_for_quorum() -> None:
     now_s = 36_000.0
     clock.catch_up(START_MS)
     for node in "ab":
-        clock.hear(node, START_MS - HOUR_MS)
+        clock.record_wall_clock(node, START_MS - HOUR_MS)
     now_s += 0.1
     clock.steer(2, 0)
     assert clock.now_ms() == pytest.approx(START_MS + 100, abs=5)
@@ -158,7 +158,7 @@ def test_leader_without_cluster_time_sends_no_timestamp() -> None:
     now_s += 1.0
     follower.observe(leader.stamp_ms())
     assert not follower.anchored
-    leader.hear("a", START_MS)
+    leader.record_wall_clock("a", START_MS)
     leader.steer(1, 0)
     follower.observe(leader.stamp_ms())
     assert follower.now_ms() == leader.now_ms() == START_MS
@@ -241,7 +241,7 @@ class Led:
     def run(self, seconds: float, step_s: float = 1.0) -> None:
         for _ in range(round(seconds / step_s)):
             before_ms, self.now_s = self.clock.stamp_ms(), self.now_s + step_s
-            self.clock.hear("a", START_MS + round(1000 * self.now_s) + self.wrong_ms)
+            self.clock.record_wall_clock("a", START_MS + round(1000 * self.now_s) + self.wrong_ms)
             self.clock.steer(1, self.floor_ms)
             assert self.clock.now_ms() > before_ms, "it never runs back"
             self.follower.observe(self.clock.stamp_ms())

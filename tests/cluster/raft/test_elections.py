@@ -179,8 +179,7 @@ def test_timeout_now_skips_pre_vote_and_must_come_from_leader() -> None:
     assert [request.forced for request in harness.got(RequestVote)] == [True, True]
 
 
-# --- uninitialized replicas
-# ---------------------------------------------------------------------------------------------
+# --- uninitialized replicas -------------------------------------------------------------------------------------------
 
 
 def test_uninitialized_replica_votes_only_to_found_cluster() -> None:

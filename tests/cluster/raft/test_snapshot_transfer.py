@@ -9,7 +9,7 @@ import pytest
 
 from trimaran.cluster.raft.journal import Journal
 from trimaran.cluster.raft.messages import Message, SnapshotChunk, SnapshotRejected, SnapshotRequest
-from trimaran.cluster.raft.snapshot_receiver import RETRY_S, SnapshotReceiver
+from trimaran.cluster.raft.snapshot_receiver import RETRY_S, Phase, SnapshotReceiver
 from trimaran.cluster.raft.snapshot_sender import KEEPALIVE_S, SnapshotSender
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.storage.base.protocols import SnapshotError
@@ -27,7 +27,7 @@ TUNING = Tuning(
 TERM, LAST = 3, 40
 
 
-class Pair:
+class Transfer:
     """Replicas b and c serve snapshots to the empty replica a. Each step takes 10 ms."""
 
     def __init__(self) -> None:
@@ -39,13 +39,13 @@ class Pair:
         self.receiver = SnapshotReceiver(
             self.store, TUNING, lambda node, message: self.sent.append((node, message)), self.connected
         )
-        self.senders = {name: self._giving(name) for name in "bc"}
+        self.senders = {name: self._sender(name) for name in "bc"}
         self.refusals = dict.fromkeys("bc", "")
-        self.asked: list[tuple[float, str, SnapshotRequest]] = []
-        self.doubted: list[str] = []
+        self.requests: list[tuple[float, str, SnapshotRequest]] = []
+        self.rejections: list[str] = []
         self.receiver.start(["b", "c"], LAST)
 
-    def _giving(self, name: str) -> SnapshotSender:
+    def _sender(self, name: str) -> SnapshotSender:
         def send(node: str, message: Message) -> None:
             assert isinstance(message, SnapshotChunk)
             assert len(message.data) <= TUNING.snapshot_chunk_bytes
@@ -60,10 +60,10 @@ class Pair:
         self.receiver.step(TERM, 1, self.now_s)
         for node, message in self.sent:
             if isinstance(message, SnapshotRequest):
-                self.asked.append((self.now_s, node, message))
+                self.requests.append((self.now_s, node, message))
                 self.senders[node].on_request("a", message, self.now_s)
             elif isinstance(message, SnapshotRejected):
-                self.doubted.append(node)
+                self.rejections.append(node)
                 self.senders[node].on_rejected("a")
         self.sent.clear()
         for name in "bc":
@@ -86,14 +86,28 @@ def filled(last_index: int) -> MemoryStore:
     return store
 
 
+def test_snapshot_receiver_passes_through_its_phases_in_order() -> None:
+    transfer = Transfer()
+    transfer.receiver.stop()
+    phases = [transfer.receiver.phase]
+    transfer.receiver.start(["b", "c"], LAST)
+    for _ in range(500):
+        is_installed = transfer.step()
+        if transfer.receiver.phase is not phases[-1]:
+            phases.append(transfer.receiver.phase)
+        if is_installed:
+            break
+    assert phases == [Phase.IDLE, Phase.BODIES, Phase.STATE, Phase.VERIFYING]
+
+
 def test_snapshot_sends_bodies_before_state() -> None:
-    pair = Pair()
-    assert pair.run(5.0)
-    assert pair.store.crashed().applied == (LAST, 2)
-    kinds = [ask.of_state for _, _, ask in pair.asked]
+    transfer = Transfer()
+    assert transfer.run(5.0)
+    assert transfer.store.crashed().applied == (LAST, 2)
+    kinds = [request.of_state for _, _, request in transfer.requests]
     assert kinds == sorted(kinds)
-    assert {node for _, node, _ in pair.asked} == {"b"}
-    assert pair.receiver.error is None
+    assert {node for _, node, _ in transfer.requests} == {"b"}
+    assert transfer.receiver.error is None
 
 
 @pytest.mark.parametrize(
@@ -104,26 +118,26 @@ def test_snapshot_sends_bodies_before_state() -> None:
 def test_snapshot_bodies_are_discarded_only_if_they_stay_ahead_of_leader(
     commit_indexes: list[int], is_kept: bool
 ) -> None:
-    pair = Pair()
-    while not pair.receiver.resume_after:
-        pair.step()
+    transfer = Transfer()
+    while not transfer.receiver.resume_after:
+        transfer.step()
     for commit_index in commit_indexes:
-        pair.receiver.on_leader_commit(commit_index, pair.now_s)
-        pair.now_s += 0.6 * TUNING.snapshot_timeout_s
-    assert pair.store.start_install().bodies_upto == (LAST if is_kept else 1)
-    assert pair.run(5.0)
+        transfer.receiver.on_leader_commit(commit_index, transfer.now_s)
+        transfer.now_s += 0.6 * TUNING.snapshot_timeout_s
+    assert transfer.store.start_install().bodies_upto == (LAST if is_kept else 1)
+    assert transfer.run(5.0)
 
 
 def test_snapshot_bytes_per_tick_are_limited() -> None:
-    pair = Pair()
+    transfer = Transfer()
     given: list[Message] = []
-    pair.senders["b"]._send = lambda node, message: given.append(message)
-    pair.senders["b"].on_request("a", SnapshotRequest(TERM, 1, False, 1, 0, 400), 200.0)
-    pair.senders["b"].step(TERM, "", 200.0)
+    transfer.senders["b"]._send = lambda node, message: given.append(message)
+    transfer.senders["b"].on_request("a", SnapshotRequest(TERM, 1, False, 1, 0, 400), 200.0)
+    transfer.senders["b"].step(TERM, "", 200.0)
     assert len(given) == 2
-    pair.senders["b"].step(TERM, "", 200.0)
+    transfer.senders["b"].step(TERM, "", 200.0)
     assert len(given) == 2, "nor are ticks in a row used for it"
-    pair.senders["b"].step(TERM, "", pair.senders["b"].next_s)
+    transfer.senders["b"].step(TERM, "", transfer.senders["b"].next_s)
     assert len(given) == 4
 
 
@@ -137,50 +151,50 @@ class Endless:
 
 
 def test_snapshot_receiver_waits_for_slow_copy(monkeypatch: pytest.MonkeyPatch) -> None:
-    pair = Pair()
-    monkeypatch.setattr(pair.stores["b"], "start_snapshot", Endless)
-    pair.run(10 * TUNING.snapshot_timeout_s)
-    assert {node for _, node, _ in pair.asked} == {"b"}, "it gives signs of life"
-    assert pair.receiver.error is None
+    transfer = Transfer()
+    monkeypatch.setattr(transfer.stores["b"], "start_snapshot", Endless)
+    transfer.run(10 * TUNING.snapshot_timeout_s)
+    assert {node for _, node, _ in transfer.requests} == {"b"}, "it gives signs of life"
+    assert transfer.receiver.error is None
     assert TUNING.snapshot_timeout_s > 2 * KEEPALIVE_S
 
 
 def test_snapshot_state_resumes_after_reconnect(monkeypatch: pytest.MonkeyPatch) -> None:
-    pair = Pair()
-    while pair.receiver._state_bytes < 100:
-        pair.step()
-    state, came = pair.receiver._state, pair.receiver._state_bytes
-    pair.receiver.disconnected("b")
-    pair.asked.clear()
-    assert pair.run(5.0)
-    assert (pair.asked[0][2].after, pair.asked[0][2].offset) == (LAST, came)
+    transfer = Transfer()
+    while transfer.receiver._state_bytes < 100:
+        transfer.step()
+    state, came = transfer.receiver._state, transfer.receiver._state_bytes
+    transfer.receiver.disconnected("b")
+    transfer.requests.clear()
+    assert transfer.run(5.0)
+    assert (transfer.requests[0][2].after, transfer.requests[0][2].offset) == (LAST, came)
     assert state is not None
 
 
 def test_snapshot_state_restarts_if_source_dropped_its_copy() -> None:
-    pair = Pair()
-    while pair.receiver._state_bytes < 100:
-        pair.step()
-    store = pair.stores["b"]
+    transfer = Transfer()
+    while transfer.receiver._state_bytes < 100:
+        transfer.step()
+    store = transfer.stores["b"]
     store.begin()
     store.append(LAST + 1, 2, b"x")
     store.set_applied(LAST + 1, 2)
     store.commit()
-    pair.senders["b"] = pair._giving("b")
-    pair.receiver.disconnected("b")
-    assert pair.run(5.0)
-    assert pair.store.crashed().applied == (LAST + 1, 2)
+    transfer.senders["b"] = transfer._sender("b")
+    transfer.receiver.disconnected("b")
+    assert transfer.run(5.0)
+    assert transfer.store.crashed().applied == (LAST + 1, 2)
 
 
 def test_snapshot_refusal_moves_to_next_source() -> None:
-    pair = Pair()
-    pair.refusals["b"] = "there is no room for a copy"
-    assert pair.run(2.0)
-    assert [node for _, node, _ in pair.asked][:2] == ["b", "c"]
-    assert pair.receiver.error is None
+    transfer = Transfer()
+    transfer.refusals["b"] = "there is no room for a copy"
+    assert transfer.run(2.0)
+    assert [node for _, node, _ in transfer.requests][:2] == ["b", "c"]
+    assert transfer.receiver.error is None
 
 
-def fail_for_room(pair: Pair, patch: pytest.MonkeyPatch) -> str:
+def fail_for_room(transfer: Transfer, patch: pytest.MonkeyPatch) -> str:
     def begin(install: MemoryInstaller, size: int) -> None:
         raise SnapshotError("it does not fit")
 
@@ -188,12 +202,12 @@ def fail_for_room(pair: Pair, patch: pytest.MonkeyPatch) -> str:
     return "it does not fit"
 
 
-def fail_for_refusals(pair: Pair, patch: pytest.MonkeyPatch) -> str:
-    patch.setattr(pair, "refusals", {"b": "b is full", "c": "c is full"})
+def fail_for_refusals(transfer: Transfer, patch: pytest.MonkeyPatch) -> str:
+    patch.setattr(transfer, "refusals", {"b": "b is full", "c": "c is full"})
     return "c is full"
 
 
-def fail_for_damage(pair: Pair, patch: pytest.MonkeyPatch) -> str:
+def fail_for_damage(transfer: Transfer, patch: pytest.MonkeyPatch) -> str:
     def is_checked(install: MemoryInstaller) -> bool:
         raise ValueError("the state is damaged")
 
@@ -201,7 +215,7 @@ def fail_for_damage(pair: Pair, patch: pytest.MonkeyPatch) -> str:
     return "the state is damaged"
 
 
-def fail_for_format(pair: Pair, patch: pytest.MonkeyPatch) -> str:
+def fail_for_format(transfer: Transfer, patch: pytest.MonkeyPatch) -> str:
     patch.setattr("trimaran.cluster.raft.snapshot_sender.format_of", lambda level: FORMAT_MAX + 1)
     return f"format {FORMAT_MAX + 1}, but this release supports formats up to {FORMAT_MAX}"
 
@@ -209,84 +223,86 @@ def fail_for_format(pair: Pair, patch: pytest.MonkeyPatch) -> str:
 @pytest.mark.parametrize("fail", [fail_for_room, fail_for_refusals, fail_for_damage, fail_for_format])
 def test_snapshot_failures_back_off_exponentially(fail: object) -> None:
     assert callable(fail)
-    pair, tries = Pair(), list[float]()
+    transfer, tries = Transfer(), list[float]()
     with pytest.MonkeyPatch.context() as patch:
-        trouble = fail(pair, patch)
+        trouble = fail(transfer, patch)
         while len(tries) < 10:
-            assert not pair.run(0.5)
-            assert trouble in str(pair.receiver.error)
-            tries.append(pair.now_s)
-            pair.now_s = pair.receiver.next_s
+            assert not transfer.run(0.5)
+            assert trouble in str(transfer.receiver.error)
+            tries.append(transfer.now_s)
+            transfer.now_s = transfer.receiver.next_s
         pauses = [round(later - earlier, 3) for earlier, later in pairwise(tries)]
         assert pauses[0] >= RETRY_S[0]
         assert pauses == sorted(pauses)
         assert pauses[-1] == pytest.approx(RETRY_S[1], abs=2)
-    assert pair.run(2.0), "it is tried for ever"
+    assert transfer.run(2.0), "it is tried for ever"
 
 
 def test_snapshot_rejection_is_sent_to_source_and_leader() -> None:
-    pair = Pair()
+    transfer = Transfer()
     with pytest.MonkeyPatch.context() as patch:
-        fail_for_damage(pair, patch)
-        pair.run(2.0)
-    assert pair.doubted == ["b", "c", "c"], "c leads, and gives when b has failed"
-    assert all(receiver.copy is None for senders in pair.senders.values() for receiver in senders._transfers.values())
+        fail_for_damage(transfer, patch)
+        transfer.run(2.0)
+    assert transfer.rejections == ["b", "c", "c"], "c leads, and gives when b has failed"
+    assert all(
+        receiver.copy is None for senders in transfer.senders.values() for receiver in senders._transfers.values()
+    )
 
 
 def test_snapshot_error_clears_when_log_suffices() -> None:
-    pair = Pair()
-    pair.refusals = {"b": "b is full", "c": "c is full"}
-    pair.run(1.0)
-    assert pair.receiver.error is not None
-    pair.receiver.stop()
-    assert pair.receiver.error is None
-    pair.asked.clear()
-    pair.run(20.0)
-    assert pair.asked == []
+    transfer = Transfer()
+    transfer.refusals = {"b": "b is full", "c": "c is full"}
+    transfer.run(1.0)
+    assert transfer.receiver.error is not None
+    transfer.receiver.stop()
+    assert transfer.receiver.error is None
+    transfer.requests.clear()
+    transfer.run(20.0)
+    assert transfer.requests == []
 
 
 def test_snapshot_overtaken_by_log_is_not_installed() -> None:
-    pair = Pair()
+    transfer = Transfer()
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(MemoryInstaller, "checked", False)
-        pair.run(2.0)
-        assert pair.receiver.is_verifying
-        pair.receiver.stop()
-    assert not pair.run(2.0)
-    assert pair.store.last_index == 1
+        transfer.run(2.0)
+        assert transfer.receiver.is_verifying
+        transfer.receiver.stop()
+    assert not transfer.run(2.0)
+    assert transfer.store.last_index == 1
 
 
 def test_snapshot_state_that_needs_omitted_bodies_is_dropped() -> None:
     """The source retained no log, and omitted the bodies that were dead when it sent them."""
-    pair = Pair()
-    start_body_read = pair.stores["b"].start_body_read
+    transfer = Transfer()
+    start_body_read = transfer.stores["b"].start_body_read
 
     def omit(after: int, size: int) -> MemoryBodyReader:
         found = start_body_read(after, size).result
-        return MemoryBodyReader(found._replace(saved=LAST + 1))
+        return MemoryBodyReader(found._replace(min_snapshot_index=LAST + 1))
 
-    pair.stores["b"].start_body_read = omit  # type: ignore[method-assign]
-    pair.run(1.0)
-    assert pair.asked[-1][2].after == LAST + 1
-    store = pair.stores["b"]
+    transfer.stores["b"].start_body_read = omit  # type: ignore[method-assign]
+    transfer.run(1.0)
+    assert transfer.requests[-1][2].after == LAST + 1
+    store = transfer.stores["b"]
     store.begin()
     store.append(LAST + 1, 2, b"x")
     store.set_applied(LAST + 1, 2)
     store.commit()
-    assert pair.run(2.0)
+    assert transfer.run(2.0)
 
 
 def test_snapshot_source_releases_idle_transfer(monkeypatch: pytest.MonkeyPatch) -> None:
     closed: list[MemorySnapshot] = []
     monkeypatch.setattr(MemorySnapshot, "close", lambda copy: closed.append(copy))
-    pair = Pair()
-    assert pair.run(5.0)
-    senders = pair.senders["b"]
-    now_s = pair.now_s
+    transfer = Transfer()
+    assert transfer.run(5.0)
+    senders = transfer.senders["b"]
+    now_s = transfer.now_s
     while senders.next_s < inf:
         assert not closed
         now_s = senders.next_s
         senders.step(TERM, "", now_s)
     assert len(closed) == 1
-    assert now_s == pytest.approx(pair.now_s + TUNING.snapshot_linger_s, abs=0.5)
+    assert now_s == pytest.approx(transfer.now_s + TUNING.snapshot_linger_s, abs=0.5)
     assert senders.floors == []
