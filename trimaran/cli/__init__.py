@@ -1,1 +1,1 @@
-"""The commands of `trimaran`: a file for each."""
+"""The `trimaran` command, with one module for each subcommand."""

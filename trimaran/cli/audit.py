@@ -1,4 +1,4 @@
-"""`trimaran audit`: who changed what, and what was refused."""
+"""`trimaran audit`: shows the audit log."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ from trimaran.cli.terminal.output import DEFAULT_URL, Exit, Json, Url, complain,
 def audit(
     *,
     max_: Annotated[
-        int, Parameter(name=["--max", "-n"], validator=validators.Number(gte=1, lte=1000), help="Changes at most.")
+        int, Parameter(name=["--max", "-n"], validator=validators.Number(gte=1, lte=1000), help="Maximum entries.")
     ] = 50,
     url: Url = DEFAULT_URL,
     json: Json = False,
 ) -> int:
-    """Show who changed what, when and from where, and what was refused, the newest first.
+    """Show the audit log: administrative changes and rejected attempts, newest first.
 
-    Each node remembers what it was asked; all that can be reached are asked. Messages that come and go are not in it.
+    Each node logs the requests that it served, and all reachable nodes are queried. Message traffic is not logged.
 
     ```
     trimaran audit
@@ -31,11 +31,11 @@ def audit(
     if json:
         say_json(answer)
     elif not answer["changes"]:
-        say("Nothing was changed yet.")
+        say("The audit log is empty.")
     else:
-        say_table(("when", "who", "from", "what", "answer"), map(_row, answer["changes"]))
+        say_table(("time", "access key", "source", "action", "result"), map(_row, answer["changes"]))
     for name in answer["silent"]:
-        complain(f"trimaran: {name} did not answer: what it was asked is missing")
+        complain(f"trimaran: {name} did not respond, so its entries are missing")
     return Exit.DONE
 
 

@@ -1,4 +1,4 @@
-"""Commands that make and show the certificates by which nodes know one another."""
+"""`trimaran certs`: creates and shows the certificates with which nodes authenticate each other."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from trimaran.cluster.network.tls import EXPIRES_SOON_S
 DIRECTORY = Path("trimaran-certs")
 _days = validators.Number(gte=1, lte=36_500)
 
-Directory = Annotated[UserPath, Parameter(name=["--dir"], help="Directory of the authority.")]
+Directory = Annotated[UserPath, Parameter(name=["--dir"], help="The CA's directory.")]
 
 certs = App(
     name="certs",
-    help="""Make the certificates by which the nodes of a cluster know one another.
+    help="""Create the TLS certificates with which the nodes authenticate each other.
 
     ```
     trimaran certs init
@@ -34,14 +34,14 @@ certs = App(
 def init(
     *,
     directory: Directory = DIRECTORY,
-    days: Annotated[int, Parameter(validator=_days, help="How long it is valid.")] = 3650,
+    days: Annotated[int, Parameter(validator=_days, help="Validity in days.")] = 3650,
     previous: Annotated[
         UserPath | None,
-        Parameter(name="--from", help="Directory of the authority that it replaces: keeps seal key and host names."),
+        Parameter(name="--from", help="Directory of the CA to replace. Its seal key and host names are kept."),
     ] = None,
-    seal_key: Annotated[UserPath | None, Parameter(help="The seal key of an existing cluster, to hand out.")] = None,
+    seal_key: Annotated[UserPath | None, Parameter(help="An existing cluster's seal key, to distribute.")] = None,
 ) -> int:
-    """Make an authority: a key that signs certificates, and the certificate by which nodes believe it.
+    """Create a certificate authority (CA) for the cluster.
 
     ```
     trimaran certs init
@@ -51,34 +51,34 @@ def init(
     from trimaran.node.certificates import BOTH_CERTS, CA_KEY, make_authority
 
     made = make_authority(directory, days=days, previous=previous, seal_key=seal_key)
-    say(f"made an authority, valid for {days} days: {made}")
-    say(f"Whoever has {directory / CA_KEY} can be any node: keep it off the nodes, and keep a copy.")
+    say(f"created a CA, valid for {days} days: {made}")
+    say(f"Anyone with {directory / CA_KEY} can pose as a node: keep it off the nodes, and back it up.")
     if previous is not None:
-        say(f"First have all clients, proxies and nodes trust both authorities: {directory / BOTH_CERTS}")
+        say(f"First make all clients, proxies and nodes trust both CAs: {directory / BOTH_CERTS}")
     elif seal_key is None:
         say("For an existing cluster, start over with --from or --seal-key: its nodes must keep their seal key.")
-    say(f"Next, a certificate for each node: trimaran certs issue n1 n2 n3{_directory_flag(directory)}")
+    say(f"Next, issue the nodes' certificates: trimaran certs issue n1 n2 n3{_directory_flag(directory)}")
     return Exit.DONE
 
 
 @certs.command
 def issue(
-    *nodes: Annotated[str, Parameter(help="The nodes, as --node and --peers name them.")],
+    *nodes: Annotated[str, Parameter(help="Node names, as in --node and --peers.")],
     host: Annotated[
         tuple[str, ...],
-        Parameter(negative="", help="A name or address by which clients call the node, for HTTPS."),
+        Parameter(negative="", help="A host name or IP address that HTTPS clients use for the node."),
     ] = (),
     remove_host: Annotated[
-        tuple[str, ...], Parameter(negative="", help="A name or address to leave out of the renewed certificate.")
+        tuple[str, ...], Parameter(negative="", help="A host name or IP address to drop from the renewed certificate.")
     ] = (),
     directory: Directory = DIRECTORY,
-    days: Annotated[int, Parameter(validator=_days, help="How long each is valid; never longer than the CA.")] = 365,
-    replace: Annotated[bool, Parameter(help="Put new ones in the place of those that exist.")] = False,
+    days: Annotated[int, Parameter(validator=_days, help="Validity in days, limited by the CA's.")] = 365,
+    replace: Annotated[bool, Parameter(help="Renew existing certificates.")] = False,
 ) -> int:
-    """Make a key and a certificate for each node named, signed by the authority in the directory.
+    """Issue a key and a certificate for each node, signed by the CA in the directory.
 
-    A renewed certificate keeps its host names, and --host adds to them.
-    A running node takes up new files by itself within seconds; connections that exist go on.
+    A renewed certificate keeps its host names, and --host adds to them. A running node reloads new files within
+    seconds, without dropping connections.
 
     ```
     trimaran certs issue n1 n2 n3
@@ -100,20 +100,20 @@ def issue(
     places = make(directory, list(dict.fromkeys(nodes)), host, days=days, replace=replace, remove_hosts=remove_host)
     hosts = known_hosts(directory)
     for place in places:
-        say(f"{place.name}: copy {place} to that node alone, for example to /etc/trimaran/tls")
+        say(f"{place.name}: copy {place} to that node only, for example to /etc/trimaran/tls")
         say(f"    host names for HTTPS: {', '.join(hosts[place.name]) or 'none (add them with --host)'}")
         if seal_key is not None and not same_seal_key(seal_key, place / SEAL_KEY):
             complain(f"trimaran: {place / SEAL_KEY} differs from {seal_key} and was kept: all nodes need the same one")
     if seal_key is None:
-        say(f"made a NEW seal key, {directory / SEAL_KEY}: back it up. Nodes of an existing cluster must keep theirs.")
+        say(f"created a NEW seal key, {directory / SEAL_KEY}: back it up. An existing cluster must keep its own.")
     say(f"""
-Each node's --config then says where they are:
+Add this to each node's configuration file:
   [tls]
   ca = "/etc/trimaran/tls/{CA_CERT}"
   cert = "/etc/trimaran/tls/{NODE_CERT}"
   key = "/etc/trimaran/tls/{NODE_KEY}\"""")
     if any(hosts[node] for node in nodes):
-        say(f"""and, to serve HTTPS to clients that have {directory / CA_CERT}:
+        say(f"""and, to serve HTTPS to clients that trust {directory / CA_CERT}:
   [https]
   cert = "/etc/trimaran/tls/{NODE_CERT}"
   key = "/etc/trimaran/tls/{NODE_KEY}\"""")
@@ -122,17 +122,17 @@ Each node's --config then says where they are:
 
 @certs.command
 def show(
-    *paths: Annotated[UserPath, Parameter(help="Files, or directories with files named .crt; trimaran-certs if none.")],
+    *paths: Annotated[UserPath, Parameter(help="Files, or directories of .crt files. Default: trimaran-certs.")],
     json: Json = False,
 ) -> int:
-    """Show certificates: their names, who has signed them, and when they expire.
+    """Show the names, issuers and expiry dates of certificates.
 
     ```
     trimaran certs show
     trimaran certs show /etc/trimaran/tls/node.crt --json
     ```
 
-    Exit code 1: one of them has expired.
+    Exit code 1: a certificate has expired.
     """
     from trimaran.node.certificates import describe
 
@@ -140,7 +140,7 @@ def show(
     if json:
         say_json({"certificates": msgspec.to_builtins(found)})
     else:
-        columns = ("name", "also for", "expires", "days left", "signed by", "file")
+        columns = ("name", "hosts", "expires", "days left", "signed by", "file")
         rows = [
             (
                 *(each.name, ", ".join(host for host in each.hosts if host != each.name) or None, each.expires.date()),

@@ -1,4 +1,4 @@
-"""Commands for the cluster: who its members are, and how they come and go."""
+"""`trimaran cluster`: shows the cluster's status, and changes its membership."""
 
 from __future__ import annotations
 
@@ -15,15 +15,15 @@ from trimaran.cli.upgrade import may_stop, upgrade
 
 POLL_S = 0.2
 PROGRESS_S = 2.0
-"""Time between two lines of progress."""
+"""Interval between progress lines."""
 
-Name = Annotated[str, Parameter(help="The node's name, its --node.")]
-Address = Annotated[str, Parameter(help="HOST:PORT where the other nodes reach it, its --raft.")]
-Timeout = Annotated[int, Parameter(help="Seconds to wait. What was begun goes on without being waited for.")]
+Name = Annotated[str, Parameter(help="The node's name, as in its --node.")]
+Address = Annotated[str, Parameter(help="HOST:PORT at which the other nodes reach it, as in its --raft.")]
+Timeout = Annotated[int, Parameter(help="Seconds to wait. The change continues after a timeout.")]
 
 cluster = App(
     name="cluster",
-    help="""Show the members and who leads; add, move, remove and replace members; upgrade them.
+    help="""Show the cluster's status; add, move, remove, replace and upgrade nodes.
 
     ```
     trimaran cluster
@@ -41,14 +41,14 @@ cluster.command(resync)
 @cluster.default
 @cluster.command
 def status(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
-    """Show the members and who leads, as the node that answers sees it.
+    """Show the members and the leader, as seen by the node that responds.
 
     ```
     trimaran cluster status
     trimaran cluster --json | jq -r '.shards[0].leader'
     ```
 
-    Exit code 1: something is wrong; it is said in words.
+    Exit code 1: a node is unreachable, there is no leader, or there is a warning.
     """
     answer = Client(url).request("GET", "/v1/cluster")
     nodes, shards = answer["nodes"], answer["shards"]
@@ -77,10 +77,10 @@ def status(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
 def add(
     name: Name, address: Address, /, *, timeout_s: Timeout = 3600, url: Url = DEFAULT_URL, json: Json = False
 ) -> int:
-    """Add a node, and wait until it holds everything and votes.
+    """Add a node, and wait until it has caught up and votes.
 
-    Start the node before or after, with --node and --peers that name it and the members there are. It learns first:
-    it is sent everything and counts for nothing until it has it.
+    Start the node before or after this command, with --peers listing itself and the current members. It joins as a
+    learner, and does not count towards the quorum until it has caught up.
 
     ```
     trimaran serve --node n4 --raft 10.0.0.4:7800 --peers n1=10.0.0.1:7800,n2=…,n3=…,n4=10.0.0.4:7800 …
@@ -95,7 +95,7 @@ def add(
 
 @cluster.command
 def move(name: Name, address: Address, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
-    """Tell the cluster that a member is at another address.
+    """Change a member's address.
 
     ```
     trimaran cluster move n2 10.0.1.2:7800
@@ -109,10 +109,10 @@ def move(name: Name, address: Address, /, *, url: Url = DEFAULT_URL, json: Json 
 
 @cluster.command
 def remove(name: Name, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
-    """Remove a member for good, the leader too. Its name is never used again.
+    """Remove a member permanently, even the leader. Its name cannot be used again.
 
-    Refused when those who are left could not go on without it: of three nodes, none is removed while another is down
-    that counts. To have one node take the place of another, use replace.
+    This fails if the remaining nodes would have no quorum. For example, a healthy node of three cannot be removed while
+    another is down. To swap one node for another, use replace.
 
     ```
     trimaran cluster remove n3
@@ -126,8 +126,8 @@ def remove(name: Name, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
 
 @cluster.command
 def replace(
-    old: Annotated[str, Parameter(help="The member that goes.")],
-    new: Annotated[str, Parameter(help="The node that comes, under a name of its own.")],
+    old: Annotated[str, Parameter(help="The member to remove.")],
+    new: Annotated[str, Parameter(help="The node to add. It needs a new name.")],
     address: Address,
     /,
     *,
@@ -135,7 +135,7 @@ def replace(
     url: Url = DEFAULT_URL,
     json: Json = False,
 ) -> int:
-    """Add one node, wait until it votes, and remove another. Run again, it goes on where it was.
+    """Add a node, wait until it votes, and remove another. If interrupted, run it again to resume.
 
     ```
     trimaran cluster replace n2 n5 10.0.0.5:7800
@@ -144,11 +144,11 @@ def replace(
     client = Client(url)
     names = {node["name"] for node in client.request("GET", "/v1/cluster")["nodes"]}
     if old not in names and new not in names:
-        raise CommandError(f"{old} is not a member: there are {', '.join(sorted(names))}")
+        raise CommandError(f"{old} is not a member: the members are {', '.join(sorted(names))}")
     _add(client, new, address, time.monotonic() + timeout_s)
     complain(f"{new} votes: removing {old}")
     client.request("DELETE", _path(old))
-    _done(client, json, f"{new} has taken the place of {old}. {_removed(old)}")
+    _done(client, json, f"{new} has replaced {old}. {_removed(old)}")
     return Exit.DONE
 
 
@@ -163,10 +163,10 @@ def _add(client: Client, name: str, address: str, until_s: float) -> None:
                 return
             state = "is not seen by every node yet" if node is None else _state(answer, node)
         except Unavailable:
-            state = "is a learner, but no node answers now"
+            state = "is a learner, but no node is responding"
         now_s = time.monotonic()
         if now_s > until_s:
-            raise Unavailable(f"{name} {state}. It becomes a voter by itself when it holds everything")
+            raise Unavailable(f"{name} {state}. It becomes a voter automatically once it has caught up")
         if now_s - told_s > PROGRESS_S:
             told_s = now_s
             complain(f"{name} {state}")
@@ -176,26 +176,26 @@ def _add(client: Client, name: str, address: str, until_s: float) -> None:
 def _state(answer: dict[str, Any], node: dict[str, Any]) -> str:
     if not node["reachable"]:
         return (
-            f"is not there: start it, reachable at {node['address']}, with --peers that name it and the members; "
-            "the log of either side says why if it is not let in"
+            f"is not reachable: start it at {node['address']}, with --peers listing itself and the members; "
+            "if it is rejected, the logs of both sides give the reason"
         )
-    return f"is learning: {_progress(answer, node)}"
+    return f"is catching up: {_progress(answer, node)}"
 
 
 def _progress(answer: dict[str, Any], node: dict[str, Any]) -> str:
-    """Describe how much of the log a member has, by the leader's word."""
+    """Describe how far a member has caught up, according to the leader."""
     if node["copy_percent"] is not None:
-        return f"has {node['copy_percent']} % of a copy"
+        return f"snapshot {node['copy_percent']} %"
     commit_index, held_index = answer["shards"][0]["commit_index"], node["held_index"]
     if held_index is None or not node["reachable"]:
         return "unknown"
-    return "whole" if held_index >= commit_index else f"up to {held_index:,} of {commit_index:,}"
+    return "in sync" if held_index >= commit_index else f"up to {held_index:,} of {commit_index:,}"
 
 
 def _removed(name: str) -> str:
     return (
-        f"{name} is removed. Stop it, and take it out of the other nodes' --peers: an empty data directory must not "
-        "be started with a configuration of nodes that are gone"
+        f"{name} is removed. Stop it, and take it out of the other nodes' --peers: otherwise an empty node "
+        "could form a second cluster with removed nodes"
     )
 
 

@@ -1,4 +1,4 @@
-"""`trimaran dashboards export`: the files for Grafana and Prometheus."""
+"""`trimaran dashboards export`: writes Grafana dashboards and Prometheus alerts."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _JOB = re.compile(r"[A-Za-z0-9_./-]+", re.ASCII)
 
 dashboards = App(
     name="dashboards",
-    help="""Get dashboards for Grafana and alerts for Prometheus.
+    help="""Export Grafana dashboards and Prometheus alerts.
 
     ```
     trimaran dashboards export monitoring
@@ -31,13 +31,13 @@ dashboards = App(
 
 @dashboards.command
 def export(
-    directory: Annotated[UserPath, Parameter(help="Where to write them. It is created if need be.")] = Path(),
+    directory: Annotated[UserPath, Parameter(help="Output directory. It is created if necessary.")] = Path(),
     /,
     *,
     job: Annotated[str, Parameter(help="The job_name under which Prometheus scrapes the nodes.")] = "trimaran",
     force: Annotated[bool, Parameter(help="Replace files that differ.")] = False,
 ) -> int:
-    """Write three dashboards for Grafana and the alerts for Prometheus. No node is needed.
+    """Write three Grafana dashboards and the Prometheus alert rules. This needs no running node.
 
     ```
     trimaran dashboards export monitoring
@@ -51,7 +51,7 @@ def export(
     texts[directory / ALERTS] = alerts.replace('job="trimaran"', f'job="{job}"')
     try:
         for path, text in texts.items():
-            if not force and path.exists() and path.read_bytes() != text.encode():  # people tune thresholds
+            if not force and path.exists() and path.read_bytes() != text.encode():  # users edit thresholds
                 raise CommandError(f"{path} exists and differs: choose another directory, or replace it with --force")
         directory.mkdir(parents=True, exist_ok=True)
         for path, text in texts.items():

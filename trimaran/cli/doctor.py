@@ -1,4 +1,4 @@
-"""`trimaran doctor`: what is wrong, worst first, and what to do."""
+"""`trimaran doctor`: lists problems and their remedies."""
 
 from __future__ import annotations
 
@@ -7,21 +7,21 @@ from trimaran.cli.terminal.output import DEFAULT_URL, Exit, Json, Url, printable
 
 
 def doctor(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
-    """Say what is wrong with the cluster and its queues, worst first, since when, and what to do.
+    """List problems of the cluster and its queues, most severe first, with remedies.
 
     ```
     trimaran doctor
     trimaran doctor --json | jq -r '.problems[].code'
     ```
 
-    Exit code 1: something is wrong. What is merely good to know does not count.
+    Exit code 1: there is a problem that is more severe than a note.
     """
     answer = Client(url).request("GET", "/v1/problems")
     problems = answer["problems"]
     if json:
         say_json(answer)
     elif not problems:
-        say("All is well.")
+        say("No problems found.")
     else:
         for problem in problems:
             since = f", since {problem['since']}" if "since" in problem else ""

@@ -1,4 +1,4 @@
-"""`trimaran find`: queues, messages, producers and consumers by what one has in hand."""
+"""`trimaran find`: searches for queues, messages, producers and consumers."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from trimaran.cli.terminal.client import Client
 from trimaran.cli.terminal.output import DEFAULT_URL, Exit, Json, Url, printable, say, say_json, say_table
 
 FOUND_ENOUGH = 100
-"""A search of content stops when it has found so many: a common word would list the whole queue."""
+"""A content search stops after this many matches, since a common word could match the whole queue."""
 
 
 def find(
@@ -39,7 +39,7 @@ def find(
     if json:
         say_json(found)
     elif not any(found.values()):
-        say(f"nothing is called {printable(text)}")
+        say(f"no match for {printable(text)}")
     else:
         if found["messages"]:
             columns = ("queue", "message_id", "state", "by", "timestamp")

@@ -1,4 +1,4 @@
-"""Commands for access keys."""
+"""`trimaran keys`: manages access keys and the seal key."""
 
 from __future__ import annotations
 
@@ -29,16 +29,16 @@ from trimaran.cli.terminal.own_key import VARIABLE, check_can_save, save
 
 Key = Annotated[str, Parameter(help="The key's id.")]
 Role = Literal["monitor", "viewer", "producer", "consumer", "manager", "admin"]
-Save = Annotated[bool, Parameter(name="--save", help="Keep the key for this user's commands.")]
-Force = Annotated[bool, Parameter(help="With --save: replace the key that is saved already.")]
+Save = Annotated[bool, Parameter(name="--save", help="Save the key for this user's later commands.")]
+Force = Annotated[bool, Parameter(help="With --save: replace an already saved key.")]
 RESET_WAIT_S = 15.0
-"""How long `keys reset` waits for a running node to carry out its request."""
+"""How long `keys reset` waits for a running node to process its request."""
 
 keys = App(
     name="keys",
-    help="""Make, list and revoke access keys. By itself, it lists them.
+    help="""Create, list and revoke access keys. Without a subcommand, it lists them.
 
-    As long as there is none, programs on a node's own machine may do everything. The first must be an admin's.
+    While no key exists, programs on a node's own machine have full access. The first key must have the admin role.
 
     ```
     trimaran keys create --role admin --save
@@ -62,8 +62,8 @@ def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
     if json:
         say_json(answer)
     elif not answer["keys"]:
-        say("There are no keys yet: programs on a node's own machine may do everything, and nobody else anything.")
-        say("Make the first: trimaran keys create --role admin --save")
+        say("There are no keys yet: programs on a node's own machine have full access, and all others none.")
+        say("Create the first: trimaran keys create --role admin --save")
     else:
         _say_keys(answer["keys"])
     return Exit.DONE
@@ -72,17 +72,17 @@ def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
 @keys.command
 def create(
     *,
-    role: Annotated[tuple[Role, ...], Parameter(help="What it may do. monitor and viewer are read-only.")],
+    role: Annotated[tuple[Role, ...], Parameter(help="The key's role; repeatable. monitor and viewer are read-only.")],
     queues: Annotated[
-        tuple[str, ...], Parameter(help="With which queues: a name, or a pattern with * for any characters.")
+        tuple[str, ...], Parameter(help="A queue name, or a pattern with * wildcards; repeatable. Default: all.")
     ] = (),
-    note: Annotated[str, Parameter(help="What it is for.")] = "",
+    note: Annotated[str, Parameter(help="A description of the key's purpose.")] = "",
     save_: Save = False,
     force: Force = False,
     url: Url = DEFAULT_URL,
     json: Json = False,
 ) -> int:
-    """Make a key. Its secret is told this once, and never again.
+    """Create a key. Its secret is shown only once.
 
     ```
     trimaran keys create --role admin --save
@@ -111,7 +111,7 @@ def show(key: Key, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
 
 @keys.command
 def revoke(key: Key, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
-    """Revoke a key, on all nodes at once. What was asked with it before is still done.
+    """Revoke a key on all nodes. Requests that were already accepted still complete.
 
     ```
     trimaran keys revoke TRIABCDEFGHIJKLMNOPQ
@@ -177,10 +177,10 @@ def reset(
 
 
 @keys.command(name="seal-key")
-def seal_key(file: Annotated[UserPath, Parameter(help="The file to make.")], /) -> int:
-    """Make a seal key: the file that encrypts the secrets of access keys. All nodes of a cluster need the same one.
+def seal_key(file: Annotated[UserPath, Parameter(help="The file to create.")], /) -> int:
+    """Create a seal key: the file that encrypts the secrets of access keys. All nodes need the same one.
 
-    A single node makes its own, and `trimaran certs issue` puts one beside each node's certificate.
+    A single node creates its own, and `trimaran certs issue` puts one next to each node's certificate.
 
     ```
     trimaran keys seal-key seal.key
@@ -194,8 +194,8 @@ def seal_key(file: Annotated[UserPath, Parameter(help="The file to make.")], /) 
     except OSError as error:
         raise CommandError(f"{file} cannot be written: {error.strerror}") from error
     if not made:
-        raise CommandError(f"{file} exists: with another seal key, the access keys that there are could not be used")
-    say(f"made {file}: give it to every node, by --seal-key, and to nobody else")
+        raise CommandError(f"{file} exists: replacing a seal key would make the existing access keys unusable")
+    say(f"created {file}: pass it to every node with --seal-key, and keep it secret")
     return Exit.DONE
 
 
@@ -245,12 +245,12 @@ def _say_keys(found: list[dict[str, Any]]) -> None:
 
 
 def _say_made(made: dict[str, Any]) -> None:
-    say(f"made a key, {' and '.join(made['roles'])} of {', '.join(made['queues'])}. Its secret is not told again.")
+    say(f"created a key: {' and '.join(made['roles'])} for {', '.join(made['queues'])}. The secret is shown only once.")
     say(f"""
   id      {made["id"]}
   secret  {made["secret"]}
 
 For trimaran's commands:  export {VARIABLE}={made["id"]}:{made["secret"]}
 For curl and others:      curl --user {made["id"]}:{made["secret"]} …
-For clients of SQS:       aws_access_key_id and aws_secret_access_key
+For SQS clients:          aws_access_key_id and aws_secret_access_key
 """)

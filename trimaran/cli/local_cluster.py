@@ -1,4 +1,4 @@
-"""A whole cluster on this machine: one `trimaran serve` a node, started, watched and stopped together."""
+"""Runs a whole cluster on this machine, as one `trimaran serve` process for each node."""
 
 from __future__ import annotations
 
@@ -20,21 +20,21 @@ from trimaran.cluster.runtime.process import die_with_parent, python
 from trimaran.storage.base.private_files import ensure_private_folder
 
 RAFT_PORT_OFFSET = 100
-"""A node's raft port lies so far above its HTTP port."""
+"""A node's Raft port is its HTTP port plus this."""
 READY_S = 60.0
-"""How long the nodes may take to be ready before it is given up."""
+"""Timeout for the nodes to become ready."""
 STOP_S = 15.0
-"""How long a node may take to stop before it is killed: longer than its requests take."""
+"""Time that a node gets to stop before it is killed. It is longer than the request timeout."""
 PROGRESS_S = 2.0
 POLL_S = 0.1
 RESTART_S = 2.0
-"""A node is started so often at most: one that cannot live should not keep the machine busy."""
+"""Minimum interval between starts of a node, so that a crash loop does not keep the machine busy."""
 
 _WITHOUT_PROXY = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
 class LocalNode:
-    """One node of a cluster on this machine. It dies with this process."""
+    """One node of a local cluster. It exits when this process does."""
 
     def __init__(self, name: str, data: Path, http_port: int, peers: str, extra: tuple[str, ...] = ()) -> None:
         self.name, self.url = name, f"http://127.0.0.1:{http_port}"
@@ -49,7 +49,7 @@ class LocalNode:
         self.started_s = 0.0
 
     async def start(self) -> None:
-        """Start it; it is not ready yet."""
+        """Start the node, without waiting until it is ready."""
         self.started_s = time.monotonic()
         ensure_private_folder(self.log.parent)
         parent = os.getpid()
@@ -59,7 +59,7 @@ class LocalNode:
             )
 
     async def stop(self) -> None:
-        """Ask it to stop, and wait until it has."""
+        """Stop the node with SIGTERM, and wait until it has exited."""
         if self.process is None or self.process.returncode is not None:
             return
         self.process.terminate()
@@ -71,13 +71,13 @@ class LocalNode:
             await self.process.wait()
 
     async def kill(self) -> None:
-        """End all its processes at once, without a warning."""
+        """Kill all the node's processes with SIGKILL."""
         if self.process is not None and self.process.returncode is None:
             os.killpg(self.process.pid, signal.SIGKILL)
             await self.process.wait()
 
     def is_ready(self) -> bool:
-        """Whether it says so. Blocks for a second at most."""
+        """Whether /readyz returns 200. Blocks for at most a second."""
         try:
             with _WITHOUT_PROXY.open(f"{self.url}/readyz", timeout=1) as answer:
                 return bool(answer.status == 200)
@@ -86,11 +86,11 @@ class LocalNode:
 
 
 async def run_local(nodes: int, data: Path, http_port: int, *, fresh: bool = False) -> int:
-    """Run the cluster until SIGINT or SIGTERM; `fresh`: without what it remembers. Returns the exit code."""
-    # Asked before anything is started: a cluster that runs already would answer for ours that cannot.
+    """Run the cluster until SIGINT or SIGTERM, and return the exit code. `fresh` deletes its data first."""
+    # Check the ports first. Otherwise an already running cluster would answer our readiness probes.
     port = taken_port(nodes, http_port)
     if port is not None:
-        complain(f"trimaran: port {port} is in use: does a cluster run already? Choose others with --http-port")
+        complain(f"trimaran: port {port} is in use: is a cluster already running? Choose other ports with --http-port")
         return 1
     try:
         cluster = local_cluster(nodes, data, http_port)
@@ -115,21 +115,21 @@ async def run_local(nodes: int, data: Path, http_port: int, *, fresh: bool = Fal
 
 
 def local_cluster(nodes: int, data: Path, http_port: int) -> list[LocalNode]:
-    """The nodes of a cluster on this machine, not started yet. They share a seal key, made if there is none.
+    """Create the nodes of a local cluster without starting them. Raises `OSError`.
 
-    Raises `OSError`.
+    The nodes share a seal key, which is created if necessary.
     """
     ports = {f"n{number}": http_port + number - 1 for number in range(1, nodes + 1)}
     peers = ",".join(f"{name}=127.0.0.1:{port + RAFT_PORT_OFFSET}" for name, port in ports.items())
     ensure_private_folder(data)
     make(data / SEAL_KEY)
-    # People who try it out create and delete queues in quick succession.
+    # A local cluster is for experiments, in which queues are created and deleted in quick succession.
     extra = ("--seal-key", str(data / SEAL_KEY), "--sqs-without-pauses", "--auto-finish-upgrade")
     return [LocalNode(name, data, port, peers if nodes > 1 else "", extra) for name, port in ports.items()]
 
 
 def taken_port(nodes: int, http_port: int) -> int | None:
-    """A port that such a cluster needs and somebody else uses, or None."""
+    """Return a port that the cluster needs but that is in use, or None."""
     offsets = (0, RAFT_PORT_OFFSET) if nodes > 1 else (0,)
     needed = (http_port + offset + number for offset in offsets for number in range(nodes))
     return next(filter(_is_taken, needed), None)
@@ -141,7 +141,7 @@ def _is_taken(port: int) -> bool:
 
 
 async def wait_until_ready(cluster: list[LocalNode], stopping: asyncio.Event) -> bool:
-    """Wait until all nodes are ready. False, with the reason told, when one has ended or it takes too long."""
+    """Wait until all nodes are ready. If one exits or the timeout passes, print the reason and return False."""
     loop = asyncio.get_running_loop()
     began_s = said_s = loop.time()
     while not stopping.is_set():
@@ -150,7 +150,7 @@ async def wait_until_ready(cluster: list[LocalNode], stopping: asyncio.Event) ->
             return True
         for node in cluster:
             if node.process is not None and node.process.returncode is not None:
-                complain(f"trimaran: {node.name} has ended with code {node.process.returncode}; see {node.log}")
+                complain(f"trimaran: {node.name} exited with code {node.process.returncode}; see {node.log}")
                 return False
         if loop.time() - began_s > READY_S:
             logs = ", ".join(str(node.log) for node, is_ready in zip(cluster, ready, strict=True) if not is_ready)
@@ -180,19 +180,19 @@ Try, from another terminal:{where}
   trimaran receive orders --ack --url {last}
   trimaran cluster
   curl -s {last}/v1/queues
-  kill -9 -- -{cluster[0].process.pid if cluster[0].process else 0}      # a node dies at once; the commands go on
+  kill -9 -- -{cluster[0].process.pid if cluster[0].process else 0}      # kill a node; the commands keep working
 
 Ctrl-C stops the cluster; its data stays in {cluster[0].log.parent.parent}.""")
     sys.stdout.flush()
 
 
 async def _watch(cluster: list[LocalNode], stopping: asyncio.Event) -> None:
-    """Start a node again when it has ended, as systemd or compose would."""
+    """Restart any node that exits, as systemd or Compose would."""
     while not stopping.is_set():
         for node in cluster:
             code = node.process.returncode if node.process is not None else None
             if code is not None and time.monotonic() - node.started_s > RESTART_S:
-                complain(f"{node.name} has ended with code {code}: starting it again")
+                complain(f"{node.name} exited with code {code}: restarting it")
                 await node.start()
         try:
             async with asyncio.timeout(0.5):

@@ -1,6 +1,6 @@
-"""The command `trimaran`: its subcommands, and how their errors are reported.
+"""The entry point of the `trimaran` command: its table of subcommands, and error reporting.
 
-Each subcommand is imported only when it is run, so that none waits for the others' imports.
+A subcommand is imported only when it runs, to keep start-up fast.
 """
 
 from __future__ import annotations
@@ -32,8 +32,8 @@ trimaran receive orders --ack
 ```
 """
 
-EPILOGUE = """Exit codes: 0 done; 1 refused or failed; 2 wrong usage or configuration; 3 nothing was received;
-4 no node could carry it out; 130 interrupted."""
+EPILOGUE = """Exit codes: 0 success; 1 rejected or failed; 2 invalid usage or configuration; 3 nothing received;
+4 cluster unavailable; 130 interrupted."""
 
 
 def _version() -> str:
@@ -45,60 +45,60 @@ def _version() -> str:
 
 COMMANDS = {
     "Nodes": {
-        "local": ("serve:local", "Run a cluster on this machine, to try it."),
+        "local": ("serve:local", "Run a development cluster on this machine."),
         "serve": ("serve:serve", "Run a node."),
-        "cluster": ("cluster:cluster", "Show who leads; add, remove, replace and upgrade nodes."),
-        "certs": ("certs:certs", "Make certificates for nodes."),
-        "doctor": ("doctor:doctor", "Say what is wrong, and what to do."),
+        "cluster": ("cluster:cluster", "Show the cluster's status; add, remove, replace and upgrade nodes."),
+        "certs": ("certs:certs", "Create TLS certificates for nodes."),
+        "doctor": ("doctor:doctor", "List problems and their remedies."),
         "top": ("top.command:top", "Watch problems, nodes and queues in the terminal."),
-        "dashboards": ("dashboards:dashboards", "Get dashboards for Grafana and alerts for Prometheus."),
-        "scrub": ("scrub:scrub", "Look for damage in everything stored."),
-        "recover": ("recover:recover", "Go on when a majority of the nodes is lost for good."),
-        "bench": ("bench.load:bench", "Load a cluster, measure it, and check that nothing is lost."),
+        "dashboards": ("dashboards:dashboards", "Export Grafana dashboards and Prometheus alerts."),
+        "scrub": ("scrub:scrub", "Verify all stored data."),
+        "recover": ("recover:recover", "Recover from the permanent loss of a majority of the nodes."),
+        "bench": ("bench.load:bench", "Benchmark a cluster, and check that nothing is lost."),
     },
     "Messages": {
         "send": ("messages:send", "Send a message, or a file of them."),
         "receive": ("messages:receive", "Receive messages."),
-        "ack": ("messages:ack", "Ack messages: they are done."),
-        "nack": ("messages:nack", "Nack messages: they are delivered again."),
-        "extend": ("messages:extend", "Hold messages longer."),
-        "find": ("find:find", "Find a message, a queue or a consumer, wherever it is."),
-        "message": ("message:message", "Show, change or cancel a message; ask why it waits."),
+        "ack": ("messages:ack", "Ack messages, which removes them."),
+        "nack": ("messages:nack", "Nack messages, so that they are delivered again."),
+        "extend": ("messages:extend", "Extend the leases of messages."),
+        "find": ("find:find", "Search for a message, a queue or a consumer."),
+        "message": ("message:message", "Show, change or cancel a message; explain why it is waiting."),
         "work": ("work:work", "Run the tasks of an application."),
-        "transaction": ("transaction:transaction", "Ack, nack, extend and send: all or nothing."),
+        "transaction": ("transaction:transaction", "Ack, nack, extend and send atomically."),
     },
     "Queues and topics": {
         "queues": ("queues:queues", "List, create, change, purge and delete queues."),
-        "topics": ("topics:topics", "Send one message to many queues."),
-        "schedules": ("schedules:schedules", "Send messages at set times, or again and again."),
+        "topics": ("topics:topics", "Manage topics, and publish to them."),
+        "schedules": ("schedules:schedules", "Send messages by a cron expression or at an interval."),
         "redrive": ("redrive:redrive", "Move dead letters back to their queues."),
     },
     "Users": {
-        "audit": ("audit:audit", "Show who changed what, and what was refused."),
-        "keys": ("keys:keys", "Make access keys, and say what each may do."),
-        "quotas": ("quotas:quotas", "Limit what a tenant may use."),
-        "producers": ("parties:producers", "List who sends, and when each was last seen."),
-        "consumers": ("parties:consumers", "List who receives, and when each was last seen."),
+        "audit": ("audit:audit", "Show the audit log."),
+        "keys": ("keys:keys", "Create, list and revoke access keys."),
+        "quotas": ("quotas:quotas", "Limit a tenant's resources."),
+        "producers": ("parties:producers", "List and register producers."),
+        "consumers": ("parties:consumers", "List and register consumers."),
     },
 }
-"""Module and function of each command, and its line of help, by the heading under which help lists it."""
+"""Each command's module and function, and its one-line help, grouped by the headings of `--help`."""
 
 TAKE_LEADING_HYPHENS = frozenset({"send", "publish", "ack", "nack", "extend"})
 """Commands with an argument that may begin with a hyphen."""
 _FLAG = re.compile(r"(--?|[–—])[A-Za-z][\w-]*(=.*)?", re.DOTALL)
-"""An option, also with the dash that word processors make of two hyphens."""
+"""Matches an option, including one whose two hyphens a word processor has turned into a dash."""
 
 NAMES = {name for commands in COMMANDS.values() for name in commands}
 
 
 def _told_default(value: object) -> str | None:
-    """Return an option's default for help; None where it only says that nothing is given."""
+    """Return an option's default as shown in help, or None if it is empty."""
     return None if value is False or value in (None, "", ()) else str(value)
 
 
 @cache
 def _app(is_listed: bool) -> App:
-    """Build the app. is_listed: with one line of help for each command, and none imported."""
+    """Build the app. If `is_listed`, commands have only their one-line help, and none is imported."""
     app = App(
         name="trimaran",
         help=HELP,
@@ -122,11 +122,11 @@ def _app(is_listed: bool) -> App:
             str | None,
             Parameter(
                 env_var=CA_VARIABLE,
-                help="File of the certificate authorities to trust for HTTPS; default: those of the system.",
+                help="File with the CA certificates to trust for HTTPS. Default: the system's.",
             ),
         ] = None,
     ) -> int:
-        """Take the options that every command has."""
+        """Handle the options that all commands share."""
         check_platform(tokens)
         if ca is not None:
             os.environ[CA_VARIABLE] = ca
@@ -136,7 +136,7 @@ def _app(is_listed: bool) -> App:
             return int(app(translated, exit_on_error=False, print_error=False) or Exit.DONE)
         except UnusedCliTokensError as error:
             unknown = " ".join(error.unused_tokens or ())
-            raise UsageError(f"what is {printable(unknown)}? See: trimaran {tokens[0]} --help") from None
+            raise UsageError(f"unexpected argument {printable(unknown)}; see trimaran {tokens[0]} --help") from None
 
     return app
 
@@ -156,7 +156,7 @@ def _refuse_unknown_flags(app: App, tokens: list[str]) -> None:
 
 
 def run(tokens: Sequence[str]) -> int:
-    """Carry out one command line and return its exit code. Only a bug ends in a trace."""
+    """Run one command line and return its exit code. Only a bug raises an exception."""
     try:
         check_platform(tokens)  # also here, since --help imports a command without launching it
         return int(_app(NAMES.isdisjoint(tokens)).meta(tokens, exit_on_error=False, print_error=False) or Exit.DONE)

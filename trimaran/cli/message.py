@@ -1,4 +1,4 @@
-"""Commands for one message: look at it, change it, cancel it, and ask what became of it."""
+"""`trimaran message`: inspects, changes and cancels individual messages."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ Id = Annotated[int, Parameter(validator=validators.Number(gte=1), help="The mess
 
 message = App(
     name="message",
-    help="""Look at messages without leasing them, change or cancel one, and ask what became of it.
+    help="""Inspect messages without leasing them, change or cancel one, and show its history.
 
     ```
     trimaran message list orders --key order-7
@@ -38,12 +38,12 @@ def list_(
     after: Annotated[int, Parameter(validator=validators.Number(gte=0), help="Only ids above this one.")] = 0,
     max_: Annotated[
         int,
-        Parameter(name=["--max", "-n"], validator=validators.Number(gte=1), help="Messages at most."),
+        Parameter(name=["--max", "-n"], validator=validators.Number(gte=1), help="Maximum number of messages."),
     ] = 20,
     url: Url = DEFAULT_URL,
     json: Json = False,
 ) -> int:
-    """List messages in any state, in order of id.
+    """List messages in any state, ordered by id.
 
     ```
     trimaran message list orders
@@ -72,7 +72,7 @@ def list_(
 
 @message.command
 def get(queue: Queue, message_id: Id, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
-    """Show one message, whatever its state.
+    """Show one message, in any state.
 
     ```
     trimaran message get orders 7
@@ -89,19 +89,19 @@ def change(
     message_id: Id,
     /,
     *,
-    delay: Annotated[Duration | None, Parameter(help="Deliver it so long from now: 30s, 5m; 0: now.")] = None,
-    at: Annotated[str | None, Parameter(help="Deliver it then: 2030-01-31T08:00:00Z.")] = None,
+    delay: Annotated[Duration | None, Parameter(help="Deliver after this delay: 30s, 5m, or 0 for now.")] = None,
+    at: Annotated[str | None, Parameter(help="Deliver at this time: 2030-01-31T08:00:00Z.")] = None,
     ttl: Annotated[
-        Duration | None, Parameter(help="Keep it so long from when it is due; 0: as the queue says.")
+        Duration | None, Parameter(help="Lifetime from its due time; 0 restores the queue's retention.")
     ] = None,
     priority: Annotated[int | None, Parameter(help="0 to 9; higher goes first.")] = None,
     attribute: Annotated[
-        tuple[str, ...], Parameter(alias="-a", help="NAME=VALUE, instead of all attributes it has; may be repeated.")
+        tuple[str, ...], Parameter(alias="-a", help="NAME=VALUE; repeatable. Replaces all its attributes.")
     ] = (),
     url: Url = DEFAULT_URL,
     json: Json = False,
 ) -> int:
-    """Change a message that nobody holds. What is not given stays as it is.
+    """Change a message that is not leased. Options that you omit are kept.
 
     ```
     trimaran message change orders 7 --at 2030-01-31T08:00:00Z
@@ -113,7 +113,7 @@ def change(
     if attribute:
         wish["attributes"] = dict(read_attribute(text) for text in attribute)
     if not wish:
-        raise UsageError("say what to change: --delay, --at, --ttl, --priority or --attribute")
+        raise UsageError("nothing to change: give --delay, --at, --ttl, --priority or --attribute")
     Client(url).request("PATCH", _path(queue, message_id), wish)
     done = {"queue": queue, "message_id": message_id, "changed": True}
     say_json(done) if json else say(f"message {message_id} of {printable(queue)} is changed")
@@ -122,7 +122,7 @@ def change(
 
 @message.command
 def cancel(queue: Queue, message_id: Id, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
-    """Forget one message, whatever its state. Whoever holds it finds its receipt stale.
+    """Delete one message, in any state. If it is leased, its receipt becomes stale.
 
     ```
     trimaran message cancel orders 7
@@ -156,19 +156,19 @@ def await_(
     message_id: Annotated[int | None, Parameter(help="The message's id.")] = None,
     /,
     *,
-    key: Annotated[str | None, Parameter(help="Instead of the id: the last one sent with this key.")] = None,
-    wait: Annotated[Duration, Parameter(alias="-w", help="How long to wait for its end: 20s, 5m.")] = 0,
+    key: Annotated[str | None, Parameter(help="Wait for the latest message with this key.")] = None,
+    wait: Annotated[Duration, Parameter(alias="-w", help="The longest time to wait: 20s, 5m.")] = 0,
     url: Url = DEFAULT_URL,
     json: Json = False,
 ) -> int:
-    """Wait until a message is done, given up or gone, and tell what came of it.
+    """Wait until a message is acked, dead-lettered or removed, and show the result.
 
     ```
     trimaran message await orders 7 --wait 5m
     trimaran message await orders --key order-7 --json | jq -r .note
     ```
 
-    Exit code 3: it still is to be done.
+    Exit code 3: the message is still pending.
     """
     if (message_id is None) == (key is None):
         raise UsageError("give either the message's id or --key")
@@ -196,7 +196,7 @@ def await_(
 
 @message.command
 def history(queue: Queue, message_id: Id, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
-    """Tell what happened to a message, as far as it is kept (see the queue's history_ms).
+    """Show a message's history. The queue's history_ms decides how long it is kept.
 
     ```
     trimaran message history orders 7
@@ -208,18 +208,18 @@ def history(queue: Queue, message_id: Id, /, *, url: Url = DEFAULT_URL, json: Js
         return Exit.DONE
     say(f"{answer['timestamp']}  sent")
     if answer["forgotten"]:
-        say(f"{answer['forgotten']} older events are not kept any more")
+        say(f"{answer['forgotten']} older events were discarded")
     for event in answer["events"]:
         more = (f"{name} {printable(event[name])}" for name in ("consumer", "queue", "reason") if name in event)
         say(f"{event['timestamp']}  {', '.join([event['event'].replace('_', ' '), *more])}")
     if not answer["here"]:
-        say("it is not in the queue any more")
+        say("it is no longer in the queue")
     return Exit.DONE
 
 
 @message.command
 def why(queue: Queue, message_id: Id, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
-    """Tell why a message is not being delivered now.
+    """Explain why a message is not being delivered now.
 
     ```
     trimaran message why orders 7
@@ -235,7 +235,7 @@ def why(queue: Queue, message_id: Id, /, *, url: Url = DEFAULT_URL, json: Json =
         detail = f": {printable(reason['detail'])}" if "detail" in reason else ""
         say(f"  {reason['code'].replace('_', ' ')}{until}{detail}")
     if not answer["reasons"]:
-        say("  nothing keeps it: it is next in its turn")
+        say("  nothing blocks it: it is waiting for its turn")
     return Exit.DONE
 
 

@@ -1,4 +1,4 @@
-"""Commands for messages: send, receive, ack, nack, extend."""
+"""The commands `send`, `receive`, `ack`, `nack` and `extend`."""
 
 from __future__ import annotations
 
@@ -29,14 +29,15 @@ from trimaran.cli.terminal.output import (
 from trimaran.storage.limits import BATCH_MESSAGES_MAX, OPERATION_BYTES_MAX
 
 BATCH_BYTES_MAX = OPERATION_BYTES_MAX // 4
-"""Bytes of bodies in one request: a quarter, because JSON may spell a byte with several."""
+"""Maximum bytes of bodies in one request. It is a quarter of the limit, because JSON escapes enlarge them."""
 
 WAIT_MS_MAX = 20_000
-"""Longest a node holds back an empty answer; a longer --wait asks again."""
+"""The longest long poll that a node allows. A longer --wait polls again."""
 
 Queue = Annotated[str, Parameter(help="The queue.")]
 Receipts = Annotated[
-    tuple[str, ...], Parameter(allow_leading_hyphen=True, help="Receipts of messages; - reads one from each line.")
+    tuple[str, ...],
+    Parameter(allow_leading_hyphen=True, help="The messages' receipts; - reads them from standard input."),
 ]
 
 
@@ -52,23 +53,21 @@ def send(
         Parameter(allow_leading_hyphen=True, help="Send each non-blank line as a message; - is standard input."),
     ] = None,
     encoding: Annotated[
-        str, Parameter(help="Of --file, if not Unicode: cp1252, for example. binary sends every line unchanged.")
+        str, Parameter(help="Encoding of --file, such as cp1252. binary sends every line unchanged.")
     ] = "",
-    attribute: Annotated[
-        tuple[str, ...], Parameter(alias="-a", help="NAME=VALUE, sent beside each body; may be repeated.")
-    ] = (),
-    delay: Annotated[Duration | None, Parameter(help="Deliver it so long from now: 30s, 5m, 12h, 7d.")] = None,
-    at: Annotated[str | None, Parameter(help="Deliver it then: 2030-01-31T08:00:00Z.")] = None,
-    ttl: Annotated[Duration | None, Parameter(help="How long it is kept when nobody takes it.")] = None,
+    attribute: Annotated[tuple[str, ...], Parameter(alias="-a", help="An attribute as NAME=VALUE; repeatable.")] = (),
+    delay: Annotated[Duration | None, Parameter(help="Deliver after this delay: 30s, 5m, 12h, 7d.")] = None,
+    at: Annotated[str | None, Parameter(help="Deliver at this time: 2030-01-31T08:00:00Z.")] = None,
+    ttl: Annotated[Duration | None, Parameter(help="Lifetime, in place of the queue's retention.")] = None,
     priority: Annotated[int | None, Parameter(help="0 to 9; higher goes first.")] = None,
-    group: Annotated[str | None, Parameter(help="Its group: order in fifo queues, turns in fair ones.")] = None,
-    key: Annotated[str | None, Parameter(help="A key of your own to find it by.")] = None,
-    unique: Annotated[bool, Parameter(help="Only if none with its key waits or is worked on.")] = False,
-    dedup_id: Annotated[str | None, Parameter(help="What was sent with this id before is not sent again.")] = None,
+    group: Annotated[str | None, Parameter(help="The message group, for FIFO and fair queues.")] = None,
+    key: Annotated[str | None, Parameter(help="Your own identifier, for finding the message.")] = None,
+    unique: Annotated[bool, Parameter(help="Skip it if a message with the same key is pending.")] = False,
+    dedup_id: Annotated[str | None, Parameter(help="Skip it if this id was sent within the dedup window.")] = None,
     url: Url = DEFAULT_URL,
     json: Json = False,
 ) -> int:
-    """Send a message, or a file of them. The options are those of each message.
+    """Send a message, or a file of them. The options apply to every message.
 
     When it returns, the messages are on the disks of a majority of the nodes.
 
@@ -121,21 +120,21 @@ def receive(
     /,
     *,
     max_: Annotated[
-        int, Parameter(name=["--max", "-n"], validator=validators.Number(gte=1), help="Messages at most.")
+        int, Parameter(name=["--max", "-n"], validator=validators.Number(gte=1), help="Maximum number of messages.")
     ] = 1,
     wait: Annotated[Duration, Parameter(alias="-w", help="How long to wait for a message: 20s, 5m.")] = 0,
     lease: Annotated[
         Duration | None,
-        Parameter(help="How long they are yours before they are delivered again; default: the queue's."),
+        Parameter(help="Lease duration. Default: the queue's lease_ms."),
     ] = None,
-    consumer: Annotated[str, Parameter(help="Who receives: shown beside what is leased.")] = "",
-    filter_: Annotated[str | None, Parameter(name="--filter", help="Only what matches: a filter in JSON.")] = None,
-    filter_on: Annotated[Literal["attributes", "body"], Parameter(help="What the filter looks at.")] = "attributes",
-    ack: Annotated[bool, Parameter(help="Ack what was printed: it is gone then.")] = False,
+    consumer: Annotated[str, Parameter(help="The consumer's name, recorded with the lease.")] = "",
+    filter_: Annotated[str | None, Parameter(name="--filter", help="Receive only matches of this JSON filter.")] = None,
+    filter_on: Annotated[Literal["attributes", "body"], Parameter(help="The part to filter on.")] = "attributes",
+    ack: Annotated[bool, Parameter(help="Ack the messages after printing them.")] = False,
     url: Url = DEFAULT_URL,
     json: Json = False,
 ) -> int:
-    """Receive messages: each is leased to you, and comes back when the lease ends and it was not acked.
+    """Receive and lease messages. A message that is not acked is delivered again when its lease expires.
 
     ```
     trimaran receive orders
@@ -161,12 +160,12 @@ def receive(
         messages, left_ms = answer["messages"], left_ms - wait_ms
         if not messages and left_ms <= 0:
             if answer.get("indexing"):
-                complain("not all messages have been put to the filter yet: ask again, or --wait")
+                complain("the filter has not been applied to all messages yet: retry, or add --wait")
             if given_up := answer.get("given_up"):
-                complain(f"the filter was given up for message {given_up['message_id']}: {given_up['detail']}")
-            complain(f"nothing was there for you in {printable(queue)}")
+                complain(f"the filter timed out on message {given_up['message_id']}: {given_up['detail']}")
+            complain(f"no message is available in {printable(queue)}")
             return Exit.NOTHING_RECEIVED
-    # One answer is bounded in bytes as well: the rest of what was asked for is fetched as long as there is any.
+    # A response is also limited in bytes, so keep receiving until there are enough messages or none is left.
     while len(messages) < max_:
         more = {**asked, "max": min(max_ - len(messages), BATCH_MESSAGES_MAX), "wait_ms": 0}
         answer = client.request("POST", path_of("queue", queue, "receive"), more)
@@ -177,20 +176,19 @@ def receive(
         say_json(message) if json else _show(message, with_receipt=not ack)
     if not ack:
         return Exit.DONE
-    sys.stdout.flush()  # acked means gone: not before it is really printed
+    sys.stdout.flush()  # an ack deletes the message, so make sure that it was printed first
     return _settle(client, queue, "ack", [message["receipt"] for message in messages], json=False, quiet=True)
 
 
 def ack(queue: Queue, receipts: Receipts, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
-    """Ack messages: they are done, and never delivered again.
+    """Ack messages, which removes them from the queue.
 
     ```
     trimaran ack orders AQAAAAAAAAABb3N2
     trimaran receive orders --json | jq -r .receipt | trimaran ack orders -
     ```
 
-    With --json, one line for each receipt. Exit code 1: some receipt was stale (the message went to somebody else) or
-    invalid.
+    With --json, one line for each receipt. Exit code 1: a receipt was stale or invalid.
     """
     return _settle(Client(url), queue, "ack", _read_receipts(receipts, "acked"), json=json)
 
@@ -201,22 +199,22 @@ def nack(
     /,
     *,
     delay: Annotated[
-        Duration | None, Parameter(help="Deliver them so long from now; default: the queue's backoff.")
+        Duration | None, Parameter(help="Redeliver after this delay. Default: the queue's backoff.")
     ] = None,
-    reason: Annotated[str, Parameter(help="Why; it is kept with a message that is given up for it.")] = "",
-    give_up: Annotated[bool, Parameter(help="Make them dead letters now.")] = False,
+    reason: Annotated[str, Parameter(help="The reason. It is recorded if the message is dead-lettered.")] = "",
+    dead_letter: Annotated[bool, Parameter(help="Dead-letter them now, even if attempts remain.")] = False,
     url: Url = DEFAULT_URL,
     json: Json = False,
 ) -> int:
-    """Nack messages: they were not handled, and are delivered again.
+    """Nack messages, so that they are delivered again.
 
     ```
     trimaran nack orders AQAAAAAAAAABb3N2 --delay 1m --reason "the yard is closed"
     ```
 
-    With --json, one line for each receipt. Exit code 1: some receipt was stale (its lease is over) or invalid.
+    With --json, one line for each receipt. Exit code 1: a receipt was stale or invalid.
     """
-    more = {"reason": reason, "give_up": give_up} | ({} if delay is None else {"delay_ms": delay})
+    more = {"reason": reason, "give_up": dead_letter} | ({} if delay is None else {"delay_ms": delay})
     return _settle(Client(url), queue, "nack", _read_receipts(receipts, "nacked"), more, json=json)
 
 
@@ -225,17 +223,17 @@ def extend(
     receipts: Receipts,
     /,
     *,
-    lease: Annotated[Duration, Parameter(help="Hold them so long from now: 30s, 5m.")],
+    lease: Annotated[Duration, Parameter(help="The new lease duration, from now: 30s, 5m.")],
     url: Url = DEFAULT_URL,
     json: Json = False,
 ) -> int:
-    """Extend leases: messages are held longer than they were received for.
+    """Extend the leases of messages.
 
     ```
     trimaran extend orders AQAAAAAAAAABb3N2 --lease 10m
     ```
 
-    With --json, one line for each receipt. Exit code 1: some receipt was stale (its lease is over) or invalid.
+    With --json, one line for each receipt. Exit code 1: a receipt was stale or invalid.
     """
     more = {"lease_ms": lease}
     return _settle(Client(url), queue, "extend", _read_receipts(receipts, "extended"), more, json=json)
@@ -246,7 +244,7 @@ def _read_receipts(receipts: tuple[str, ...], done: str) -> Iterable[str]:
         return receipts
     found = [line.strip() for line in nonblank_lines(read_text(STANDARD_INPUT))]
     if not found:
-        complain(f"no receipts came in: nothing was {done}")
+        complain(f"no receipts on standard input: nothing was {done}")
     return found
 
 

@@ -1,4 +1,4 @@
-"""Commands for producers and consumers."""
+"""`trimaran producers` and `trimaran consumers`: list and register them."""
 
 from __future__ import annotations
 
@@ -9,16 +9,16 @@ from cyclopts import App, Parameter
 from trimaran.cli.terminal.client import Client, path_of
 from trimaran.cli.terminal.output import DEFAULT_URL, Exit, Json, Url, printable, say, say_json, say_table
 
-Id = Annotated[str, Parameter(help="What messages or receives say as their producer or consumer.")]
-Name = Annotated[str, Parameter(help="What to call it; default: its id.")]
-Type = Annotated[str, Parameter(help="Of what type it is, in your own words.")]
+Id = Annotated[str, Parameter(help="The name that sends give as producer, or receives as consumer.")]
+Name = Annotated[str, Parameter(help="A display name. Default: the id.")]
+Type = Annotated[str, Parameter(help="A type, as free text.")]
 
 
 def _commands(kind: str) -> App:
-    """Build the commands for one kind: list, register, forget."""
+    """Build the subcommands for producers or for consumers."""
     app = App(
         name=f"{kind}s",
-        help=f"""List, register and forget {kind}s. By itself, it lists them.
+        help=f"""List, register and unregister {kind}s. Without a subcommand, it lists them.
 
     ```
     trimaran {kind}s register shop-1 --name "The shop" --type web
@@ -32,7 +32,7 @@ def _commands(kind: str) -> App:
         if json:
             say_json({f"{kind}s": found})
         elif not found:
-            say(f"No {kind} is registered; none has to be. Register one: trimaran {kind}s register ID")
+            say(f"No {kind} is registered, and registration is optional. Register one: trimaran {kind}s register ID")
         else:
             columns = ["id", "name", "type", "registered", "seen", *(["waiting"] if kind == "consumer" else [])]
             say_table(columns, ([each.get(column) for column in columns] for each in found), numbers=("waiting",))
@@ -43,18 +43,19 @@ def _commands(kind: str) -> App:
         say_json(answer) if json else say(f"{kind} {printable(party)} is registered")
         return Exit.DONE
 
-    def forget(party: Id, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
+    def unregister(party: Id, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
         Client(url).request("DELETE", path_of(kind, party))
-        say_json({"id": party, "deleted": True}) if json else say(f"{kind} {printable(party)} is forgotten")
+        say_json({"id": party, "deleted": True}) if json else say(f"{kind} {printable(party)} is unregistered")
         return Exit.DONE
 
-    list_.__doc__ = f"List registered {kind}s, with when each was last seen."
+    list_.__doc__ = f"List registered {kind}s, and when each was last seen."
     register.__doc__ = f"Register a {kind}, or change its name and type."
-    forget.__doc__ = f"Forget a {kind}. Its messages and leases stay."
+    unregister.__doc__ = f"Unregister a {kind}. Its messages and leases stay."
     app.default(list_)
     app.command(list_, name="list")
     app.command(register)
-    app.command(forget)
+    app.command(unregister)
+    app.command(unregister, name="forget", show=False)  # its former name
     return app
 
 

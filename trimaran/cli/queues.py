@@ -1,4 +1,4 @@
-"""Commands for queues."""
+"""`trimaran queues`: manages queues."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ Queue = Annotated[str, Parameter(help="The queue.")]
 
 queues = App(
     name="queues",
-    help="""List, create, change, look at, purge and delete queues. By itself, it lists them.
+    help="""List, create, change, show, purge and delete queues. Without a subcommand, it lists them.
 
     ```
     trimaran queues
@@ -67,10 +67,10 @@ def create(
     queue: Queue,
     /,
     *,
-    lease: Annotated[Duration | None, Parameter(help="How long a received message is held: 30s, 5m, 12h.")] = None,
-    retention: Annotated[Duration | None, Parameter(help="How long a message is kept when nobody takes it.")] = None,
+    lease: Annotated[Duration | None, Parameter(help="Default lease duration: 30s, 5m, 12h.")] = None,
+    retention: Annotated[Duration | None, Parameter(help="How long a message is kept if it is not acked.")] = None,
     delete_unused_after: Annotated[
-        Duration | None, Parameter(help="Delete the queue, with its messages, when it has been unused for so long.")
+        Duration | None, Parameter(help="Delete the queue, with its messages, after it has been unused for this long.")
     ] = None,
     set_: Annotated[
         tuple[str, ...], Parameter(name="--set", help="SETTING=VALUE, for any setting: 30s, 10MiB, true, or JSON.")
@@ -130,7 +130,7 @@ def set_settings(
     url: Url = DEFAULT_URL,
     json: Json = False,
 ) -> int:
-    """Change settings of a queue. The others stay as they are.
+    """Change some settings of a queue, and keep the others.
 
     ```
     trimaran queues set orders attempts_max=5
@@ -141,7 +141,7 @@ def set_settings(
     if json:
         say_json(answer)
     else:
-        say(f"queue {printable(queue)} {'is changed' if answer['changed'] else 'had these settings already'}")
+        say(f"queue {printable(queue)} {'is changed' if answer['changed'] else 'already had these settings'}")
     _warn(answer)
     return Exit.DONE
 
@@ -167,11 +167,11 @@ def purge(
     queue: Queue,
     /,
     *,
-    yes: Annotated[bool, Parameter(alias="-y", help="Really do it.")] = False,
+    yes: Annotated[bool, Parameter(alias="-y", help="Confirm the deletion.")] = False,
     url: Url = DEFAULT_URL,
     json: Json = False,
 ) -> int:
-    """Forget every message of a queue, leased ones too. The queue stays.
+    """Delete all messages in a queue, including leased ones.
 
     ```
     trimaran queues purge orders --yes
@@ -188,7 +188,7 @@ def delete(
     queue: Queue,
     /,
     *,
-    yes: Annotated[bool, Parameter(alias="-y", help="Really do it.")] = False,
+    yes: Annotated[bool, Parameter(alias="-y", help="Confirm the deletion.")] = False,
     url: Url = DEFAULT_URL,
     json: Json = False,
 ) -> int:
@@ -216,7 +216,7 @@ def _setting(text: str) -> tuple[str, Any]:
 
 def _confirm(yes: bool, what: str) -> None:
     if not yes:
-        raise UsageError(f"{what}: add --yes if you mean it")
+        raise UsageError(f"{what}: add --yes to confirm")
 
 
 def _warn(answer: dict[str, Any]) -> None:

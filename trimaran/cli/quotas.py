@@ -1,4 +1,4 @@
-"""Commands for quotas."""
+"""`trimaran quotas`: manages quotas."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from trimaran.api.input.values import parse_size
 from trimaran.cli.terminal.client import Client, path_of
 from trimaran.cli.terminal.output import DEFAULT_URL, Exit, Json, Url, UsageError, say, say_json, say_table
 
-Pattern = Annotated[str, Parameter(help="Names, with * for any characters, or an access key's id.")]
+Pattern = Annotated[str, Parameter(help="A name pattern with * wildcards, or an access key's id.")]
 _COLUMNS = ("queues", "topics", "schedules", "parties", "stored_bytes", "requests_per_s")
 
 quotas = App(
     name="quotas",
-    help="""Limit how much of the cluster some may have. By itself, it lists the limits and what is used.
+    help="""Limit a tenant's resources. Without a subcommand, it lists the quotas and their usage.
 
     ```
     trimaran quotas set 'shop-*' --queues 100 --stored-bytes 10GiB --requests-per-s 2000
@@ -29,7 +29,7 @@ quotas = App(
 @quotas.default
 @quotas.command(name="list")
 def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
-    """List all quotas: what is used, of how much.
+    """List all quotas and their usage.
 
     ```
     trimaran quotas list
@@ -42,7 +42,7 @@ def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
         say("There are no quotas. Set one: trimaran quotas set 'shop-*' --queues 100")
     else:
         rows = [[each["pattern"], *(_cell(each, column) for column in _COLUMNS)] for each in answer["quotas"]]
-        say_table(["pattern", *_COLUMNS], rows)
+        say_table(["pattern", *("registrations" if each == "parties" else each for each in _COLUMNS)], rows)
     return Exit.DONE
 
 
@@ -58,16 +58,16 @@ def set_(
     pattern: Pattern,
     /,
     *,
-    queues: Annotated[int, Parameter(help="Queues of these names.")] = 0,
-    topics: Annotated[int, Parameter(help="Topics.")] = 0,
-    schedules: Annotated[int, Parameter(help="Schedules.")] = 0,
-    parties: Annotated[int, Parameter(help="Registered producers and consumers.")] = 0,
-    stored_bytes: Annotated[str, Parameter(help="Bytes of all messages in the queues, such as 10GiB.")] = "0",
-    requests_per_s: Annotated[int, Parameter(help="Requests a second, in all nodes together.")] = 0,
+    queues: Annotated[int, Parameter(help="Maximum number of queues.")] = 0,
+    topics: Annotated[int, Parameter(help="Maximum number of topics.")] = 0,
+    schedules: Annotated[int, Parameter(help="Maximum number of schedules.")] = 0,
+    registrations: Annotated[int, Parameter(help="Maximum number of registered producers and consumers.")] = 0,
+    stored_bytes: Annotated[str, Parameter(help="Maximum size of all messages, such as 10GiB.")] = "0",
+    requests_per_s: Annotated[int, Parameter(help="Maximum requests per second, over all nodes.")] = 0,
     url: Url = DEFAULT_URL,
     json: Json = False,
 ) -> int:
-    """Set a quota, or replace it. What is left out has no limit.
+    """Create or replace a quota. Limits that you omit do not apply.
 
     ```
     trimaran quotas set 'shop-*' --queues 100 --stored-bytes 10GiB
@@ -78,7 +78,7 @@ def set_(
         size = parse_size(stored_bytes)
     except ValueError as error:
         raise UsageError(f"--stored-bytes: {error}") from None
-    limits = (queues, topics, schedules, parties, size, requests_per_s)
+    limits = (queues, topics, schedules, registrations, size, requests_per_s)
     answer = Client(url).request("PUT", path_of("quota", pattern), dict(zip(_COLUMNS, limits, strict=True)))
     say_json(answer) if json else say(f"{pattern} has a quota")
     return Exit.DONE
@@ -86,7 +86,7 @@ def set_(
 
 @quotas.command
 def delete(pattern: Pattern, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
-    """Delete a quota: it limits nobody any more.
+    """Delete a quota.
 
     ```
     trimaran quotas delete 'shop-*'

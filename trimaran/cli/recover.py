@@ -1,4 +1,4 @@
-"""`trimaran recover`: go on when a majority of the nodes is lost for good."""
+"""`trimaran recover`: rebuilds a cluster from one node after a majority is permanently lost."""
 
 from __future__ import annotations
 
@@ -19,28 +19,26 @@ if TYPE_CHECKING:
 def recover(
     *,
     data: Annotated[UserPath, Parameter(help="The stopped node's data directory.")],
-    force: Annotated[bool, Parameter(help="Make this node a cluster of its own.")] = False,
-    confirm: Annotated[
-        str | None, Parameter(help="The cluster's name, instead of being asked to type it: that you mean it.")
-    ] = None,
+    force: Annotated[bool, Parameter(help="Turn this node into a new single-node cluster.")] = False,
+    confirm: Annotated[str | None, Parameter(help="The cluster's name, to confirm without a prompt.")] = None,
     address: Annotated[
-        str | None, Parameter(help="HOST:PORT of the node's raft port; by default what the cluster has recorded.")
+        str | None, Parameter(help="HOST:PORT of the node's Raft port. Default: the recorded address.")
     ] = None,
     json: Json = False,
 ) -> int:
-    """Make a new cluster from one stopped node, when a majority is lost for good.
+    """Turn one stopped node into a new cluster, after a majority of the nodes is permanently lost.
 
-    As long as a majority can come back, let it: start those nodes, and nothing is lost. If not, look at every node that
-    is left, and recover the one with the newest log, the greatest last_term and then the greatest last_index:
+    If a majority can be restarted, do that instead: nothing is lost. Otherwise inspect every remaining node, and
+    recover the one with the newest log: the highest last_term, and then the highest last_index.
 
     ```
     trimaran recover --data /var/lib/trimaran
     trimaran recover --data /var/lib/trimaran --force
     ```
 
-    Without --force it only shows what the directory holds. With it, and after the cluster's name was typed, the node is
-    a cluster of its own with a new name. What the others had acknowledged without this node is lost. A lost node that
-    comes back is refused, not merged: empty its directory, give it another name, and add it.
+    Without --force, the command only describes the directory. With it, and after you type the cluster's name, the node
+    becomes a single-node cluster with a new name. Writes that the others acknowledged without this node are lost. A
+    lost node that comes back is rejected: empty its directory, give it a new name, and add it.
     """
     from trimaran.cluster.replica.identity import IdentityError
     from trimaran.cluster.replica.recovery import NotRecoverableError, survivor
@@ -65,10 +63,10 @@ def recover(
     except (NotRecoverableError, StorageFailure) as error:
         raise CommandError(f"{data}: {error}") from error
     except OSError as error:
-        raise CommandError(f"{data}: {error.strerror}: mend that, and run this again") from error
+        raise CommandError(f"{data}: {error.strerror}: fix that, and run this again") from error
     complain(
-        f"{name} is cluster {alone.cluster} now, alone. Start it, and add nodes with trimaran cluster add: "
-        f"empty ones, under other names than {', '.join(alone.removed) or 'its own'}"
+        f"{name} is now the only node of cluster {alone.cluster}. Start it, and add empty nodes with "
+        f"trimaran cluster add, under names other than {', '.join(alone.removed) or 'its own'}"
     )
     return Exit.DONE
 
@@ -103,10 +101,10 @@ def _show(node: Survivor, found: list[StoreSummary], *, json: bool) -> None:
         say_json({"shards": facts})
         return
     for shard in facts:
-        say_table(("what", "value"), [(what, _said(value)) for what, value in shard.items()])
+        say_table(("field", "value"), [(field, _formatted(value)) for field, value in shard.items()])
 
 
-def _said(value: Any) -> Any:
+def _formatted(value: Any) -> Any:
     return ", ".join(value) if isinstance(value, list) else value
 
 
@@ -118,37 +116,36 @@ def _warn(node: Survivor, found: list[StoreSummary]) -> None:
         of = f"shard {shard.number}: " if len(found) > 1 else ""
         at = f" at {timestamp(each.clock_ms)}, cluster time" if each.clock_ms else ""
         doubts.append(
-            f"{of}this node's log ends with entry {each.last_index} of term {each.last_term}{at}. What the others "
-            "acknowledged after it is LOST: messages sent, and acks, so that messages that were done may be delivered "
-            "again."
+            f"{of}this node's log ends with entry {each.last_index} of term {each.last_term}{at}. Later writes "
+            "are LOST. That includes acks, so messages that were already processed may be delivered again."
         )
         if each.last_index > each.applied_index:
             doubts.append(
                 f"{of}{each.last_index - each.applied_index} entries here are not known to be acknowledged. They are "
-                "kept: what clients were told is unknown may turn out to have happened."
+                "kept: requests whose outcome was unknown may take effect."
             )
         if not each.is_complete:
             doubts.append(
-                f"{of}this copy is NOT COMPLETE: the node had lost data, and may not have got everything back. "
+                f"{of}this replica is NOT COMPLETE: the node had lost data, and may not have caught up again. "
                 "Recover another node if there is one."
             )
         if shard.damage is not None:
             doubts.append(f"{of}this store is DAMAGED: {shard.damage}. Recover another node if there is one.")
         if each.is_removed:
-            doubts.append(f"{of}the cluster had REMOVED this node: what it holds is old. Recover another if there is.")
+            doubts.append(f"{of}the cluster had REMOVED this node: its data is outdated. Recover another if possible.")
     if others:
         doubts.append(
-            f"{', '.join(others)} can never come back with what they have, nor under their names. See to it that they "
-            "stay down: a majority of them, started again, would serve clients as the old cluster."
+            f"{', '.join(others)} can never rejoin with their data or their names. Make sure that they "
+            "stay down: if a majority of them restarts, it will serve clients as the old cluster."
         )
-    complain("\n".join(["", "You are about to make another cluster out of this node:", *(f"  - {d}" for d in doubts)]))
+    complain("\n".join(["", "You are about to turn this node into a new cluster:", *(f"  - {d}" for d in doubts)]))
 
 
 def _confirm(cluster: str, given: str | None) -> None:
     if given is None:
         if not sys.stdin.isatty():
-            raise UsageError(f"nobody is there to type the cluster's name: add --confirm {cluster} if you mean it")
-        complain(f"\nType the cluster's name, {cluster}, to do it:")
+            raise UsageError(f"there is no terminal to confirm on: add --confirm {cluster}")
+        complain(f"\nType the cluster's name, {cluster}, to confirm:")
         given = sys.stdin.readline().strip()
     if given != cluster:
         raise UsageError(f"{given!r} is not the cluster's name, {cluster}: nothing was done")

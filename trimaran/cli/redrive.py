@@ -1,4 +1,4 @@
-"""Commands for dead letters: count them by reason, and move them back."""
+"""`trimaran redrive`: counts dead letters by reason, and moves them back."""
 
 from __future__ import annotations
 
@@ -24,18 +24,18 @@ from trimaran.cli.terminal.output import (
 )
 
 POLL_S = 0.5
-"""Time between two looks at a task that is waited for."""
+"""Interval between status requests while waiting for a task."""
 
 Queue = Annotated[str, Parameter(help="The queue that holds the dead letters.")]
 Task = Annotated[int, Parameter(validator=validators.Number(gte=1), help="The task's number.")]
-Wait = Annotated[bool, Parameter(help="Wait until it has ended, and say how far it is.")]
+Wait = Annotated[bool, Parameter(help="Wait until the task ends, and show its progress.")]
 PerSecond = Annotated[
-    int | None, Parameter(validator=validators.Number(gte=1, lte=1_000_000), help="Messages a second at most.")
+    int | None, Parameter(validator=validators.Number(gte=1, lte=1_000_000), help="Maximum messages per second.")
 ]
 
 redrive = App(
     name="redrive",
-    help="""Give dead letters another chance, watch that, cancel it, or take it back.
+    help="""Move dead letters back to their queues; watch, cancel or undo such a task.
 
     ```
     trimaran redrive reasons orders-dead
@@ -49,7 +49,7 @@ redrive = App(
 
 @redrive.command
 def reasons(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
-    """Show why the dead letters of a queue were given up, the most frequent reason first.
+    """Count a queue's dead letters by reason, most frequent first.
 
     ```
     trimaran redrive reasons orders-dead
@@ -65,7 +65,7 @@ def reasons(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) -> i
         after = answer["after"]
         if answer["complete"]:
             break
-        complain(f"looked through messages up to {after:,}")
+        complain(f"scanned up to message {after:,}")
     by_count = sorted(groups.values(), key=lambda group: -group["count"])
     if json:
         say_json({"groups": by_count})
@@ -74,7 +74,8 @@ def reasons(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) -> i
         _suggest_other_places(client, queue)
     else:
         columns = ("count", "queue", "reason", "last_given_up")
-        say_table(columns, ([group[column] for column in columns] for group in by_count), numbers=("count",))
+        headings = (*columns[:-1], "latest")
+        say_table(headings, ([group[column] for column in columns] for group in by_count), numbers=("count",))
     return Exit.DONE
 
 
@@ -83,35 +84,35 @@ def start(
     queue: Queue,
     /,
     *,
-    to: Annotated[str | None, Parameter(help="Where to; default: each to the queue that gave it up.")] = None,
+    to: Annotated[str | None, Parameter(help="The destination. Default: each message's source queue.")] = None,
     reason: Annotated[str | None, Parameter(help="Only dead letters with exactly this reason.")] = None,
     reason_prefix: Annotated[str | None, Parameter(help="Only dead letters whose reason starts with this.")] = None,
-    of: Annotated[str | None, Parameter(help="Only what this queue gave up.")] = None,
+    source: Annotated[str | None, Parameter(help="Only dead letters from this source queue.")] = None,
     filter_: Annotated[
         str | None,
         Parameter(name="--filter", help='A filter in JSON: {"dead": {…}, "attributes": {…}, "body": {…}}.'),
     ] = None,
     per_second: PerSecond = None,
-    dry_run: Annotated[bool, Parameter(help="Say what would be moved, and move nothing.")] = False,
+    dry_run: Annotated[bool, Parameter(help="Show what would be moved, and move nothing.")] = False,
     wait: Wait = False,
     url: Url = DEFAULT_URL,
     json: Json = False,
 ) -> int:
-    """Move dead letters back to the queues that gave them up, or elsewhere.
+    """Move dead letters back to their source queues, or to another queue.
 
     ```
     trimaran redrive start orders-dead
-    trimaran redrive start orders-dead --of orders --per-second 50
+    trimaran redrive start orders-dead --source orders --per-second 50
     trimaran redrive start orders-dead --reason-prefix GatewayTimeout
     trimaran redrive start orders-dead --filter '{"body": {"total": [{"numeric": [">", 100]}]}}' --dry-run
     ```
 
-    With --wait, exit code 1: the task was stopped before its end.
+    With --wait, exit code 1: the task stopped before it finished.
     """
     if reason is not None and reason_prefix is not None:
         raise UsageError("give either --reason or --reason-prefix, not both")
     pattern = {"prefix": reason_prefix} if reason_prefix else reason
-    asked: dict[str, Any] = {"filter": _filter(filter_, pattern, of)} if filter_ or pattern or of else {}
+    asked: dict[str, Any] = {"filter": _filter(filter_, pattern, source)} if filter_ or pattern or source else {}
     asked |= {"to": to} if to is not None else {}
     asked |= _rate(per_second)
     client = Client(url)
@@ -124,7 +125,7 @@ def start(
 
 @redrive.command(name="list")
 def list_(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
-    """List the latest tasks of a queue, the newest first.
+    """List a queue's latest redrive tasks, newest first.
 
     ```
     trimaran redrive list orders-dead
@@ -138,13 +139,14 @@ def list_(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int
     else:
         columns = ("task", "state", "moved", "looked", "messages", "started")
         rows = ([task[column] for column in columns] for task in answer["tasks"])
-        say_table(columns, rows, numbers=("task", "moved", "looked", "messages"))
+        headings = ("task", "state", "moved", "scanned", "messages", "started")
+        say_table(headings, rows, numbers=("task", "moved", "scanned", "messages"))
     return Exit.DONE
 
 
 @redrive.command
 def show(queue: Queue, task: Task, /, *, wait: Wait = False, url: Url = DEFAULT_URL, json: Json = False) -> int:
-    """Show how far a task is, or how it ended.
+    """Show a task's progress or result.
 
     ```
     trimaran redrive show orders-dead 1 --wait
@@ -156,7 +158,7 @@ def show(queue: Queue, task: Task, /, *, wait: Wait = False, url: Url = DEFAULT_
 
 @redrive.command
 def cancel(queue: Queue, task: Task, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
-    """Stop a task where it is.
+    """Cancel a task. Messages that it has moved stay moved.
 
     ```
     trimaran redrive cancel orders-dead 1
@@ -177,7 +179,7 @@ def undo(
     url: Url = DEFAULT_URL,
     json: Json = False,
 ) -> int:
-    """Move back what a task has moved and nobody has received since.
+    """Move a task's messages back, except those that have been received since.
 
     ```
     trimaran redrive undo orders-dead 1 --wait
@@ -193,7 +195,7 @@ def _rate(per_second: int | None) -> dict[str, Any]:
 
 
 def _suggest_other_places(client: Client, queue: str) -> None:
-    """Explain where the dead letters of a queue without any may be, and what else it holds."""
+    """For a queue without dead letters, print where they may be, or which other messages it holds."""
     info = client.request("GET", path_of("queue", queue))
     if target := info["settings"].get("dead_letter_queue"):
         say(f"They move to its dead-letter queue: trimaran redrive reasons {target}")
@@ -211,13 +213,13 @@ def _warn_of_partial_reason(client: Client, queue: str, reason: str) -> None:
         complain(f'--reason matches whole reasons only. To match "{printable(longer)}", use --reason-prefix')
 
 
-def _filter(text: str | None, reason: str | dict[str, str] | None, of: str | None) -> dict[str, Any]:
+def _filter(text: str | None, reason: str | dict[str, str] | None, source: str | None) -> dict[str, Any]:
     wanted = json_option("--filter", text) if text else {}
     if not isinstance(wanted, dict):
-        raise UsageError("--filter is no JSON object")
-    simple = {name: [value] for name, value in (("reason", reason), ("queue", of)) if value is not None}
+        raise UsageError("--filter is not a JSON object")
+    simple = {name: [value] for name, value in (("reason", reason), ("queue", source)) if value is not None}
     if simple and "dead" in wanted:
-        raise UsageError("give either --reason and --of, or what is dead in --filter")
+        raise UsageError("--reason and --source cannot be combined with the key dead in --filter")
     return wanted | ({"dead": simple} if simple else {})
 
 
@@ -231,7 +233,7 @@ def _preview(client: Client, queue: str, asked: dict[str, Any], *, json: bool) -
         held, after = held + answer["held"], answer["after"]
         if answer["complete"]:
             break
-        complain(f"looked through messages up to {after:,}")
+        complain(f"scanned up to message {after:,}")
     if json:
         say_json({"destinations": destinations, "held": held})
         return Exit.DONE
@@ -249,14 +251,14 @@ def _tell(client: Client, task: dict[str, Any], *, wait: bool, json: bool) -> in
     while wait and task["state"] == "running":
         if task["looked"] != said:
             said = task["looked"]
-            complain(f"moved {task['moved']:,}; looked at {said:,} of {task['messages']:,}")
+            complain(f"moved {task['moved']:,}; scanned {said:,} of {task['messages']:,}")
         time.sleep(POLL_S)
         task = client.request("GET", path)
     if json:
         say_json(task)
     else:
         what = f"undo of task {task['undoes']}" if "undoes" in task else "redrive"
-        say(f"task {task['task']}, {what}: {task['state']}, {task['moved']:,} moved, {task['looked']:,} looked at")
+        say(f"task {task['task']}, {what}: {task['state']}, {task['moved']:,} moved, {task['looked']:,} scanned")
         if "cause" in task:
             cause = task["cause"]
             which = f": {printable(cause['queue'])}" if "queue" in cause else ""
@@ -265,7 +267,7 @@ def _tell(client: Client, task: dict[str, Any], *, wait: bool, json: bool) -> in
 
 
 def _joined(one: dict[str, Any], other: dict[str, Any]) -> dict[str, Any]:
-    """Add up a group's counts from two pages; `other` is of the later one."""
+    """Merge a group's counts from two pages. `other` is from the later page."""
     first, last = min(one["first_given_up"], other["first_given_up"]), max(one["last_given_up"], other["last_given_up"])
     count = one["count"] + other["count"]
     return one | {"count": count, "last_id": other["last_id"], "first_given_up": first, "last_given_up": last}

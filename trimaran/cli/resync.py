@@ -14,7 +14,7 @@ from trimaran.cli.terminal.prompt import Yes, confirm
 
 POLL_S = 0.2
 PROGRESS_S = 2.0
-"""Time between two lines of progress."""
+"""Interval between progress lines."""
 
 
 def resync(

@@ -1,4 +1,4 @@
-"""Commands for schedules: messages that are sent at times."""
+"""`trimaran schedules`: manages schedules."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ Name = Annotated[str, Parameter(help="The schedule.")]
 
 schedules = App(
     name="schedules",
-    help="""Send messages at times: list, put, look at, pause, resume and delete schedules. By itself, it lists them.
+    help="""List, create, show, pause, resume and delete schedules. Without a subcommand, it lists them.
 
     ```
     trimaran schedules put digest mails "what is new" --cron "0 9 * * MON-FRI" --time-zone Europe/Berlin
@@ -39,7 +39,7 @@ schedules = App(
 @schedules.default
 @schedules.command(name="list")
 def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
-    """List all schedules, with when each sends next.
+    """List all schedules, with their next occurrences.
 
     ```
     trimaran schedules list
@@ -49,9 +49,9 @@ def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
     if json:
         say_json({"schedules": found})
     elif not found:
-        say("There are no schedules yet. Make one: trimaran schedules put NAME QUEUE BODY --cron '0 9 * * *'")
+        say("There are no schedules yet. Create one: trimaran schedules put NAME QUEUE BODY --cron '0 9 * * *'")
     else:
-        columns = ("schedule", "when", "to", "next", "sent", "trouble")
+        columns = ("schedule", "when", "to", "next", "sent", "last error")
         say_table(columns, (_row(schedule) for schedule in found), numbers=("sent",))
     return Exit.DONE
 
@@ -59,25 +59,27 @@ def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
 @schedules.command
 def put(
     name: Name,
-    queue: Annotated[str, Parameter(help="The queue to send to; with --topic, leave it out.")],
+    queue: Annotated[str, Parameter(help="The queue to send to; omit it with --topic.")],
     body: Annotated[str | None, Parameter(help="The message.")] = None,
     /,
     *,
     topic: Annotated[str | None, Parameter(help="Publish to this topic instead.")] = None,
-    routing_key: Annotated[str | None, Parameter(help="With --topic: what patterns look at.")] = None,
-    cron: Annotated[str | None, Parameter(help="When: minute, hour, day of month, month, day of week.")] = None,
-    time_zone: Annotated[str | None, Parameter(help="Whose clocks cron means, such as Europe/Berlin.")] = None,
-    every: Annotated[Duration | None, Parameter(help="Or: how often: 30s, 5m, 12h.")] = None,
+    routing_key: Annotated[str | None, Parameter(help="With --topic: the routing key.")] = None,
+    cron: Annotated[
+        str | None, Parameter(help="A cron expression: minute, hour, day of month, month, day of week.")
+    ] = None,
+    time_zone: Annotated[str | None, Parameter(help="The time zone for --cron, such as Europe/Berlin.")] = None,
+    every: Annotated[Duration | None, Parameter(help="An interval, instead of --cron: 30s, 5m, 12h.")] = None,
     overlap: Annotated[
-        Literal["allow", "skip"], Parameter(help="skip: not while the message before is still in the queue.")
+        Literal["allow", "skip"], Parameter(help="skip: send nothing while the previous message is still queued.")
     ] = "allow",
     catch_up: Annotated[
-        Literal["none", "one", "all"], Parameter(help="How many of the times that an outage or a pause held up.")
+        Literal["none", "one", "all"], Parameter(help="Which occurrences to send after an outage or a pause.")
     ] = "one",
     url: Url = DEFAULT_URL,
     json: Json = False,
 ) -> int:
-    """Create a schedule, or replace it.
+    """Create or replace a schedule.
 
     ```
     trimaran schedules put digest mails "what is new" --cron "0 9 * * MON-FRI" --time-zone Europe/Berlin
@@ -91,7 +93,7 @@ def put(
             raise UsageError("give either a queue or --topic")
         target, body = {"topic": topic}, queue
     elif body is None:
-        raise UsageError("say where to send, and what: NAME QUEUE BODY, or NAME BODY --topic TOPIC")
+        raise UsageError("a destination and a body are required: NAME QUEUE BODY, or NAME BODY --topic TOPIC")
     given = target | {"routing_key": routing_key, "cron": cron, "time_zone": time_zone, "every_ms": every}
     asked: dict[str, Any] = {field: value for field, value in given.items() if value is not None}
     asked |= {"message": {"body": body}, "overlap": overlap, "catch_up": catch_up}
@@ -100,7 +102,7 @@ def put(
 
 @schedules.command
 def show(name: Name, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
-    """Show what a schedule sends, when it does so next, and what came of it.
+    """Show a schedule's settings, next occurrences and status.
 
     ```
     trimaran schedules show digest
@@ -113,7 +115,7 @@ def show(name: Name, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
 
 @schedules.command
 def pause(name: Name, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
-    """Send nothing until it is resumed.
+    """Pause a schedule.
 
     ```
     trimaran schedules pause digest
@@ -124,7 +126,7 @@ def pause(name: Name, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
 
 @schedules.command
 def resume(name: Name, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
-    """Go on after a pause. What becomes of what it has held up is the schedule's catch_up.
+    """Resume a paused schedule. Its catch_up setting decides which missed occurrences are sent.
 
     ```
     trimaran schedules resume digest
@@ -135,7 +137,7 @@ def resume(name: Name, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
 
 @schedules.command
 def delete(name: Name, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
-    """Delete a schedule. What it has sent stays.
+    """Delete a schedule. Messages that it has sent stay.
 
     ```
     trimaran schedules delete digest
@@ -157,7 +159,7 @@ def _say_next(answer: dict[str, Any], *, json: bool) -> int:
     if json:
         say_json(answer)
     elif times:
-        say(f"schedule {name} sends next at {times[0]}, then at {', '.join(times[1:3]) or 'no time more'}")
+        say(f"schedule {name} sends next at {times[0]}, then at {', '.join(times[1:3]) or 'no later time'}")
     else:
         say(f"schedule {name} sends nothing until it is resumed")
     return Exit.DONE

@@ -1,4 +1,4 @@
-"""`trimaran scrub`: read everything stored again, and report damage."""
+"""`trimaran scrub`: verifies all stored data, and reports damage."""
 
 from __future__ import annotations
 
@@ -12,28 +12,25 @@ from trimaran.cli.terminal.output import DEFAULT_URL, CommandError, Exit, Json, 
 
 POLL_S = 0.2
 PROGRESS_S = 2.0
-"""Time between two lines of progress."""
+"""Interval between progress lines."""
 
 
 def scrub(
     *,
-    timeout_s: Annotated[
-        int, Parameter(help="Seconds to wait. What was begun goes on without being waited for.")
-    ] = 3600,
+    timeout_s: Annotated[int, Parameter(help="Seconds to wait. The scrub continues after a timeout.")] = 3600,
     url: Url = DEFAULT_URL,
     json: Json = False,
 ) -> int:
-    """Read everything stored again on every node, compare the nodes, and wait for the result.
+    """Verify all stored data on every node, compare the nodes, and wait for the result.
 
-    Nodes do this by themselves every --scrub-interval-ms. A node that finds its store damaged gets what is damaged
-    from the others.
+    Nodes also do this automatically, every --scrub-interval-ms. A node that finds damage repairs it from the others.
 
     ```
     trimaran scrub
     trimaran scrub --json | jq '.nodes[].scrub'
     ```
 
-    Exit code 1: something was found that is not repaired yet, or a node could not be reached.
+    Exit code 1: damage is not repaired yet, or a node is unreachable.
     """
     client = Client(url)
     damages = _damages(client.request("GET", "/v1/cluster"))
@@ -47,7 +44,9 @@ def scrub(
         rows = ([name, *(scrub.get(column) for column in columns)] for name, scrub in nodes.items())
         say_table(("node", *columns), rows, numbers=columns)
     found = {cause for scrub in nodes.values() for cause in _trouble(scrub)}
-    found |= {f"{node['name']} was not reached, and not read" for node in answer["nodes"] if not node["reachable"]}
+    found |= {
+        f"{node['name']} is unreachable, and was not verified" for node in answer["nodes"] if not node["reachable"]
+    }
     for cause in sorted(found):
         complain(f"trimaran: {cause}")
     return Exit.FAILED if found else Exit.DONE
@@ -61,12 +60,14 @@ def _trouble(scrub: dict[str, Any]) -> list[str]:
 
 
 def _damages(answer: dict[str, Any]) -> dict[str, int]:
-    """Count, by node, how often it has found its store damaged."""
+    """Return how often each node has found damage."""
     return {node["name"]: node["scrub"]["damages"] for node in answer["nodes"] if node["scrub"]}
 
 
 def _is_through(node: dict[str, Any], asked_ms: int, damages: dict[str, int]) -> bool:
-    """Whether a node has read everything since `asked_ms`, or found damage, and is repaired and read by that."""
+    """Whether a node has finished a scrub that began after `requested_ms`, or has found new damage, which starts a
+    repair.
+    """
     scrub = node["scrub"]
     if scrub is None:
         return False
@@ -74,7 +75,7 @@ def _is_through(node: dict[str, Any], asked_ms: int, damages: dict[str, int]) ->
 
 
 def _wait(client: Client, asked_ms: int, damages: dict[str, int], timeout_s: int) -> dict[str, Any]:
-    """Ask until every node that can be reached is through."""
+    """Poll until every reachable node has finished."""
     begun_s = told_s = time.monotonic()
     while True:
         answer: dict[str, Any] = client.request("GET", "/v1/cluster")
@@ -84,8 +85,8 @@ def _wait(client: Client, asked_ms: int, damages: dict[str, int], timeout_s: int
             return answer
         now_s = time.monotonic()
         if now_s - begun_s > timeout_s:
-            raise CommandError(f"{', '.join(waiting)} did not get through everything within {timeout_s} s")
+            raise CommandError(f"{', '.join(waiting)} did not finish within {timeout_s} s")
         if now_s - told_s > PROGRESS_S:
             told_s = now_s
-            complain(f"reading: {', '.join(waiting)}, for {now_s - begun_s:.0f} s")
+            complain(f"verifying {', '.join(waiting)}, for {now_s - begun_s:.0f} s")
         time.sleep(POLL_S)

@@ -17,9 +17,9 @@ from trimaran.node.config import FIELDS, LEGACY_SETTINGS, ConfigError, flag, loa
 
 
 def serve(**flags: Any) -> int:
-    """Run one node of a cluster, or a single node of its own.
+    """Run one node of a cluster, or a standalone node.
 
-    A flag beats its environment variable (`TRIMARAN_HEARTBEAT_MS`), which beats the file named by `--config`.
+    A flag overrides its environment variable (`TRIMARAN_HEARTBEAT_MS`), which overrides the file named by `--config`.
 
     ```
     trimaran serve --data ./data
@@ -27,7 +27,7 @@ def serve(**flags: Any) -> int:
         --peers n1=10.0.0.1:7800,n2=10.0.0.2:7800,n3=10.0.0.3:7800
     ```
     """
-    from trimaran.node.serve import serve as run  # what starts processes is not needed to print help
+    from trimaran.node.serve import serve as run  # imported late, since --help does not need it
 
     file = flags.pop("config", None)
     given = {name: value for name, value in flags.items() if value not in (None, False)}
@@ -79,10 +79,10 @@ serve.__annotations__ = {p.name: p.annotation for p in _signature().parameters.v
 
 def local(
     *,
-    nodes: Annotated[int, Parameter(help="How many nodes: 1, 3, 5 or 7.")] = 3,
+    nodes: Annotated[int, Parameter(help="Number of nodes: 1, 3, 5 or 7.")] = 3,
     data: Annotated[UserPath, Parameter(help="Directory for the nodes' data.")] = Path("trimaran-data"),
     http_port: Annotated[int, Parameter(help="HTTP port of the first node; the others follow.")] = 7700,
-    fresh: Annotated[bool, Parameter(help="Begin with nothing: forget what an earlier run has kept.")] = False,
+    fresh: Annotated[bool, Parameter(help="Delete the data of earlier runs first.")] = False,
 ) -> int:
     """Run a whole cluster on this machine, each node with its own data, until Ctrl-C.
 
@@ -94,7 +94,9 @@ def local(
     from trimaran.cli.local_cluster import run_local
 
     if nodes not in (1, 3, 5, 7):
-        raise UsageError(f"--nodes {nodes}: a cluster has 1, 3, 5 or 7 nodes, so that a majority survives a loss")
+        raise UsageError(
+            f"--nodes {nodes}: a cluster has 1, 3, 5 or 7 nodes, since an even number tolerates no more failures"
+        )
     if not 1 <= http_port <= 65_000:
         raise UsageError(f"--http-port {http_port}: choose from 1 to 65000")
     return asyncio.run(run_local(nodes, data, http_port, fresh=fresh))

@@ -1,4 +1,4 @@
-"""Commands for topics, which send a message to all queues that subscribe to it."""
+"""`trimaran topics`: manages topics and subscriptions, and publishes messages."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ Subscription = Annotated[str, Parameter(help="The subscription.")]
 
 topics = App(
     name="topics",
-    help="""Publish messages to all queues that want them: topics, their subscriptions, and where messages went.
+    help="""Manage topics and subscriptions, publish messages, and show where they went.
 
     ```
     trimaran topics create orders
@@ -36,7 +36,7 @@ topics = App(
     trimaran topics publish orders "one sloop" --attribute kind=order
     ```
 
-    By itself, it lists all topics.
+    Without a subcommand, it lists all topics.
     """,
 )
 
@@ -54,7 +54,7 @@ def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
     if json:
         say_json({"topics": found})
     elif not found:
-        say("There are no topics yet. Make one: trimaran topics create NAME")
+        say("There are no topics yet. Create one: trimaran topics create NAME")
     else:
         columns = ("topic", "fifo", "subscriptions", "published")
         rows = ([topic[column] for column in columns] for topic in found)
@@ -67,19 +67,19 @@ def create(
     topic: Topic,
     /,
     *,
-    fifo: Annotated[bool, Parameter(help="Its messages have groups, and its queues are fifo.")] = False,
+    fifo: Annotated[bool, Parameter(help="Create a FIFO topic, whose messages have groups.")] = False,
     url: Url = DEFAULT_URL,
     json: Json = False,
 ) -> int:
-    """Create a topic; one that is there stays as it is.
+    """Create a topic, unless it exists.
 
     ```
     trimaran topics create orders
     ```
     """
     answer = Client(url).request("PUT", path_of("topic", topic), {"fifo": fifo})
-    done = "created" if answer["changed"] else "there already"
-    say_json(answer) if json else say(f"topic {printable(topic)} is {done}")
+    done = "is created" if answer["changed"] else "already exists"
+    say_json(answer) if json else say(f"topic {printable(topic)} {done}")
     return Exit.DONE
 
 
@@ -97,7 +97,7 @@ def show(topic: Topic, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
     if json:
         say_json(shown | {"subscriptions": found})
     elif not found:
-        say(f"topic {printable(topic)} has no subscriptions: what is published goes nowhere")
+        say(f"topic {printable(topic)} has no subscriptions: published messages are discarded")
     else:
         say_table(("subscription", "queue", "pattern", "filter", "on"), map(_row, found))
     return Exit.DONE
@@ -107,7 +107,7 @@ def _row(subscription: dict[str, Any]) -> list[object]:
     filter_ = subscription["filter"]
     return [
         subscription["subscription"],
-        subscription["queue"] + ("" if subscription["queue_exists"] else " (takes nothing)"),
+        subscription["queue"] + ("" if subscription["queue_exists"] else " (missing)"),
         subscription["pattern"],
         None if filter_ is None else json_module.dumps(filter_, ensure_ascii=False),
         None if filter_ is None else subscription["filter_on"],
@@ -116,7 +116,7 @@ def _row(subscription: dict[str, Any]) -> list[object]:
 
 @topics.command
 def delete(topic: Topic, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
-    """Delete a topic and its subscriptions. What is in queues stays there.
+    """Delete a topic and its subscriptions. Messages in queues stay.
 
     ```
     trimaran topics delete orders
@@ -134,13 +134,13 @@ def subscribe(
     queue: Annotated[str, Parameter(help="The queue to send to.")],
     /,
     *,
-    pattern: Annotated[str, Parameter(help="Which routing keys: words with dots, * for one, # for any number.")] = "#",
-    filter_: Annotated[str | None, Parameter(name="--filter", help="Which messages: a filter in JSON.")] = None,
-    filter_on: Annotated[Literal["attributes", "body"], Parameter(help="What the filter looks at.")] = "attributes",
+    pattern: Annotated[str, Parameter(help="Routing keys to match: * matches one word, # any number.")] = "#",
+    filter_: Annotated[str | None, Parameter(name="--filter", help="A JSON filter that messages must match.")] = None,
+    filter_on: Annotated[Literal["attributes", "body"], Parameter(help="The part to filter on.")] = "attributes",
     url: Url = DEFAULT_URL,
     json: Json = False,
 ) -> int:
-    """Send what is published on a topic to a queue as well; a subscription of this name is replaced.
+    """Subscribe a queue to a topic. An existing subscription of this name is replaced.
 
     ```
     trimaran topics subscribe orders audit audit
@@ -155,13 +155,13 @@ def subscribe(
     if json:
         say_json(answer)
     else:
-        say(f"queue {printable(queue)} gets what subscription {printable(subscription)} wants of {printable(topic)}")
+        say(f"queue {printable(queue)} is subscribed to {printable(topic)} as {printable(subscription)}")
     return Exit.DONE
 
 
 @topics.command
 def unsubscribe(topic: Topic, subscription: Subscription, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
-    """Delete a subscription. What it took stays in its queue.
+    """Delete a subscription. Messages in its queue stay.
 
     ```
     trimaran topics unsubscribe orders audit
@@ -181,16 +181,14 @@ def publish(
     body: Annotated[str, Parameter(allow_leading_hyphen=True, help="The body; - reads it from standard input.")],
     /,
     *,
-    routing_key: Annotated[str, Parameter(help="What patterns look at.")] = "",
-    attribute: Annotated[
-        tuple[str, ...], Parameter(alias="-a", help="NAME=VALUE, sent beside the body; may be repeated.")
-    ] = (),
+    routing_key: Annotated[str, Parameter(help="The key that subscriptions' patterns match.")] = "",
+    attribute: Annotated[tuple[str, ...], Parameter(alias="-a", help="An attribute as NAME=VALUE; repeatable.")] = (),
     group: Annotated[str | None, Parameter(help="The message's group.")] = None,
-    dry_run: Annotated[bool, Parameter(help="Say who would get it and why others not, and publish nothing.")] = False,
+    dry_run: Annotated[bool, Parameter(help="Show which subscriptions match, and publish nothing.")] = False,
     url: Url = DEFAULT_URL,
     json: Json = False,
 ) -> int:
-    """Publish a message, to all queues that want it or to none.
+    """Publish a message atomically to the queues of all matching subscriptions.
 
     ```
     trimaran topics publish orders "one sloop" --attribute kind=order --routing-key orders.de
@@ -215,13 +213,13 @@ def publish(
 @topics.command
 def where(
     topic: Topic,
-    message: Annotated[int, Parameter(validator=validators.Number(gte=1), help="The message's number.")],
+    message: Annotated[int, Parameter(validator=validators.Number(gte=1), help="The message's id in the topic.")],
     /,
     *,
     url: Url = DEFAULT_URL,
     json: Json = False,
 ) -> int:
-    """Show which queues a message was sent to. That is known for a day.
+    """Show which queues a message was sent to. This is kept for a day.
 
     ```
     trimaran topics where orders 17
@@ -235,7 +233,7 @@ def where(
 def _say_routes(told: dict[str, Any]) -> None:
     number, queues = told["message_id"], told["queues"]
     if not queues:
-        say(f"message {number} went nowhere: no subscription wants it")
+        say(f"message {number} went nowhere: no subscription matches")
         return
     say(f"message {number} went to:")
     columns = ("queue", "subscription", "as", "duplicate")
@@ -248,7 +246,7 @@ def _say_verdicts(told: dict[str, Any]) -> None:
         [each["subscription"], each["queue"], each["takes"], each.get("why")]
         for each in sorted(told["subscriptions"], key=lambda each: not each["takes"])
     )
-    say_table(("subscription", "queue", "takes it", "why not"), rows)
+    say_table(("subscription", "queue", "matches", "why not"), rows)
 
 
 def _path(topic: str, subscription: str) -> str:

@@ -1,4 +1,4 @@
-"""`trimaran transaction`: several steps, of which all are done or none."""
+"""`trimaran transaction`: runs several steps atomically."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def transaction(
     url: Url = DEFAULT_URL,
     json: Json = False,
 ) -> int:
-    """Ack, nack, extend and send together: all of it happens, or nothing does.
+    """Ack, nack, extend and send in one atomic transaction.
 
     ```
     trimaran transaction steps.json
@@ -29,7 +29,7 @@ def transaction(
            "sends": [{"queue": "mails", "messages": [{"body": "it is on its way"}]}]}' | trimaran transaction -
     ```
 
-    Exit code 1: a step cannot be done, such as one with a stale receipt, and nothing has happened.
+    Exit code 1: a step failed, for example because of a stale receipt, and nothing was changed.
     """
     try:
         steps = json_module.loads(read_text(file))

@@ -28,9 +28,9 @@ from trimaran.cli.terminal.prompt import Yes, confirm
 
 POLL_S = 0.1
 PROGRESS_S = 2.0
-"""Time between two lines of progress."""
+"""Interval between progress lines."""
 REPORT_LAG_MS = 1000
-"""The least time that `may-stop` waits for a yes: under load, followers lag a few entries in any single report."""
+"""The minimum time that `may-stop` waits. Under load, followers lag by a few entries in any single report."""
 
 FIRST_RELEASE, FIRST_LEVEL = "0.1.0", 7
 """The release and level of a node that reports neither."""
@@ -87,7 +87,7 @@ def _wait_until_safe(client: Client, node: str, wait_s: float) -> list[str]:
         except Unavailable:
             if is_last:
                 raise
-            reasons = ["no node answers"]
+            reasons = ["no node responds"]
         else:
             needed_index = needed_index or leader_index(cluster)
             reasons = reasons_against_stopping(cluster, node, needed_index)

@@ -1,1 +1,1 @@
-"""Starts a node and its gateways."""
+"""Node assembly: configuration, certificates, and starting a node's processes."""

@@ -1,14 +1,14 @@
-"""Certificates for nodes: an authority of one's own, and what it signs.
+"""A private certificate authority (CA) for a cluster, and the node certificates that it signs.
 
-DIRECTORY/ca.key             signs certificates; needed only for that, so it is best kept off the nodes
-DIRECTORY/ca.crt             what every node believes
-DIRECTORY/NODE/ca.crt        what the node NODE needs: a copy of that,
-DIRECTORY/NODE/node.crt      its certificate, whose common name is NODE,
-DIRECTORY/NODE/node.key      and its key
-DIRECTORY/seal.key           what access keys are sealed with (`api.access.sealing`), the same for all nodes:
-DIRECTORY/NODE/seal.key      a copy of that
+DIRECTORY/ca.key             the CA's key; only needed for signing, so keep it off the nodes
+DIRECTORY/ca.crt             the CA's certificate, which every node trusts
+DIRECTORY/NODE/ca.crt        a copy of it for the node NODE
+DIRECTORY/NODE/node.crt      the node's certificate, whose common name is NODE
+DIRECTORY/NODE/node.key      the node's key
+DIRECTORY/seal.key           encrypts access-key secrets (`api.access.sealing`); the same for all nodes
+DIRECTORY/NODE/seal.key      a copy of it for the node
 DIRECTORY/hosts.json         the host names in each node's certificate, which a renewal keeps
-DIRECTORY/both.crt           of an authority that replaces another: the certificates of both
+DIRECTORY/both.crt           the old and new CA certificates, if this CA replaces another
 """
 
 from __future__ import annotations
@@ -38,13 +38,13 @@ from trimaran.node.errors import CertificateError
 from trimaran.storage.base.private_files import ensure_private_folder, write_atomically
 
 CA_DAYS = 3650
-"""An authority outlives many certificates: to replace it, every node must be visited twice."""
+"""Default validity of a CA. It is long because replacing a CA means updating every node twice."""
 NODE_DAYS = 365
-"""A node's certificate is replaced without a restart, once a year."""
+"""Default validity of a node's certificate, which can be renewed without a restart."""
 CLOCK_SKEW = timedelta(days=1)
-"""Certificates are valid from so long before they are made: clocks of machines differ."""
+"""Certificates are backdated by this much, because the machines' clocks may differ."""
 ALWAYS = datetime(2000, 1, 1, tzinfo=UTC), datetime(9999, 12, 31, tzinfo=UTC)
-"""For certificates that are made anew at every start, and must hold whatever the clock says."""
+"""Validity period of derived certificates, which are regenerated at every start and must work with any clock."""
 CA_KEY, CA_CERT, NODE_CERT, NODE_KEY = "ca.key", "ca.crt", "node.crt", "node.key"
 BOTH_CERTS, HOSTS = "both.crt", "hosts.json"
 
@@ -55,7 +55,7 @@ _USAGE = (
 
 
 class Described(msgspec.Struct, frozen=True):
-    """A certificate in words. `signed_by` is the authority that signed it, None if it is not among those looked at."""
+    """A summary of a certificate. `signed_by` names its CA, or is None if the CA is not among the files read."""
 
     name: str
     authority: bool
@@ -74,19 +74,19 @@ def make_authority(
     previous: Path | None = None,
     seal_key: Path | None = None,
 ) -> Path:
-    """Make a new authority in `directory`. Returns its certificate's path. Raises `CertificateError`.
+    """Create a CA in `directory`, and return the path of its certificate. Raises `CertificateError`.
 
-    previous: the directory of the authority that it replaces, whose seal key and host names it takes over.
-    seal_key: the file with the seal key to hand out to nodes.
+    previous: the directory of the CA to replace, whose seal key and host names are carried over.
+    seal_key: the file with the seal key to distribute to nodes.
     """
     for name in (CA_KEY, CA_CERT, *(() if previous is None else (BOTH_CERTS, HOSTS))):
         if os.path.lexists(directory / name):
             raise CertificateError(
-                f"{directory / name} exists: another authority would make its certificates worthless; "
+                f"{directory / name} exists: replacing the CA would invalidate its certificates; "
                 "choose another directory"
             )
     key, begins = ec.generate_private_key(ec.SECP256R1()), now or datetime.now(UTC)
-    # Two authorities must not share a name, for a while both are believed: it is how the right one is found.
+    # Each CA needs a unique name: during a rotation both are trusted, and the issuer is looked up by name.
     certificate = _sign_itself(f"Trimaran CA {secrets.token_hex(4)}", key, begins, begins + timedelta(days=days))
     contents = {CA_KEY: _pem(key), CA_CERT: _pem(certificate)}
     if previous is not None:
@@ -104,11 +104,11 @@ def make_authority(
 
 
 def issue_by_secret(directory: Path, node: str, secret: bytes) -> None:
-    """Make this node's files in `directory`, signed by an authority that is derived from `secret`.
+    """Write this node's certificate files to `directory`, signed by a CA that is derived from `secret`.
 
-    So nodes know one another by the secret that they share, without showing it. Raises `CertificateError`.
+    Nodes can then authenticate each other by a shared secret without sending it. Raises `CertificateError`.
     """
-    # 31 bytes are below the order of the curve, whatever they are, and no easier to guess than the curve allows.
+    # Any 31-byte number is below the order of the curve, and is as hard to guess as the curve is to break.
     number = HKDF(hashes.SHA256(), 31, None, b"trimaran: the authority of nodes that share a seal key").derive(secret)
     ca_key = ec.derive_private_key(int.from_bytes(number, "big"), ec.SECP256R1())
     which = hashlib.sha256(_public(ca_key)).hexdigest()[:8]
@@ -127,19 +127,19 @@ def issue(
     remove_hosts: Sequence[str] = (),
     now: datetime | None = None,
 ) -> list[Path]:
-    """Sign certificates for these nodes with the authority in `directory`. Returns the directory of each one's files.
+    """Issue certificates for `nodes` with the CA in `directory`, and return each node's directory.
 
-    Each certificate keeps the host names of the node's previous one, except `remove_hosts`, and gains `hosts`.
-    An existing seal key is never replaced. Raises `CertificateError`.
+    Each certificate keeps the host names of the node's previous one, except `remove_hosts`, and gains `hosts`. An
+    existing seal key is never replaced. Raises `CertificateError`.
     """
     ca, ca_key = _authority(directory)
     begins = now or datetime.now(UTC)
     if ca.not_valid_after_utc <= begins:
-        raise CertificateError(f"the authority in {directory} has expired: make another one in another directory")
+        raise CertificateError(f"the CA in {directory} has expired: create a new one in another directory")
     places = [directory / node for node in nodes]
     there = [place / name for place in places for name in (NODE_CERT, NODE_KEY, CA_CERT) if (place / name).exists()]
     if there and not replace:
-        raise CertificateError(f"{there[0]} exists: to put a new one in its place, add --replace")
+        raise CertificateError(f"{there[0]} exists: add --replace to renew it")
     ends = min(begins + timedelta(days=days), ca.not_valid_after_utc)
     known = known_hosts(directory)
     added, removed = ([str(_alternative(host).value) for host in each] for each in (hosts, remove_hosts))
@@ -181,7 +181,7 @@ def known_hosts(directory: Path) -> dict[str, list[str]]:
 
 
 def find_seal_key(directory: Path) -> Path | None:
-    """Find the seal key that the authority in `directory` hands out: its own copy, or else a node's."""
+    """Find the seal key that the CA in `directory` distributes: its own copy, or else a node's."""
     copies = (directory / SEAL_KEY, *sorted(directory.glob(f"*/{SEAL_KEY}")))
     return next((path for path in copies if path.exists()), None)
 
@@ -210,12 +210,12 @@ def _encode_hosts(hosts: dict[str, list[str]]) -> bytes:
 
 
 def describe(paths: Sequence[Path], *, now: datetime | None = None) -> list[Described]:
-    """The certificates in these files and directories, each once. Raises `CertificateError`."""
+    """Summarise each distinct certificate in these files and directories. Raises `CertificateError`."""
     found: dict[x509.Certificate, Path] = {}
     for path in paths:
         files = sorted(path.rglob("*.crt")) if path.is_dir() else [path]
         if not files:
-            raise CertificateError(f"{path} holds no certificates: make some with `trimaran certs init`")
+            raise CertificateError(f"{path} holds no certificates: create some with `trimaran certs init`")
         for file in files:
             for certificate in _read(file):
                 found.setdefault(certificate, file)
@@ -276,14 +276,14 @@ def _public(key: ec.EllipticCurvePrivateKey) -> bytes:
 def _authority(directory: Path) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey]:
     for name in (CA_CERT, CA_KEY):
         if not (directory / name).exists():
-            raise CertificateError(f"{directory / name} does not exist: make an authority with `trimaran certs init`")
+            raise CertificateError(f"{directory / name} does not exist: create a CA with `trimaran certs init`")
     certificate = _read(directory / CA_CERT)[0]
     try:
         key = serialization.load_pem_private_key((directory / CA_KEY).read_bytes(), None)
     except OSError as error:
         raise CertificateError(f"{directory / CA_KEY} cannot be read: {error.strerror}") from error
     except (ValueError, TypeError, UnsupportedAlgorithm) as error:
-        raise CertificateError(f"{directory / CA_KEY} is no key in PEM form without a password") from error
+        raise CertificateError(f"{directory / CA_KEY} is not an unencrypted PEM key") from error
     if not isinstance(key, ec.EllipticCurvePrivateKey) or key.public_key() != certificate.public_key():
         raise CertificateError(f"{directory / CA_KEY} is not the key of {directory / CA_CERT}")
     return certificate, key
@@ -315,7 +315,7 @@ def _alternative(host: str) -> x509.GeneralName:
     try:
         return x509.DNSName(host)
     except ValueError as error:
-        raise CertificateError(f"--host {host!r} is neither an address nor a name in ASCII") from error
+        raise CertificateError(f"--host {host!r} is neither an IP address nor an ASCII host name") from error
 
 
 def _pem(thing: x509.Certificate | ec.EllipticCurvePrivateKey) -> bytes:
@@ -326,7 +326,7 @@ def _pem(thing: x509.Certificate | ec.EllipticCurvePrivateKey) -> bytes:
 
 
 def _write(directory: Path, contents: dict[str, bytes], *, public: bool = True) -> None:
-    """Write each file atomically, in the given order. public: everybody may read the certificates among them."""
+    """Write each file atomically, in the given order. If `public`, certificates are world-readable."""
     try:
         ensure_private_folder(directory)
         for name, content in contents.items():
@@ -341,7 +341,7 @@ def _read(path: Path) -> list[x509.Certificate]:
     except OSError as error:
         raise CertificateError(f"{path} cannot be read: {error.strerror}") from error
     except ValueError as error:
-        raise CertificateError(f"{path} holds no certificate in PEM form") from error
+        raise CertificateError(f"{path} holds no PEM certificate") from error
 
 
 def _common_name(certificate: x509.Certificate) -> str:

@@ -1,9 +1,10 @@
-"""The settings of a node: each with its meaning, default and reason, checked before anything starts.
+"""A node's settings, with their descriptions, defaults and validation.
 
-A value is taken from the first of: a flag (`--heartbeat-ms`), the environment (`TRIMARAN_HEARTBEAT_MS`), the file named
-by `--config` (TOML, `heartbeat_ms = 100`), the default. In the file, the settings `tls_*` may stand in a table:
-`[tls]`, `ca = "…"`, and so may `https_*`. Whatever is wrong ends in a `ConfigError` that says where the value came from
-and, where two settings contradict each other, names both.
+In order of precedence, a value comes from a flag (`--heartbeat-ms`), the environment (`TRIMARAN_HEARTBEAT_MS`), the
+TOML file named by `--config` (`heartbeat_ms = 100`), or the default. In the file, `tls_*` and `https_*` may also be
+written as the tables `[tls]` and `[https]`.
+
+An invalid value raises a `ConfigError` that names its source. If two settings conflict, it names both.
 """
 
 from __future__ import annotations
@@ -25,14 +26,14 @@ from trimaran.cluster.raft.membership import MEMBERS_MAX
 from trimaran.storage.limits import OPERATION_BYTES_MAX
 
 ELECTION_HEARTBEATS_MIN = 4
-"""Heartbeats an election must wait at least: fewer, and two lost packets depose a healthy leader."""
+"""Minimum election timeout, in heartbeats. With fewer, two lost packets could depose a healthy leader."""
 
 _URL = re.compile(r"https?://[A-Za-z0-9._:\[\]-]+(/[A-Za-z0-9._~/-]*)?", re.ASCII)
 _ANY_HOST = ("0.0.0.0", "::")
 
 
 class ConfigError(Exception):
-    """The configuration is wrong; the message says what, where it came from and what would be right."""
+    """The configuration is invalid. The message names the value, its source and the expected form."""
 
 
 def _address(text: str) -> Address:
@@ -47,44 +48,44 @@ def _setting(description: str, **bounds: Any) -> msgspec.Meta:
 
 
 class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """One node's settings. The descriptions are what `trimaran serve --help` shows."""
+    """A node's settings. `trimaran serve --help` shows the descriptions."""
 
-    node: Annotated[str, _setting("This node's name, one of --peers.")] = "n1"
-    data: Annotated[Path, _setting("Directory of everything the node must remember.")] = Path("trimaran-data")
-    http: Annotated[str, _setting("HOST:PORT where clients are served.")] = "127.0.0.1:7700"
+    node: Annotated[str, _setting("This node's name. It must be one of --peers.")] = "n1"
+    data: Annotated[Path, _setting("The node's data directory.")] = Path("trimaran-data")
+    http: Annotated[str, _setting("HOST:PORT to listen on for clients.")] = "127.0.0.1:7700"
     raft: Annotated[
         str,
-        # No port that nobody needs: a single node has none, until it is told where others shall reach it.
-        _setting("HOST:PORT where the other nodes reach this one. None: as in --peers; a single node opens no port."),
+        # A single node opens no Raft port unless this is set, so that it exposes nothing that it does not need.
+        _setting("HOST:PORT to listen on for other nodes. Default: its address in --peers; none for a single node."),
     ] = ""
     peers: Annotated[
         dict[str, str],
         _setting(
-            "All nodes of the cluster, this one too: n1=HOST:PORT,n2=HOST:PORT. None: a single node. "
-            "Once nodes were added or removed, what the cluster has recorded counts."
+            "All nodes of the cluster, including this one: n1=HOST:PORT,n2=HOST:PORT. Omit it for a single node. "
+            "After a membership change, the cluster's own record takes precedence."
         ),
     ] = {}
-    gateways: Annotated[int, _setting("Processes that serve HTTP: one more per core that is free.", ge=1, le=64)] = 1
+    gateways: Annotated[int, _setting("Number of HTTP processes. Add one for each spare core.", ge=1, le=64)] = 1
 
     store_bytes_max: Annotated[
         int,
-        # Address space, not disk: it costs nothing until it is used, so the default is far away.
-        _setting("Most that a store may grow to. Address space, not disk.", ge=64 * MIB, le=64 * 1024 * GIB),
+        # This reserves address space, not disk. It costs nothing until it is used, so the default is generous.
+        _setting("Maximum size of the store. It is not allocated in advance.", ge=64 * MIB, le=64 * 1024 * GIB),
     ] = 256 * GIB
-    room_reserve_bytes: Annotated[
+    disk_reserve_bytes: Annotated[
         int,
-        # Acks and deletes need room to be written too: what is kept free for them is what lets a full queue drain.
-        _setting("Room that is kept for receiving and acking: below it publishing is refused.", ge=16 * MIB),
+        # Acks and deletes are writes too. The reserve is what allows a full node to drain its queues.
+        _setting("Free disk space reserved for receives and acks. Below it, sends are rejected.", ge=16 * MIB),
     ] = 64 * MIB
 
     scrub_interval_ms: Annotated[
         int,
-        # What lies unread for years rots unseen; a day is short beside the time between two disks that fail.
-        _setting("How often everything stored is read again and compared with the other nodes; 0: never.", ge=0),
+        # Damage to data that is never read goes unnoticed. A day is short compared with the time between disk failures.
+        _setting("How often all stored data is verified and compared with the other nodes. 0 disables it.", ge=0),
     ] = 86_400_000
-    scrub_bytes_per_s: Annotated[
-        int, _setting("How fast it is read again at most: a small part of what a disk can do.", ge=64 * KIB)
-    ] = 16 * MIB
+    scrub_bytes_per_s: Annotated[int, _setting("Maximum read rate of a scrub, in bytes per second.", ge=64 * KIB)] = (
+        16 * MIB
+    )
 
     auto_finish_upgrade: Annotated[
         bool,
@@ -94,46 +95,50 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         ),
     ] = False
 
-    heartbeat_ms: Annotated[int, _setting("How often the leader says that it lives.", ge=10, le=10_000)] = 100
-    election_min_ms: Annotated[int, _setting("Shortest silence after which a new leader is sought.", ge=100)] = 600
-    election_max_ms: Annotated[int, _setting("Longest such silence. The actual one is random.", le=60_000)] = 1200
+    heartbeat_ms: Annotated[int, _setting("Interval between the leader's heartbeats.", ge=10, le=10_000)] = 100
+    election_min_ms: Annotated[int, _setting("Minimum election timeout: the time without heartbeats.", ge=100)] = 600
+    election_max_ms: Annotated[int, _setting("Maximum election timeout. The actual one is random.", le=60_000)] = 1200
 
     request_timeout_ms: Annotated[
-        int, _setting("How long a request waits for the cluster before 503.", ge=100, le=120_000)
+        int, _setting("How long a request waits for the cluster before it fails with 503.", ge=100, le=120_000)
     ] = 10_000
-    header_timeout_ms: Annotated[int, _setting("How long a client may take to send a request's head.", ge=100)] = 10_000
+    header_timeout_ms: Annotated[int, _setting("How long a client may take to send request headers.", ge=100)] = 10_000
     body_timeout_ms: Annotated[int, _setting("How long a client may take to send a request's body.", ge=100)] = 30_000
-    connections_max: Annotated[
-        int, _setting("Open client connections of a gateway; more are turned away.", ge=1, le=1_000_000)
-    ] = 10_000
+    connections_max: Annotated[int, _setting("Maximum client connections for each gateway.", ge=1, le=1_000_000)] = (
+        10_000
+    )
     connections_per_address_max: Annotated[
         int,
-        # Not all, so that one client cannot keep out the others. A proxy is one address for all that come by it.
-        _setting("Those of one client address (IPv6: of one /64); 0 for half of all.", ge=0, le=1_000_000),
+        # Less than the total, so that one client cannot lock out the others. A proxy counts as one address.
+        _setting(
+            "Maximum connections from one address (for IPv6, one /64). 0 means half of the total.", ge=0, le=1_000_000
+        ),
     ] = 0
-    request_bytes_max: Annotated[int, _setting("Largest request body.", ge=KIB)] = 16 * MIB
-    under_way_bytes_max: Annotated[
+    request_bytes_max: Annotated[int, _setting("Maximum size of a request body.", ge=KIB)] = 16 * MIB
+    in_flight_bytes_max: Annotated[
         int,
-        # There are too many connections for each to have the largest request at once, and an answer that nobody reads.
-        _setting("Requests and answers under way in a gateway, in all; 0 for a sixteenth of the memory.", ge=0),
+        # The connection limit alone does not bound memory: each connection may hold a large request or unread response.
+        _setting(
+            "Memory budget of each gateway for requests and responses in flight. 0 means 1/16 of the memory.", ge=0
+        ),
     ] = 0
 
     https_cert: Annotated[
-        Path | None, _setting("Serve HTTPS with this certificate, and its chain; a new file is taken up by itself.")
+        Path | None, _setting("Certificate chain for HTTPS. The file is reloaded when it changes.")
     ] = None
-    https_key: Annotated[Path | None, _setting("The key of --https-cert.")] = None
+    https_key: Annotated[Path | None, _setting("Private key for --https-cert.")] = None
     plain_http: Annotated[
         bool,
-        # Whoever listens on the way reads messages, and the secrets of keys that are sent by HTTP Basic.
+        # Without TLS, an eavesdropper can read messages, and the secrets that HTTP Basic authentication sends.
         _setting(
-            "Serve other machines without HTTPS: behind a proxy that has a certificate, or on a network that is "
-            "trusted wholly."
+            "Serve other machines without HTTPS. Use it behind a proxy that terminates TLS, or on a fully trusted "
+            "network."
         ),
     ] = False
 
     public_url: Annotated[
         str,
-        # Clients in Java and JavaScript go where a queue's URL points, wherever they were told to go first.
+        # The Java and JavaScript SDKs connect to the host in a queue's URL, whatever endpoint they were given.
         _setting(
             "URL under which clients reach the cluster through a proxy; it may have a path prefix. Queue URLs begin "
             "with it. Default: the host of each request."
@@ -141,50 +146,48 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     ] = ""
     trust_forwarded: Annotated[
         bool,
-        # Anyone can write these headers: they mean something only if a proxy overwrites them.
-        _setting("Believe X-Forwarded-Host and -Proto, as the proxy in front of this node writes them."),
+        # Any client can send these headers, so they are only meaningful if a proxy overwrites them.
+        _setting("Trust the X-Forwarded-Host and X-Forwarded-Proto headers that a proxy sets."),
     ] = False
 
     sqs_without_pauses: Annotated[
         bool,
-        # Programs are tested against this cluster and then meet SQS; what purges and creates queues all day need not.
+        # The default matches SQS, so that programs tested here work there. Test suites often want it off.
         _setting(
-            "Let SQS clients purge a queue, or create one of the name of a deleted one, as often as they like: SQS "
-            "itself wants a minute in between."
+            "Let SQS clients purge a queue again, or recreate a deleted one, without the 60-second wait that SQS "
+            "requires."
         ),
     ] = False
 
     insecure_listen: Annotated[
         bool,
-        # Without it, whoever comes from another machine needs a key, and so is refused as long as there is none.
+        # Without this, remote clients need an access key, and so are rejected until one exists.
         _setting(
-            "As long as there is no access key, let programs on other machines use the native API too. Whoever "
-            "reaches --http may then do everything."
+            "While no access key exists, accept native API requests from other machines too. Any client that can "
+            "reach --http then has full access."
         ),
     ] = False
     seal_key: Annotated[
         Path | None,
-        # Not in the store, so that whoever has a copy of a store has no keys; the same on all nodes.
+        # Kept outside the store, so that a copy of the store reveals no secrets.
         _setting(
-            "The file with what access keys' secrets are sealed with, the same on every node. None: seal.key beside "
-            "--tls-key, or in --data, where a single node makes it."
+            "File with the key that encrypts access-key secrets. It must be the same on every node. Default: seal.key "
+            "next to --tls-key, or in --data, where a single node creates it."
         ),
     ] = None
-    tls_ca: Annotated[
-        Path | None, _setting("Certificates of the authorities that other nodes' certificates must be signed by.")
-    ] = None
-    tls_cert: Annotated[Path | None, _setting("This node's certificate: its common name is --node.")] = None
-    tls_key: Annotated[Path | None, _setting("The key of --tls-cert.")] = None
+    tls_ca: Annotated[Path | None, _setting("CA certificates for verifying the other nodes.")] = None
+    tls_cert: Annotated[Path | None, _setting("This node's certificate. Its common name must be --node.")] = None
+    tls_key: Annotated[Path | None, _setting("Private key for --tls-cert.")] = None
     otlp_url: Annotated[
-        str, _setting("Send traces to this collector, by OTLP over HTTP: http://HOST:4318. Needs the extra tracing.")
+        str, _setting("Send traces to this collector, by OTLP over HTTP: http://HOST:4318. Needs the `tracing` extra.")
     ] = ""
     trace_percent: Annotated[
         float,
-        # Spans cost a gateway time, and a queue has many requests.
-        _setting("Share that is traced of requests and messages that come without a trace.", ge=0, le=100),
+        # Spans cost gateway CPU time, so only a sample is traced.
+        _setting("Percentage of requests and messages to trace among those without a trace context.", ge=0, le=100),
     ] = 1
-    log_format: Annotated[Literal["json", "console"], _setting("Log lines for programs or for people.")] = "json"
-    log_level: Annotated[Literal["debug", "info", "warning", "error"], _setting("Least severe line logged.")] = "info"
+    log_format: Annotated[Literal["json", "console"], _setting("Log format: JSON or human-readable.")] = "json"
+    log_level: Annotated[Literal["debug", "info", "warning", "error"], _setting("Minimum level to log.")] = "info"
 
     # See `LEGACY_SETTINGS`.
     journal_keep_bytes: Annotated[int, _setting("No effect: the log is kept as long as there is free space.", ge=0)] = 0
@@ -192,7 +195,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
 
     @property
     def members(self) -> Mapping[str, str]:
-        """Every node of the cluster by name, with the address of its raft port; of a single node, only itself."""
+        """The Raft address of every node by name. For a single node, only its own."""
         return self.peers or {self.node: self.raft}
 
     def to_json(self) -> bytes:
@@ -201,11 +204,11 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
 
     @classmethod
     def from_json(cls, data: bytes | str) -> Config:
-        """Decode what `to_json` made, and check it again. Raises `ConfigError`."""
+        """Decode and validate the output of `to_json`. Raises `ConfigError`."""
         try:
             config = msgspec.json.decode(data, type=cls, dec_hook=_decode_other)
         except msgspec.MsgspecError as error:
-            raise ConfigError(f"the configuration handed to a process is damaged: {error}") from error
+            raise ConfigError(f"the configuration passed to a child process is invalid: {error}") from error
         check(config)
         return config
 
@@ -216,19 +219,25 @@ LEGACY_SETTINGS = ("journal_keep_bytes", "tls_insecure")
 """Settings of earlier releases: accepted as flags, in the environment and in the file, but never listed."""
 
 
-def load(flags: Mapping[str, Any], environment: Mapping[str, str] | None = None, file: Path | None = None) -> Config:
-    """Put the layers together and check the whole. Raises `ConfigError`.
+RENAMED_SETTINGS = {"room_reserve_bytes": "disk_reserve_bytes", "under_way_bytes_max": "in_flight_bytes_max"}
+"""Former names of settings, with their current names. The former ones are accepted, but never listed."""
 
-    `flags` holds only what was given, by field name; the environment's other `TRIMARAN_*` variables are left alone:
-    service discovery makes some of its own.
+
+def load(flags: Mapping[str, Any], environment: Mapping[str, str] | None = None, file: Path | None = None) -> Config:
+    """Merge flags, environment and file, and validate the result. Raises `ConfigError`.
+
+    `flags` holds only the flags that were given, by field name. Unknown `TRIMARAN_*` variables are ignored, because
+    service discovery sets some of its own.
     """
     given: dict[str, tuple[Any, str]] = {}
     if file is not None:
-        given |= {name: (value, f"{name} in {file}") for name, value in _read(file).items()}
-    for variable, value in (environment or {}).items():
-        name = variable.removeprefix("TRIMARAN_").lower()
-        if variable.startswith("TRIMARAN_") and name in FIELDS:
-            given[name] = (value, variable)
+        given |= _by_current_name({name: (value, f"{name} in {file}") for name, value in _read(file).items()})
+    variables = {
+        variable.removeprefix("TRIMARAN_").lower(): (value, variable)
+        for variable, value in (environment or {}).items()
+        if variable.startswith("TRIMARAN_")
+    }
+    given |= {name: each for name, each in _by_current_name(variables).items() if name in FIELDS}
     given |= {name: (value, flag(name)) for name, value in flags.items()}
 
     values = {name: _convert(name, value, source) for name, (value, source) in given.items()}
@@ -240,31 +249,38 @@ def load(flags: Mapping[str, Any], environment: Mapping[str, str] | None = None,
     return config
 
 
+def _by_current_name(given: dict[str, tuple[Any, str]]) -> dict[str, tuple[Any, str]]:
+    """Replace former setting names. Raises `ConfigError` if a setting has different values under its two names."""
+    for old, new in RENAMED_SETTINGS.items():
+        if old in given and new in given and given[old][0] != given[new][0]:
+            raise ConfigError(f"{given[old][1]} is the former name of {given[new][1]}: remove one of them")
+    return {RENAMED_SETTINGS.get(name, name): each for name, each in given.items()}
+
+
 def flag(name: str) -> str:
-    """The command line's spelling of a setting."""
+    """Return the command-line flag for a setting."""
     return "--" + name.replace("_", "-")
 
 
 def check(config: Config) -> None:
-    """Check what no single field can tell. Raises `ConfigError`."""
+    """Validate the constraints that involve several fields or a format. Raises `ConfigError`."""
     if not NODE_NAME.fullmatch(config.node):
-        raise ConfigError(f"--node {config.node!r}: 1 to 32 letters, digits, - and _ are allowed, a letter first")
+        raise ConfigError(f"--node {config.node!r}: use 1 to 32 letters, digits, - and _, starting with a letter")
     http, raft = _address(config.http), _address(config.raft) if config.raft else None
     if raft is not None and http.port == raft.port:
         raise ConfigError(f"--http {http} and --raft {raft} use the same port: give each its own")
     _check_peers(config, raft)
     for name, url in (("--public-url", config.public_url), ("--otlp-url", config.otlp_url)):
         if url and not _URL.fullmatch(url):
-            raise ConfigError(f"{name} {url!r} is no URL: http(s)://HOST[:PORT][/PATH] is expected")
+            raise ConfigError(f"{name} {url!r} is not a URL: expected http(s)://HOST[:PORT][/PATH]")
     if config.otlp_url:
         _check_exporter()
     for names in (TLS_FILES, HTTPS_FILES):
         _check_files(config, names)
     if config.https_cert is None and not (http.is_loopback or config.plain_http or config.insecure_listen):
         raise ConfigError(
-            f"--http {http} can be reached from other machines, and what clients send there is not encrypted: name a "
-            "certificate with --https-cert and --https-key; or add --plain-http, if a proxy in front of this node has "
-            "one, or if you trust everybody on that network"
+            f"--http {http} can be reached from other machines, but its traffic is not encrypted: set "
+            "--https-cert and --https-key, or add --plain-http if a proxy terminates TLS or the network is trusted"
         )
     _check_order(config)
 
@@ -287,13 +303,13 @@ def _check_peers(config: Config, raft: Address | None) -> None:
     seen: dict[Address, str] = {}
     for name, text in config.peers.items():
         if not NODE_NAME.fullmatch(name):
-            raise ConfigError(f"--peers {name!r}: 1 to 32 letters, digits, - and _ are allowed, a letter first")
+            raise ConfigError(f"--peers {name!r}: use 1 to 32 letters, digits, - and _, starting with a letter")
         address = _address(text)
         if address in seen:
             raise ConfigError(f"--peers {seen[address]} and {name} have the same address {address}")
         seen[address] = name
     own = _address(config.peers[config.node])
-    # Listening on every interface is fine as long as it is the port that the others will call.
+    # Listening on all interfaces is fine, provided that the port is the one that peers connect to.
     if raft not in (None, own) and (raft.host not in _ANY_HOST or own.port != raft.port):
         raise ConfigError(f"--raft {raft} is not the address of {config.node} in --peers, {own}")
 
@@ -303,7 +319,7 @@ def _check_files(config: Config, names: Sequence[str]) -> None:
     given = [name for name, path in files.items() if path is not None]
     if given and len(given) < len(files):
         missing = next(name for name in files if name not in given)
-        raise ConfigError(f"{', '.join(files)} belong together: {missing} is missing")
+        raise ConfigError(f"{', '.join(files)} must be set together: {missing} is missing")
 
 
 def _check_order(config: Config) -> None:
@@ -319,12 +335,12 @@ def _check_order(config: Config) -> None:
         )
     if config.request_bytes_max > OPERATION_BYTES_MAX:
         raise ConfigError(
-            f"--request-bytes-max {config.request_bytes_max} is above what one operation may carry, "
+            f"--request-bytes-max {config.request_bytes_max} exceeds the maximum size of an operation, "
             f"{OPERATION_BYTES_MAX}"
         )
-    if config.room_reserve_bytes * 2 > config.store_bytes_max:
+    if config.disk_reserve_bytes * 2 > config.store_bytes_max:
         raise ConfigError(
-            f"--room-reserve-bytes {config.room_reserve_bytes} is more than half of "
+            f"--disk-reserve-bytes {config.disk_reserve_bytes} is more than half of "
             f"--store-bytes-max {config.store_bytes_max}"
         )
 
@@ -340,10 +356,10 @@ def _read(file: Path) -> dict[str, Any]:
         if isinstance(table := values.get(kind), dict):
             del values[kind]
             values |= {f"{kind}_{name}": value for name, value in table.items()}
-    unknown = [name for name in values if name not in FIELDS]
+    unknown = [name for name in values if name not in FIELDS and name not in RENAMED_SETTINGS]
     if unknown:
         listed = ", ".join(name for name in FIELDS if name not in LEGACY_SETTINGS)
-        raise ConfigError(f"{unknown[0]} in {file} is no setting; there are: {listed}")
+        raise ConfigError(f"{unknown[0]} in {file} is not a setting; the settings are: {listed}")
     return values
 
 

@@ -1,4 +1,4 @@
-"""The process of a gateway: HTTP in, operations out. Keeps nothing that another gateway would miss."""
+"""The gateway process, which turns HTTP requests into operations. It holds no state that other gateways need."""
 
 from __future__ import annotations
 
@@ -39,17 +39,17 @@ from trimaran.node.serve import GatewayConfig, https, seal_key, tls_files
 
 FLOW_FILE = "flow.db"
 OWN_DESCRIPTORS = 64
-"""Files and sockets that a gateway needs beside its clients' connections."""
+"""File descriptors that a gateway needs in addition to its client connections."""
 
 _log = structlog.get_logger()
 
 
 async def run(config: Config, gateway: GatewayConfig) -> None:
-    """Serve until SIGTERM. Raises `OSError` when the address cannot be had."""
+    """Serve until SIGTERM. Raises `OSError` if the address cannot be bound."""
     if not config.otlp_url:
         await _serve(config, gateway, ClusterClient)
         return
-    from trimaran.api.monitoring import otlp, spans  # they need the extra `tracing`
+    from trimaran.api.monitoring import otlp, spans  # these need the `tracing` extra
 
     with otlp.exporting(config.otlp_url, config.node) as tracer:
         await _serve(config, gateway, spans.TracingClient, spans.Spans(tracer, config.trace_percent).middleware)
@@ -77,7 +77,7 @@ async def _serve(config: Config, gateway: GatewayConfig, client_type: type[Clust
             insecure_listen=config.insecure_listen,
             seal_key=None if gateway.unsealed else seal_key(config),
             connections_per_address_max=connections_per_address_max,
-            under_way_bytes_max=config.under_way_bytes_max or default_bytes(config.gateways),
+            under_way_bytes_max=config.in_flight_bytes_max or default_bytes(config.gateways),
             gateway=f"gateway-{gateway.number}",
             sqs_without_pauses=config.sqs_without_pauses,
             flow_file=config.data / FLOW_FILE,
@@ -112,24 +112,24 @@ async def _serve(config: Config, gateway: GatewayConfig, client_type: type[Clust
 
 
 async def _stop_at_access_key(client: ClusterClient, config: Config) -> None:
-    """End this process, and so the node, if a cluster without a seal key turns out to have access keys."""
+    """Exit, which stops the whole node, if a cluster without a seal key turns out to have access keys."""
     await without_seal_key.wait_for_access_key(client, config.request_timeout_ms)
-    remedy = "start it with --seal-key, naming the file that the access keys were made with"
+    remedy = "start it with --seal-key, naming the file that the access keys were created with"
     _log.critical("the cluster has access keys, but this node has no seal key", remedy=remedy)
     os._exit(1)
 
 
 def _connections_max(config: Config) -> tuple[int, int]:
-    """How many in all and of one address: as many as are set, or as the system has descriptors for.
+    """Return the total and per-address connection limits, lowered to fit the file descriptor limit.
 
-    More would be cut off without an answer. Those of one address are then fewer in proportion.
+    Connections beyond that limit would be dropped without a response. The per-address limit shrinks in proportion.
     """
     per_address = config.connections_per_address_max or max(1, config.connections_max // 2)
     most = max(1, raise_descriptor_limit(config.connections_max + OWN_DESCRIPTORS) - OWN_DESCRIPTORS)
     if most < config.connections_max:
         per_address = max(1, per_address * most // config.connections_max)
         _log.warning(
-            "fewer client connections than are set",
+            "connection limit lowered",
             connections_max=most,
             connections_per_address_max=per_address,
             cause="the limit of open files",
@@ -139,7 +139,7 @@ def _connections_max(config: Config) -> tuple[int, int]:
 
 
 def main() -> None:
-    """Run the gateway that the first argument describes, as JSON."""
+    """Run a gateway. The first argument is its `GatewayConfig` as JSON."""
     gateway = msgspec.json.decode(sys.argv[1], type=GatewayConfig)
     die_with_parent(gateway.parent)
     config = Config.from_json(gateway.config)

@@ -1,4 +1,4 @@
-"""The duty of a node's first gateway: watch the seal key, carry out access resets, and report both to all nodes."""
+"""A background task of a node's first gateway: it checks the seal key, runs access resets, and reports to all nodes."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _log = structlog.get_logger()
 
 
 class SelfChecker:
-    """Repeats the checks of one node."""
+    """Runs one node's self-checks periodically."""
 
     def __init__(self, client: ClusterClient, ring: KeyCache, config: Config, derived_from: bytes) -> None:
         """derived_from: the fingerprint of the seal key from which the node derived its certificate, if it did."""

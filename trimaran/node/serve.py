@@ -1,4 +1,4 @@
-"""The recipe of a node: whose data it is, which processes it has, and how they find one another."""
+"""Starts a node: claims the data directory, checks ports and certificates, and supervises the child processes."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from trimaran.node.config import TLS_FILES, Config
 from trimaran.storage.base.private_files import ensure_private_folder
 
 STOP_SPARE_S = 2.0
-"""How much longer than a request a process may take to stop: for what comes before and after the last answer."""
+"""Time that a process may take to stop in addition to the request timeout, for shutdown work."""
 TLS_FOLDER = "tls"
 """Holds the certificates that a node derives from its seal key."""
 
@@ -32,22 +32,22 @@ _log = structlog.get_logger()
 
 
 class GatewayConfig(msgspec.Struct, frozen=True):
-    """The argument of a gateway's process."""
+    """The argument of a gateway process."""
 
     parent: int
     socket: str
     config: str
     number: int
     unsealed: bool = False
-    """The node runs without a seal key. Decided once, at its start: a file that appears later changes nothing."""
+    """Whether the node runs without a seal key. This is decided at start; a file that appears later has no effect."""
     derived_from: bytes = b""
     """The fingerprint of the seal key from which the node derived its certificate, if it did."""
 
 
 def socket_path(config: Config) -> str:
-    """Where the node's own shard listens for gateways.
+    """Return the path of the Unix socket on which the node's shard listens for gateways.
 
-    NB: a socket's path may have 107 bytes only, so a long one is reached through the supervisor's open directory.
+    Socket paths are limited to 107 bytes, so a long one goes through a directory descriptor of the supervisor.
     """
     path = str((config.data / "shard-0" / "gateway.sock").absolute())
     if len(path.encode()) < 100:
@@ -57,7 +57,7 @@ def socket_path(config: Config) -> str:
 
 
 def tls_files(config: Config, unsealed: bool = False) -> TlsFiles | None:
-    """By which files other nodes know this one; None if it has no port for them."""
+    """Return the files with which this node authenticates to its peers, or None if it has no Raft port."""
     if not config.raft:
         return None
     if config.tls_ca is not None:
@@ -67,14 +67,14 @@ def tls_files(config: Config, unsealed: bool = False) -> TlsFiles | None:
 
 
 def https(config: Config) -> Certificate | None:
-    """The certificate for clients; None if they are served without TLS. Raises `TlsError`."""
+    """Return the HTTPS certificate, or None if clients use plain HTTP. Raises `TlsError`."""
     if config.https_cert is None or config.https_key is None:
         return None
     return Certificate(str(config.https_cert.absolute()), str(config.https_key.absolute()))
 
 
 def seal_key(config: Config) -> Path:
-    """Where the node's seal key is, or will be: where it was told, or beside its certificate, or in its data."""
+    """Return the seal key's path: the configured one, or else next to the TLS key, or else in the data directory."""
     if config.seal_key is not None:
         return config.seal_key.absolute()
     if config.tls_key is not None and config.tls_key.with_name(SEAL_KEY).exists():
@@ -83,7 +83,7 @@ def seal_key(config: Config) -> Path:
 
 
 def is_unsealed(config: Config) -> bool:
-    """Whether the node runs without a seal key. A node that once had one does not: its file is missing by mistake."""
+    """Whether the node runs without a seal key. A node that has ever had one never does: its file is just missing."""
     has_had_one = seal_key(config).exists() or (config.data / TLS_FOLDER).exists()
     return without_seal_key.is_allowed(config) and not has_had_one
 
@@ -93,13 +93,13 @@ def serve(config: Config) -> int:
     configure_logging(config.log_format, config.log_level, node=config.node, process="supervisor")
     try:
         if not config.data.exists():
-            _check_ports(config)  # a start that is refused leaves nothing behind
+            _check_ports(config)  # so that a failed first start leaves no directory behind
         identity = claim_directory(config.data, config.node, config.members)
         _check_ports(config)
         ensure_private_folder(config.data / "shard-0")
-        (config.data / "shard-0").chmod(0o700)  # whoever gets to its socket can do everything
+        (config.data / "shard-0").chmod(0o700)  # access to its socket gives full control
         if not config.peers and config.seal_key is None:
-            make(seal_key(config))  # a cluster's nodes must have the same one, so none makes it
+            make(seal_key(config))  # only a single node creates its own, since a cluster's nodes must share one
         unsealed = is_unsealed(config)
         derived_from = _check_certificates(config, unsealed)
     except (IdentityError, SealError, TlsError, OSError) as error:
@@ -113,7 +113,7 @@ def serve(config: Config) -> int:
 
 
 def _check_certificates(config: Config, unsealed: bool = False) -> bytes:
-    """See whether the node's certificates can be used. The one for other nodes is made, unless it was given one.
+    """Check that the node's certificates are usable, deriving the peer certificate if none is configured.
 
     Returns `GatewayConfig.derived_from`. Raises `TlsError`, `SealError` and `OSError`.
     """
@@ -140,7 +140,7 @@ def _check_ports(config: Config) -> None:
 
 
 def _check_free(flag: str, address: Address) -> None:
-    """Raise `OSError` when somebody listens there: gateways share their address, and so would not notice."""
+    """Raise `OSError` if the address is in use. Gateways bind with SO_REUSEPORT, so they would not notice."""
     family = socket.AF_INET6 if ":" in address.host else socket.AF_INET
     with socket.socket(family) as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -163,7 +163,7 @@ def _children(config: Config, identity: Identity, unsealed: bool = False, derive
         peers=dict(config.members),
         founders=identity.members,
         store_bytes_max=config.store_bytes_max,
-        room_reserve_bytes=config.room_reserve_bytes,
+        room_reserve_bytes=config.disk_reserve_bytes,
         scrub_interval_ms=config.scrub_interval_ms,
         scrub_bytes_per_s=config.scrub_bytes_per_s,
         heartbeat_ms=config.heartbeat_ms,

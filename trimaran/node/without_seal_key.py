@@ -1,9 +1,9 @@
-"""A cluster that runs without a seal key, which is allowed only while it has no access key.
+"""Running a cluster without a seal key, which is allowed only while it has no access key.
 
 Nodes without certificates derive theirs from the seal key. Without one they use `PUBLIC_SECRET`, so any program that
-reaches a raft port can pose as a node. On loopback that gives away nothing: while no access key exists, every program
-on the machine may do everything over HTTP as well. Access keys would be worthless, though. So such a node creates
-none, and stops if it finds one.
+reaches a Raft port can pose as a node. On loopback that adds no risk: while no access key exists, every program on the
+machine has full access over HTTP anyway. It would make access keys worthless, though, so such a node creates none, and
+stops if it finds one.
 """
 
 from __future__ import annotations

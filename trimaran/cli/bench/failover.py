@@ -1,4 +1,4 @@
-"""`trimaran bench failover`: kill leaders under load, and measure how long writes stop."""
+"""`trimaran bench failover`: kills leaders under load, and measures how long writes pause."""
 
 from __future__ import annotations
 
@@ -17,31 +17,31 @@ from trimaran.cli.terminal.output import CommandError, Exit, Json, complain, say
 
 NODES = 3
 TARGETS_MS = {False: "p50 200, p95 300", True: "50"}
-"""Targets for the time until writes are acknowledged again, when the leader is killed and when it is asked to stop."""
+"""Target times until writes are acknowledged again, keyed by whether the stop was planned."""
 
 
 def failover(
     *,
     rounds: Annotated[
-        int, Parameter(alias="-n", validator=validators.Number(gte=1, lte=10_000), help="Leaders to kill.")
+        int, Parameter(alias="-n", validator=validators.Number(gte=1, lte=10_000), help="Number of failovers.")
     ] = 50,
-    planned: Annotated[bool, Parameter(help="Ask each leader to stop (SIGTERM) instead of killing it.")] = False,
+    planned: Annotated[bool, Parameter(help="Stop each leader with SIGTERM instead of killing it.")] = False,
     workers: Annotated[
-        int, Parameter(alias="-c", validator=validators.Number(gte=6, lte=1000), help="Requests outstanding.")
+        int, Parameter(alias="-c", validator=validators.Number(gte=6, lte=1000), help="Concurrent requests.")
     ] = 18,
     body_bytes: Annotated[
-        int, Parameter(validator=validators.Number(gte=16, lte=2**20), help="Bytes of one body.")
+        int, Parameter(validator=validators.Number(gte=16, lte=2**20), help="Size of each body.")
     ] = 1024,
     data: Annotated[
-        UserPath | None, Parameter(help="A directory on the disk to measure; else one that is deleted afterwards.")
+        UserPath | None, Parameter(help="Data directory, on the disk to measure. Default: a temporary one.")
     ] = None,
     http_port: Annotated[int, Parameter(help="HTTP port of the first node; the others follow.")] = 17_700,
     json: Json = False,
 ) -> int:
-    """Start a cluster of three on this machine, kill its leader under load, and measure until it is over it.
+    """Start three nodes on this machine, kill the leader under load, and measure the failover time.
 
-    Sends with and without Idempotency-Key, receives, acks, receives that wait, and reads run through the gateways of
-    the two other nodes all the time; not one may fail. About four seconds a round.
+    Sends with and without Idempotency-Key, receives, acks, long polls and reads run through the other two nodes
+    throughout, and none may fail. A round takes about four seconds.
 
     ```
     trimaran bench failover
@@ -49,7 +49,7 @@ def failover(
     trimaran bench failover --json | jq .every_ms
     ```
 
-    Exit code 1: a request failed, or a message was lost or came as two.
+    Exit code 1: a request failed, or a message was lost or duplicated.
     """
     if not 1 <= http_port <= 65_000:
         raise CommandError(f"--http-port {http_port}: choose from 1 to 65000")
@@ -91,25 +91,25 @@ def _run(data: Path, http_port: int, rounds: int, planned: bool, workers: int, b
 
 
 def show(found: Findings) -> None:
-    """Print the figures for people, and how they came about."""
+    """Print the results as tables."""
     signal = "SIGTERM to" if found.planned else "SIGKILL of"
     say(f"{len(found.rounds)} rounds: {signal} the leader of three nodes on this machine, under load")
     what = {
         "first_ms": "until a write sent after the signal is acknowledged",
         "every_ms": "until each surviving gateway has acknowledged one",
         "gap_ms": "longest time without any acknowledgement",
-        "usual_gap_ms": "the same without a failure, for as long before",
+        "usual_gap_ms": "the same in an equal period before the signal",
     }
     columns = ("", "p50 ms", "p95 ms", "max ms")
     spreads = ((words, found.spread(name)) for name, words in what.items())
     say_table(columns, [(words, s.p50_ms, s.p95_ms, s.max_ms) for words, s in spreads], numbers=columns[1:])
-    say(f"target: {TARGETS_MS[found.planned]} ms. Since the signal, as the nodes' logs tell:")
+    say(f"target: {TARGETS_MS[found.planned]} ms. Time since the signal, from the nodes' logs:")
     rows = [(step, s.p50_ms, s.p95_ms, s.max_ms) for step, s in found.timeline().items()]
     say_table(columns, rows, numbers=columns[1:])
     say(f"requests at surviving gateways: {', '.join(f'{count:,} {kind}' for kind, count in found.requests.items())}")
     say(f"failed: {sum(found.failures.values()):,}")
-    say(f"messages: {found.sent:,} kept, {found.lost:,} lost, {found.doubled:,} doubled")
+    say(f"messages: {found.sent:,} accepted, {found.lost:,} lost, {found.doubled:,} duplicated")
     for failure, count in found.failures.items():
         complain(f"trimaran: failed {count} times: {failure}")
     if found.lost or found.doubled:
-        complain("trimaran: a promise was broken")
+        complain("trimaran: a delivery guarantee was violated")

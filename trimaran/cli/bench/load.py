@@ -1,4 +1,4 @@
-"""`trimaran bench`: load a cluster, and measure it."""
+"""`trimaran bench`: measures a cluster under load."""
 
 from __future__ import annotations
 
@@ -29,27 +29,27 @@ bench.command(sqs)
 @bench.default
 def load(
     *,
-    messages: Annotated[int, Parameter(alias="-n", validator=_positive, help="Messages of each workload.")] = 50_000,
+    messages: Annotated[int, Parameter(alias="-n", validator=_positive, help="Messages per workload.")] = 50_000,
     batch: Annotated[int, Parameter(alias="-b", validator=_batch, help="Messages in one send.")] = 1,
     receive_batch: Annotated[int, Parameter(validator=_batch, help="Messages in one receive and one ack.")] = 256,
     body_bytes: Annotated[
-        int, Parameter(validator=validators.Number(gte=NUMBER_BYTES, lte=2**20), help="Bytes of one body.")
+        int, Parameter(validator=validators.Number(gte=NUMBER_BYTES, lte=2**20), help="Size of each body.")
     ] = 1024,
     connections: Annotated[
-        int, Parameter(alias="-c", validator=validators.Number(gte=1, lte=10_000), help="Requests outstanding.")
+        int, Parameter(alias="-c", validator=validators.Number(gte=1, lte=10_000), help="Concurrent requests.")
     ] = 64,
     workload: Annotated[
         Literal["all", "backlog", "stream"],
         Parameter(help="backlog: send all, then receive all; stream: both at once."),
     ] = "all",
-    format_: Annotated[Format, Parameter(name="--format", help="How requests are written.")] = "msgpack",
-    seed: Annotated[int, Parameter(help="What the bodies are made from.")] = 1,
+    format_: Annotated[Format, Parameter(name="--format", help="Request encoding.")] = "msgpack",
+    seed: Annotated[int, Parameter(help="Seed for the random bodies.")] = 1,
     url: Url = DEFAULT_URL,
     json: Json = False,
 ) -> int:
-    """Load a running cluster, and check that nothing is lost, doubled or damaged.
+    """Measure a running cluster, and check that no message is lost, duplicated or corrupted.
 
-    It works on a queue of its own, which is deleted afterwards. Several URLs share the connections.
+    The benchmark uses a temporary queue. With several URLs, the connections are spread over them.
 
     ```
     trimaran bench
@@ -57,7 +57,7 @@ def load(
     trimaran bench --url http://127.0.0.1:7700,http://127.0.0.1:7701,http://127.0.0.1:7702 --json
     ```
 
-    Exit code 1: the check failed, or the cluster refused.
+    Exit code 1: the check failed, or a request was rejected.
     """
     client, queue = Client(url), f"bench-{secrets.token_hex(4)}"
     plan = Plan(
@@ -88,9 +88,9 @@ def load(
 
 
 def run(plan: Plan, workload: str = "all", progress: Progress = lambda *_: None) -> tuple[list[Result], Verdict]:
-    """Run the workloads on a queue that exists and is empty. Raises `BenchError`.
+    """Run the workloads on an existing, empty queue. Raises `BenchError`.
 
-    "publish" leaves everything waiting, which the check takes for lost.
+    The workload "publish" leaves all messages in the queue, so the check counts them as lost.
     """
     import uvloop
 
@@ -113,7 +113,7 @@ def run(plan: Plan, workload: str = "all", progress: Progress = lambda *_: None)
 
 
 def show(plan: Plan, results: list[Result], verdict: Verdict) -> None:
-    """Print the figures for people."""
+    """Print the results as tables."""
     say(
         f"{plan.messages:,} messages of {plan.body_bytes:,} bytes, {plan.batch} in a send, {plan.receive_batch} in a "
         f"receive, {plan.connections} connections to {len(plan.urls)} node(s), {plan.format}"
@@ -124,7 +124,7 @@ def show(plan: Plan, results: list[Result], verdict: Verdict) -> None:
         [(r.workload, round(r.messages_per_s), r.mib_per_s, r.seconds, r.requests, r.retries) for r in results],
         numbers=rates[1:],
     )
-    times = ("workload", "what", "p50 ms", "p95 ms", "p99 ms", "max ms")
+    times = ("workload", "request", "p50 ms", "p95 ms", "p99 ms", "max ms")
     rows = [
         (r.workload, what, f"{took.p50_ms:.1f}", f"{took.p95_ms:.1f}", f"{took.p99_ms:.1f}", f"{took.max_ms:.1f}")
         for r in results
@@ -137,7 +137,7 @@ def show(plan: Plan, results: list[Result], verdict: Verdict) -> None:
         f"{verdict.twice:,} twice, {verdict.damaged:,} damaged"
     )
     if not verdict.is_clean:
-        complain("trimaran: a promise was broken")
+        complain("trimaran: a delivery guarantee was violated")
 
 
 def _progress(*, quiet: bool) -> Any:

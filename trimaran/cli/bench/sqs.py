@@ -1,4 +1,4 @@
-"""`trimaran bench sqs`: compare SQS with the native API, and with moto."""
+"""`trimaran bench sqs`: compares the SQS API with the native API, and optionally with moto."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ from trimaran.cli.terminal.output import (
 )
 
 MOTO_SHARE = 20
-"""Moto gets one message where the others get so many: it is that much slower, and the run would never end."""
+"""Moto gets this many times fewer messages than the others, because it is that much slower."""
 MOTO_STARTS_S = 30.0
 
 _positive = validators.Number(gte=1)
@@ -41,27 +41,27 @@ _positive = validators.Number(gte=1)
 
 def sqs(
     *,
-    messages: Annotated[int, Parameter(alias="-n", validator=_positive, help="Messages of a workload's round.")] = 4000,
-    rounds: Annotated[int, Parameter(validator=_positive, help="How often everything is done in turns.")] = 3,
-    body_bytes: Annotated[int, Parameter(validator=validators.Number(gte=8, lte=2**18), help="Of one body.")] = 1024,
+    messages: Annotated[int, Parameter(alias="-n", validator=_positive, help="Messages per round.")] = 4000,
+    rounds: Annotated[int, Parameter(validator=_positive, help="Number of rounds. The APIs alternate.")] = 3,
+    body_bytes: Annotated[int, Parameter(validator=validators.Number(gte=8, lte=2**18), help="Body size.")] = 1024,
     connections: Annotated[
-        int, Parameter(alias="-c", validator=validators.Number(gte=1, lte=10_000), help="Requests outstanding.")
+        int, Parameter(alias="-c", validator=validators.Number(gte=1, lte=10_000), help="Concurrent requests.")
     ] = 64,
     moto: Annotated[bool, Parameter(help="Start moto's server as well, and measure it in the same run.")] = False,
     url: Url = DEFAULT_URL,
     json: Json = False,
 ) -> int:
-    """Compare SQS with the native API: one at a time and ten at a time, on one queue of a running cluster.
+    """Compare the SQS API with the native API on a running cluster, with single messages and batches of ten.
 
-    The cluster must be without access keys. Moto is not installed with Trimaran: `pipx install 'moto[server]'`, or
-    anything else that puts `moto_server` on the path.
+    The cluster must have no access keys. For --moto, put `moto_server` on the PATH, for example with `pipx install
+    'moto[server]'`.
 
     ```
     trimaran bench sqs
     trimaran bench sqs --moto --json
     ```
 
-    Exit code 1: something was refused, lost or doubled (but by moto, which now and then leases a message to two).
+    Exit code 1: a request was rejected, or a message was lost or duplicated. Duplicates from moto are tolerated.
     """
     client, queue = Client(url), f"bench-{secrets.token_hex(4)}"
     if moto and shutil.which("moto_server") is None:
@@ -98,7 +98,8 @@ def _run(
         made = Sqs("sqs", urls, await _create(urls[0], queue))
         faces: dict[str, tuple[Face, int]] = {"native": (Native(urls, queue), messages), "sqs": (made, messages)}
         if moto_url is not None:
-            moto = Sqs("moto", [moto_url], await _create(moto_url, queue), exact=False)  # its threads race
+            # moto's threads sometimes lease a message twice
+            moto = Sqs("moto", [moto_url], await _create(moto_url, queue), exact=False)
             faces["moto"] = (moto, max(BATCH, messages // MOTO_SHARE))
         progress = (lambda _: None) if quiet else complain
         return await compare(faces, rounds=rounds, connections=connections, body_bytes=body_bytes, progress=progress)
@@ -108,7 +109,7 @@ def _run(
 
 
 async def _create(url: str, queue: str) -> str:
-    """Create the queue by SQS, so that both APIs use the very same one. Returns its URL."""
+    """Create the queue through SQS, so that both APIs use the same one, and return its URL."""
     request = Sqs("", [url], "").ask("CreateQueue", QueueName=queue)
     connection = await Connection.open(url)
     with closing(connection):
@@ -121,7 +122,7 @@ async def _create(url: str, queue: str) -> str:
 
 @contextmanager
 def _moto(*, wanted: bool) -> Iterator[str | None]:
-    """Run moto's server on a free port of this machine, if it is wanted."""
+    """Run moto's server on a free loopback port and yield its URL, or yield None if it is not `wanted`."""
     if not wanted:
         yield None
         return
@@ -146,12 +147,12 @@ def _wait_for(port: int, server: subprocess.Popen[bytes]) -> None:
             time.sleep(0.1)
         else:
             return
-    raise CommandError("moto's server does not come up")
+    raise CommandError("moto's server did not start")
 
 
 def _show(figures: list[Figure], connections: int, body_bytes: int) -> None:
     say(f"bodies of {body_bytes:,} bytes, {connections} connections")
-    columns = ("workload", "face", "requests/s", "messages/s", "p50 ms", "p95 ms", "p99 ms")
+    columns = ("workload", "API", "requests/s", "messages/s", "p50 ms", "p95 ms", "p99 ms")
     rows = [
         (
             *(each.workload, each.face, round(each.requests_per_s), round(each.messages_per_s)),
@@ -164,4 +165,4 @@ def _show(figures: list[Figure], connections: int, body_bytes: int) -> None:
     for workload in WORKLOADS:
         share = rates["sqs", workload] / rates["native", workload]
         more = f", {rates['sqs', workload] / rates['moto', workload]:.1f} × moto" if ("moto", workload) in rates else ""
-        say(f"{workload}: SQS makes {share:.0%} of the native API's requests{more}")
+        say(f"{workload}: SQS reaches {share:.0%} of the native API's request rate{more}")

@@ -1,1 +1,1 @@
-"""Measurements of a cluster under load, and while leaders are killed."""
+"""Load generators for `trimaran bench`."""

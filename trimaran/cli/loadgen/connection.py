@@ -1,8 +1,8 @@
-"""A bare HTTP/1.1 client for loading a cluster: keep-alive, one request at a time on each connection.
+"""A minimal HTTP/1.1 client for generating load, with keep-alive and one request at a time per connection.
 
-The Python client takes as much CPU time for a request as a whole node does (290 µs and 250 µs; this one 36 µs), and
-would be measured in its place. It also hides the failed requests that `trimaran bench failover` counts. This one
-understands only what a gateway answers: a status, headers with a Content-Length, a body.
+The Python client uses as much CPU time per request as a whole node (290 µs against 250 µs; this one uses 36 µs), so it
+would dominate the measurement. It also retries the failed requests that `trimaran bench failover` needs to count. This
+client parses only what a gateway sends: a status, headers with a Content-Length, and a body.
 """
 
 from __future__ import annotations
@@ -16,18 +16,20 @@ from trimaran.cli.terminal.own_key import authorization
 
 CONNECT_TIMEOUT_S = 3.0
 ANSWER_TIMEOUT_S = 40.0
-"""Longer than a node holds any request, so that running into it means that the node is gone."""
+"""Longer than a node holds any request, so a timeout means that the node is down."""
 
 
 class Answer(NamedTuple):
-    """An HTTP answer."""
+    """An HTTP response."""
 
     status: int
     content: bytes
 
 
 class Connection(asyncio.Protocol):
-    """A connection to one node. Raises `ConnectionError` when it breaks and `TimeoutError` when nothing comes."""
+    """A connection to one node. Requests raise `ConnectionError` if it breaks, and `TimeoutError` without a
+    response.
+    """
 
     def __init__(self, host: str) -> None:
         self._host, key = host, authorization()
@@ -52,13 +54,13 @@ class Connection(asyncio.Protocol):
 
     @property
     def is_open(self) -> bool:
-        """Whether a request can be made."""
+        """Whether a request can be sent."""
         return self._transport is not None and not self._transport.is_closing()
 
     async def request(
         self, method: str, path: str, content: bytes = b"", kind: str = "application/json", headers: bytes = b""
     ) -> Answer:
-        """Make one request and wait for its answer. `headers` are further ones, each line with its end."""
+        """Send one request and wait for its response. `headers` are extra header lines, each ending in CRLF."""
         if self._transport is None or not self.is_open:
             raise ConnectionError("the connection is closed")
         assert self._waiting is None, "one request at a time"
@@ -70,7 +72,7 @@ class Connection(asyncio.Protocol):
             ).encode()
         waiting: asyncio.Future[Answer] = asyncio.get_running_loop().create_future()
         self._waiting = waiting
-        # One timer for the whole request, without the cost of a cancel scope.
+        # A plain timer is cheaper than `asyncio.timeout`.
         timer = asyncio.get_running_loop().call_later(ANSWER_TIMEOUT_S, self._give_up)
         self._transport.write(b"%b%d\r\n%b\r\n%b" % (head, len(content), headers, content))
         try:
@@ -85,16 +87,16 @@ class Connection(asyncio.Protocol):
             self._transport.close()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Called by the loop."""
+        """Keep the transport."""
         self._transport = cast(asyncio.Transport, transport)  # uvloop's does not inherit from it
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Called by the loop."""
+        """Fail the request in flight."""
         self._transport = None
         self._fail(ConnectionError(str(exc) if exc else "the node closed the connection"))
 
     def data_received(self, data: bytes) -> None:
-        """Called by the loop."""
+        """Buffer data, and complete the request once its response is whole."""
         self._received += data
         end = self._received.find(b"\r\n\r\n")
         if end < 0:
@@ -112,7 +114,7 @@ class Connection(asyncio.Protocol):
             self._waiting.set_result(answer)
 
     def _give_up(self) -> None:
-        self._fail(TimeoutError(f"no answer within {ANSWER_TIMEOUT_S:.0f} s"))
+        self._fail(TimeoutError(f"no response within {ANSWER_TIMEOUT_S:.0f} s"))
         self.close()
 
     def _fail(self, error: Exception) -> None:

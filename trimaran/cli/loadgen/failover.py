@@ -1,10 +1,11 @@
-"""Kill the leader under load, again and again, and measure how long nothing is acknowledged.
+"""Repeatedly kills the leader of a three-node cluster under load, and measures how long writes pause.
 
-A cluster of three is started for the purpose. In every round all kinds of requests run through the gateways of the two
-nodes that do not lead; the third is killed (or asked to stop), a fresh write is sent at that very moment through each
-of the two, and the node is started again when the cluster is over it. No request may fail meanwhile, and at the end
-the queue is drained and held against what was acknowledged. A node that is asked to stop has clients of its own, who
-leave when they are told that their connection is closed: none of their requests may be cut off either.
+In each round, all kinds of requests run through the two followers. The leader is killed or stopped, a probe write is
+sent through each follower at that moment, and the node is restarted once the cluster has recovered. No request may
+fail. At the end the queue is drained and compared with the acknowledged sends.
+
+In a planned stop the leader has its own clients too. They leave when it closes their connection, and none of their
+requests may fail either.
 """
 
 from __future__ import annotations
@@ -28,26 +29,27 @@ from trimaran.cli.local_cluster import LocalNode
 from trimaran.cluster.election_log import ELECTION_STEPS
 
 SETTLE_S = 1.0
-"""Load before each kill. A node that has just come back does not vote for the first 0.6 s (`cluster.raft.engine`)."""
+"""Time under load before each kill. A restarted node does not vote during its first 0.6 s (`cluster.raft.engine`)."""
 HOLD_S = 0.5
-"""Time that is still measured once writes are acknowledged again, before the node is started anew."""
+"""Time that is still measured after writes resume, before the node is restarted."""
 WHOLE_S = 60.0
-"""Time that any step may take before the whole run is given up."""
+"""Timeout for any step. Exceeding it aborts the run."""
 POLL_S = 0.02
 
 Progress = Callable[[str], None]
 
 
 class FailoverError(Exception):
-    """The run cannot go on, such as when a node does not start; the message says why."""
+    """The run cannot continue, for example because a node does not start."""
 
 
 class Round(msgspec.Struct, frozen=True):
-    """Measurements of one round, in milliseconds since the node was sent the signal.
+    """Measurements of one round, in milliseconds since the signal.
 
-    first_ms, every_ms: a write sent after the signal was acknowledged by one, by each surviving gateway. gap_ms: the
-    longest time in which nothing was acknowledged; usual_gap_ms: the same for as long before the signal. timeline:
-    when the steps of the election happened, as the nodes' logs tell.
+    first_ms, every_ms: when the first surviving gateway, and when both, had acknowledged a probe write.
+    gap_ms: the longest time without any acknowledgement.
+    usual_gap_ms: the same for an equal period before the signal.
+    timeline: when each step of the election happened, according to the nodes' logs.
     """
 
     victim: str
@@ -67,7 +69,7 @@ class Spread(msgspec.Struct, frozen=True):
 
     @classmethod
     def of(cls, values: list[float]) -> Spread:
-        """Compute it from at least one value."""
+        """Compute the quantiles of at least one value."""
         return cls(*(round(value, 1) for value in quantiles(values, 0.5, 0.95, 1.0)))
 
 
@@ -84,7 +86,7 @@ class Findings(msgspec.Struct, frozen=True):
 
     @property
     def is_clean(self) -> bool:
-        """Whether no request failed, and no message was lost or came as two."""
+        """Whether no request failed, and no message was lost or duplicated."""
         return not (self.failures or self.lost or self.doubled)
 
     def spread(self, name: str) -> Spread:
@@ -99,7 +101,7 @@ class Findings(msgspec.Struct, frozen=True):
 
 
 class Failover:
-    """A run on a cluster that is started, and ready."""
+    """A failover benchmark on a cluster that is already running."""
 
     def __init__(self, nodes: list[LocalNode], *, planned: bool, workers: int, body_bytes: int) -> None:
         self._nodes = {node.name: node for node in nodes}
@@ -107,7 +109,7 @@ class Failover:
         self._ledger = Ledger()
 
     async def run(self, victims: Sequence[str | None], progress: Progress = lambda text: None) -> Findings:
-        """Go through one round for each of `victims`; None is whoever leads. Raises `FailoverError`."""
+        """Run one round for each of `victims`, where None means the current leader. Raises `FailoverError`."""
         first = await Connection.open(next(iter(self._nodes.values())).url)
         for queue in (QUEUE, EMPTY):
             answer = await first.request("PUT", f"/v1/queues/{queue}", b"{}")
@@ -150,7 +152,7 @@ class Failover:
         answered_s = await asyncio.gather(*(self._probe(connection) for connection in fresh))
         code = await doomed.process.wait()
         if self._planned and code != 0:
-            raise FailoverError(f"{victim} ended with code {code} when it was asked to stop; see {doomed.log}")
+            raise FailoverError(f"{victim} exited with code {code} after SIGTERM; see {doomed.log}")
         await own.stop()
         await asyncio.sleep(HOLD_S)
         ended_s = time.perf_counter()
@@ -170,7 +172,7 @@ class Failover:
         return measured
 
     async def _probe(self, connection: Connection) -> float:
-        """Send one fresh message; returns when it was acknowledged."""
+        """Send one message, and return the time at which it was acknowledged."""
         with contextlib.closing(connection):
             await self._ledger.send(connection, "")
             return time.perf_counter()
@@ -178,7 +180,7 @@ class Failover:
     async def _drain(self) -> None:
         connection = await Connection.open(next(iter(self._nodes.values())).url)
         deadline_s = time.perf_counter() + WHOLE_S
-        # What a consumer had leased when its load ended was acked, so nothing has to wait for a lease to end.
+        # Consumers acked all their messages before they stopped, so there are no leases to wait for.
         while await self._ledger.consume(connection, wait_ms=200):
             if time.perf_counter() > deadline_s:
                 raise FailoverError(f"the queue was not drained within {WHOLE_S:.0f} s")
@@ -221,7 +223,7 @@ async def _shard(node: LocalNode) -> Any:
 
 
 def longest_gap_ms(moments_s: list[float], begin_s: float, end_s: float) -> float:
-    """Return the longest gap between `moments_s` that lies in, or reaches into, the given span."""
+    """Return the longest gap between `moments_s` that overlaps the given period."""
     ordered = sorted(moment_s for moment_s in moments_s if moment_s < end_s)
     later = [moment_s for moment_s in ordered if moment_s >= begin_s]
     earlier = ordered[: len(ordered) - len(later)][-1:] or [begin_s]

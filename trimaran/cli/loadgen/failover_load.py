@@ -1,4 +1,4 @@
-"""Requests of every kind while leaders are killed, and a ledger of what became of them."""
+"""The mixed load for the failover benchmark, and a ledger of its results."""
 
 from __future__ import annotations
 
@@ -15,16 +15,16 @@ import msgspec
 from trimaran.cli.loadgen.connection import Answer, Connection
 
 WAIT_MS = 1000
-"""Time that receives on an empty queue wait: long enough that every kill meets some of them."""
+"""Duration of the long polls on the empty queue. It is long enough that some are waiting at every kill."""
 QUEUE, EMPTY = "failover", "failover-empty"
 RETRY_S = 0.02
 
 
 class Load:
-    """Requests of every kind through the gateways at `urls`, until stopped. All loads of a run share one `Ledger`.
+    """Sends a mix of requests to `urls` until it is stopped. All loads of a run share one `Ledger`.
 
-    `leaves`: a client whose connection the gateway closes after an answer is done, and is no consumer who would have to
-    ack elsewhere.
+    With `leaves`, a worker stops when the gateway closes its connection. No worker consumes then, because it would have
+    to ack on another node.
     """
 
     def __init__(self, ledger: Ledger, urls: list[str], workers: int, body_bytes: int, *, leaves: bool = False) -> None:
@@ -39,7 +39,7 @@ class Load:
         ]
 
     async def stop(self) -> None:
-        """Stop, when every request under way has been answered."""
+        """Stop after the requests in flight have completed."""
         self._stopping = True
         await asyncio.gather(*self._tasks)
 
@@ -91,7 +91,7 @@ class Ledger:
     async def ask(
         self, kind: str, connection: Connection, method: str, path: str, content: bytes = b"", headers: bytes = b""
     ) -> Answer | None:
-        """Make a request, and count it. Returns None if it failed."""
+        """Send and count a request. Returns None if it failed."""
         self.requests[kind] += 1
         try:
             answer = await connection.request(method, path, content, headers=headers)
@@ -113,7 +113,7 @@ class Ledger:
             self.kept.add(number)
 
     async def consume(self, connection: Connection, wait_ms: int) -> int:
-        """Receive and ack; returns how many messages there were."""
+        """Receive and ack a batch, and return its size."""
         content = msgspec.json.encode({"max": 100, "wait_ms": wait_ms})
         answer = await self.ask("receive", connection, "POST", f"/v1/queues/{QUEUE}/receive", content)
         messages = [] if answer is None else msgspec.json.decode(answer.content)["messages"]

@@ -1,8 +1,8 @@
-"""Load a running cluster, and check that nothing is lost, doubled or damaged.
+"""Generates load on a running cluster, and checks that no message is lost, duplicated or corrupted.
 
-Every body begins with its number, so that what was received can be held against what was sent without trusting the
-cluster's own ids. Three workloads: *publish* sends everything, *consume* then receives and acks it all, *stream* does
-both at once and measures from the start of a send to the arrival of its message.
+Every body begins with a sequence number, so the check does not rely on the cluster's own ids. There are three
+workloads: *publish* sends all messages, *consume* then receives and acks them, and *stream* does both concurrently and
+measures end-to-end latency.
 """
 
 from __future__ import annotations
@@ -21,23 +21,23 @@ from trimaran.cli.loadgen.connection import Answer, Connection
 
 NUMBER_BYTES = 16
 TAILS = 251
-"""Different random bodies: enough that nothing compresses or caches well, few enough to be kept in memory."""
+"""Number of distinct random bodies: enough to defeat compression and caching, and few enough to keep in memory."""
 POLL_MS = 200
 RETRY_S = 0.05
 SILENCE_MAX_S = 60.0
-"""Time without any message after which the missing ones count as lost. Longer than a lease."""
+"""Time without any message after which the missing ones count as lost. It is longer than a lease."""
 
 Format = Literal["msgpack", "json"]
 Progress = Callable[[str, int, int], None]
-"""Called now and then with a workload, how many messages are through, and of how many."""
+"""A progress callback. Its arguments are the workload, the number of completed messages, and the total."""
 
 
 class BenchError(Exception):
-    """The cluster refused a request that it should have taken; the message is what it said."""
+    """The cluster rejected a request that it should have accepted. The message has the response."""
 
 
 class Plan(msgspec.Struct, frozen=True, kw_only=True):
-    """Settings of a run. `connections` requests are outstanding at a time, spread over `urls`."""
+    """Settings of a run. `connections` requests are in flight at a time, spread over `urls`."""
 
     urls: list[str]
     queue: str = "bench"
@@ -51,13 +51,13 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def quantiles(values: Iterable[float], *shares: float) -> list[float]:
-    """Return a quantile of at least one value for each of `shares`; that of 1.0 is the greatest value."""
+    """Return the quantile of `values` for each of `shares`. 1.0 gives the maximum. `values` must not be empty."""
     ordered = sorted(values)
     return [ordered[min(len(ordered) - 1, int(len(ordered) * share))] for share in shares]
 
 
 class Latency(msgspec.Struct, frozen=True):
-    """Quantiles of the time that requests took."""
+    """Quantiles of request latency."""
 
     p50_ms: float
     p95_ms: float
@@ -66,12 +66,12 @@ class Latency(msgspec.Struct, frozen=True):
 
     @classmethod
     def of(cls, seconds: Iterable[float]) -> Latency:
-        """Compute it from the times of at least one request."""
+        """Compute the quantiles of at least one duration."""
         return cls(*(round(1000 * each, 3) for each in quantiles(seconds, 0.5, 0.95, 0.99, 1.0)))
 
 
 class Result(msgspec.Struct, frozen=True):
-    """One workload's figures. `retries`: requests that failed and were made again."""
+    """One workload's results. `retries` counts the requests that failed and were sent again."""
 
     workload: str
     messages: int
@@ -84,7 +84,7 @@ class Result(msgspec.Struct, frozen=True):
 
 
 class Verdict(msgspec.Struct, frozen=True):
-    """Results of the check. `lost`: kept, but never received; `twice`: came again although acked."""
+    """Results of the check. `lost`: accepted but never received. `twice`: delivered again after an ack."""
 
     sent: int
     received: int
@@ -94,7 +94,7 @@ class Verdict(msgspec.Struct, frozen=True):
 
     @property
     def is_clean(self) -> bool:
-        """Whether every promise held."""
+        """Whether no message was lost, duplicated or corrupted."""
         return not (self.lost or self.twice or self.damaged)
 
 
@@ -125,7 +125,7 @@ class _Samples(dict[str, "array[float]"]):
 
 
 class Bodies:
-    """The bodies of a run: each is made from the run's seed and begins with its number."""
+    """The bodies of a run. Each begins with its sequence number, and the rest is generated from the run's seed."""
 
     def __init__(self, plan: Plan) -> None:
         self._count = 2 * plan.messages
@@ -159,9 +159,9 @@ class Bench:
         codec = msgspec.msgpack.Decoder if plan.format == "msgpack" else msgspec.json.Decoder
         self._deliveries: Callable[[bytes], _Deliveries] = codec(_Deliveries).decode
         self._settlement: Callable[[bytes], _Settlement] = codec(_Settlement).decode
-        total = 2 * plan.messages  # of both publish and stream
+        total = 2 * plan.messages  # publish and stream together
         self._kept = bytearray(total)
-        self._unsure = bytearray(total)  # may be there twice, because the answer to its send was lost
+        self._unsure = bytearray(total)  # may be stored twice, because the response to its send was lost
         self._came = bytearray(total)
         self._acked = bytearray(total)
         self._began_s = array("d", bytes(8 * total))
@@ -286,20 +286,20 @@ class Bench:
             run.advance(new)
 
     def _arrived(self, known: list[int | None]) -> int:
-        """Record the messages received; returns how many came for the first time."""
+        """Record received messages, and return how many arrived for the first time."""
         new = 0
         for number in known:
             if number is None:
                 self._damaged += 1
                 continue
-            # Once more is no fault when the lease was over, or when the send was repeated because it went unanswered.
+            # A redelivery is legitimate if the lease expired, or if the send was retried after a lost response.
             self._twice += self._acked[number] and not self._unsure[number]
             new += not self._came[number]
             self._came[number] = 1
         return new
 
     async def _insist(self, run: _Run, slot: int, path: str, content: bytes, unsure: range = range(0)) -> Answer:
-        """Make a request until it is answered. Raises `BenchError` when it is refused."""
+        """Retry a request until it succeeds. Raises `BenchError` if it is rejected."""
         attempt = 0
         while True:
             try:
@@ -319,7 +319,7 @@ class Bench:
             for number in unsure:
                 self._unsure[number] = 1
             if time.perf_counter() - run.moved_s > SILENCE_MAX_S:
-                raise BenchError(f"nothing moved for {SILENCE_MAX_S:.0f} s: {trouble}")
+                raise BenchError(f"no progress for {SILENCE_MAX_S:.0f} s: {trouble}")
             await asyncio.sleep(RETRY_S)
 
     async def _connection(self, slot: int, attempt: int) -> Connection:
@@ -331,7 +331,7 @@ class Bench:
 
 
 class _Run:
-    """A workload's counters. `through`: messages done; `moved_s`: when one last was."""
+    """A workload's counters: `completed` messages, and `progress_s`, the time at which one last completed."""
 
     def __init__(self, name: str) -> None:
         self.name = name

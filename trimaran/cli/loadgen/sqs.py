@@ -1,8 +1,7 @@
-"""Compare SQS with the native API, on one queue of one running cluster; and with moto, if wanted.
+"""Compares the SQS API with the native API on one queue of a running cluster, and optionally with moto.
 
-Every face does the same work through the same bare client, in turns, so that what else happens on the machine meets all
-of them alike. A workload sends and takes away all its messages, and counts what came: a figure of a queue that loses
-messages is none.
+Each API does the same work through the same minimal client, and they alternate so that background load affects all
+equally. Each workload sends and then consumes all its messages, and fails if any is missing.
 """
 
 from __future__ import annotations
@@ -20,15 +19,15 @@ from trimaran.cli.loadgen.connection import Answer, Connection
 from trimaran.cli.loadgen.load import BenchError, Latency
 
 BATCH = 10
-"""Messages in a batch: the most that SQS allows."""
+"""Messages in a batch: the maximum that SQS allows."""
 _JSON, _AWS_JSON = "application/json", "application/x-amz-json-1.0"
 _SIGNED = (
     "AWS4-HMAC-SHA256 Credential=bench/20260101/us-east-1/sqs/aws4_request, SignedHeaders=host, Signature=" + "0" * 64
 )
-"""SDKs always sign, and a cluster without access keys lets them."""
+"""A dummy signature. SDKs always sign, and a cluster without access keys accepts any signature."""
 
 SILENCE_MAX_S = 60.0
-"""Time without any message after which the missing ones count as lost. Longer than a lease."""
+"""Time without any message after which the missing ones count as lost. It is longer than a lease."""
 WORKLOADS = ("send", "receive + delete", f"send {BATCH}", f"receive {BATCH} + delete {BATCH}")
 
 
@@ -41,10 +40,10 @@ class Request(NamedTuple):
 
 
 class Face(Protocol):
-    """An API by which the queue is used. `urls` are the nodes, `kind` is the content type.
+    """An API for using the queue. `urls` are the nodes, and `kind` is the content type.
 
-    exact: a message that comes twice while it is leased is a broken promise, and so is an error of the server. What is
-    not exact is asked again instead, and only what it answers counts.
+    If `exact`, a duplicate delivery or a server error fails the run. Otherwise duplicates are ignored, and failed
+    requests are retried and not counted.
     """
 
     name: str
@@ -53,19 +52,19 @@ class Face(Protocol):
     exact: bool
 
     def send(self, bodies: list[str]) -> Request:
-        """Make a request that sends one message, or several."""
+        """Build a request that sends the bodies."""
         ...
 
     def receive(self, most: int) -> Request:
-        """Make a request that receives `most` messages at most."""
+        """Build a request that receives up to `count` messages."""
         ...
 
     def received(self, content: bytes) -> list[tuple[str, str]]:
-        """Return the bodies in an answer, each with its receipt."""
+        """Return the bodies and receipts in a response."""
         ...
 
     def delete(self, receipts: list[str]) -> Request:
-        """Make a request that deletes messages by their receipts."""
+        """Build a request that deletes messages."""
         ...
 
 
@@ -78,26 +77,26 @@ class Native:
         self.urls, self._path = urls, f"/v1/queues/{queue}"
 
     def send(self, bodies: list[str]) -> Request:
-        """Make a request that sends one message, or several."""
+        """Build a request that sends the bodies."""
         messages = [{"body": body} for body in bodies]
         wish: Any = messages[0] if len(messages) == 1 else {"messages": messages}
         return Request(f"{self._path}/messages", msgspec.json.encode(wish))
 
     def receive(self, most: int) -> Request:
-        """Make a request that receives `most` messages at most."""
+        """Build a request that receives up to `count` messages."""
         return Request(f"{self._path}/receive", msgspec.json.encode({"max": most}))
 
     def received(self, content: bytes) -> list[tuple[str, str]]:
-        """Return the bodies in an answer, each with its receipt."""
+        """Return the bodies and receipts in a response."""
         return [(each["body"], each["receipt"]) for each in msgspec.json.decode(content)["messages"]]
 
     def delete(self, receipts: list[str]) -> Request:
-        """Make a request that deletes messages by their receipts."""
+        """Build a request that deletes messages."""
         return Request(f"{self._path}/ack", msgspec.json.encode({"receipts": receipts}))
 
 
 class Sqs:
-    """SQS, in JSON 1.0, as SDKs speak it."""
+    """The SQS API, in the JSON 1.0 protocol that SDKs use."""
 
     kind = _AWS_JSON
 
@@ -105,27 +104,27 @@ class Sqs:
         self.name, self.urls, self.exact, self._queue_url = name, urls, exact, queue_url
 
     def ask(self, action: str, **wish: Any) -> Request:
-        """Make a request for an action."""
+        """Build a request for an action."""
         headers = f"X-Amz-Target: AmazonSQS.{action}\r\nAuthorization: {_SIGNED}\r\n"
         return Request("/", msgspec.json.encode(wish), headers.encode())
 
     def send(self, bodies: list[str]) -> Request:
-        """Make a request that sends one message, or several."""
+        """Build a request that sends the bodies."""
         if len(bodies) == 1:
             return self.ask("SendMessage", QueueUrl=self._queue_url, MessageBody=bodies[0])
         entries = [{"Id": str(number), "MessageBody": body} for number, body in enumerate(bodies)]
         return self.ask("SendMessageBatch", QueueUrl=self._queue_url, Entries=entries)
 
     def receive(self, most: int) -> Request:
-        """Make a request that receives `most` messages at most."""
+        """Build a request that receives up to `count` messages."""
         return self.ask("ReceiveMessage", QueueUrl=self._queue_url, MaxNumberOfMessages=most)
 
     def received(self, content: bytes) -> list[tuple[str, str]]:
-        """Return the bodies in an answer, each with its receipt."""
+        """Return the bodies and receipts in a response."""
         return [(each["Body"], each["ReceiptHandle"]) for each in msgspec.json.decode(content).get("Messages", ())]
 
     def delete(self, receipts: list[str]) -> Request:
-        """Make a request that deletes messages by their receipts."""
+        """Build a request that deletes messages."""
         if len(receipts) == 1:
             return self.ask("DeleteMessage", QueueUrl=self._queue_url, ReceiptHandle=receipts[0])
         entries = [{"Id": str(number), "ReceiptHandle": each} for number, each in enumerate(receipts)]
@@ -173,9 +172,9 @@ async def compare(
     body_bytes: int,
     progress: Callable[[str], None] = lambda _: None,
 ) -> list[Figure]:
-    """Run every workload through every API in turns, `rounds` times; each API with its number of messages.
+    """Run every workload through every API in turn, `rounds` times. Each API comes with its number of messages.
 
-    Raises `BenchError` when something is refused, lost or doubled.
+    Raises `BenchError` if a request is rejected, or a message is lost or duplicated.
     """
     measured = {(name, workload): _Measured() for workload in WORKLOADS for name in faces}
     for number in range(rounds):
@@ -204,7 +203,7 @@ class _Run:
         self._measured = _Measured()
 
     async def work(self, worker: Callable[[int], Coroutine[Any, Any, None]], measured: _Measured) -> None:
-        """Let all connections work, and add up what that took."""
+        """Run `worker` on every connection, and add the elapsed time to `measured`."""
         self._measured = measured
         began_s = time.perf_counter()
         async with asyncio.TaskGroup() as group:
@@ -214,13 +213,13 @@ class _Run:
         measured.messages += self._messages
 
     async def sends(self, connection: int) -> None:
-        """Send as long as there is something to send."""
+        """Send until no messages are left."""
         for first in self._numbers:
             bodies = [self._body(number) for number in range(first, min(first + self._batch, self._messages))]
             await self._ask(connection, self._face.send(bodies))
 
     async def takes(self, connection: int) -> None:
-        """Receive and delete until all have come, or none any more."""
+        """Receive and delete until all messages have arrived, or none has for `SILENCE_MAX_S`."""
         self._news_s = time.perf_counter()
         while len(self._came) < self._messages and time.perf_counter() < self._news_s + SILENCE_MAX_S:
             answer = await self._ask(connection, self._face.receive(self._batch))
@@ -231,7 +230,7 @@ class _Run:
                 await self._ask(connection, self._face.delete([receipt for _, receipt in got]))
 
     def check(self) -> None:
-        """Check that every message came once. Raises `BenchError`."""
+        """Check that every message arrived once. Raises `BenchError`."""
         lost = self._messages - len(self._came)
         twice = sum(count != 1 for count in self._came.values()) if self._face.exact else 0
         if lost or twice:

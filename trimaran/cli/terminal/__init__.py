@@ -1,1 +1,1 @@
-"""Shared by all commands: output, errors, and the client that asks a node."""
+"""Code that all commands share: output, errors, input files, and the client."""

@@ -1,4 +1,4 @@
-"""The certificate authorities that commands trust when they speak HTTPS with a node."""
+"""The CA certificates that commands trust for HTTPS."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from trimaran.cli.terminal.own_key import key_file
 
 
 def authorities() -> Path | None:
-    """Return the file of trusted authorities; None for those that the system trusts."""
+    """Return the file of trusted CA certificates, or None to use the system's."""
     if given := os.environ.get(CA_VARIABLE, "").strip():
         return Path(os.path.expanduser(given))
     own = key_file().with_name("ca.crt")
@@ -26,6 +26,6 @@ def trusting() -> ssl.SSLContext:
     try:
         return ssl.create_default_context(cafile=path)
     except ssl.SSLError as error:
-        raise UsageError(f"the authorities in {path} cannot be used: it holds no certificate in PEM form") from error
+        raise UsageError(f"the CA file {path} holds no PEM certificate") from error
     except OSError as error:
-        raise UsageError(f"the authorities in {path} cannot be read: {error.strerror}") from error
+        raise UsageError(f"the CA file {path} cannot be read: {error.strerror}") from error

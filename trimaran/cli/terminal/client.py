@@ -1,4 +1,4 @@
-"""The Python client as commands use it: each node is tried once, and errors speak of commands."""
+"""A wrapper of the Python client for commands. It tries each node once, and its errors suggest commands."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from trimaran.client import errors
 from trimaran.client.background import in_background
 
 ANSWER_TIMEOUT_S = 30.0
-"""Time for a node to answer, on top of what the request itself waits: longer than a node holds any request."""
+"""Response timeout, in addition to a request's own wait. It is longer than a node holds any request."""
 
 
 class Unavailable(CommandError):
-    """No node could carry the request out; the message says why, node by node."""
+    """No node could serve the request. The message has the reason for each node."""
 
     code = Exit.UNAVAILABLE
 
@@ -24,14 +24,14 @@ class Unavailable(CommandError):
 REMEDIES = {
     "queue-not-found": "Create it: trimaran queues create {name}",
     "topic-not-found": "Create it: trimaran topics create {name}",
-    "schedule-not-found": "Look at those that there are: trimaran schedules",
-    "unauthorized": "Set TRIMARAN_KEY to ID:SECRET, or have `trimaran keys create --save` keep it for you",
+    "schedule-not-found": "List the schedules: trimaran schedules",
+    "unauthorized": "Set TRIMARAN_KEY to ID:SECRET, or save a key with `trimaran keys create --save`",
 }
-"""Remedies in terms of commands, where a node speaks of requests; `name` is the queue, topic or schedule."""
+"""Remedies that name a command, to replace those that name an HTTP request. `name` is the queue, topic or schedule."""
 
 
 class Refused(CommandError):
-    """A node refused the request; `problem` is its answer (RFC 9457: title, detail, remedy, …)."""
+    """A node rejected the request. `problem` is its RFC 9457 response."""
 
     def __init__(self, status: int, problem: dict[str, Any], path: str = "") -> None:
         slug = str(problem.get("type", "")).rpartition(":")[2]
@@ -47,7 +47,7 @@ class Refused(CommandError):
 
 
 def explain(status: int, problem: dict[str, Any]) -> str:
-    """Say in one or two lines what went wrong, and what to do."""
+    """Format a problem as one line for the cause and, if there is one, another for the remedy."""
     title, detail, remedy = (
         printable(str(problem.get(name) or "")).rstrip(".") for name in ("title", "detail", "remedy")
     )
@@ -57,16 +57,17 @@ def explain(status: int, problem: dict[str, Any]) -> str:
 
 
 class Client:
-    """A client of a few nodes, by URL. The node that answered last is asked first."""
+    """A client for one or more nodes. It tries the node that responded last first."""
 
     def __init__(self, urls: str) -> None:
         """`urls`: one or more, comma-separated. Raises `UsageError`."""
-        from trimaran.client.nodes import JSON, Nodes  # aiohttp takes long to import: help does without
+        # imported late, since aiohttp is slow to load and --help does not need it
+        from trimaran.client.nodes import JSON, Nodes
 
         if not urls:
             raise UsageError("--url is empty: give at least one, such as http://127.0.0.1:7700")
         if authority := authorities():
-            trusting()  # says what is wrong with the file
+            trusting()  # fail early, with a clear error, if the file is unusable
         try:
             self._nodes = Nodes(urls, own_key(), str(authority or ""), retry_timeout_s=0, media_type=JSON)
         except ValueError as error:
@@ -74,9 +75,9 @@ class Client:
         self.urls = self._nodes.urls
 
     def request(self, method: str, path: str, content: Any = None, *, only_new: bool = False) -> Any:
-        """Make a request and return the decoded answer. only_new: refuse to replace what exists.
+        """Send a request and return the decoded response. Raises `Refused` and `Unavailable`.
 
-        Raises `Refused` and `Unavailable`.
+        With `only_new`, the request fails instead of replacing an existing resource.
         """
         try:
             return in_background(
@@ -90,7 +91,7 @@ class Client:
             raise UsageError(str(error)) from error
 
     def pages(self, path: str, key: str) -> list[dict[str, Any]]:
-        """Return a whole list that nodes tell page by page; `key` is the member that names each of its entries."""
+        """Fetch all pages of a list. `key` is the field that names an entry."""
         found: list[dict[str, Any]] = []
         after, collection = "", path.rpartition("/")[2]
         while page := self.request("GET", f"{path}?after={quote(after, safe='')}")[collection]:
@@ -104,9 +105,9 @@ class Client:
 
 
 def path_of(kind: str, name: str, *rest: str) -> str:
-    """Return the path of a queue, a topic or another thing with a name, or of something in it.
+    """Return the API path of a named resource, or of something below it.
 
-    Raises `UsageError` for an empty name, which would mean all things of that kind.
+    Raises `UsageError` for an empty name, since that path would address the whole collection.
     """
     if not name:
         raise UsageError(f"the {kind}'s name is empty")

@@ -1,4 +1,4 @@
-"""Files and standard input, as commands read them."""
+"""Reads files and standard input for commands."""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
-"""Flags of earlier releases, translated to today's before a command line is parsed. Help never shows them.
+"""Translates the flags of earlier releases to today's before a command line is parsed. Help never shows them.
 
-To rename a flag, add a row to `LEGACY_FLAGS`. Renamed node settings are in `trimaran.node.config.LEGACY_SETTINGS`.
+To rename a flag, add a row to `RENAMED_FLAGS`, or to `LEGACY_FLAGS` if its value changes form. Renamed node settings
+are in `trimaran.node.config.RENAMED_SETTINGS`.
 """
 
 from __future__ import annotations
@@ -34,15 +35,27 @@ LEGACY_FLAGS: dict[tuple[str, ...], dict[str, str | None]] = {
 }
 
 
+RENAMED_FLAGS: dict[tuple[str, ...], dict[str, str]] = {
+    # command: {former flag: current flag}
+    ("nack",): {"--give-up": "--dead-letter"},
+    ("quotas", "set"): {"--parties": "--registrations"},
+    ("redrive", "start"): {"--of": "--source"},
+    ("serve",): {"--room-reserve-bytes": "--disk-reserve-bytes", "--under-way-bytes-max": "--in-flight-bytes-max"},
+}
+
+
 def translate(tokens: Sequence[str]) -> list[str]:
     """Return the command line with legacy flags replaced. Tokens after `--` are data. Raises `UsageError`."""
     flags = LEGACY_FLAGS.get(tuple(tokens[:1])) or LEGACY_FLAGS.get(tuple(tokens[:2]), {})
+    renamed = RENAMED_FLAGS.get(tuple(tokens[:1])) or RENAMED_FLAGS.get(tuple(tokens[:2]), {})
     translated: list[str] = []
     remaining = iter(tokens)
     for token in remaining:
         flag, equals, value = token.partition("=")
         if token == "--":
             translated += [token, *remaining]
+        elif flag in renamed:
+            translated.append(renamed[flag] + equals + value)
         elif flag not in flags:
             translated.append(token)
         elif (replacement := flags[flag]) is not IGNORED:

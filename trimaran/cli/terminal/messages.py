@@ -1,4 +1,4 @@
-"""Messages as commands read them and print them."""
+"""Reads messages from command lines, and prints them."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def read_attribute(text: str) -> tuple[str, str]:
 
 
 def as_message(body: bytes) -> dict[str, Any]:
-    """Make a message for the native API: text as it is, other bytes in base64."""
+    """Build a message for the native API: UTF-8 as text, and other bytes as base64."""
     try:
         return {"body": body.decode()}
     except UnicodeDecodeError:
@@ -38,7 +38,7 @@ def show_message(message: dict[str, Any]) -> None:
     if dead := message.get("dead"):
         origin = f"message {dead['message_id']} of {printable(dead['queue'])}"
         why = f"{printable(dead['reason'])}, after {dead['attempts']} attempts"
-        say(f"  given up {dead['given_up']}, as {origin}: {why}")
+        say(f"  dead-lettered {dead['given_up']}, as {origin}: {why}")
     for name, value in (message.get("attributes") or {}).items():
         say(f"  {printable(name)}: {printable(str(value))}")
     body = message.get("body")

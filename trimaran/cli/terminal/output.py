@@ -1,4 +1,4 @@
-"""Exit codes, errors, common flags, and output for people and for programs."""
+"""Exit codes, errors, common flags, and text and JSON output."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ from trimaran.storage.limits import FILTER_NESTING_MAX
 
 DEFAULT_URL = "http://127.0.0.1:7700"
 CA_VARIABLE = "TRIMARAN_CA"
-"""Names the file of authorities for HTTPS; the flag `--ca` puts it there. See `trimaran.cli.terminal.authorities`."""
+"""The environment variable for the CA file, which `--ca` sets. See `trimaran.cli.terminal.authorities`."""
 
 Url = Annotated[
     str,
-    Parameter(env_var="TRIMARAN_URL", help="A node, or several, comma-separated: each is tried until one answers."),
+    Parameter(env_var="TRIMARAN_URL", help="URLs of one or more nodes, comma-separated. They are tried in turn."),
 ]
-Json = Annotated[bool, Parameter(name="--json", help="Print JSON, for programs.")]
+Json = Annotated[bool, Parameter(name="--json", help="Print JSON.")]
 
 
 def _read_duration(_: type, tokens: Sequence[Token]) -> int:
@@ -45,7 +45,7 @@ class Exit(IntEnum):
 
 
 class CommandError(Exception):
-    """A command failed. The message says why in a line or two; `code` is the exit code."""
+    """A command failed. The message gives the cause in a line or two, and `code` is the exit code."""
 
     code = Exit.FAILED
 
@@ -57,20 +57,20 @@ class UsageError(CommandError):
 
 
 def say(text: str = "") -> None:
-    """Print a line for whoever ran the command."""
+    """Print a line to standard output."""
     sys.stdout.write(f"{text}\n")
 
 
 def complain(text: str) -> None:
-    """Print a line beside the output: progress, warnings, errors."""
+    """Print progress, a warning or an error to standard error."""
     sys.stderr.write(f"{text}\n")
     sys.stderr.flush()
 
 
 def say_json(value: Any) -> None:
-    """Print one JSON document on one line. Characters are printed as they are, whatever the locale says.
+    """Print a JSON document on one line, with non-ASCII characters unescaped if the output encoding allows it.
 
-    Those that would steer a terminal, or turn the direction of text, are escaped: to a program that is the same.
+    Control and text-direction characters are always escaped, which does not change the JSON value.
     """
     line = json.dumps(value, ensure_ascii=False, separators=(", ", ": "))
     if not line.isprintable():
@@ -82,7 +82,7 @@ def say_json(value: Any) -> None:
 
 
 def say_table(columns: Sequence[str], rows: Iterable[Sequence[object]], *, numbers: Sequence[str] = ()) -> None:
-    """Print a table; the columns named in `numbers` are aligned to the right and their integers grouped."""
+    """Print a table. The columns in `numbers` are right-aligned, and integers get thousands separators."""
     from rich import box
     from rich.console import Console
     from rich.table import Table
@@ -91,19 +91,19 @@ def say_table(columns: Sequence[str], rows: Iterable[Sequence[object]], *, numbe
     for column in columns:
         table.add_column(column, justify="right" if column in numbers else "left", overflow="fold")
     for row in rows:
-        # `escape`d by being no markup at all: a queue's content is not ours to interpret.
+        # Markup is switched off below, so users' text cannot be interpreted as formatting.
         table.add_row(*(_cell(value) for value in row))
     Console(markup=False, highlight=False).print(table)
 
 
 def say_members(answer: dict[str, Any]) -> None:
-    """Print a JSON object as a table: a row for each member, and for each member of an object in it."""
+    """Print a JSON object as a table, with a row for each field and for each field of a nested object."""
     rows = [
         (f"{name}.{inner}" if inner else name, ", ".join(map(str, item)) if isinstance(item, list) else item)
         for name, value in answer.items()
         for inner, item in (value.items() if isinstance(value, dict) else (("", value),))
     ]
-    say_table(("what", "value"), rows)
+    say_table(("field", "value"), rows)
 
 
 def _cell(value: object) -> str:

@@ -1,4 +1,4 @@
-"""The access key that commands use: from the environment, or from a file of the user's own."""
+"""The access key that commands use, from the environment or from the user's key file."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def own_key() -> str | None:
             raise UsageError(f"the access key in {source} cannot be read: {error}") from error
     key_id, colon, secret = text.partition(":")
     if not (key_id and colon and secret and text.isascii() and text.isprintable()):
-        raise UsageError(f"{source} is no access key: ID:SECRET is expected, as `trimaran keys create` tells them")
+        raise UsageError(f"{source} is not an access key: expected ID:SECRET, as `trimaran keys create` prints it")
     return text
 
 
@@ -56,7 +56,7 @@ def check_can_save(*, force: bool) -> None:
 
 
 def save(key_id: str, secret: str, *, force: bool = False) -> Path:
-    """Save the key for this user's commands, in a file that nobody else may read. Raises `CommandError`."""
+    """Save the key in the user's key file, readable only by its owner. Raises `CommandError`."""
     path = key_file()
     try:
         if write_atomically(path, f"{key_id}:{secret}\n".encode(), replace=force):

@@ -1,1 +1,1 @@
-"""`trimaran top`: `readings.py` asks the nodes, `screen.py` lays out the answers, `command.py` has the terminal."""
+"""`trimaran top`: `readings.py` polls the nodes, `screen.py` lays out the data, `command.py` drives the terminal."""

@@ -1,4 +1,4 @@
-"""The command `trimaran top`: its options, its keys, and the terminal."""
+"""The `trimaran top` command: options, key presses and terminal handling."""
 
 from __future__ import annotations
 
@@ -23,13 +23,13 @@ from trimaran.cli.top.readings import Readings
 from trimaran.cli.top.screen import Order, View, draw, line
 
 EVERY_MS_MIN = 100
-"""Nobody reads faster, and each reading is work for a node."""
+"""Minimum refresh interval. Each refresh is work for a node."""
 DRAW_S = 0.5
-"""Time between two drawings: so soon a new reading, or a new size of the window, is shown."""
+"""Interval between redraws, and so the delay before new data or a new window size shows."""
 LATE_S = 3.0
-"""A reading that is overdue for so long is announced as missing: old numbers must not pass for new ones."""
+"""Data that is overdue by this long is marked as out of date."""
 KEY_BYTES_MAX = 64
-"""Bytes of input that are read at a time: more than any key sends."""
+"""Bytes of input read at a time. This is more than any key sends."""
 _ORDERS: dict[bytes, Order] = {order[0].encode(): order for order in get_args(Order)}
 
 
@@ -37,9 +37,9 @@ def top(
     part: Annotated[str, Parameter(help="Show only queues with this in their names.")] = "",
     /,
     *,
-    sort: Annotated[Order, Parameter(help="What to sort the queues by.")] = "ready",
-    every: Annotated[Duration, Parameter(help="Time between two readings.", show_default="2s")] = 2000,
-    once: Annotated[bool, Parameter(help="Take two readings, print all queues, and end.")] = False,
+    sort: Annotated[Order, Parameter(help="The column to sort the queues by.")] = "ready",
+    every: Annotated[Duration, Parameter(help="Refresh interval.", show_default="2s")] = 2000,
+    once: Annotated[bool, Parameter(help="Measure one interval, print all queues, and exit.")] = False,
     url: Url = DEFAULT_URL,
 ) -> int:
     """Watch problems, nodes and queues: rates, the age of the oldest ready message, and the time to drain.
@@ -49,7 +49,7 @@ def top(
     trimaran top orders --sort oldest
     ```
 
-    The first letter of an order sorts by it; q ends. Without a terminal it prints once.
+    Press a column's first letter to sort by it, and q to quit. Without a terminal it prints once.
     """
     if every < EVERY_MS_MIN:
         raise UsageError(f"--every {every}ms is too short: give at least {EVERY_MS_MIN}ms")
@@ -65,7 +65,7 @@ def top(
 
 
 class _Reader(threading.Thread):
-    """Reads again and again beside the screen, whose keys must work while a node hangs."""
+    """Polls in a background thread, so that keys still work while a node hangs."""
 
     def __init__(self, readings: Readings, every_s: float) -> None:
         super().__init__(daemon=True)
@@ -82,10 +82,10 @@ class _Reader(threading.Thread):
 
     @property
     def trouble(self) -> str:
-        """Why the readings are out of date; empty if they are not."""
+        """Why the data is out of date, or "" if it is current."""
         if not self._error and self._readings.silence_s < self._every_s + LATE_S:
             return ""
-        return f"Out of date for {self._readings.rows_age_s:.0f}s: {self._error or 'the node does not answer'}"
+        return f"Out of date for {self._readings.rows_age_s:.0f}s: {self._error or 'the node is not responding'}"
 
 
 def _watch(console: Console, readings: Readings, view: View, every_s: float) -> int:
@@ -111,14 +111,15 @@ def _footer(view: View) -> Text:
 
 @contextmanager
 def _single_keys() -> Iterator[int]:
-    """Have keys arrive as they are pressed, on the descriptor that is yielded; restore the terminal afterwards."""
+    """Put the terminal in cbreak mode and yield its file descriptor, then restore it."""
     import termios  # not on Windows
     import tty
 
     keys = sys.stdin.fileno()
     before = termios.tcgetattr(keys)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    signal.signal(signal.SIGTSTP, signal.SIG_IGN)  # Ctrl-Z would leave the shell on this screen, without a cursor
+    # Ctrl-Z would leave the shell on the alternate screen, without a cursor
+    signal.signal(signal.SIGTSTP, signal.SIG_IGN)
     try:
         tty.setcbreak(keys)
         yield keys

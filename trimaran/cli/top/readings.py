@@ -1,4 +1,4 @@
-"""Readings of a cluster, one after another, and the rates between them. None of them needs a leader."""
+"""Polls a cluster, and computes rates between readings. This works without a leader."""
 
 from __future__ import annotations
 
@@ -11,11 +11,13 @@ from typing import Any, NamedTuple
 from urllib.parse import quote
 
 WINDOW_S = 10.0
-"""Rates are means over about so long: batches would make shorter ones jump."""
+"""Window over which rates are averaged. Batches would make a shorter one jumpy."""
 PAGE = 250
-"""Queues that are asked for at a time: the node serves others between two pages."""
+"""Queues per request. The node serves other clients between pages."""
 REST = 10
-"""Queues are read again after so many times as long as reading them took: thousands must not keep a node busy."""
+"""The pause between listings of the queues, as a multiple of the time that a listing took. This limits the load on the
+node.
+"""
 
 
 class Row(NamedTuple):
@@ -30,7 +32,7 @@ class Row(NamedTuple):
     sent_per_s: float | None = None
     acked_per_s: float | None = None
     drain_s: float | None = None
-    """Time until nothing is ready or leased. inf: the backlog does not shrink. None: there is none."""
+    """Estimated time until the backlog is empty: inf if it is not shrinking, and None if there is none."""
 
 
 class _Counters(NamedTuple):
@@ -41,21 +43,21 @@ class _Counters(NamedTuple):
 
 
 class Readings:
-    """The latest answers. One thread may `read` while another looks: each is replaced as a whole."""
+    """The latest responses. Each attribute is replaced atomically, so one thread may `read` while another draws."""
 
     def __init__(self, get: Callable[[str], Any], monotonic: Callable[[], float] = time.monotonic) -> None:
-        """get(path) returns a node's answer."""
+        """`get(path)` returns a node's response."""
         self._get, self._monotonic = get, monotonic
         self.cluster: dict[str, Any] = {}
         self.problems: dict[str, Any] = {}
         self.rows: list[Row] = []
         self._counters: dict[tuple[str, str], deque[_Counters]] = {}
-        """By name and time of creation: a queue that is created anew counts from 0."""
+        """Keyed by name and creation time, because a recreated queue counts from 0."""
         self._heard_s = self._rows_s = self._due_s = monotonic()
 
     @property
     def silence_s(self) -> float:
-        """Time since a node last answered."""
+        """Time since a node last responded."""
         return self._monotonic() - self._heard_s
 
     @property
@@ -64,7 +66,9 @@ class Readings:
         return self._monotonic() - self._rows_s
 
     def read(self, *, force: bool = False) -> None:
-        """Read the nodes and the problems; the queues if they are due, or by `force`. Raises what `get` raises."""
+        """Read the status and the problems, and the queues if they are due or `force` is set. Errors of `get`
+        propagate.
+        """
         self.cluster, self.problems = self._ask("/v1/cluster"), self._ask("/v1/problems")
         began_s = self._monotonic()
         if began_s < self._due_s and not force:
@@ -78,7 +82,8 @@ class Readings:
                 past.popleft()
             rows.append(_row(queue, past[0], past[-1]))
         self.rows, self._counters, self._rows_s = rows, counters, self._monotonic()
-        self._due_s = began_s + REST * (sum(pages_s) - max(pages_s))  # one may have waited for a node that hangs
+        # exclude the slowest page, which may have waited for a hung node
+        self._due_s = began_s + REST * (sum(pages_s) - max(pages_s))
 
     def _ask(self, path: str) -> Any:
         answer = self._get(path)
@@ -86,7 +91,7 @@ class Readings:
         return answer
 
     def _queues(self, pages_s: list[float]) -> Iterator[dict[str, Any]]:
-        """Yield all queues, and note how long each page took."""
+        """Yield all queues, and append each page's duration to `pages_s`."""
         after = ""
         while True:
             began_s = self._monotonic()
@@ -99,7 +104,7 @@ class Readings:
 
 
 def age_s(timestamp: str) -> float:
-    """Return how long ago a time of the API was."""
+    """Return the age of an API timestamp."""
     return max(0.0, time.time() - datetime.fromisoformat(timestamp).timestamp())
 
 
@@ -107,7 +112,8 @@ def _row(queue: dict[str, Any], then: _Counters, now: _Counters) -> Row:
     oldest_s = age_s(queue["oldest"]) if queue["oldest"] else None
     row = Row(queue["queue"], queue["ready"], queue["leased"], queue["delayed"], queue["dead"], oldest_s)
     seconds, shrunk = now.at_s - then.at_s, then.backlog - now.backlog
-    if not seconds or now.sent < then.sent or now.acked < then.acked:  # a node that is behind may have taken over
+    # counters can go back when a lagging node responds
+    if not seconds or now.sent < then.sent or now.acked < then.acked:
         return row
     drain_s = now.backlog * seconds / shrunk if shrunk > 0 else inf
     return row._replace(

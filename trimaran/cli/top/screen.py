@@ -13,7 +13,7 @@ from trimaran.cli.terminal.output import printable
 from trimaran.cli.top.readings import Readings, Row, age_s
 
 Order = Literal["ready", "leased", "dead", "sent", "acked", "oldest", "name"]
-"""Orders of the queues. Each begins with another letter, which is its key."""
+"""Sort orders. Each begins with a different letter, which is its key."""
 _COLUMNS = {
     "ready": "ready",
     "leased": "leased",
@@ -33,16 +33,18 @@ class View(NamedTuple):
     """The view that the user has chosen."""
 
     part: str = ""
-    """Only queues with this in their names."""
+    """Show only queues whose names contain this."""
     order: Order = "ready"
 
 
 def draw(readings: Readings, view: View, width: int, height: int | None, trouble: str = "") -> list[Text]:
-    """Lay out the lines of a screen. Without a `height` nothing is cut. trouble: why the readings are out of date."""
+    """Lay out the screen's lines, without truncation if `height` is None. `trouble` says why the data is out of
+    date.
+    """
     lines = [line(trouble, "bold white on red")] if trouble else []
     lines.append(_nodes(readings.cluster))
     problems = list(_problems(readings.problems, None if height is None else max(1, height // 8)))
-    lines += problems or ([] if trouble else [line("All is well.", "green")])
+    lines += problems or ([] if trouble else [line("No problems found.", "green")])
     rows = [row for row in readings.rows if view.part in row.name]
     lines += [Text(), line(f"{_totals(rows)} ({_duration(readings.rows_age_s)} ago)")]
     shown = _first(rows, view.order, len(rows) if height is None else max(0, height - len(lines) - 1))
@@ -56,7 +58,7 @@ def draw(readings: Readings, view: View, width: int, height: int | None, trouble
 
 
 def line(text: str, style: str = "") -> Text:
-    """Make one line of a text that may be anybody's: it has no markup, and cannot steer the terminal."""
+    """Make one line from untrusted text, without markup or terminal control characters."""
     return Text(printable(text.replace("\n", "; ")).replace("\t", " "), style)
 
 
@@ -69,7 +71,7 @@ def _nodes(cluster: dict[str, Any]) -> Text:
         elif leader is None:
             state, style = "has no leader", "yellow"
         elif node["trouble"]:
-            state, style = "in trouble", "yellow"
+            state, style = "not ready", "yellow"
         elif node["name"] == leader:
             state, style = "leads", "bold"
         else:
@@ -97,14 +99,14 @@ def _totals(rows: list[Row]) -> str:
 
 
 def _first(rows: list[Row], order: Order, count: int) -> list[Row]:
-    """Choose the rows with the largest numbers, and of equal ones the busiest. Rows come in order of name."""
+    """Select the rows with the largest values, breaking ties by send rate. `rows` must be sorted by name."""
     if order == "name":
         return rows[:count]
     return nlargest(count, rows, key=lambda row: (getattr(row, _COLUMNS[order]) or 0, row.sent_per_s or 0))
 
 
 def _cells(name: str, name_width: int, numbers: list[str]) -> str:
-    if len(name) > name_width:  # names of one application tend to differ at their ends
+    if len(name) > name_width:  # keep both ends, since related names often differ only at the end
         name = f"{name[: (name_width - 1) // 2]}~{name[-(name_width // 2) :]}"
     return name.ljust(name_width) + "".join(number.rjust(_NUMBER_WIDTH) for number in numbers)
 
