@@ -25,7 +25,7 @@ from trimaran.api.http.https import Certificate
 from trimaran.api.http.request import HttpSettings
 from trimaran.cli.loadgen import connection as bench_client
 from trimaran.cli.terminal import client as commands
-from trimaran.cli.terminal.authorities import trusting
+from trimaran.cli.terminal.ca import trusting
 from trimaran.cli.terminal.output import CA_VARIABLE
 from trimaran.cluster.client.client import ClusterClient
 from trimaran.node.certificates import CA_CERT, NODE_CERT, NODE_KEY, issue, make_authority

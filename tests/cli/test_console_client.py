@@ -14,7 +14,7 @@ import pytest
 from trimaran.cli.main import run
 from trimaran.cli.terminal.client import Client, Refused, Unavailable, path_of
 from trimaran.cli.terminal.output import UsageError
-from trimaran.cli.terminal.own_key import save
+from trimaran.cli.terminal.saved_key import save
 from trimaran.cluster.runtime.process import python
 
 Request = tuple[str, str, str | None]

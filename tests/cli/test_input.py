@@ -14,7 +14,7 @@ from tests.cli.test_queues import node, settings
 from trimaran.api.access import sealing
 from trimaran.api.input.values import parse_duration_ms, parse_size
 from trimaran.cli import main
-from trimaran.cli.terminal.own_key import key_file, own_key
+from trimaran.cli.terminal.saved_key import key_file, own_key
 from trimaran.client.nodes import Nodes
 from trimaran.node.config import ConfigError, load
 

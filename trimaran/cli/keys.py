@@ -25,7 +25,7 @@ from trimaran.cli.terminal.output import (
     say_json,
     say_table,
 )
-from trimaran.cli.terminal.own_key import VARIABLE, check_can_save, save
+from trimaran.cli.terminal.saved_key import VARIABLE, check_can_save, save
 
 Key = Annotated[str, Parameter(help="The key's id.")]
 Role = Literal["monitor", "viewer", "producer", "consumer", "manager", "admin"]

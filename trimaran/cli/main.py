@@ -77,8 +77,8 @@ COMMANDS = {
         "audit": ("audit:audit", "Show the audit log."),
         "keys": ("keys:keys", "Create, list and revoke access keys."),
         "quotas": ("quotas:quotas", "Limit a tenant's resources."),
-        "producers": ("parties:producers", "List and register producers."),
-        "consumers": ("parties:consumers", "List and register consumers."),
+        "producers": ("registrations:producers", "List and register producers."),
+        "consumers": ("registrations:consumers", "List and register consumers."),
     },
 }
 """Each command's module and function, and its one-line help, grouped by the headings of `--help`."""

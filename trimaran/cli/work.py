@@ -7,9 +7,9 @@ from typing import Annotated
 
 from cyclopts import Parameter, validators
 
-from trimaran.cli.terminal.authorities import authorities
+from trimaran.cli.terminal.ca import authorities
 from trimaran.cli.terminal.output import CA_VARIABLE, CommandError, Duration, UsageError
-from trimaran.cli.terminal.own_key import VARIABLE, own_key
+from trimaran.cli.terminal.saved_key import VARIABLE, own_key
 from trimaran.client.errors import TrimaranError
 from trimaran.client.queues import LEASE_S
 from trimaran.tasks import command

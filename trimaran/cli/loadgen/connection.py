@@ -11,8 +11,8 @@ import asyncio
 from typing import NamedTuple, cast
 from urllib.parse import urlsplit
 
-from trimaran.cli.terminal.authorities import trusting
-from trimaran.cli.terminal.own_key import authorization
+from trimaran.cli.terminal.ca import trusting
+from trimaran.cli.terminal.saved_key import authorization
 
 CONNECT_TIMEOUT_S = 3.0
 ANSWER_TIMEOUT_S = 40.0

@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import Any
 from urllib.parse import quote, unquote
 
-from trimaran.cli.terminal.authorities import authorities, trusting
+from trimaran.cli.terminal.ca import authorities, trusting
 from trimaran.cli.terminal.output import CommandError, Exit, UsageError, printable
-from trimaran.cli.terminal.own_key import own_key
+from trimaran.cli.terminal.saved_key import own_key
 from trimaran.client import errors
 from trimaran.client.background import in_background
 

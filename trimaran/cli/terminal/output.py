@@ -16,7 +16,7 @@ from trimaran.storage.limits import FILTER_NESTING_MAX
 
 DEFAULT_URL = "http://127.0.0.1:7700"
 CA_VARIABLE = "TRIMARAN_CA"
-"""The environment variable for the CA file, which `--ca` sets. See `trimaran.cli.terminal.authorities`."""
+"""The environment variable for the CA file, which `--ca` sets. See `trimaran.cli.terminal.ca`."""
 
 Url = Annotated[
     str,

@@ -8,7 +8,7 @@ from functools import cache
 from pathlib import Path
 
 from trimaran.cli.terminal.output import CA_VARIABLE, UsageError
-from trimaran.cli.terminal.own_key import key_file
+from trimaran.cli.terminal.saved_key import key_file
 
 
 def authorities() -> Path | None:
