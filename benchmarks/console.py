@@ -28,7 +28,7 @@ from trimaran.api.console.visit import PLACE
 from trimaran.api.console.words import milliseconds
 from trimaran.api.overview.flow_history import ALL_QUEUES, RECENT_S, STEP_S, TIERS, FlowHistory, series_of
 from trimaran.cli.terminal.client import Client
-from trimaran.cli.terminal.output import say_table
+from trimaran.cli.terminal.output import print_table
 from trimaran.node.gateway import FLOW_FILE
 from trimaran.storage.operations.queues import QueueInfo
 from trimaran.storage.settings import QueueSettings
@@ -112,7 +112,7 @@ async def measure(http: ClientSession, rounds: int) -> None:
                     group.create_task(browse())
     rows = [(name, len(each), *percentiles(each), sizes.get(name, "")) for name, each in sorted(took_ms.items())]
     columns = ("count", "p50 ms", "p95 ms", "p99 ms", "KB")
-    say_table(("request", *columns), rows, numbers=columns)
+    print_table(("request", *columns), rows, numbers=columns)
 
 
 def percentiles(values: list[float]) -> list[str]:

@@ -21,8 +21,8 @@ from trimaran.cli.loadgen.connection import Connection
 from trimaran.cli.loadgen.load import Plan
 from trimaran.cli.local_cluster import LocalNode
 from trimaran.cli.terminal.client import Client, path_of
-from trimaran.cli.terminal.output import CA_VARIABLE, CommandError, say, say_table
-from trimaran.node.certificates import CA_CERT, NODE_CERT, NODE_KEY, issue, make_authority
+from trimaran.cli.terminal.output import CA_VARIABLE, CommandError, print_line, print_table
+from trimaran.node.certificates import CA_CERT, NODE_CERT, NODE_KEY, create_ca, issue
 
 HTTP_PORT = 18_700
 PATIENCE_S = 60.0
@@ -106,12 +106,12 @@ def main() -> None:
     options = parser.parse_args()
     found: dict[str, dict[bool, list[float]]] = defaultdict(lambda: {False: [], True: []})
     with tempfile.TemporaryDirectory(prefix="trimaran-") as place:
-        make_authority(Path(place))
+        create_ca(Path(place))
         [certificates] = issue(Path(place), ["n1"], ["127.0.0.1"])
         os.environ[CA_VARIABLE] = str(Path(place) / CA_CERT)
         for number in range(options.rounds):
             for https in (False, True) if number % 2 == 0 else (True, False):
-                say(f"==> round {number + 1}, {'with' if https else 'without'} HTTPS")
+                print_line(f"==> round {number + 1}, {'with' if https else 'without'} HTTPS")
                 with tempfile.TemporaryDirectory(prefix="trimaran-") as data:
                     work = on_node(Path(data), certificates if https else None, options.scale)
                     for what, figure in asyncio.run(work).items():
@@ -120,7 +120,7 @@ def main() -> None:
     rows = [
         (what, *(round(statistics.median(kind[https]), 1) for https in (False, True))) for what, kind in found.items()
     ]
-    say_table(columns, rows, numbers=columns[1:])
+    print_table(columns, rows, numbers=columns[1:])
 
 
 if __name__ == "__main__":

@@ -25,7 +25,7 @@ import uvloop
 from trimaran.api.app import HttpServer
 from trimaran.api.http.request import HttpSettings
 from trimaran.api.http.server import GuardedServer
-from trimaran.cli.terminal.output import say, say_table
+from trimaran.cli.terminal.output import print_line, print_table
 from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.reply import Reply
 from trimaran.storage import machine
@@ -160,7 +160,7 @@ def instructions(what: str, name: str, rounds: int) -> int:
 
 def count(what: str, name: str, of_a_round: int) -> int:
     """Instructions of one request, or of one message's life."""
-    say(f"{what}: {name} …")
+    print_line(f"{what}: {name} …")
     few, many = ROUNDS[what]
     return (instructions(what, name, many) - instructions(what, name, few)) // (many - few) // of_a_round
 
@@ -178,7 +178,7 @@ def main() -> None:
         raise SystemExit("There is no valgrind: apt-get install valgrind")
     rows = [("gateway", name, count("gateway", name, CONNECTIONS)) for name in REQUESTS]
     rows += [("rules", name, count("rules", name, batch * singles)) for name, (batch, singles) in ENTRIES.items()]
-    say_table(("of", "for one", "instructions"), [(what, name, f"{found:,}") for what, name, found in rows])
+    print_table(("of", "for one", "instructions"), [(what, name, f"{found:,}") for what, name, found in rows])
 
 
 if __name__ == "__main__":

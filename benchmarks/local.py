@@ -30,7 +30,7 @@ from trimaran.api.access.sealing import SEAL_KEY, make
 from trimaran.cli.bench.load import run
 from trimaran.cli.loadgen.load import Plan
 from trimaran.cli.terminal.client import Client, path_of
-from trimaran.cli.terminal.output import say, say_table
+from trimaran.cli.terminal.output import print_line, print_table
 
 NODES = ("n1", "n2", "n3")
 PATIENCE_S = 60.0
@@ -174,16 +174,20 @@ def show(found: dict[str, Any]) -> None:
             send = result.latency.get("end_to_end") if result.workload == "stream" else None
             took = send or result.latency.get("send") or result.latency["receive"]
             rows.append((name, result.workload, round(result.messages_per_s), took.p50_ms, took.p99_ms))
-    say_table(("what", "workload", "messages/s", "p50 ms", "p99 ms"), rows, numbers=("messages/s", "p50 ms", "p99 ms"))
-    say("p50 and p99: of a send; of a receive when consuming; of a message from end to end when streaming.")
+    print_table(
+        ("what", "workload", "messages/s", "p50 ms", "p99 ms"), rows, numbers=("messages/s", "p50 ms", "p99 ms")
+    )
+    print_line("p50 and p99: of a send; of a receive when consuming; of a message from end to end when streaming.")
     for name, figures in found.items():
         if "restart_s" in figures:
             for when in ("empty", "waiting"):
                 memory = [f"{each['own']} own + {each['mapped']} mapped" for each in figures[f"memory_mib_{when}"]]
-                say(f"{name}: MiB of each shard, {when}: {'; '.join(memory)}")
-            say(f"{name}: seconds from start to ready after a kill: {figures['restart_s']}")
+                print_line(f"{name}: MiB of each shard, {when}: {'; '.join(memory)}")
+            print_line(f"{name}: seconds from start to ready after a kill: {figures['restart_s']}")
         else:
-            say(f"{name}: {'nothing lost, doubled or damaged' if figures['check'].is_clean else figures['check']}")
+            print_line(
+                f"{name}: {'nothing lost, doubled or damaged' if figures['check'].is_clean else figures['check']}"
+            )
 
 
 def main() -> None:

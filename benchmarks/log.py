@@ -16,7 +16,7 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from trimaran.cli.terminal.output import say_table
+from trimaran.cli.terminal.output import print_table
 from trimaran.storage.database.lmdb_state import LmdbState
 from trimaran.storage.keys import u64
 from trimaran.storage.log.files import Folder
@@ -73,7 +73,7 @@ def main() -> None:
             with tempfile.TemporaryDirectory(dir=chosen.directory) as folder:
                 time_us, cpu_us = measure(start(Path(folder)), size, ticks)
                 rows.append((name, kind, f"{time_us:,.0f}", f"{cpu_us:,.0f}"))
-    say_table(("entry", "in", "time µs", "CPU µs"), rows)
+    print_table(("entry", "in", "time µs", "CPU µs"), rows)
 
 
 if __name__ == "__main__":

@@ -26,7 +26,7 @@ class ShardConfig(msgspec.Struct, frozen=True):
     peers: dict[str, str]
     founders: list[str]
     store_bytes_max: int
-    room_reserve_bytes: int
+    disk_reserve_bytes: int
     scrub_interval_ms: int
     scrub_bytes_per_s: int
     heartbeat_ms: int

@@ -75,7 +75,7 @@ class HttpSettings:
     insecure_listen: bool = False
     seal_key: Path | None = None
     connections_per_address_max: int = 5_000
-    under_way_bytes_max: int = BUDGET_BYTES_MIN
+    in_flight_bytes_max: int = BUDGET_BYTES_MIN
     gateway: str = "gateway-0"
     sqs_without_pauses: bool = False
     flow_file: Path | None = None

@@ -45,7 +45,7 @@ class GuardedServer(web.Server):
         super().__init__(plain.request_handler, request_factory=plain.request_factory, **options)
         self.shortcuts = shortcuts
         self.settings, self.drain, self.meter = settings, drain, meter
-        self.budget = MemoryBudget(settings.under_way_bytes_max)
+        self.budget = MemoryBudget(settings.in_flight_bytes_max)
         self.clients: set[RequestHandler] = set()
         self.large_tls_buffers = 0
         self._addresses: Counter[str] = Counter()

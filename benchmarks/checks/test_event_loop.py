@@ -19,7 +19,7 @@ ATTACKS = large_requests.ATTACKS | large_answers.ATTACKS
 
 @pytest.fixture(scope="module")
 def node() -> Iterator[Served]:
-    with served({}, under_way_bytes_max=256 * 1024 * 1024) as opened:
+    with served({}, in_flight_bytes_max=256 * 1024 * 1024) as opened:
         yield opened
 
 

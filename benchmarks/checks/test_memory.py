@@ -27,7 +27,7 @@ def memory(pid: int | str, *fields: str) -> int:
 
 
 async def test_gateway_under_unfinished_uploads() -> None:
-    with served({}, under_way_bytes_max=BUDGET) as node:
+    with served({}, in_flight_bytes_max=BUDGET) as node:
         idle = memory(node.pid, "VmRSS")
         async with AsyncExitStack() as stack:
             await flood_without_keys(node.port, stack)
@@ -35,7 +35,7 @@ async def test_gateway_under_unfinished_uploads() -> None:
 
 
 async def test_gateway_under_unauthenticated_uploads_and_unread_responses() -> None:
-    with served({ADMIN: (SECRET, "admin"), OTHER: (SECRET, "consumer")}, under_way_bytes_max=BUDGET) as node:
+    with served({ADMIN: (SECRET, "admin"), OTHER: (SECRET, "consumer")}, in_flight_bytes_max=BUDGET) as node:
         async with AsyncExitStack() as stack:
             admin = await fill_queue(node.port, stack)
             idle = memory(node.pid, "VmRSS")

@@ -16,7 +16,7 @@ import uvloop
 
 from benchmarks.sizes import backlog, full_disks, long_polls, store, waiting, wiped_node
 from trimaran.cli.loadgen.load import BenchError
-from trimaran.cli.terminal.output import say
+from trimaran.cli.terminal.output import print_line
 
 PROGRAMS = {
     "backlog": backlog,
@@ -41,12 +41,12 @@ def main() -> None:
     signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))  # no node or mount is left behind
     gc.disable()  # the client's own pauses would count as the cluster's
     for name in [chosen] if chosen else PROGRAMS:
-        say(f"==> {name}")
+        print_line(f"==> {name}")
         try:
             uvloop.run(PROGRAMS[name].run(**options))
         except BenchError as error:
             raise SystemExit(str(error)) from None
-        say(f"load of the machine: {os.getloadavg()[0]:.1f} on {os.cpu_count()} cores")
+        print_line(f"load of the machine: {os.getloadavg()[0]:.1f} on {os.cpu_count()} cores")
 
 
 if __name__ == "__main__":

@@ -8,7 +8,7 @@ from collections import defaultdict
 from benchmarks.sizes.nodes import cpu_s, leader_url, started, summary
 from benchmarks.sizes.traffic import GIB, KIB, Flow
 from trimaran.cli.loadgen.load import Latency
-from trimaran.cli.terminal.output import say, say_table
+from trimaran.cli.terminal.output import print_line, print_table
 
 BATCH = 1_000
 """Messages of 1 KiB in a measured send."""
@@ -40,7 +40,7 @@ async def run(gib: float = 4.0, nodes: int = 3) -> None:
     async with started(nodes) as full:
         url = await leader_url(full)
         await asyncio.gather(*(fill(url, queue, gib / 2) for queue in ("stays", "drained")))
-        say(f"filled: {await summary(full)}")
+        print_line(f"filled: {await summary(full)}")
         await asyncio.gather(*(_drain(Flow(url, "drained")) for _ in range(4)))
         async with started(nodes) as empty:
             clusters = {"empty": empty, f"{gib} GiB, half drained": full}
@@ -58,5 +58,5 @@ async def run(gib: float = 4.0, nodes: int = 3) -> None:
             figures = took.p50_ms, took.p99_ms, took.max_ms, 1000 * used_s[key] / len(times)
             rows.append((*key, *(f"{each:.1f}" for each in figures)))
         columns = ("p50 ms", "p99 ms", "max ms", "CPU ms")
-        say_table(("1 MiB", "beside", *columns), rows, numbers=columns)
-        say(await summary(full))
+        print_table(("1 MiB", "beside", *columns), rows, numbers=columns)
+        print_line(await summary(full))

@@ -20,7 +20,7 @@ from tests.chaos.disks import Disk
 from tests.chaos.tools import obstacle
 from tests.processes.nodes import Cluster, eventually
 from trimaran.cli.loadgen.load import BenchError
-from trimaran.cli.terminal.output import say
+from trimaran.cli.terminal.output import print_line
 from trimaran.storage.base.disk import writes_in_place
 
 BODY_BYTES = (5_000, 20_000, 60_000)
@@ -79,8 +79,8 @@ async def run(seeds: int = 20, first_seed: int = 0, disk_mib: int = 320, file_sy
         async with cluster:
             for seed in range(first_seed, first_seed + seeds):
                 try:
-                    say(f"seed {seed}: {await _fill_and_drain(cluster, disks, seed)}")
+                    print_line(f"seed {seed}: {await _fill_and_drain(cluster, disks, seed)}")
                 except (AssertionError, BenchError, OSError) as error:
                     for node in cluster.nodes.values():
-                        say(str({each.name: each.stat().st_size for each in node.directory.glob("*/store/*/*")}))
+                        print_line(str({each.name: each.stat().st_size for each in node.directory.glob("*/store/*/*")}))
                     raise BenchError(f"seed {seed} failed: {error}") from error

@@ -11,7 +11,7 @@ from benchmarks.sizes.nodes import cpu_s, greatest, started, summary
 from benchmarks.sizes.traffic import Flow, paced
 from tests.processes.nodes import Cluster
 from trimaran.cli.loadgen.load import Latency
-from trimaran.cli.terminal.output import say, say_table
+from trimaran.cli.terminal.output import print_line, print_table
 
 WAIT_S = 20
 DIALLED_AT_ONCE = 150
@@ -65,7 +65,7 @@ async def run(polls: int = 9_000, queues: int = 100) -> None:
         before_s = {each: cpu_s(each.cluster) for each in both}
         await asyncio.sleep(WAIT_S)
         percent = {each: 100 * (cpu_s(each.cluster) - before_s[each]) / WAIT_S for each in both}
-        say(f"idle, % of a core: {percent[few]:.1f} with 3 polls, {percent[many]:.1f} with {polls:,}")
+        print_line(f"idle, % of a core: {percent[few]:.1f} with 3 polls, {percent[many]:.1f} with {polls:,}")
         took_s: dict[Consumers, list[float]] = defaultdict(list)
         async for number in paced(2 * WAKE_UPS_PER_S, 2 * WAKE_UPS):
             took_s[both[number % 2]].append(await both[number % 2].wake_up(number // 2))
@@ -74,7 +74,7 @@ async def run(polls: int = 9_000, queues: int = 100) -> None:
             took, waiting = Latency.of(took_s[each]), round(await greatest(each.cluster, "waiting_receives"))
             rows.append((waiting, *(f"{one:.1f}" for one in (took.p50_ms, took.p99_ms, took.max_ms))))
         columns = ("waiting", "wake-up p50 ms", "p99 ms", "max ms")
-        say_table(columns, rows, numbers=columns)
-        say(await summary(crowded))
+        print_table(columns, rows, numbers=columns)
+        print_line(await summary(crowded))
         for task in (*few.tasks, *many.tasks):
             task.cancel()

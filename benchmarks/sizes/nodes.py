@@ -10,7 +10,7 @@ from pathlib import Path
 
 from benchmarks.sizes.traffic import MIB, family, metrics
 from tests.processes.nodes import Cluster
-from trimaran.cli.terminal.output import say
+from trimaran.cli.terminal.output import print_line
 
 
 class PatientCluster(Cluster):
@@ -22,7 +22,7 @@ class PatientCluster(Cluster):
         await super().__aexit__()
         if any(raised):
             for node in self.nodes.values():
-                say(node.log.read_text()[-3000:])
+                print_line(node.log.read_text()[-3000:])
 
 
 @asynccontextmanager

@@ -16,7 +16,7 @@ from statistics import mean
 
 from benchmarks.sizes.traffic import GIB, KIB
 from trimaran.cli.loadgen.load import Latency
-from trimaran.cli.terminal.output import say, say_table
+from trimaran.cli.terminal.output import print_line, print_table
 from trimaran.storage.block import encode_block
 from trimaran.storage.database.disk_store import DiskStore
 from trimaran.storage.machine import apply
@@ -72,7 +72,7 @@ def _measure(stores: dict[str, DiskStore]) -> None:
         figures = took.p50_ms, took.p99_ms, took.max_ms, 1000 * mean(used_s[name]), 1000 * max(used_s[name])
         rows.append((name, *(f"{each:.2f}" for each in figures)))
     columns = ("p50 ms", "p99 ms", "max ms", "CPU mean ms", "CPU max ms")
-    say_table(("1 MiB beside", *columns), rows, numbers=columns)
+    print_table(("1 MiB beside", *columns), rows, numbers=columns)
 
 
 async def run(gib: float = 4.0) -> None:
@@ -92,7 +92,9 @@ async def run(gib: float = 4.0) -> None:
                 await asyncio.sleep(0)  # so that Ctrl-C is heard
             _drain(full, "drained")
             _measure({"empty": empty, f"{gib} GiB, half drained": full})
-            say(f"{full.used_bytes / GIB:.1f} GiB of files, {full.compacted_bytes / GIB:.1f} moved")
+            print_line(f"{full.used_bytes / GIB:.1f} GiB of files, {full.compacted_bytes / GIB:.1f} moved")
         began_s, before_s = time.perf_counter(), time.thread_time()
         with opened("full"):
-            say(f"opened again in {time.perf_counter() - began_s:.2f} s, CPU {time.thread_time() - before_s:.2f} s")
+            print_line(
+                f"opened again in {time.perf_counter() - began_s:.2f} s, CPU {time.thread_time() - before_s:.2f} s"
+            )

@@ -12,7 +12,7 @@ from statistics import median
 from benchmarks.sizes.nodes import cpu_s, leader_url, started, summary
 from benchmarks.sizes.traffic import Flow
 from tests.processes.nodes import Cluster
-from trimaran.cli.terminal.output import say, say_table
+from trimaran.cli.terminal.output import print_line, print_table
 
 QUEUE = "waiting"
 TURNS = 9
@@ -54,7 +54,7 @@ async def run(messages: int = 10_000_000, batch: int = 250, body_bytes: int = 10
         for cluster in clusters.values():
             await cluster.ok("n1", "PUT", f"/v1/queues/{QUEUE}", {})
         await measure(full, Flow.send, (batch, 16, messages))
-        say(f"filled: {await summary(full)}")
+        print_line(f"filled: {await summary(full)}")
         found: dict[tuple[str, int, str], list[tuple[float, float]]] = defaultdict(list)
         for load in TURNS * LOADS:
             for what, work in (("send", Flow.send), ("receive and ack", Flow.discard)):
@@ -65,10 +65,10 @@ async def run(messages: int = 10_000_000, batch: int = 250, body_bytes: int = 10
             for key, turns in found.items()
         ]
         columns = ("messages/s", "CPU µs each")
-        say_table(("what", "batch", "queue", *columns), rows, numbers=columns)
+        print_table(("what", "batch", "queue", *columns), rows, numbers=columns)
         for name, cluster in clusters.items():
-            say(f"{name}: {await summary(cluster)}")
+            print_line(f"{name}: {await summary(cluster)}")
         for node in full.nodes:
             times = [f"{name} {await _restart_s(cluster, node):.2f} s" for name, cluster in clusters.items()]
-            say(f"{node} killed, from start to ready: {', '.join(times)}")
+            print_line(f"{node} killed, from start to ready: {', '.join(times)}")
         assert (await full.counts("n1", QUEUE))["ready"] == messages // batch * batch, "messages are missing"

@@ -10,7 +10,7 @@ from benchmarks.sizes.backlog import fill
 from benchmarks.sizes.nodes import started, summary
 from benchmarks.sizes.traffic import GIB, KIB, Flow, metrics, paced
 from trimaran.cli.loadgen.load import BenchError, Latency
-from trimaran.cli.terminal.output import say, say_table
+from trimaran.cli.terminal.output import print_line, print_table
 
 BODY_BYTES, BATCH = 15 * KIB, 32
 """A stream waits for three answers for each batch: with smaller ones, that and not `mb_per_s` would set the pace."""
@@ -27,7 +27,7 @@ async def run(gib: float = 4.0, mb_per_s: float = 50.0) -> None:
         leader = cluster.nodes[await cluster.leader()]
         wiped = next(node for node in cluster.nodes.values() if node is not leader)
         await fill(leader.url, "stays", gib)
-        say(f"filled: {await summary(cluster)}")
+        print_line(f"filled: {await summary(cluster)}")
         phase = "before"
         took_s: dict[str, list[float]] = defaultdict(list)
         sent_bytes: dict[str, int] = defaultdict(int)
@@ -59,7 +59,7 @@ async def run(gib: float = 4.0, mb_per_s: float = 50.0) -> None:
             if status == 200 and found["applied_index"] >= committed:
                 break
             if second % 20 == 19:
-                say(f"after {second + 1} s it has {found.get('store_bytes', 0) / GIB:.1f} GiB")
+                print_line(f"after {second + 1} s it has {found.get('store_bytes', 0) / GIB:.1f} GiB")
         else:
             raise BenchError("the node is not back")
         phase, back_s = "after", time.monotonic() - began_s
@@ -72,6 +72,6 @@ async def run(gib: float = 4.0, mb_per_s: float = 50.0) -> None:
             figures = seconds, sent_bytes[name] / seconds / 1e6, took.p50_ms, took.p99_ms, took.max_ms
             rows.append((name, *(f"{each:.1f}" for each in figures)))
         columns = ("seconds", "MB/s in", "single sends p50 ms", "p99 ms", "max ms")
-        say_table(("when", *columns), rows, numbers=columns)
+        print_table(("when", *columns), rows, numbers=columns)
         await cluster.same_digest()
-        say(f"all three have the same state; {await summary(cluster)}")
+        print_line(f"all three have the same state; {await summary(cluster)}")

@@ -76,7 +76,7 @@ class Replica:
         wall_ms: Callable[[], int],
         rng: random.Random,
         tuning: Tuning,
-        room_reserve_bytes: int,
+        disk_reserve_bytes: int,
         cluster: str = "",
         choose_cluster: Callable[[str | None], str] | None = None,
         on_conflict: Callable[[str, str], None] | None = None,
@@ -96,7 +96,7 @@ class Replica:
         self.name, self.metrics = name, metrics or ReplicaMetrics()
         self._store, self._monotonic, self._wall_ms, self._tuning = store, monotonic, wall_ms, tuning
         self.clock = ClusterClock(monotonic)
-        self._outbox, self._disk_space = Outbox(post, answer, answer_change), ClusterDiskSpace(room_reserve_bytes)
+        self._outbox, self._disk_space = Outbox(post, answer, answer_change), ClusterDiskSpace(disk_reserve_bytes)
         self._staleness = Staleness()
         self._connected: set[str] = set()
         self._inbox: list[Callable[[], None]] = []

@@ -25,10 +25,10 @@ from trimaran.api.http.https import Certificate
 from trimaran.api.http.request import HttpSettings
 from trimaran.cli.loadgen import connection as bench_client
 from trimaran.cli.terminal import client as commands
-from trimaran.cli.terminal.ca import trusting
+from trimaran.cli.terminal.ca import tls_context
 from trimaran.cli.terminal.output import CA_VARIABLE
 from trimaran.cluster.client.client import ClusterClient
-from trimaran.node.certificates import CA_CERT, NODE_CERT, NODE_KEY, issue, make_authority
+from trimaran.node.certificates import CA_CERT, NODE_CERT, NODE_KEY, create_ca, issue
 
 PATIENCE_S = 10.0
 
@@ -37,7 +37,7 @@ class Place:
     """An authority, and the files of a node that clients call by localhost and 127.0.0.1."""
 
     def __init__(self, directory: Path) -> None:
-        make_authority(directory)
+        create_ca(directory)
         self.directory, (self.files,) = directory, issue(directory, ["n1"], ["localhost", "127.0.0.1"])
         self.cert, self.key = self.files / NODE_CERT, self.files / NODE_KEY
         self.certificate = Certificate(str(self.cert), str(self.key))
@@ -45,7 +45,7 @@ class Place:
     def renew(self) -> None:
         issue(self.directory, ["n1"], ["localhost", "127.0.0.1"], replace=True)
 
-    def trusting(self) -> ssl.SSLContext:
+    def tls_context(self) -> ssl.SSLContext:
         return ssl.create_default_context(cafile=self.directory / CA_CERT)
 
 
@@ -81,7 +81,7 @@ async def serial(port: int, context: ssl.SSLContext) -> str:
 
 @pytest.mark.parametrize("name", ["localhost", "127.0.0.1"])
 async def test_a_client_that_believes_the_authority_is_served(place: Place, name: str) -> None:
-    async with served(place) as port, ClientSession(connector=TCPConnector(ssl=place.trusting())) as http:
+    async with served(place) as port, ClientSession(connector=TCPConnector(ssl=place.tls_context())) as http:
         async with http.get(f"https://{name}:{port}/healthz") as answer:
             assert answer.status == 200
         form = {"Action": "CreateQueue", "QueueName": "jobs", "Version": "2012-11-05"}
@@ -95,7 +95,7 @@ async def test_the_console_works_over_it_and_its_cookie_stays_there(place: Place
     make_key(client, "TRIADMINADMINADMIN01", "secret", "admin")
     server = HttpServer(client, HttpSettings(seal_key=SEAL), place.certificate)
     port = await server.start("127.0.0.1", 0)
-    async with ClientSession(f"https://localhost:{port}", connector=TCPConnector(ssl=place.trusting())) as http:
+    async with ClientSession(f"https://localhost:{port}", connector=TCPConnector(ssl=place.tls_context())) as http:
         form = {"id": "TRIADMINADMINADMIN01", "secret": "secret", "to": "/console/queues"}
         async with http.post("/console/sign-in", data=form, headers={"Origin": f"https://localhost:{port}"}) as answer:
             assert (answer.status, answer.url.path) == (200, "/console/queues")
@@ -126,32 +126,32 @@ async def test_others_are_told_nothing(place: Place) -> None:
 
 
 async def test_a_certificate_is_replaced_and_no_request_is_lost(place: Place) -> None:
-    trusting = place.trusting()
-    async with served(place) as port, ClientSession(connector=TCPConnector(ssl=trusting, limit=1)) as http:
-        first = await serial(port, trusting)
+    tls_context = place.tls_context()
+    async with served(place) as port, ClientSession(connector=TCPConnector(ssl=tls_context, limit=1)) as http:
+        first = await serial(port, tls_context)
         async with http.get(f"https://localhost:{port}/healthz") as answer:
             before = answer.connection and answer.connection.transport
         place.renew()
-        assert await serial(port, trusting) != first
+        assert await serial(port, tls_context) != first
         async with http.get(f"https://localhost:{port}/healthz") as answer:
             assert answer.status == 200
             assert answer.connection is None or answer.connection.transport is before, "it goes on"
 
 
 async def test_bad_files_leave_the_old_certificate_and_are_told(place: Place, log: list[dict[str, object]]) -> None:
-    trusting = place.trusting()
+    tls_context = place.tls_context()
     client = ClusterClient("n1", "unix:/nowhere", None, [place.certificate])
     async with served(place) as port:
-        first = await serial(port, trusting)
+        first = await serial(port, tls_context)
         assert client.status().warnings == []
         place.cert.write_text("nonsense")
-        assert await serial(port, trusting) == first
+        assert await serial(port, tls_context) == first
         [told] = client.status().warnings
         assert told.startswith("New certificates cannot be used, the old ones stay in use: ")
         assert str(place.cert) in told
         assert [line["log_level"] for line in log if "cannot be used" in str(line["event"])] == ["error"]
         place.renew()
-        assert await serial(port, trusting) != first
+        assert await serial(port, tls_context) != first
         assert client.status().warnings == []
 
 
@@ -159,7 +159,7 @@ async def test_who_does_not_shake_hands_keeps_nobody_out(place: Place, monkeypat
     monkeypatch.setattr(https, "HANDSHAKES_MAX", 3)
     async with served(place, header_timeout_ms=600_000) as port:
         silent = [await asyncio.open_connection("127.0.0.1", port) for _ in range(5)]
-        assert await serial(port, place.trusting())
+        assert await serial(port, place.tls_context())
         for reader, _ in silent[:2]:
             assert await asyncio.wait_for(reader.read(), PATIENCE_S) == b"", "the ones that waited longest have gone"
         for _, writer in silent:
@@ -168,7 +168,7 @@ async def test_who_does_not_shake_hands_keeps_nobody_out(place: Place, monkeypat
 
 async def test_whoever_sends_too_much_is_told_so(place: Place) -> None:
     async with served(place) as port:
-        reader, writer = await asyncio.open_connection("localhost", port, ssl=place.trusting())
+        reader, writer = await asyncio.open_connection("localhost", port, ssl=place.tls_context())
         writer.write(b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n" + b"X: %b\r\n" % (b"x" * 4000) * 10)
         assert (await asyncio.wait_for(reader.read(), PATIENCE_S)).startswith(b"HTTP/1.1 431 ")
         writer.close()
@@ -176,7 +176,7 @@ async def test_whoever_sends_too_much_is_told_so(place: Place) -> None:
 
 async def test_connections_that_have_grown_are_few(place: Place, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(connection, "LARGE_TLS_BUFFERS_MAX", 1)
-    async with served(place) as port, ClientSession(connector=TCPConnector(ssl=place.trusting())) as http:
+    async with served(place) as port, ClientSession(connector=TCPConnector(ssl=place.tls_context())) as http:
         url, large = f"https://localhost:{port}/v1/queues/q/messages", b"x" * 200_000
         asked = [http.post(url, data=large), http.post(url, data=large), http.get(f"https://localhost:{port}/healthz")]
         told = [answer.headers.get("Connection") for answer in await asyncio.gather(*asked)]
@@ -202,7 +202,7 @@ async def test_commands_believe_the_authority_that_they_are_told(
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
 
     async def said(url: str, ca: Path | None) -> str:
-        trusting.cache_clear()
+        tls_context.cache_clear()
         monkeypatch.setenv(CA_VARIABLE, str(ca or ""))
         try:
             return str(await asyncio.to_thread(commands.Client(url).request, "GET", "/healthz"))
@@ -224,7 +224,7 @@ async def test_commands_believe_the_authority_that_they_are_told(
         monkeypatch.setattr(socket, "getaddrinfo", lambda host, *more: resolve("127.0.0.1", *more))
         assert "a host name or address that the certificate lists" in await said(f"https://other.test:{port}", ca)
         assert "use https://" in await said(f"http://localhost:{port}", ca)
-    trusting.cache_clear()
+    tls_context.cache_clear()
 
 
 def test_an_expired_certificate_is_told_of(place: Place) -> None:

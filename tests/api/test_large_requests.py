@@ -35,7 +35,7 @@ NOT_FOR_THE_DECODER = {"a large filter", "many receipts", "a stranger's form wit
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def url():
-    async with gateway(under_way_bytes_max=256 * 1024 * 1024) as node:
+    async with gateway(in_flight_bytes_max=256 * 1024 * 1024) as node:
         await ask(node, "PUT", "/v1/queues/jobs", {})
         yield f"http://127.0.0.1:{node.port}"
 

@@ -70,7 +70,7 @@ def test_what_is_held_goes_over_to_the_key_and_back_in_the_end() -> None:
 
 
 async def test_a_body_without_room_is_refused_and_a_small_one_served() -> None:
-    async with gateway(under_way_bytes_max=8 * MIB) as node, connected(node.port) as (_, slow):
+    async with gateway(in_flight_bytes_max=8 * MIB) as node, connected(node.port) as (_, slow):
         await ask(node, "PUT", "/v1/queues/jobs", {})
         slow.write(f"{HEAD}Content-Length: {4 * MIB}\r\n\r\n".encode() + b"x" * 100_000)
         async with asyncio.timeout(PATIENCE_S):
@@ -131,7 +131,7 @@ async def test_an_answer_that_is_not_read_is_not_left_to_the_kernel() -> None:
 
 
 async def test_messages_for_which_there_is_no_room_are_given_back() -> None:
-    async with gateway(under_way_bytes_max=8 * MIB) as node:
+    async with gateway(in_flight_bytes_max=8 * MIB) as node:
         await ask(node, "PUT", "/v1/queues/jobs", {})
         await send(node, "jobs", "x" * MIB)
         elsewhere = Reservation(node.budget, "127.0.0.1")
@@ -198,13 +198,13 @@ async def flood_with_keys(port: int, stack: AsyncExitStack, admin: ClientSession
 
 
 async def test_memory_budget_holds_under_unfinished_uploads() -> None:
-    async with gateway(under_way_bytes_max=BUDGET) as node, AsyncExitStack() as stack:
+    async with gateway(in_flight_bytes_max=BUDGET) as node, AsyncExitStack() as stack:
         await flood_without_keys(node.port, stack)
         assert 0 < node.budget.held <= BUDGET
 
 
 async def test_memory_budget_holds_under_unauthenticated_uploads_and_unread_responses() -> None:
-    async with keyed_gateway(under_way_bytes_max=BUDGET) as node, AsyncExitStack() as stack:
+    async with keyed_gateway(in_flight_bytes_max=BUDGET) as node, AsyncExitStack() as stack:
         make_key(node, ADMIN, SECRET, "admin")
         make_key(node, OTHER, SECRET, "consumer")
         await flood_with_keys(node.port, stack, await fill_queue(node.port, stack))

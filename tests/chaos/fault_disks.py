@@ -8,7 +8,7 @@ from pathlib import Path
 
 from tests.chaos.disks import flip
 from tests.chaos.fault import Fault
-from tests.chaos.fleet import MIB, ROOM_RESERVE_BYTES
+from tests.chaos.fleet import DISK_RESERVE_BYTES, MIB
 
 
 class PowerCut(Fault):
@@ -42,7 +42,7 @@ class DiskLow(Fault):
     async def inject(self) -> str:
         self.hit = self.some(self.fleet.majority)
         for name in self.hit:
-            self.fleet.disks[name].fill(ROOM_RESERVE_BYTES // 4)
+            self.fleet.disks[name].fill(DISK_RESERVE_BYTES // 4)
         return f"little room at {', '.join(self.hit)}"
 
     async def heal(self) -> None:

@@ -24,7 +24,7 @@ INSIDE = Path(__file__).parent / "inside"
 RESTART_S = 0.5
 """A node that ends again and again is started so often at most."""
 DISK_BYTES = 512 * MIB
-ROOM_RESERVE_BYTES = 32 * MIB
+DISK_RESERVE_BYTES = 32 * MIB
 RECOVERY_S = 90.0
 """How long a healed cluster may take until every node serves."""
 COMPACTED_ENTRIES = 300
@@ -47,7 +47,7 @@ NEVER_SAID = frozenset(
 """What no node may say, whatever was done to it: a defect speaks, and starting again may hide it."""
 SETTINGS = (
     "--insecure-listen",
-    *("--room-reserve-bytes", str(ROOM_RESERVE_BYTES)),
+    *("--room-reserve-bytes", str(DISK_RESERVE_BYTES)),
     *("--request-timeout-ms", "3000"),  # so that outcomes are unknown now and then
 )
 

@@ -31,7 +31,7 @@ async def test_both_apis_do_the_same_work(monkeypatch: pytest.MonkeyPatch, capsy
             assert found[face, "receive + delete"][1] >= 100
         assert await asyncio.to_thread(run, asked) == 0
         said = capsys.readouterr()
-        assert "SQS makes" in said.out
+        assert "SQS reaches" in said.out
         assert "round 2 of 2: sqs, 10 at a time" in said.err
         assert [queue["queue"] for queue in (await (await node.http.get("/v1/queues")).json())["queues"]] == []
 

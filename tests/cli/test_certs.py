@@ -13,7 +13,7 @@ import pytest
 
 from trimaran.cli.main import run
 from trimaran.cluster.network.tls import Tls, TlsFiles
-from trimaran.node.certificates import CertificateError, describe, issue, make_authority
+from trimaran.node.certificates import CertificateError, create_ca, describe, issue
 
 Trimaran = Callable[..., tuple[int, str, str]]
 
@@ -70,7 +70,7 @@ def test_nothing_is_overwritten_unasked(trimaran: Trimaran, tmp_path: Path) -> N
 @pytest.mark.parametrize(
     ("tokens", "code", "said"),
     [
-        (("issue", "n1"), 1, "ca.crt does not exist: make an authority with `trimaran certs init`"),
+        (("issue", "n1"), 1, "ca.crt does not exist: create a CA with `trimaran certs init`"),
         (("issue",), 2, "name the nodes"),
         (("issue", "../n1"), 2, "'../n1': a node's name has 1 to 32 letters"),
         (("show",), 1, "trimaran-certs cannot be read"),
@@ -86,12 +86,15 @@ def test_a_host_that_is_none_and_a_key_that_is_not_the_authoritys_are_refused(
     trimaran: Trimaran, tmp_path: Path
 ) -> None:
     trimaran("certs", "init")
-    assert "neither an address nor a name" in trimaran("certs", "issue", "n1", "--host", "bücher.example")[2]
+    assert (
+        "neither an IP address nor an ASCII host name"
+        in trimaran("certs", "issue", "n1", "--host", "bücher.example")[2]
+    )
     trimaran("certs", "init", "--dir", "other")
     (tmp_path / "other" / "ca.key").replace(tmp_path / "trimaran-certs" / "ca.key")
     assert "is not the key of" in trimaran("certs", "issue", "n1")[2]
     (tmp_path / "trimaran-certs" / "ca.key").write_text("x")
-    assert "no key in PEM form" in trimaran("certs", "issue", "n1")[2]
+    assert "not an unencrypted PEM key" in trimaran("certs", "issue", "n1")[2]
     assert not (tmp_path / "trimaran-certs" / "n1").exists()
 
 
@@ -113,7 +116,7 @@ def test_show_tells_names_signers_and_ends(trimaran: Trimaran) -> None:
 
 def test_an_end_is_shown_and_no_certificate_outlives_its_authority(trimaran: Trimaran, tmp_path: Path) -> None:
     directory, long_ago = tmp_path / "trimaran-certs", datetime.now(UTC) - timedelta(days=100)
-    make_authority(directory, days=90, now=long_ago)
+    create_ca(directory, days=90, now=long_ago)
     issue(directory, ["n1"], days=1000, now=long_ago)
     code, out, said = trimaran("certs", "show", "--json")
     authority, node = json.loads(out)["certificates"]

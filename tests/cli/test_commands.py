@@ -105,7 +105,7 @@ def test_only_what_a_filter_matches_is_received(trimaran: Trimaran, queue: str) 
 
 
 def test_nothing_to_receive_has_an_exit_code_of_its_own(trimaran: Trimaran, queue: str) -> None:
-    assert trimaran("receive", queue) == (3, "", f"nothing was there for you in {queue}\n")
+    assert trimaran("receive", queue) == (3, "", f"no message is available in {queue}\n")
 
 
 def test_lines_become_messages_in_order_and_ack_takes_them_away(trimaran: Trimaran, queue: str, tmp_path: Path) -> None:

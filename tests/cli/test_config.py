@@ -92,7 +92,7 @@ THREE = "n1=127.0.0.1:7800,n2=127.0.0.1:7801,n3=127.0.0.1:7802"
         ({"http": "localhost:70000"}, "HOST:PORT is expected"),
         ({"heartbeat_ms": "200"}, "--election-min-ms 600 is less than 4 times --heartbeat-ms 200: use at least 800"),
         ({"election_max_ms": "600"}, "--election-max-ms 600 must be above --election-min-ms 600"),
-        ({"request_bytes_max": "17 MiB"}, "is above what one operation may carry"),
+        ({"request_bytes_max": "17 MiB"}, "exceeds the maximum size of an operation"),
         ({"room_reserve_bytes": "128 GiB", "store_bytes_max": "255 GiB"}, "is more than half of --store-bytes-max"),
         ({"heartbeat_ms": "often"}, "--heartbeat-ms: 'often' is not a duration"),
         ({"gateways": "0"}, "--gateways: '0' is not allowed: Expected int >= 1"),

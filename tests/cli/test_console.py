@@ -6,12 +6,12 @@ import json
 
 import pytest
 
-from trimaran.cli.terminal.output import say_json
+from trimaran.cli.terminal.output import print_json
 
 
 def test_json_is_printed_as_it_is_but_for_what_would_steer_a_terminal(capsys: pytest.CaptureFixture[str]) -> None:
     told = {"body": "é 日本 😀 \x1b[2J \x9b2J \u202e \u2066 \x7f"}
-    say_json(told)
+    print_json(told)
     line = capsys.readouterr().out
     assert line.rstrip("\n").isprintable()
     assert "é 日本 😀" in line

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from trimaran.cli.loadgen import failover
-from trimaran.cli.loadgen.connection import Answer
+from trimaran.cli.loadgen.connection import Response
 from trimaran.cli.loadgen.failover import Findings, Round, Spread, longest_gap_ms, timeline
 from trimaran.cli.loadgen.failover_load import Ledger, Load
 from trimaran.cli.local_cluster import LocalNode
@@ -18,10 +18,10 @@ from trimaran.cluster.election_log import ELECTION_STEPS
 class Wire:
     """Stands for a connection: gives the answers in order, and notes what was asked."""
 
-    def __init__(self, *answers: Answer | OSError) -> None:
+    def __init__(self, *answers: Response | OSError) -> None:
         self.answers, self.asked = list(answers), list[tuple[str, bytes]]()
 
-    async def request(self, method: str, path: str, content: bytes = b"", *, headers: bytes = b"") -> Answer:
+    async def request(self, method: str, path: str, content: bytes = b"", *, headers: bytes = b"") -> Response:
         self.asked.append((f"{method} {path}", headers))
         answer = self.answers.pop(0)
         if isinstance(answer, OSError):
@@ -33,33 +33,33 @@ def delivery(number: int, message_id: int) -> dict[str, object]:
     return {"body": f"{number:016x}xx", "message_id": message_id, "receipt": f"r{message_id}"}
 
 
-def received(*messages: dict[str, object]) -> Answer:
-    return Answer(200, json.dumps({"messages": messages}).encode())
+def received(*messages: dict[str, object]) -> Response:
+    return Response(200, json.dumps({"messages": messages}).encode())
 
 
-@pytest.mark.parametrize("answer", [Answer(503, b"{}"), Answer(404, b""), ConnectionError("gone")])
-async def test_whatever_is_not_a_success_counts_as_failed(answer: Answer | OSError) -> None:
+@pytest.mark.parametrize("answer", [Response(503, b"{}"), Response(404, b""), ConnectionError("gone")])
+async def test_whatever_is_not_a_success_counts_as_failed(answer: Response | OSError) -> None:
     ledger = Ledger()
     await ledger.send(Wire(answer), "")  # type: ignore[arg-type]
     assert sum(ledger.failures.values()) == 1
-    assert not ledger.kept
+    assert not ledger.accepted
     assert not ledger.acknowledged_s
 
 
 async def test_an_acknowledged_message_must_come_and_come_as_one() -> None:
     ledger = Ledger()
-    wire = Wire(*[Answer(201, b"")] * 3, received(delivery(0, 7), delivery(1, 8)), Answer(200, b""))
+    wire = Wire(*[Response(201, b"")] * 3, received(delivery(0, 7), delivery(1, 8)), Response(200, b""))
     for _ in range(3):
         await ledger.send(wire, "")  # type: ignore[arg-type]
     assert await ledger.consume(wire, 0) == 2  # type: ignore[arg-type]
-    assert ledger.kept - ledger.came.keys() == {2}
-    again = Wire(received(delivery(1, 8), delivery(0, 9)), Answer(200, b""))
+    assert ledger.accepted - ledger.received.keys() == {2}
+    again = Wire(received(delivery(1, 8), delivery(0, 9)), Response(200, b""))
     await ledger.consume(again, 0)  # type: ignore[arg-type]
     assert ledger.doubled == 1, "the same number under another id is another message; under its own it came again"
 
 
 async def test_a_key_is_sent_along() -> None:
-    wire = Wire(Answer(201, b""))
+    wire = Wire(Response(201, b""))
     await Ledger().send(wire, "", key="k1")  # type: ignore[arg-type]
     assert wire.asked[0][1] == b"Idempotency-Key: k1\r\n"
 

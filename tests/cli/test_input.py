@@ -14,7 +14,7 @@ from tests.cli.test_queues import node, settings
 from trimaran.api.access import sealing
 from trimaran.api.input.values import parse_duration_ms, parse_size
 from trimaran.cli import main
-from trimaran.cli.terminal.saved_key import key_file, own_key
+from trimaran.cli.terminal.saved_key import key_file, saved_key
 from trimaran.client.nodes import Nodes
 from trimaran.node.config import ConfigError, load
 
@@ -159,7 +159,7 @@ def test_configuration_and_key_files_are_read_in_any_form(tmp_path, monkeypatch,
     monkeypatch.delenv("TRIMARAN_KEY", raising=False)
     key_file().parent.mkdir()
     key_file().write_bytes(save("ID:secret\n"))
-    assert own_key() == "ID:secret"
+    assert saved_key() == "ID:secret"
 
 
 @pytest.mark.parametrize(

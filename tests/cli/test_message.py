@@ -81,7 +81,7 @@ async def test_a_message_is_changed_and_cancelled(node: Gateway, trimaran: Trima
 async def test_a_message_tells_its_history_and_why_it_waits(node: Gateway, trimaran: Trimaran) -> None:
     await ask(node, "PUT", "/v1/queues/jobs", {"history_ms": 60_000})
     await send(node, "jobs", "a")
-    assert "next in its turn" in (await trimaran("message", "why", "jobs", "1"))[1]
+    assert "waiting for its turn" in (await trimaran("message", "why", "jobs", "1"))[1]
     code, said, _ = await trimaran("receive", "jobs", "--json")
     receipt = json.loads(said)["receipt"]
     code, said, _ = await trimaran("extend", "jobs", receipt, "--lease", "1.5m")
@@ -97,7 +97,7 @@ async def test_a_message_tells_its_history_and_why_it_waits(node: Gateway, trima
     assert told == ["sent", "leased", "nacked, reason no \\x1b wind", "cancelled"]
     assert said.endswith("it is not in the queue any more\n")
     assert (await trimaran("nack", "jobs", receipt))[0] == 1
-    assert await trimaran("nack", "jobs", "-") == (0, "", "no receipts came in: nothing was nacked\n")
+    assert await trimaran("nack", "jobs", "-") == (0, "", "no receipts on standard input: nothing was nacked\n")
 
 
 async def test_a_transaction_happens_or_says_what_keeps_it(node: Gateway, trimaran: Trimaran, tmp_path: Path) -> None:

@@ -76,7 +76,7 @@ def test_it_shows_what_there_is_and_changes_nothing(
     assert memberships(data) == before
 
 
-@pytest.mark.parametrize("typed", ["", "yes\n", "n1\n"], ids=["nobody is there", "yes", "the node's name"])
+@pytest.mark.parametrize("typed", ["", "yes\n", "n1\n"], ids=["there is no terminal", "yes", "the node's name"])
 def test_without_the_clusters_name_nothing_is_done(
     typed: str, data: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -109,12 +109,12 @@ def test_what_may_be_lost_is_said_before_it_is_asked(
     assert asked
     for words in (
         "log ends with entry 3 of term 7 at 2023-11-14T22:13:20.003Z",
-        "acknowledged after it is LOST",
+        "Later writes are LOST",
         "2 entries here are not known to be acknowledged",
         "NOT COMPLETE",
         "shard 1: this store is DAMAGED: a checksum is wrong",
         "shard 0: the cluster had REMOVED this node",
-        "n2, n3 can never come back",
+        "n2, n3 can never rejoin",
         "a majority of them, started again, would serve clients as the old cluster",
     ):
         assert words in before

@@ -24,7 +24,7 @@ async def test_they_are_registered_listed_and_forgotten(
             said = capsys.readouterr()
             return code, said.out, said.err
 
-        assert "registered; none has to be" in (await trimaran())[1]
+        assert "registered, and registration is optional" in (await trimaran())[1]
         asked = ("register", "shop 1", "--name", "The shop", "--type", "web")
         assert await trimaran(*asked) == (0, f"{kind} shop 1 is registered\n", "")
         code, said, _ = await trimaran("list")

@@ -52,7 +52,7 @@ def test_it_waits_for_all_that_can_be_reached_and_names_the_others(
         [node("n1", ASKED_MS), node("n2", ASKED_MS), away],
     ]
     assert run(["scrub"]) == 1
-    assert "n3 was not reached" in capsys.readouterr().err
+    assert "n3 is unreachable" in capsys.readouterr().err
 
 
 def test_damage_ends_the_wait_and_is_told(
@@ -73,4 +73,4 @@ def test_damage_ends_the_wait_and_is_told(
 def test_it_does_not_wait_for_ever(answers: list[list[dict[str, Any]]], capsys: pytest.CaptureFixture[str]) -> None:
     answers += [[node("n1", 0)], [node("n1", 0)]]
     assert run(["scrub", "--timeout-s", "-1"]) == 1
-    assert "n1 did not get through everything within" in capsys.readouterr().err
+    assert "n1 did not finish within" in capsys.readouterr().err

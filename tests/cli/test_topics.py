@@ -30,7 +30,7 @@ async def test_topics_are_made_subscribed_tried_published_to_and_asked_about(
         assert "There are no topics yet" in (await trimaran())[1]
         assert await trimaran("create", "orders") == (0, "topic orders is created\n", "")
         assert await trimaran("create", "orders") == (0, "topic orders is there already\n", "")
-        assert "what is published goes nowhere" in (await trimaran("show", "orders"))[1]
+        assert "published messages are discarded" in (await trimaran("show", "orders"))[1]
         for queue in ("audit", "german", "sales"):
             await node.http.put(f"/v1/queues/{queue}", json={})
         said = (await trimaran("subscribe", "orders", "all", "audit"))[1]

@@ -75,7 +75,7 @@ class MemoryCluster:
             wall_ms=lambda: round(START_MS + (self.now_s - 1000.0) * 1000) + self.wrong_ms[name],
             rng=random.Random(name),
             tuning=self.tuning,
-            room_reserve_bytes=0,
+            disk_reserve_bytes=0,
             scrub=self.scrub,
             counters=counters,
             damage=damage,

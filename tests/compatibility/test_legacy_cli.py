@@ -11,9 +11,9 @@ from tests.api.validated_requests import ask
 from tests.cli.test_message import node, trimaran
 from trimaran.api.http.times import timestamp
 from trimaran.api.input.values import parse_duration_ms
-from trimaran.cli.main import run
+from trimaran.cli.main import _app, run
 from trimaran.cli.terminal.legacy_flags import LEGACY_FLAGS, translate
-from trimaran.node.config import LEGACY_SETTINGS, ConfigError, flag, load
+from trimaran.node.config import LEGACY_SETTINGS, RENAMED_SETTINGS, ConfigError, flag, load
 
 __all__ = ["node", "trimaran"]
 
@@ -131,3 +131,30 @@ def test_help_shows_no_legacy_flags(command, flags, capsys):
     shown = capsys.readouterr().out
     assert " ".join(command) in shown
     assert not [name for name in flags if name in shown]
+
+
+@pytest.mark.parametrize(("old", "new"), RENAMED_SETTINGS.items())
+def test_renamed_setting_keeps_its_former_name_in_flags_environment_and_file(old, new, tmp_path):
+    file = tmp_path / "node.toml"
+    file.write_text(f'{old} = "33MiB"')
+    assert translate(["serve", flag(old), "33MiB"]) == ["serve", flag(new), "33MiB"]
+    assert getattr(load({}, {f"TRIMARAN_{old.upper()}": "33MiB"}), new) == 33 << 20
+    assert getattr(load({}, {}, file), new) == 33 << 20
+    assert getattr(load({}, {f"TRIMARAN_{new.upper()}": "34MiB"}, file), new) == 34 << 20
+    file.write_text(f'{old} = "33MiB"\n{new} = "34MiB"')
+    with pytest.raises(ConfigError, match=f"{old} in .* is the former name of {new}"):
+        load({}, {}, file)
+
+
+@pytest.mark.parametrize(
+    ("former", "argument", "value"),
+    [
+        ("nack q r --give-up", "dead_letter", True),
+        ("quotas set a-* --parties=3", "registrations", 3),
+        ("redrive start dead --of orders", "source", "orders"),
+        ("consumers forget c", "client_id", "c"),
+    ],
+)
+def test_renamed_flag_or_command_keeps_its_former_name(former, argument, value):
+    _, bound, _ = _app(False).parse_args(translate(former.split()), exit_on_error=False)
+    assert bound.arguments[argument] == value

@@ -16,7 +16,7 @@ from tests.api.fake_client import gateway, unknown
 from tests.api.validated_requests import ask, send
 from tests.processes.nodes import PATIENCE_S, eventually
 from trimaran.cli.main import run
-from trimaran.cli.top.readings import PAGE, REST, WINDOW_S, Readings
+from trimaran.cli.top.readings import PAGE, PAUSE_FACTOR, WINDOW_S, Readings
 from trimaran.cli.top.screen import View, draw
 from trimaran.cluster.client.problems import Finding
 from trimaran.cluster.runtime.process import python
@@ -82,7 +82,7 @@ def test_ten_thousand_queues_are_sorted_and_read_seldom() -> None:
     node.readings.read()
     assert len(node.readings.rows) == 10_000
     assert {"critical: news", "and 27 more: trimaran doctor"} <= set(node.screen(View()))
-    node.now_s += REST
+    node.now_s += PAUSE_FACTOR
     node.readings.read()
     assert not node.readings.rows
 

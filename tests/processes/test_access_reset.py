@@ -12,7 +12,7 @@ from tests.api.keys import basic
 from tests.processes.nodes import Cluster, eventually
 from trimaran.api.access import sealing
 from trimaran.cli.main import run
-from trimaran.node.certificates import issue, make_authority
+from trimaran.node.certificates import create_ca, issue
 
 pytestmark = pytest.mark.processes
 
@@ -88,7 +88,7 @@ async def test_access_reset_after_losing_the_admin_key_and_then_the_seal_key(tmp
 
 async def test_wrong_seal_key_and_expiring_certificate_show_on_other_nodes(tmp_path):
     cluster, certs = Cluster(tmp_path), tmp_path / "certs"
-    make_authority(certs)
+    create_ca(certs)
     issue(certs, ["n1", "n3"])
     issue(certs, ["n2"], days=5)
     (certs / "n3" / "seal.key").unlink()

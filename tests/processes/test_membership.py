@@ -181,11 +181,11 @@ async def test_a_lone_survivor_is_recovered_and_the_lost_ones_stay_out(
         (facts,) = json.loads(shown)["shards"]
         assert (code, facts["node"], facts["voters"], facts["complete"]) == (0, leader, ["n1", "n2", "n3"], True)
         assert recover("--force", "--confirm", "something else")[0] == 2
-        assert recover("--force")[0] == 2, "nobody is there to type the name"
+        assert recover("--force")[0] == 2, "there is no terminal to type the name"
         code, _, errors = recover("--force", "--confirm", facts["cluster"])
         assert code == 0
-        assert "is LOST" in errors
-        assert f"{', '.join(sorted((wiped, stale)))} can never come back" in errors
+        assert "are LOST" in errors
+        assert f"{', '.join(sorted((wiped, stale)))} can never rejoin" in errors
 
         survivor.log.unlink()
         survivor.start()

@@ -424,7 +424,7 @@ class World:
             peers=peers,
             founders=disk.founders,
             store_bytes_max=1 << 30,
-            room_reserve_bytes=1 << 20,
+            disk_reserve_bytes=1 << 20,
             scrub_interval_ms=plan.scrub_ms,
             scrub_bytes_per_s=1 << 24,
             heartbeat_ms=plan.heartbeat_ms,

@@ -7,7 +7,7 @@ from typing import Annotated, Any
 from cyclopts import Parameter, validators
 
 from trimaran.cli.terminal.client import Client
-from trimaran.cli.terminal.output import DEFAULT_URL, Exit, Json, Url, complain, say, say_json, say_table
+from trimaran.cli.terminal.output import DEFAULT_URL, Exit, Json, Url, print_json, print_line, print_stderr, print_table
 
 
 def audit(
@@ -27,15 +27,15 @@ def audit(
     trimaran audit --json | jq '.changes[] | select(.refusal != "")'
     ```
     """
-    answer = Client(url).request("GET", f"/v1/audit?limit={max_}")
+    response = Client(url).request("GET", f"/v1/audit?limit={max_}")
     if json:
-        say_json(answer)
-    elif not answer["changes"]:
-        say("The audit log is empty.")
+        print_json(response)
+    elif not response["changes"]:
+        print_line("The audit log is empty.")
     else:
-        say_table(("time", "access key", "source", "action", "result"), map(_row, answer["changes"]))
-    for name in answer["silent"]:
-        complain(f"trimaran: {name} did not respond, so its entries are missing")
+        print_table(("time", "access key", "source", "action", "result"), map(_row, response["changes"]))
+    for name in response["silent"]:
+        print_stderr(f"trimaran: {name} did not respond, so its entries are missing")
     return Exit.DONE
 
 

@@ -9,7 +9,7 @@ import msgspec
 from cyclopts import App, Parameter, validators
 
 from trimaran.cli.terminal.files import UserPath
-from trimaran.cli.terminal.output import Exit, Json, UsageError, complain, say, say_json, say_table
+from trimaran.cli.terminal.output import Exit, Json, UsageError, print_json, print_line, print_stderr, print_table
 from trimaran.cluster.network.tls import EXPIRES_SOON_S
 
 DIRECTORY = Path("trimaran-certs")
@@ -48,16 +48,16 @@ def init(
     trimaran certs init --dir /media/safe/trimaran-2027 --from trimaran-certs
     ```
     """
-    from trimaran.node.certificates import BOTH_CERTS, CA_KEY, make_authority
+    from trimaran.node.certificates import BOTH_CERTS, CA_KEY, create_ca
 
-    made = make_authority(directory, days=days, previous=previous, seal_key=seal_key)
-    say(f"created a CA, valid for {days} days: {made}")
-    say(f"Anyone with {directory / CA_KEY} can pose as a node: keep it off the nodes, and back it up.")
+    made = create_ca(directory, days=days, previous=previous, seal_key=seal_key)
+    print_line(f"created a CA, valid for {days} days: {made}")
+    print_line(f"Anyone with {directory / CA_KEY} can pose as a node: keep it off the nodes, and back it up.")
     if previous is not None:
-        say(f"First make all clients, proxies and nodes trust both CAs: {directory / BOTH_CERTS}")
+        print_line(f"First make all clients, proxies and nodes trust both CAs: {directory / BOTH_CERTS}")
     elif seal_key is None:
-        say("For an existing cluster, start over with --from or --seal-key: its nodes must keep their seal key.")
-    say(f"Next, issue the nodes' certificates: trimaran certs issue n1 n2 n3{_directory_flag(directory)}")
+        print_line("For an existing cluster, start over with --from or --seal-key: its nodes must keep their seal key.")
+    print_line(f"Next, issue the nodes' certificates: trimaran certs issue n1 n2 n3{_directory_flag(directory)}")
     return Exit.DONE
 
 
@@ -100,20 +100,24 @@ def issue(
     places = make(directory, list(dict.fromkeys(nodes)), host, days=days, replace=replace, remove_hosts=remove_host)
     hosts = known_hosts(directory)
     for place in places:
-        say(f"{place.name}: copy {place} to that node only, for example to /etc/trimaran/tls")
-        say(f"    host names for HTTPS: {', '.join(hosts[place.name]) or 'none (add them with --host)'}")
+        print_line(f"{place.name}: copy {place} to that node only, for example to /etc/trimaran/tls")
+        print_line(f"    host names for HTTPS: {', '.join(hosts[place.name]) or 'none (add them with --host)'}")
         if seal_key is not None and not same_seal_key(seal_key, place / SEAL_KEY):
-            complain(f"trimaran: {place / SEAL_KEY} differs from {seal_key} and was kept: all nodes need the same one")
+            print_stderr(
+                f"trimaran: {place / SEAL_KEY} differs from {seal_key} and was kept: all nodes need the same one"
+            )
     if seal_key is None:
-        say(f"created a NEW seal key, {directory / SEAL_KEY}: back it up. An existing cluster must keep its own.")
-    say(f"""
+        print_line(
+            f"created a NEW seal key, {directory / SEAL_KEY}: back it up. An existing cluster must keep its own."
+        )
+    print_line(f"""
 Add this to each node's configuration file:
   [tls]
   ca = "/etc/trimaran/tls/{CA_CERT}"
   cert = "/etc/trimaran/tls/{NODE_CERT}"
   key = "/etc/trimaran/tls/{NODE_KEY}\"""")
     if any(hosts[node] for node in nodes):
-        say(f"""and, to serve HTTPS to clients that trust {directory / CA_CERT}:
+        print_line(f"""and, to serve HTTPS to clients that trust {directory / CA_CERT}:
   [https]
   cert = "/etc/trimaran/tls/{NODE_CERT}"
   key = "/etc/trimaran/tls/{NODE_KEY}\"""")
@@ -138,7 +142,7 @@ def show(
 
     found = describe(paths or (DIRECTORY,))
     if json:
-        say_json({"certificates": msgspec.to_builtins(found)})
+        print_json({"certificates": msgspec.to_builtins(found)})
     else:
         columns = ("name", "hosts", "expires", "days left", "signed by", "file")
         rows = [
@@ -148,11 +152,11 @@ def show(
             )
             for each in found
         ]
-        say_table(columns, rows, numbers=("days left",))
+        print_table(columns, rows, numbers=("days left",))
     for each in found:
         if each.days_left * 86400 < EXPIRES_SOON_S:
             how = "has expired" if each.days_left < 0 else f"expires in {each.days_left} days"
-            complain(f"trimaran: {each.file} {how}")
+            print_stderr(f"trimaran: {each.file} {how}")
     return Exit.FAILED if any(each.days_left < 0 for each in found) else Exit.DONE
 
 

@@ -10,7 +10,17 @@ from cyclopts import App, Parameter
 
 from trimaran.cli.resync import resync
 from trimaran.cli.terminal.client import Client, Unavailable
-from trimaran.cli.terminal.output import DEFAULT_URL, CommandError, Exit, Json, Url, complain, say, say_json, say_table
+from trimaran.cli.terminal.output import (
+    DEFAULT_URL,
+    CommandError,
+    Exit,
+    Json,
+    Url,
+    print_json,
+    print_line,
+    print_stderr,
+    print_table,
+)
 from trimaran.cli.upgrade import may_stop, upgrade
 
 POLL_S = 0.2
@@ -50,27 +60,27 @@ def status(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
 
     Exit code 1: a node is unreachable, there is no leader, or there is a warning.
     """
-    answer = Client(url).request("GET", "/v1/cluster")
-    nodes, shards = answer["nodes"], answer["shards"]
+    response = Client(url).request("GET", "/v1/cluster")
+    nodes, shards = response["nodes"], response["shards"]
     if json:
-        say_json(answer)
+        print_json(response)
     else:
-        say(f"cluster {answer['cluster']}, as {answer['node']} sees it")
-        rows = ([n["name"], n["address"], n["role"], n["reachable"], _progress(answer, n)] for n in nodes)
-        say_table(("node", "address", "role", "reachable", "log"), rows)
+        print_line(f"cluster {response['cluster']}, as {response['node']} sees it")
+        rows = ([n["name"], n["address"], n["role"], n["reachable"], _progress(response, n)] for n in nodes)
+        print_table(("node", "address", "role", "reachable", "log"), rows)
         columns = ("shard", "leader", "term", "commit_index", "applied_index")
         rows = ([shard.get(column) for column in columns] for shard in shards)
-        say_table(columns, rows, numbers=("shard", *columns[2:]))
-    for warning in answer.get("warnings", ()):
-        complain(f"trimaran: {warning}")
+        print_table(columns, rows, numbers=("shard", *columns[2:]))
+    for warning in response.get("warnings", ()):
+        print_stderr(f"trimaran: {warning}")
     for shard in shards:
         if shard["leader"] is None and shard["trouble"]:
-            complain(f"trimaran: {answer['node']}: {shard['trouble']}")
+            print_stderr(f"trimaran: {response['node']}: {shard['trouble']}")
     for node in nodes:
         if not node["reachable"] and node["trouble"]:
-            complain(f"trimaran: {node['name']} cannot be reached: {node['trouble']}")
-    is_whole = all(node["reachable"] for node in nodes) and all(shard["leader"] for shard in shards)
-    return Exit.DONE if is_whole and not answer.get("warnings") else Exit.FAILED
+            print_stderr(f"trimaran: {node['name']} cannot be reached: {node['trouble']}")
+    is_healthy = all(node["reachable"] for node in nodes) and all(shard["leader"] for shard in shards)
+    return Exit.DONE if is_healthy and not response.get("warnings") else Exit.FAILED
 
 
 @cluster.command
@@ -146,7 +156,7 @@ def replace(
     if old not in names and new not in names:
         raise CommandError(f"{old} is not a member: the members are {', '.join(sorted(names))}")
     _add(client, new, address, time.monotonic() + timeout_s)
-    complain(f"{new} votes: removing {old}")
+    print_stderr(f"{new} votes: removing {old}")
     client.request("DELETE", _path(old))
     _done(client, json, f"{new} has replaced {old}. {_removed(old)}")
     return Exit.DONE
@@ -154,39 +164,39 @@ def replace(
 
 def _add(client: Client, name: str, address: str, until_s: float) -> None:
     client.request("PUT", _path(name), {"address": address})
-    told_s = time.monotonic()
+    reported_s = time.monotonic()
     while True:
         try:
-            answer = client.request("GET", "/v1/cluster")
-            node = next((node for node in answer["nodes"] if node["name"] == name), None)
+            response = client.request("GET", "/v1/cluster")
+            node = next((node for node in response["nodes"] if node["name"] == name), None)
             if node is not None and node["role"] == "voter":
                 return
-            state = "is not seen by every node yet" if node is None else _state(answer, node)
+            state = "is not seen by every node yet" if node is None else _state(response, node)
         except Unavailable:
             state = "is a learner, but no node is responding"
         now_s = time.monotonic()
         if now_s > until_s:
             raise Unavailable(f"{name} {state}. It becomes a voter automatically once it has caught up")
-        if now_s - told_s > PROGRESS_S:
-            told_s = now_s
-            complain(f"{name} {state}")
+        if now_s - reported_s > PROGRESS_S:
+            reported_s = now_s
+            print_stderr(f"{name} {state}")
         time.sleep(POLL_S)
 
 
-def _state(answer: dict[str, Any], node: dict[str, Any]) -> str:
+def _state(response: dict[str, Any], node: dict[str, Any]) -> str:
     if not node["reachable"]:
         return (
             f"is not reachable: start it at {node['address']}, with --peers listing itself and the members; "
             "if it is rejected, the logs of both sides give the reason"
         )
-    return f"is catching up: {_progress(answer, node)}"
+    return f"is catching up: {_progress(response, node)}"
 
 
-def _progress(answer: dict[str, Any], node: dict[str, Any]) -> str:
+def _progress(response: dict[str, Any], node: dict[str, Any]) -> str:
     """Describe how far a member has caught up, according to the leader."""
     if node["copy_percent"] is not None:
         return f"snapshot {node['copy_percent']} %"
-    commit_index, held_index = answer["shards"][0]["commit_index"], node["held_index"]
+    commit_index, held_index = response["shards"][0]["commit_index"], node["held_index"]
     if held_index is None or not node["reachable"]:
         return "unknown"
     return "in sync" if held_index >= commit_index else f"up to {held_index:,} of {commit_index:,}"
@@ -200,7 +210,7 @@ def _removed(name: str) -> str:
 
 
 def _done(client: Client, json: bool, text: str) -> None:
-    say_json(client.request("GET", "/v1/cluster")) if json else say(text)
+    print_json(client.request("GET", "/v1/cluster")) if json else print_line(text)
 
 
 def _path(name: str) -> str:

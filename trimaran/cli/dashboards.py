@@ -13,7 +13,7 @@ from cyclopts import App, Parameter
 from trimaran.api.monitoring.dashboards import DASHBOARDS
 from trimaran.api.monitoring.grafana import to_json
 from trimaran.cli.terminal.files import UserPath
-from trimaran.cli.terminal.output import CommandError, Exit, UsageError, say
+from trimaran.cli.terminal.output import CommandError, Exit, UsageError, print_line
 
 ALERTS = "trimaran-alerts.yml"
 _JOB = re.compile(r"[A-Za-z0-9_./-]+", re.ASCII)
@@ -56,7 +56,7 @@ def export(
         directory.mkdir(parents=True, exist_ok=True)
         for path, text in texts.items():
             path.write_bytes(text.encode())
-            say(str(path))
+            print_line(str(path))
     except OSError as error:
         raise CommandError(f"{directory} cannot be written to: {error.strerror}") from None
     return Exit.DONE

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from trimaran.cli.terminal.client import Client
-from trimaran.cli.terminal.output import DEFAULT_URL, Exit, Json, Url, printable, say, say_json
+from trimaran.cli.terminal.output import DEFAULT_URL, Exit, Json, Url, print_json, print_line, printable
 
 
 def doctor(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
@@ -16,19 +16,19 @@ def doctor(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
 
     Exit code 1: there is a problem that is more severe than a note.
     """
-    answer = Client(url).request("GET", "/v1/problems")
-    problems = answer["problems"]
+    response = Client(url).request("GET", "/v1/problems")
+    problems = response["problems"]
     if json:
-        say_json(answer)
+        print_json(response)
     elif not problems:
-        say("No problems found.")
+        print_line("No problems found.")
     else:
         for problem in problems:
             since = f", since {problem['since']}" if "since" in problem else ""
-            say(f"{problem['severity']}: {printable(problem['what'])}{since}")
-            say(f"    {printable(problem['remedy'])}")
+            print_line(f"{problem['severity']}: {printable(problem['what'])}{since}")
+            print_line(f"    {printable(problem['remedy'])}")
             if "command" in problem:
-                say(f"    {printable(problem['command'])}")
-        for code, count in answer["more"].items():
-            say(f"and {count:,} more: {code}")
+                print_line(f"    {printable(problem['command'])}")
+        for code, count in response["more"].items():
+            print_line(f"and {count:,} more: {code}")
     return Exit.FAILED if any(problem["severity"] != "note" for problem in problems) else Exit.DONE

@@ -8,9 +8,9 @@ from urllib.parse import urlencode
 from cyclopts import Parameter
 
 from trimaran.cli.terminal.client import Client
-from trimaran.cli.terminal.output import DEFAULT_URL, Exit, Json, Url, printable, say, say_json, say_table
+from trimaran.cli.terminal.output import DEFAULT_URL, Exit, Json, Url, print_json, print_line, print_table, printable
 
-FOUND_ENOUGH = 100
+MATCHES_MAX = 100
 """A content search stops after this many matches, since a common word could match the whole queue."""
 
 
@@ -37,34 +37,34 @@ def find(
         return _find_content(Client(url), queue, text, after, json=json)
     found = Client(url).request("GET", f"/v1/search?{urlencode({'text': text})}")
     if json:
-        say_json(found)
+        print_json(found)
     elif not any(found.values()):
-        say(f"no match for {printable(text)}")
+        print_line(f"no match for {printable(text)}")
     else:
         if found["messages"]:
             columns = ("queue", "message_id", "state", "by", "timestamp")
             rows = ([each[column] for column in columns] for each in found["messages"])
-            say_table(columns, rows, numbers=("message_id",))
+            print_table(columns, rows, numbers=("message_id",))
         for kind in ("queues", "producers", "consumers"):
             if found[kind]:
-                say(f"{kind}: {', '.join(map(printable, found[kind]))}")
+                print_line(f"{kind}: {', '.join(map(printable, found[kind]))}")
     return Exit.DONE if any(found.values()) else Exit.FAILED
 
 
 def _find_content(client: Client, queue: str, text: str, after: int, *, json: bool) -> int:
     messages: list[dict[str, Any]] = []
     found: dict[str, Any] = {"after": after}
-    while "after" in found and len(messages) < FOUND_ENOUGH:
-        asked = {"text": text, "queue": queue, "after": found["after"]}
-        found = client.request("GET", f"/v1/search?{urlencode(asked)}")
+    while "after" in found and len(messages) < MATCHES_MAX:
+        params = {"text": text, "queue": queue, "after": found["after"]}
+        found = client.request("GET", f"/v1/search?{urlencode(params)}")
         messages += found["messages"]
     if json:
-        say_json(found | {"messages": messages})
+        print_json(found | {"messages": messages})
     elif messages:
         rows = ((each["message_id"], each["state"], printable(each["excerpt"])) for each in messages)
-        say_table(("message_id", "state", "excerpt"), rows, numbers=("message_id",))
+        print_table(("message_id", "state", "excerpt"), rows, numbers=("message_id",))
         if "after" in found:
-            say(f"there may be more: --after {found['after']}")
+            print_line(f"there may be more: --after {found['after']}")
     else:
-        say(f"no message in {queue} contains {printable(text)}")
+        print_line(f"no message in {queue} contains {printable(text)}")
     return Exit.DONE if messages else Exit.FAILED

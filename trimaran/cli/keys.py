@@ -19,11 +19,11 @@ from trimaran.cli.terminal.output import (
     Exit,
     Json,
     Url,
-    complain,
+    print_json,
+    print_line,
+    print_stderr,
+    print_table,
     printable,
-    say,
-    say_json,
-    say_table,
 )
 from trimaran.cli.terminal.saved_key import VARIABLE, check_can_save, save
 
@@ -58,14 +58,14 @@ def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
     trimaran keys list
     ```
     """
-    answer = Client(url).request("GET", "/v1/keys")
+    response = Client(url).request("GET", "/v1/keys")
     if json:
-        say_json(answer)
-    elif not answer["keys"]:
-        say("There are no keys yet: programs on a node's own machine have full access, and all others none.")
-        say("Create the first: trimaran keys create --role admin --save")
+        print_json(response)
+    elif not response["keys"]:
+        print_line("There are no keys yet: programs on a node's own machine have full access, and all others none.")
+        print_line("Create the first: trimaran keys create --role admin --save")
     else:
-        _say_keys(answer["keys"])
+        _print_keys(response["keys"])
     return Exit.DONE
 
 
@@ -91,8 +91,8 @@ def create(
     """
     if save_:
         check_can_save(force=force)
-    asked: dict[str, Any] = {"roles": list(role), "note": note} | ({"queues": list(queues)} if queues else {})
-    _deliver(Client(url).request("POST", "/v1/keys", asked), save_, force, json)
+    params: dict[str, Any] = {"roles": list(role), "note": note} | ({"queues": list(queues)} if queues else {})
+    _deliver(Client(url).request("POST", "/v1/keys", params), save_, force, json)
     return Exit.DONE
 
 
@@ -104,8 +104,8 @@ def show(key: Key, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
     trimaran keys show TRIABCDEFGHIJKLMNOPQ
     ```
     """
-    answer = Client(url).request("GET", path_of("key", key))
-    say_json(answer) if json else _say_keys([answer])
+    response = Client(url).request("GET", path_of("key", key))
+    print_json(response) if json else _print_keys([response])
     return Exit.DONE
 
 
@@ -118,7 +118,7 @@ def revoke(key: Key, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
     ```
     """
     Client(url).request("DELETE", path_of("key", key))
-    say_json({"id": key, "revoked": True}) if json else say(f"key {printable(key)} is revoked")
+    print_json({"id": key, "revoked": True}) if json else print_line(f"key {printable(key)} is revoked")
     return Exit.DONE
 
 
@@ -153,7 +153,7 @@ def reset(
     if save_:
         check_can_save(force=force)
     if (data / REQUEST_FILE).exists():
-        complain("trimaran: this request replaces the one that was still pending")
+        print_stderr("trimaran: this request replaces the one that was still pending")
     key_id, secret = new_keys.new_id(), new_keys.new_secret()
     try:
         write_request(data, ResetRequest(key_id, secret, time.time() + VALID_HOURS * 3600, seal_key_lost, revoke))
@@ -168,11 +168,11 @@ def reset(
                 f"the key does not work yet. {node} keeps trying; its log and GET /readyz?verbose=1 give the reason"
             )
         time.sleep(0.1)
-    complain("Access is reset." if is_running else f"Start {node} within {VALID_HOURS} hours: the key then works.")
+    print_stderr("Access is reset." if is_running else f"Start {node} within {VALID_HOURS} hours: the key then works.")
     if seal_key_lost and (replaced.exists() or not is_running):
-        complain(f"{node} writes the other keys' new secrets to {replaced}. Hand them out, then delete that file.")
+        print_stderr(f"{node} writes the other keys' new secrets to {replaced}. Hand them out, then delete that file.")
     else:
-        complain("Revoke the lost key afterwards: trimaran keys list, trimaran keys revoke ID")
+        print_stderr("Revoke the lost key afterwards: trimaran keys list, trimaran keys revoke ID")
     return Exit.DONE
 
 
@@ -190,12 +190,12 @@ def seal_key(file: Annotated[UserPath, Parameter(help="The file to create.")], /
     from trimaran.api.access.sealing import make
 
     try:
-        made = make(file)
+        created = make(file)
     except OSError as error:
         raise CommandError(f"{file} cannot be written: {error.strerror}") from error
-    if not made:
+    if not created:
         raise CommandError(f"{file} exists: replacing a seal key would make the existing access keys unusable")
-    say(f"created {file}: pass it to every node with --seal-key, and keep it secret")
+    print_line(f"created {file}: pass it to every node with --seal-key, and keep it secret")
     return Exit.DONE
 
 
@@ -227,30 +227,32 @@ def _is_running(data: Path) -> bool:
         os.close(descriptor)
 
 
-def _deliver(made: dict[str, Any], save_: bool, force: bool, json: bool) -> None:
+def _deliver(created: dict[str, Any], save_: bool, force: bool, json: bool) -> None:
     """Print a new key, and only then save it: if saving fails, the secret is not lost."""
-    say_json(made) if json else _say_made(made)
+    print_json(created) if json else _print_created(created)
     if save_:
-        path = save(made["id"], made["secret"], force=force)
+        path = save(created["id"], created["secret"], force=force)
         if not json:
-            say(f"It was saved in {path}, where every command of this user finds it.")
+            print_line(f"It was saved in {path}, where every command of this user finds it.")
 
 
-def _say_keys(found: list[dict[str, Any]]) -> None:
+def _print_keys(found: list[dict[str, Any]]) -> None:
     columns = ("id", "roles", "queues", "note", "created")
     rows = (
         (key["id"], ", ".join(key["roles"]), ", ".join(key["queues"]), key["note"], key["created"]) for key in found
     )
-    say_table(columns, rows)
+    print_table(columns, rows)
 
 
-def _say_made(made: dict[str, Any]) -> None:
-    say(f"created a key: {' and '.join(made['roles'])} for {', '.join(made['queues'])}. The secret is shown only once.")
-    say(f"""
-  id      {made["id"]}
-  secret  {made["secret"]}
+def _print_created(created: dict[str, Any]) -> None:
+    print_line(
+        f"created a key: {' and '.join(created['roles'])} for {', '.join(created['queues'])}. Save its secret now."
+    )
+    print_line(f"""
+  id      {created["id"]}
+  secret  {created["secret"]}
 
-For trimaran's commands:  export {VARIABLE}={made["id"]}:{made["secret"]}
-For curl and others:      curl --user {made["id"]}:{made["secret"]} …
+For trimaran's commands:  export {VARIABLE}={created["id"]}:{created["secret"]}
+For curl and others:      curl --user {created["id"]}:{created["secret"]} …
 For SQS clients:          aws_access_key_id and aws_secret_access_key
 """)

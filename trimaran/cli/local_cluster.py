@@ -15,7 +15,7 @@ import urllib.request
 from pathlib import Path
 
 from trimaran.api.access.sealing import SEAL_KEY, make
-from trimaran.cli.terminal.output import complain, say
+from trimaran.cli.terminal.output import print_line, print_stderr
 from trimaran.cluster.runtime.process import die_with_parent, python
 from trimaran.storage.base.private_files import ensure_private_folder
 
@@ -79,8 +79,8 @@ class LocalNode:
     def is_ready(self) -> bool:
         """Whether /readyz returns 200. Blocks for at most a second."""
         try:
-            with _WITHOUT_PROXY.open(f"{self.url}/readyz", timeout=1) as answer:
-                return bool(answer.status == 200)
+            with _WITHOUT_PROXY.open(f"{self.url}/readyz", timeout=1) as response:
+                return bool(response.status == 200)
         except (OSError, urllib.error.URLError):
             return False
 
@@ -90,12 +90,14 @@ async def run_local(nodes: int, data: Path, http_port: int, *, fresh: bool = Fal
     # Check the ports first. Otherwise an already running cluster would answer our readiness probes.
     port = taken_port(nodes, http_port)
     if port is not None:
-        complain(f"trimaran: port {port} is in use: is a cluster already running? Choose other ports with --http-port")
+        print_stderr(
+            f"trimaran: port {port} is in use: is a cluster already running? Choose other ports with --http-port"
+        )
         return 1
     try:
         cluster = local_cluster(nodes, data, http_port)
     except OSError as error:
-        complain(f"trimaran: {error.filename or data} cannot be used: {error.strerror}")
+        print_stderr(f"trimaran: {error.filename or data} cannot be used: {error.strerror}")
         return 1
     for node in cluster if fresh else ():
         shutil.rmtree(data / node.name, ignore_errors=True)
@@ -143,22 +145,22 @@ def _is_taken(port: int) -> bool:
 async def wait_until_ready(cluster: list[LocalNode], stopping: asyncio.Event) -> bool:
     """Wait until all nodes are ready. If one exits or the timeout passes, print the reason and return False."""
     loop = asyncio.get_running_loop()
-    began_s = said_s = loop.time()
+    began_s = reported_s = loop.time()
     while not stopping.is_set():
         ready = await asyncio.gather(*(asyncio.to_thread(node.is_ready) for node in cluster))
         if all(ready):
             return True
         for node in cluster:
             if node.process is not None and node.process.returncode is not None:
-                complain(f"trimaran: {node.name} exited with code {node.process.returncode}; see {node.log}")
+                print_stderr(f"trimaran: {node.name} exited with code {node.process.returncode}; see {node.log}")
                 return False
         if loop.time() - began_s > READY_S:
             logs = ", ".join(str(node.log) for node, is_ready in zip(cluster, ready, strict=True) if not is_ready)
-            complain(f"trimaran: not all nodes are ready after {READY_S:.0f} s; see {logs}")
+            print_stderr(f"trimaran: not all nodes are ready after {READY_S:.0f} s; see {logs}")
             return False
-        if loop.time() - said_s > PROGRESS_S:
-            said_s = loop.time()
-            complain(f"waiting for the nodes: {sum(ready)} of {len(cluster)} are ready")
+        if loop.time() - reported_s > PROGRESS_S:
+            reported_s = loop.time()
+            print_stderr(f"waiting for the nodes: {sum(ready)} of {len(cluster)} are ready")
         await asyncio.sleep(POLL_S)
     return False
 
@@ -167,11 +169,11 @@ def _welcome(cluster: list[LocalNode]) -> None:
     last, urls = cluster[-1].url, ",".join(node.url for node in cluster)
     commands = shlex.quote(str(Path(sys.prefix) / "bin"))
     where = f"\n  export PATH={commands}:$PATH" if sys.prefix != sys.base_prefix else ""
-    say(f"A cluster of {len(cluster)} is ready:")
+    print_line(f"A cluster of {len(cluster)} is ready:")
     for node in cluster:
         assert node.process is not None
-        say(f"  {node.name}  {node.url}  process group {node.process.pid}  log {node.log}")
-    say(f"""
+        print_line(f"  {node.name}  {node.url}  process group {node.process.pid}  log {node.log}")
+    print_line(f"""
 See it in a browser: {cluster[0].url}/console
 Try, from another terminal:{where}
   export TRIMARAN_URL={urls}
@@ -192,7 +194,7 @@ async def _watch(cluster: list[LocalNode], stopping: asyncio.Event) -> None:
         for node in cluster:
             code = node.process.returncode if node.process is not None else None
             if code is not None and time.monotonic() - node.started_s > RESTART_S:
-                complain(f"{node.name} exited with code {code}: restarting it")
+                print_stderr(f"{node.name} exited with code {code}: restarting it")
                 await node.start()
         try:
             async with asyncio.timeout(0.5):

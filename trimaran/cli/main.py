@@ -16,7 +16,7 @@ from typing import Annotated
 from cyclopts import App, CycloptsError, Group, Parameter, UnusedCliTokensError
 
 from trimaran.cli.terminal.legacy_flags import translate
-from trimaran.cli.terminal.output import CA_VARIABLE, CommandError, Exit, UsageError, complain, printable
+from trimaran.cli.terminal.output import CA_VARIABLE, CommandError, Exit, UsageError, print_stderr, printable
 from trimaran.cli.terminal.platforms import check_platform
 from trimaran.node.errors import CertificateError
 
@@ -91,7 +91,7 @@ _FLAG = re.compile(r"(--?|[–—])[A-Za-z][\w-]*(=.*)?", re.DOTALL)
 NAMES = {name for commands in COMMANDS.values() for name in commands}
 
 
-def _told_default(value: object) -> str | None:
+def _shown_default(value: object) -> str | None:
     """Return an option's default as shown in help, or None if it is empty."""
     return None if value is False or value in (None, "", ()) else str(value)
 
@@ -105,7 +105,7 @@ def _app(is_listed: bool) -> App:
         help_epilogue=EPILOGUE,
         version=_version,
         help_format="markdown",
-        default_parameter=Parameter(negative="", show_default=_told_default),
+        default_parameter=Parameter(negative="", show_default=_shown_default),
         result_action="return_value",
     )
     for heading, commands in COMMANDS.items():
@@ -161,19 +161,19 @@ def run(tokens: Sequence[str]) -> int:
         check_platform(tokens)  # also here, since --help imports a command without launching it
         return int(_app(NAMES.isdisjoint(tokens)).meta(tokens, exit_on_error=False, print_error=False) or Exit.DONE)
     except CycloptsError as error:
-        complain(f"trimaran: {error}")
+        print_stderr(f"trimaran: {error}")
         return Exit.USAGE
     except CommandError as error:
-        complain(f"trimaran: {error}")
+        print_stderr(f"trimaran: {error}")
         return error.code
     except CertificateError as error:
-        complain(f"trimaran: {error}")
+        print_stderr(f"trimaran: {error}")
         return Exit.FAILED
     except ImportError as error:
         missing = error.__cause__ or error  # cyclopts raises its own where a command cannot be imported
         if not isinstance(missing, ModuleNotFoundError) or f"{missing.name}.".startswith("trimaran."):
             raise
-        complain("trimaran: this command needs the extra `server`: pip install '/path/to/trimaran[server]'")
+        print_stderr("trimaran: this command needs the extra `server`: pip install '/path/to/trimaran[server]'")
         return Exit.USAGE
     except KeyboardInterrupt:
         return Exit.INTERRUPTED

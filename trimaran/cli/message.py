@@ -10,7 +10,17 @@ from cyclopts import App, Parameter, validators
 from trimaran.api.http.legacy import current_reasons
 from trimaran.cli.terminal.client import Client, path_of
 from trimaran.cli.terminal.messages import read_attribute, show_message
-from trimaran.cli.terminal.output import DEFAULT_URL, Duration, Exit, Json, Url, UsageError, printable, say, say_json
+from trimaran.cli.terminal.output import (
+    DEFAULT_URL,
+    Duration,
+    Exit,
+    Json,
+    Url,
+    UsageError,
+    print_json,
+    print_line,
+    printable,
+)
 from trimaran.storage.limits import BATCH_MESSAGES_MAX, WAIT_MS_MAX
 
 Queue = Annotated[str, Parameter(help="The queue.")]
@@ -54,19 +64,19 @@ def list_(
     """
     client, found = Client(url), 0
     while found < max_:
-        asked: dict[str, Any] = {"after": after, "limit": min(max_ - found, BATCH_MESSAGES_MAX)}
+        params: dict[str, Any] = {"after": after, "limit": min(max_ - found, BATCH_MESSAGES_MAX)}
         if key is not None:
-            asked["key"] = key
-        page = client.request("GET", f"{path_of('queue', queue, 'messages')}?{urlencode(asked)}")["messages"]
+            params["key"] = key
+        page = client.request("GET", f"{path_of('queue', queue, 'messages')}?{urlencode(params)}")["messages"]
         if not page:
             break
         for each in page:
-            say_json(each) if json else _show(each)
+            print_json(each) if json else _show(each)
         found, after = found + len(page), page[-1]["message_id"]
     if not found and not json:
-        say(f"queue {printable(queue)} has no such message")
+        print_line(f"queue {printable(queue)} has no such message")
     elif found >= max_ and not json:
-        say(f"There may be more: trimaran message list {printable(queue)} --after {after}, or --max")
+        print_line(f"There may be more: trimaran message list {printable(queue)} --after {after}, or --max")
     return Exit.DONE
 
 
@@ -78,8 +88,8 @@ def get(queue: Queue, message_id: Id, /, *, url: Url = DEFAULT_URL, json: Json =
     trimaran message get orders 7
     ```
     """
-    answer = Client(url).request("GET", _path(queue, message_id))
-    say_json(answer) if json else _show(answer)
+    response = Client(url).request("GET", _path(queue, message_id))
+    print_json(response) if json else _show(response)
     return Exit.DONE
 
 
@@ -109,14 +119,14 @@ def change(
     ```
     """
     given: dict[str, Any] = {"delay_ms": delay, "at": at, "ttl_ms": ttl, "priority": priority}
-    wish = {name: value for name, value in given.items() if value is not None}
+    params = {name: value for name, value in given.items() if value is not None}
     if attribute:
-        wish["attributes"] = dict(read_attribute(text) for text in attribute)
-    if not wish:
+        params["attributes"] = dict(read_attribute(text) for text in attribute)
+    if not params:
         raise UsageError("nothing to change: give --delay, --at, --ttl, --priority or --attribute")
-    Client(url).request("PATCH", _path(queue, message_id), wish)
+    Client(url).request("PATCH", _path(queue, message_id), params)
     done = {"queue": queue, "message_id": message_id, "changed": True}
-    say_json(done) if json else say(f"message {message_id} of {printable(queue)} is changed")
+    print_json(done) if json else print_line(f"message {message_id} of {printable(queue)} is changed")
     return Exit.DONE
 
 
@@ -130,7 +140,7 @@ def cancel(queue: Queue, message_id: Id, /, *, url: Url = DEFAULT_URL, json: Jso
     """
     Client(url).request("DELETE", _path(queue, message_id))
     done = {"queue": queue, "message_id": message_id, "cancelled": True}
-    say_json(done) if json else say(f"message {message_id} of {printable(queue)} is cancelled")
+    print_json(done) if json else print_line(f"message {message_id} of {printable(queue)} is cancelled")
     return Exit.DONE
 
 
@@ -144,9 +154,11 @@ def retry(queue: Queue, message_id: Id, /, *, url: Url = DEFAULT_URL, json: Json
     trimaran message retry orders-dead 7
     ```
     """
-    answer = Client(url).request("POST", _path(queue, message_id, "retry"))
-    where = f"message {answer['message_id']} of {printable(answer['queue'])}"
-    say_json(answer) if json else say(f"retried message {message_id} of {printable(queue)}: it is now {where}")
+    response = Client(url).request("POST", _path(queue, message_id, "retry"))
+    where = f"message {response['message_id']} of {printable(response['queue'])}"
+    print_json(response) if json else print_line(
+        f"retried message {message_id} of {printable(queue)}: it is now {where}"
+    )
     return Exit.DONE
 
 
@@ -174,23 +186,23 @@ def await_(
         raise UsageError("give either the message's id or --key")
     client, left_ms = Client(url), wait
     while True:
-        asked: dict[str, Any] = {"message_id": message_id} if message_id is not None else {"key": key}
+        params: dict[str, Any] = {"message_id": message_id} if message_id is not None else {"key": key}
         wait_ms = min(left_ms, WAIT_MS_MAX)
-        path = f"{path_of('queue', queue, 'await')}?{urlencode(asked | {'wait_ms': wait_ms})}"
-        told = client.request("GET", path)
-        message_id, left_ms = told["message_id"], left_ms - wait_ms
-        has_ended = told["state"] in ("gone", "dead")
+        path = f"{path_of('queue', queue, 'await')}?{urlencode(params | {'wait_ms': wait_ms})}"
+        result = client.request("GET", path)
+        message_id, left_ms = result["message_id"], left_ms - wait_ms
+        has_ended = result["state"] in ("gone", "dead")
         if has_ended or left_ms <= 0:
             break
     if json:
-        say_json(told)
+        print_json(result)
         return Exit.DONE if has_ended else Exit.NOTHING_RECEIVED
-    fate = told.get("fate", {})
-    reason = told.get("reason") or fate.get("reason", "")
+    fate = result.get("fate", {})
+    reason = result.get("reason") or fate.get("reason", "")
     why = f": {printable(reason)}" if reason else ""
-    say(f"message {message_id} is {fate.get('event', told['state'])}{why}")
-    if "note" in told:
-        say(f"  {printable(told['note'])}")
+    print_line(f"message {message_id} is {fate.get('event', result['state'])}{why}")
+    if "note" in result:
+        print_line(f"  {printable(result['note'])}")
     return Exit.DONE if has_ended else Exit.NOTHING_RECEIVED
 
 
@@ -202,18 +214,18 @@ def history(queue: Queue, message_id: Id, /, *, url: Url = DEFAULT_URL, json: Js
     trimaran message history orders 7
     ```
     """
-    answer = Client(url).request("GET", _path(queue, message_id, "history"))
+    response = Client(url).request("GET", _path(queue, message_id, "history"))
     if json:
-        say_json(answer)
+        print_json(response)
         return Exit.DONE
-    say(f"{answer['timestamp']}  sent")
-    if answer["forgotten"]:
-        say(f"{answer['forgotten']} older events were discarded")
-    for event in answer["events"]:
+    print_line(f"{response['timestamp']}  sent")
+    if response["forgotten"]:
+        print_line(f"{response['forgotten']} older events were discarded")
+    for event in response["events"]:
         more = (f"{name} {printable(event[name])}" for name in ("consumer", "queue", "reason") if name in event)
-        say(f"{event['timestamp']}  {', '.join([event['event'].replace('_', ' '), *more])}")
-    if not answer["here"]:
-        say("it is no longer in the queue")
+        print_line(f"{event['timestamp']}  {', '.join([event['event'].replace('_', ' '), *more])}")
+    if not response["here"]:
+        print_line("it is no longer in the queue")
     return Exit.DONE
 
 
@@ -225,17 +237,17 @@ def why(queue: Queue, message_id: Id, /, *, url: Url = DEFAULT_URL, json: Json =
     trimaran message why orders 7
     ```
     """
-    answer = Client(url).request("GET", _path(queue, message_id, "why"))
+    response = Client(url).request("GET", _path(queue, message_id, "why"))
     if json:
-        say_json(answer)
+        print_json(response)
         return Exit.DONE
-    say(f"message {message_id} is {answer['state']}")
-    for reason in current_reasons(answer["reasons"]):
+    print_line(f"message {message_id} is {response['state']}")
+    for reason in current_reasons(response["reasons"]):
         until = f", until {reason['until']}" if "until" in reason else ""
         detail = f": {printable(reason['detail'])}" if "detail" in reason else ""
-        say(f"  {reason['code'].replace('_', ' ')}{until}{detail}")
-    if not answer["reasons"]:
-        say("  nothing blocks it: it is waiting for its turn")
+        print_line(f"  {reason['code'].replace('_', ' ')}{until}{detail}")
+    if not response["reasons"]:
+        print_line("  nothing blocks it: it is waiting for its turn")
     return Exit.DONE
 
 
@@ -243,9 +255,9 @@ def _path(queue: str, message_id: int, *rest: str) -> str:
     return path_of("queue", queue, "messages", str(message_id), *rest)
 
 
-def _show(told: dict[str, Any]) -> None:
-    due = f" until {told['due']}" if told["due"] else ""
-    consumer = f" by {printable(told['consumer'])}" if told["state"] == "leased" and "consumer" in told else ""
-    state = f"{told['state']}{consumer}{due}"
-    say(f"message {told['message_id']}, {state}, {told['attempts']} attempts, sent {told['timestamp']}")
-    show_message(told)
+def _show(result: dict[str, Any]) -> None:
+    due = f" until {result['due']}" if result["due"] else ""
+    consumer = f" by {printable(result['consumer'])}" if result["state"] == "leased" and "consumer" in result else ""
+    state = f"{result['state']}{consumer}{due}"
+    print_line(f"message {result['message_id']}, {state}, {result['attempts']} attempts, sent {result['timestamp']}")
+    show_message(result)

@@ -20,11 +20,11 @@ from trimaran.cli.terminal.output import (
     Json,
     Url,
     UsageError,
-    complain,
     json_option,
+    print_json,
+    print_line,
+    print_stderr,
     printable,
-    say,
-    say_json,
 )
 from trimaran.storage.limits import BATCH_MESSAGES_MAX, OPERATION_BYTES_MAX
 
@@ -88,7 +88,7 @@ def send(
         raise UsageError("give either a body (- for standard input) or --file")
     bodies = _read_bodies(file, encoding) if file is not None else [read_body(body or "")]
     if not bodies:
-        complain(f"{file} is empty: nothing was sent")
+        print_stderr(f"{file} is empty: nothing was sent")
         return Exit.DONE
     given = {
         "attributes": dict(read_attribute(text) for text in attribute) or None,
@@ -105,13 +105,13 @@ def send(
     client, sent = Client(url), 0
     for batch in _batches(bodies):
         messages = [as_message(item) | options for item in batch]
-        answer = client.request("POST", path_of("queue", queue, "messages"), {"messages": messages})
-        sent += len(answer["messages"])
-        for message in answer["messages"] if json else ():
-            say_json(message)
+        response = client.request("POST", path_of("queue", queue, "messages"), {"messages": messages})
+        sent += len(response["messages"])
+        for message in response["messages"] if json else ():
+            print_json(message)
     if not json:
-        what = f"message {answer['messages'][0]['message_id']}" if sent == 1 else f"{sent:,} messages"
-        say(f"sent {what} to {printable(queue)}")
+        what = f"message {response['messages'][0]['message_id']}" if sent == 1 else f"{sent:,} messages"
+        print_line(f"sent {what} to {printable(queue)}")
     return Exit.DONE
 
 
@@ -145,35 +145,35 @@ def receive(
 
     With --json, one line for each message. Exit code 3: nothing was received.
     """
-    asked: dict[str, Any] = {"max": min(max_, BATCH_MESSAGES_MAX)}
+    params: dict[str, Any] = {"max": min(max_, BATCH_MESSAGES_MAX)}
     client, left_ms = Client(url), wait
     if lease is not None:
-        asked["lease_ms"] = lease
+        params["lease_ms"] = lease
     if consumer:
-        asked["consumer"] = consumer
+        params["consumer"] = consumer
     if filter_ is not None:
-        asked |= {"filter": json_option("--filter", filter_), "filter_on": filter_on}
+        params |= {"filter": json_option("--filter", filter_), "filter_on": filter_on}
     messages: list[Any] = []
     while not messages:
         wait_ms = min(left_ms, WAIT_MS_MAX)
-        answer = client.request("POST", path_of("queue", queue, "receive"), {**asked, "wait_ms": wait_ms})
-        messages, left_ms = answer["messages"], left_ms - wait_ms
+        response = client.request("POST", path_of("queue", queue, "receive"), {**params, "wait_ms": wait_ms})
+        messages, left_ms = response["messages"], left_ms - wait_ms
         if not messages and left_ms <= 0:
-            if answer.get("indexing"):
-                complain("the filter has not been applied to all messages yet: retry, or add --wait")
-            if given_up := answer.get("given_up"):
-                complain(f"the filter timed out on message {given_up['message_id']}: {given_up['detail']}")
-            complain(f"no message is available in {printable(queue)}")
+            if response.get("indexing"):
+                print_stderr("the filter has not been applied to all messages yet: retry, or add --wait")
+            if given_up := response.get("given_up"):
+                print_stderr(f"the filter timed out on message {given_up['message_id']}: {given_up['detail']}")
+            print_stderr(f"no message is available in {printable(queue)}")
             return Exit.NOTHING_RECEIVED
     # A response is also limited in bytes, so keep receiving until there are enough messages or none is left.
     while len(messages) < max_:
-        more = {**asked, "max": min(max_ - len(messages), BATCH_MESSAGES_MAX), "wait_ms": 0}
-        answer = client.request("POST", path_of("queue", queue, "receive"), more)
-        if not answer["messages"]:
+        more = {**params, "max": min(max_ - len(messages), BATCH_MESSAGES_MAX), "wait_ms": 0}
+        response = client.request("POST", path_of("queue", queue, "receive"), more)
+        if not response["messages"]:
             break
-        messages += answer["messages"]
+        messages += response["messages"]
     for message in messages:
-        say_json(message) if json else _show(message, with_receipt=not ack)
+        print_json(message) if json else _show(message, with_receipt=not ack)
     if not ack:
         return Exit.DONE
     sys.stdout.flush()  # an ack deletes the message, so make sure that it was printed first
@@ -244,7 +244,7 @@ def _read_receipts(receipts: tuple[str, ...], done: str) -> Iterable[str]:
         return receipts
     found = [line.strip() for line in nonblank_lines(read_text(STANDARD_INPUT))]
     if not found:
-        complain(f"no receipts on standard input: nothing was {done}")
+        print_stderr(f"no receipts on standard input: nothing was {done}")
     return found
 
 
@@ -261,17 +261,17 @@ def _settle(
     done = f"{verb}ed"
     receipts, settled, failed = list(receipts), 0, 0
     for start in range(0, len(receipts), BATCH_MESSAGES_MAX):
-        wish = {"receipts": receipts[start : start + BATCH_MESSAGES_MAX]} | (more or {})
-        for result in client.request("POST", path_of("queue", queue, verb), wish)["results"]:
+        params = {"receipts": receipts[start : start + BATCH_MESSAGES_MAX]} | (more or {})
+        for result in client.request("POST", path_of("queue", queue, verb), params)["results"]:
             if json:
-                say_json(result)
+                print_json(result)
             if result["status"] == done:
                 settled += 1
             else:
                 failed += 1
-                complain(f"not {done}, {result['status']}: {printable(str(result['receipt']))}")
+                print_stderr(f"not {done}, {result['status']}: {printable(str(result['receipt']))}")
     if receipts and not json and not quiet:
-        say(f"{done} {settled:,} of {settled + failed:,}")
+        print_line(f"{done} {settled:,} of {settled + failed:,}")
     return Exit.FAILED if failed else Exit.DONE
 
 
@@ -297,7 +297,7 @@ def _batches(bodies: list[bytes]) -> Iterable[list[bytes]]:
 
 
 def _show(message: dict[str, Any], *, with_receipt: bool) -> None:
-    say(f"message {message['message_id']}, attempt {message['attempt']}, sent {message['timestamp']}")
+    print_line(f"message {message['message_id']}, attempt {message['attempt']}, sent {message['timestamp']}")
     show_message(message)
     if with_receipt:
-        say(f"  receipt {message['receipt']}")
+        print_line(f"  receipt {message['receipt']}")

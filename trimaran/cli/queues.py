@@ -17,12 +17,12 @@ from trimaran.cli.terminal.output import (
     Json,
     Url,
     UsageError,
-    complain,
+    print_fields,
+    print_json,
+    print_line,
+    print_stderr,
+    print_table,
     printable,
-    say,
-    say_json,
-    say_members,
-    say_table,
 )
 
 Queue = Annotated[str, Parameter(help="The queue.")]
@@ -52,13 +52,13 @@ def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
     """
     found = Client(url).pages("/v1/queues", "queue")
     if json:
-        say_json({"queues": found})
+        print_json({"queues": found})
     elif not found:
-        say("There are no queues yet. Create one: trimaran queues create NAME")
+        print_line("There are no queues yet. Create one: trimaran queues create NAME")
     else:
         columns = ("queue", "ready", "leased", "delayed", "dead", "bytes", "oldest")
         rows = ([queue.get(column) for column in columns] for queue in found)
-        say_table(columns, rows, numbers=columns[1:-1])
+        print_table(columns, rows, numbers=columns[1:-1])
     return Exit.DONE
 
 
@@ -93,13 +93,13 @@ def create(
     settings |= dict(_setting(text) for text in set_)
     client = Client(url)
     try:
-        answer = client.request("PUT", path_of("queue", queue), settings, only_new=True)
+        response = client.request("PUT", path_of("queue", queue), settings, only_new=True)
     except Refused as refused:
         if refused.slug != "queue-exists":
             raise
-        answer = _update_existing(client, queue, settings, may_change=all(value is None for value in given.values()))
-    say_json(answer) if json else say(f"queue {printable(queue)} is ready")
-    _warn(answer)
+        response = _update_existing(client, queue, settings, may_change=all(value is None for value in given.values()))
+    print_json(response) if json else print_line(f"queue {printable(queue)} is ready")
+    _warn(response)
     return Exit.DONE
 
 
@@ -117,7 +117,7 @@ def _update_existing(client: Client, queue: str, settings: dict[str, Any], *, ma
         )
     updated: dict[str, Any] = client.request("PATCH", path_of("queue", queue), settings)
     if updated["changed"]:
-        complain(f"queue {printable(queue)} existed; changed: {printable(', '.join(differing))}")
+        print_stderr(f"queue {printable(queue)} existed; changed: {printable(', '.join(differing))}")
     return existing | updated
 
 
@@ -137,12 +137,12 @@ def set_settings(
     trimaran queues set orders lease_ms=1m dead_letter_queue=dead
     ```
     """
-    answer = Client(url).request("PATCH", path_of("queue", queue), dict(_setting(text) for text in settings))
+    response = Client(url).request("PATCH", path_of("queue", queue), dict(_setting(text) for text in settings))
     if json:
-        say_json(answer)
+        print_json(response)
     else:
-        say(f"queue {printable(queue)} {'is changed' if answer['changed'] else 'already had these settings'}")
-    _warn(answer)
+        print_line(f"queue {printable(queue)} {'is changed' if response['changed'] else 'already had these settings'}")
+    _warn(response)
     return Exit.DONE
 
 
@@ -154,11 +154,11 @@ def show(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
     trimaran queues show orders
     ```
     """
-    answer = Client(url).request("GET", path_of("queue", queue))
+    response = Client(url).request("GET", path_of("queue", queue))
     if json:
-        say_json(answer)
+        print_json(response)
     else:
-        say_members(answer)
+        print_fields(response)
     return Exit.DONE
 
 
@@ -178,8 +178,8 @@ def purge(
     ```
     """
     _confirm(yes, f"every message of {queue} will be lost")
-    answer = Client(url).request("POST", path_of("queue", queue, "purge"), {})
-    say_json(answer) if json else say(f"queue {printable(queue)} is empty")
+    response = Client(url).request("POST", path_of("queue", queue, "purge"), {})
+    print_json(response) if json else print_line(f"queue {printable(queue)} is empty")
     return Exit.DONE
 
 
@@ -200,7 +200,7 @@ def delete(
     """
     _confirm(yes, f"{queue} and every message in it will be lost")
     Client(url).request("DELETE", path_of("queue", queue))
-    say_json({"queue": queue, "deleted": True}) if json else say(f"queue {printable(queue)} is deleted")
+    print_json({"queue": queue, "deleted": True}) if json else print_line(f"queue {printable(queue)} is deleted")
     return Exit.DONE
 
 
@@ -219,7 +219,7 @@ def _confirm(yes: bool, what: str) -> None:
         raise UsageError(f"{what}: add --yes to confirm")
 
 
-def _warn(answer: dict[str, Any]) -> None:
+def _warn(response: dict[str, Any]) -> None:
     """Print the node's warnings about a queue's settings."""
-    for warning in answer.get("warnings", ()):
-        complain(f"trimaran: {printable(warning)}")
+    for warning in response.get("warnings", ()):
+        print_stderr(f"trimaran: {printable(warning)}")

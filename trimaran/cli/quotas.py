@@ -8,7 +8,7 @@ from cyclopts import App, Parameter
 
 from trimaran.api.input.values import parse_size
 from trimaran.cli.terminal.client import Client, path_of
-from trimaran.cli.terminal.output import DEFAULT_URL, Exit, Json, Url, UsageError, say, say_json, say_table
+from trimaran.cli.terminal.output import DEFAULT_URL, Exit, Json, Url, UsageError, print_json, print_line, print_table
 
 Pattern = Annotated[str, Parameter(help="A name pattern with * wildcards, or an access key's id.")]
 _COLUMNS = ("queues", "topics", "schedules", "parties", "stored_bytes", "requests_per_s")
@@ -35,19 +35,19 @@ def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
     trimaran quotas list
     ```
     """
-    answer = Client(url).request("GET", "/v1/quotas")
+    response = Client(url).request("GET", "/v1/quotas")
     if json:
-        say_json(answer)
-    elif not answer["quotas"]:
-        say("There are no quotas. Set one: trimaran quotas set 'shop-*' --queues 100")
+        print_json(response)
+    elif not response["quotas"]:
+        print_line("There are no quotas. Set one: trimaran quotas set 'shop-*' --queues 100")
     else:
-        rows = [[each["pattern"], *(_cell(each, column) for column in _COLUMNS)] for each in answer["quotas"]]
-        say_table(["pattern", *("registrations" if each == "parties" else each for each in _COLUMNS)], rows)
+        rows = [[each["pattern"], *(_cell(each, column) for column in _COLUMNS)] for each in response["quotas"]]
+        print_table(["pattern", *("registrations" if each == "parties" else each for each in _COLUMNS)], rows)
     return Exit.DONE
 
 
-def _cell(told: dict[str, dict[str, int]], column: str) -> str:
-    limit, used = told["limits"].get(column), told["used"].get(column)
+def _cell(result: dict[str, dict[str, int]], column: str) -> str:
+    limit, used = result["limits"].get(column), result["used"].get(column)
     if limit is None:
         return "" if used is None else f"{used:,}"
     return f"{limit:,}" if used is None else f"{used:,} of {limit:,}"
@@ -79,8 +79,8 @@ def set_(
     except ValueError as error:
         raise UsageError(f"--stored-bytes: {error}") from None
     limits = (queues, topics, schedules, registrations, size, requests_per_s)
-    answer = Client(url).request("PUT", path_of("quota", pattern), dict(zip(_COLUMNS, limits, strict=True)))
-    say_json(answer) if json else say(f"{pattern} has a quota")
+    response = Client(url).request("PUT", path_of("quota", pattern), dict(zip(_COLUMNS, limits, strict=True)))
+    print_json(response) if json else print_line(f"{pattern} has a quota")
     return Exit.DONE
 
 
@@ -93,5 +93,5 @@ def delete(pattern: Pattern, /, *, url: Url = DEFAULT_URL, json: Json = False) -
     ```
     """
     Client(url).request("DELETE", path_of("quota", pattern))
-    say_json({"pattern": pattern, "deleted": True}) if json else say(f"{pattern} has no quota")
+    print_json({"pattern": pattern, "deleted": True}) if json else print_line(f"{pattern} has no quota")
     return Exit.DONE

@@ -10,7 +10,7 @@ from cyclopts import Parameter
 
 from trimaran.api.http.times import timestamp
 from trimaran.cli.terminal.files import UserPath
-from trimaran.cli.terminal.output import CommandError, Exit, Json, UsageError, complain, say_json, say_table
+from trimaran.cli.terminal.output import CommandError, Exit, Json, UsageError, print_json, print_stderr, print_table
 
 if TYPE_CHECKING:
     from trimaran.cluster.replica.recovery import StoreSummary, Survivor
@@ -64,7 +64,7 @@ def recover(
         raise CommandError(f"{data}: {error}") from error
     except OSError as error:
         raise CommandError(f"{data}: {error.strerror}: fix that, and run this again") from error
-    complain(
+    print_stderr(
         f"{name} is now the only node of cluster {alone.cluster}. Start it, and add empty nodes with "
         f"trimaran cluster add, under names other than {', '.join(alone.removed) or 'its own'}"
     )
@@ -98,10 +98,10 @@ def _show(node: Survivor, found: list[StoreSummary], *, json: bool) -> None:
         for shard, each in zip(node.shards, found, strict=True)
     ]
     if json:
-        say_json({"shards": facts})
+        print_json({"shards": facts})
         return
     for shard in facts:
-        say_table(("field", "value"), [(field, _formatted(value)) for field, value in shard.items()])
+        print_table(("field", "value"), [(field, _formatted(value)) for field, value in shard.items()])
 
 
 def _formatted(value: Any) -> Any:
@@ -111,41 +111,45 @@ def _formatted(value: Any) -> Any:
 def _warn(node: Survivor, found: list[StoreSummary]) -> None:
     name = node.identity.node
     others = sorted({other for each in found for other in each.membership.members} - {name})
-    doubts = []
+    warnings = []
     for shard, each in zip(node.shards, found, strict=True):
         of = f"shard {shard.number}: " if len(found) > 1 else ""
         at = f" at {timestamp(each.clock_ms)}, cluster time" if each.clock_ms else ""
-        doubts.append(
+        warnings.append(
             f"{of}this node's log ends with entry {each.last_index} of term {each.last_term}{at}. Later writes "
             "are LOST. That includes acks, so messages that were already processed may be delivered again."
         )
         if each.last_index > each.applied_index:
-            doubts.append(
+            warnings.append(
                 f"{of}{each.last_index - each.applied_index} entries here are not known to be acknowledged. They are "
                 "kept: requests whose outcome was unknown may take effect."
             )
         if not each.is_complete:
-            doubts.append(
+            warnings.append(
                 f"{of}this replica is NOT COMPLETE: the node had lost data, and may not have caught up again. "
                 "Recover another node if there is one."
             )
         if shard.damage is not None:
-            doubts.append(f"{of}this store is DAMAGED: {shard.damage}. Recover another node if there is one.")
+            warnings.append(f"{of}this store is DAMAGED: {shard.damage}. Recover another node if there is one.")
         if each.is_removed:
-            doubts.append(f"{of}the cluster had REMOVED this node: its data is outdated. Recover another if possible.")
+            warnings.append(
+                f"{of}the cluster had REMOVED this node: its data is outdated. Recover another if possible."
+            )
     if others:
-        doubts.append(
+        warnings.append(
             f"{', '.join(others)} can never rejoin with their data or their names. Make sure that they "
             "stay down: if a majority of them restarts, it will serve clients as the old cluster."
         )
-    complain("\n".join(["", "You are about to turn this node into a new cluster:", *(f"  - {d}" for d in doubts)]))
+    print_stderr(
+        "\n".join(["", "You are about to turn this node into a new cluster:", *(f"  - {d}" for d in warnings)])
+    )
 
 
 def _confirm(cluster: str, given: str | None) -> None:
     if given is None:
         if not sys.stdin.isatty():
             raise UsageError(f"there is no terminal to confirm on: add --confirm {cluster}")
-        complain(f"\nType the cluster's name, {cluster}, to confirm:")
+        print_stderr(f"\nType the cluster's name, {cluster}, to confirm:")
         given = sys.stdin.readline().strip()
     if given != cluster:
         raise UsageError(f"{given!r} is not the cluster's name, {cluster}: nothing was done")

@@ -15,12 +15,12 @@ from trimaran.cli.terminal.output import (
     Json,
     Url,
     UsageError,
-    complain,
     json_option,
+    print_json,
+    print_line,
+    print_stderr,
+    print_table,
     printable,
-    say,
-    say_json,
-    say_table,
 )
 
 POLL_S = 0.5
@@ -58,24 +58,24 @@ def reasons(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) -> i
     client, path, after = Client(url), path_of("queue", queue, "dead-letters"), 0
     groups: dict[tuple[str, str], dict[str, Any]] = {}
     while True:
-        answer = client.request("GET", f"{path}?group_by=reason&after={after}")
-        for group in answer["groups"]:
+        response = client.request("GET", f"{path}?group_by=reason&after={after}")
+        for group in response["groups"]:
             key = (group["reason"], group["queue"])
             groups[key] = _joined(groups[key], group) if key in groups else group
-        after = answer["after"]
-        if answer["complete"]:
+        after = response["after"]
+        if response["complete"]:
             break
-        complain(f"scanned up to message {after:,}")
+        print_stderr(f"scanned up to message {after:,}")
     by_count = sorted(groups.values(), key=lambda group: -group["count"])
     if json:
-        say_json({"groups": by_count})
+        print_json({"groups": by_count})
     elif not by_count:
-        say(f"queue {printable(queue)} has no dead letters")
+        print_line(f"queue {printable(queue)} has no dead letters")
         _suggest_other_places(client, queue)
     else:
         columns = ("count", "queue", "reason", "last_given_up")
         headings = (*columns[:-1], "latest")
-        say_table(headings, ([group[column] for column in columns] for group in by_count), numbers=("count",))
+        print_table(headings, ([group[column] for column in columns] for group in by_count), numbers=("count",))
     return Exit.DONE
 
 
@@ -112,15 +112,15 @@ def start(
     if reason is not None and reason_prefix is not None:
         raise UsageError("give either --reason or --reason-prefix, not both")
     pattern = {"prefix": reason_prefix} if reason_prefix else reason
-    asked: dict[str, Any] = {"filter": _filter(filter_, pattern, source)} if filter_ or pattern or source else {}
-    asked |= {"to": to} if to is not None else {}
-    asked |= _rate(per_second)
+    params: dict[str, Any] = {"filter": _filter(filter_, pattern, source)} if filter_ or pattern or source else {}
+    params |= {"to": to} if to is not None else {}
+    params |= _rate(per_second)
     client = Client(url)
     if reason:
         _warn_of_partial_reason(client, queue, reason)
     if dry_run:
-        return _preview(client, queue, asked, json=json)
-    return _tell(client, client.request("POST", path_of("queue", queue, "redrive"), asked), wait=wait, json=json)
+        return _preview(client, queue, params, json=json)
+    return _report(client, client.request("POST", path_of("queue", queue, "redrive"), params), wait=wait, json=json)
 
 
 @redrive.command(name="list")
@@ -131,16 +131,16 @@ def list_(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int
     trimaran redrive list orders-dead
     ```
     """
-    answer = Client(url).request("GET", path_of("queue", queue, "redrive"))
+    response = Client(url).request("GET", path_of("queue", queue, "redrive"))
     if json:
-        say_json(answer)
-    elif not answer["tasks"]:
-        say(f"queue {printable(queue)} was never redriven")
+        print_json(response)
+    elif not response["tasks"]:
+        print_line(f"queue {printable(queue)} was never redriven")
     else:
         columns = ("task", "state", "moved", "looked", "messages", "started")
-        rows = ([task[column] for column in columns] for task in answer["tasks"])
+        rows = ([task[column] for column in columns] for task in response["tasks"])
         headings = ("task", "state", "moved", "scanned", "messages", "started")
-        say_table(headings, rows, numbers=("task", "moved", "scanned", "messages"))
+        print_table(headings, rows, numbers=("task", "moved", "scanned", "messages"))
     return Exit.DONE
 
 
@@ -153,7 +153,7 @@ def show(queue: Queue, task: Task, /, *, wait: Wait = False, url: Url = DEFAULT_
     ```
     """
     client = Client(url)
-    return _tell(client, client.request("GET", path_of("queue", queue, "redrive", str(task))), wait=wait, json=json)
+    return _report(client, client.request("GET", path_of("queue", queue, "redrive", str(task))), wait=wait, json=json)
 
 
 @redrive.command
@@ -165,7 +165,9 @@ def cancel(queue: Queue, task: Task, /, *, url: Url = DEFAULT_URL, json: Json = 
     ```
     """
     client = Client(url)
-    return _tell(client, client.request("DELETE", path_of("queue", queue, "redrive", str(task))), wait=False, json=json)
+    return _report(
+        client, client.request("DELETE", path_of("queue", queue, "redrive", str(task))), wait=False, json=json
+    )
 
 
 @redrive.command
@@ -187,7 +189,7 @@ def undo(
     """
     client = Client(url)
     started = client.request("POST", path_of("queue", queue, "redrive", str(task), "undo"), _rate(per_second))
-    return _tell(client, started, wait=wait, json=json)
+    return _report(client, started, wait=wait, json=json)
 
 
 def _rate(per_second: int | None) -> dict[str, Any]:
@@ -198,9 +200,9 @@ def _suggest_other_places(client: Client, queue: str) -> None:
     """For a queue without dead letters, print where they may be, or which other messages it holds."""
     info = client.request("GET", path_of("queue", queue))
     if target := info["settings"].get("dead_letter_queue"):
-        say(f"They move to its dead-letter queue: trimaran redrive reasons {target}")
+        print_line(f"They move to its dead-letter queue: trimaran redrive reasons {target}")
     elif others := info["ready"] + info["leased"] + info["delayed"]:
-        say(f"Messages in it that are not dead letters: {others:,}. List them: trimaran message list {queue}")
+        print_line(f"Messages in it that are not dead letters: {others:,}. List them: trimaran message list {queue}")
 
 
 def _warn_of_partial_reason(client: Client, queue: str, reason: str) -> None:
@@ -210,7 +212,7 @@ def _warn_of_partial_reason(client: Client, queue: str, reason: str) -> None:
     except CommandError:
         return  # the redrive request that follows reports the error
     if reason not in known and (longer := next((each for each in known if each.startswith(reason)), None)):
-        complain(f'--reason matches whole reasons only. To match "{printable(longer)}", use --reason-prefix')
+        print_stderr(f'--reason matches whole reasons only. To match "{printable(longer)}", use --reason-prefix')
 
 
 def _filter(text: str | None, reason: str | dict[str, str] | None, source: str | None) -> dict[str, Any]:
@@ -223,46 +225,48 @@ def _filter(text: str | None, reason: str | dict[str, str] | None, source: str |
     return wanted | ({"dead": simple} if simple else {})
 
 
-def _preview(client: Client, queue: str, asked: dict[str, Any], *, json: bool) -> int:
+def _preview(client: Client, queue: str, params: dict[str, Any], *, json: bool) -> int:
     destinations: dict[str, int] = {}
     held, after = 0, 0
     while True:
-        answer = client.request("POST", path_of("queue", queue, "redrive"), asked | {"dry_run": True, "after": after})
-        for name, count in answer["destinations"].items():
+        response = client.request(
+            "POST", path_of("queue", queue, "redrive"), params | {"dry_run": True, "after": after}
+        )
+        for name, count in response["destinations"].items():
             destinations[name] = destinations.get(name, 0) + count
-        held, after = held + answer["held"], answer["after"]
-        if answer["complete"]:
+        held, after = held + response["held"], response["after"]
+        if response["complete"]:
             break
-        complain(f"scanned up to message {after:,}")
+        print_stderr(f"scanned up to message {after:,}")
     if json:
-        say_json({"destinations": destinations, "held": held})
+        print_json({"destinations": destinations, "held": held})
         return Exit.DONE
     for name, count in sorted(destinations.items()):
-        say(f"{count:,} would move to {printable(name)}")
+        print_line(f"{count:,} would move to {printable(name)}")
     if not destinations:
-        say("nothing would move")
+        print_line("nothing would move")
     if held:
-        say(f"{held:,} are leased, and would stay")
+        print_line(f"{held:,} are leased, and would stay")
     return Exit.DONE
 
 
-def _tell(client: Client, task: dict[str, Any], *, wait: bool, json: bool) -> int:
-    path, said = path_of("queue", task["queue"], "redrive", str(task["task"])), None
+def _report(client: Client, task: dict[str, Any], *, wait: bool, json: bool) -> int:
+    path, reported = path_of("queue", task["queue"], "redrive", str(task["task"])), None
     while wait and task["state"] == "running":
-        if task["looked"] != said:
-            said = task["looked"]
-            complain(f"moved {task['moved']:,}; scanned {said:,} of {task['messages']:,}")
+        if task["looked"] != reported:
+            reported = task["looked"]
+            print_stderr(f"moved {task['moved']:,}; scanned {reported:,} of {task['messages']:,}")
         time.sleep(POLL_S)
         task = client.request("GET", path)
     if json:
-        say_json(task)
+        print_json(task)
     else:
         what = f"undo of task {task['undoes']}" if "undoes" in task else "redrive"
-        say(f"task {task['task']}, {what}: {task['state']}, {task['moved']:,} moved, {task['looked']:,} scanned")
+        print_line(f"task {task['task']}, {what}: {task['state']}, {task['moved']:,} moved, {task['looked']:,} scanned")
         if "cause" in task:
             cause = task["cause"]
             which = f": {printable(cause['queue'])}" if "queue" in cause else ""
-            complain(f"{cause['title']}{which}\n{cause['remedy']}")
+            print_stderr(f"{cause['title']}{which}\n{cause['remedy']}")
     return Exit.FAILED if wait and task["state"] != "done" else Exit.DONE
 
 

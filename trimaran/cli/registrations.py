@@ -7,7 +7,7 @@ from typing import Annotated
 from cyclopts import App, Parameter
 
 from trimaran.cli.terminal.client import Client, path_of
-from trimaran.cli.terminal.output import DEFAULT_URL, Exit, Json, Url, printable, say, say_json, say_table
+from trimaran.cli.terminal.output import DEFAULT_URL, Exit, Json, Url, print_json, print_line, print_table, printable
 
 Id = Annotated[str, Parameter(help="The name that sends give as producer, or receives as consumer.")]
 Name = Annotated[str, Parameter(help="A display name. Default: the id.")]
@@ -30,22 +30,28 @@ def _commands(kind: str) -> App:
     def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
         found = Client(url).pages(f"/v1/{kind}s", "id")
         if json:
-            say_json({f"{kind}s": found})
+            print_json({f"{kind}s": found})
         elif not found:
-            say(f"No {kind} is registered, and registration is optional. Register one: trimaran {kind}s register ID")
+            print_line(
+                f"No {kind} is registered, and registration is optional. Register one: trimaran {kind}s register ID"
+            )
         else:
             columns = ["id", "name", "type", "registered", "seen", *(["waiting"] if kind == "consumer" else [])]
-            say_table(columns, ([each.get(column) for column in columns] for each in found), numbers=("waiting",))
+            print_table(columns, ([each.get(column) for column in columns] for each in found), numbers=("waiting",))
         return Exit.DONE
 
-    def register(party: Id, /, *, name: Name = "", type_: Type = "", url: Url = DEFAULT_URL, json: Json = False) -> int:
-        answer = Client(url).request("PUT", path_of(kind, party), {"name": name, "type": type_})
-        say_json(answer) if json else say(f"{kind} {printable(party)} is registered")
+    def register(
+        client_id: Id, /, *, name: Name = "", type_: Type = "", url: Url = DEFAULT_URL, json: Json = False
+    ) -> int:
+        response = Client(url).request("PUT", path_of(kind, client_id), {"name": name, "type": type_})
+        print_json(response) if json else print_line(f"{kind} {printable(client_id)} is registered")
         return Exit.DONE
 
-    def unregister(party: Id, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
-        Client(url).request("DELETE", path_of(kind, party))
-        say_json({"id": party, "deleted": True}) if json else say(f"{kind} {printable(party)} is unregistered")
+    def unregister(client_id: Id, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
+        Client(url).request("DELETE", path_of(kind, client_id))
+        print_json({"id": client_id, "deleted": True}) if json else print_line(
+            f"{kind} {printable(client_id)} is unregistered"
+        )
         return Exit.DONE
 
     list_.__doc__ = f"List registered {kind}s, and when each was last seen."

@@ -9,7 +9,7 @@ from cyclopts import Parameter
 
 from trimaran.cli.scrub import scrub
 from trimaran.cli.terminal.client import Client, Unavailable
-from trimaran.cli.terminal.output import DEFAULT_URL, CommandError, Json, Url, complain, printable
+from trimaran.cli.terminal.output import DEFAULT_URL, CommandError, Json, Url, print_stderr, printable
 from trimaran.cli.terminal.prompt import Yes, confirm
 
 POLL_S = 0.2
@@ -69,5 +69,5 @@ def _wait_for_repairs(client: Client, repairs_before: dict[str, int], timeout_s:
             raise Unavailable(f"{', '.join(waiting)} did not finish within {timeout_s} s; watch trimaran cluster")
         if now_s - reported_s > PROGRESS_S:
             reported_s = now_s
-            complain(f"replacing the state of {', '.join(waiting)}, for {now_s - began_s:.0f} s")
+            print_stderr(f"replacing the state of {', '.join(waiting)}, for {now_s - began_s:.0f} s")
         time.sleep(POLL_S)

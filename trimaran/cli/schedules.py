@@ -14,11 +14,11 @@ from trimaran.cli.terminal.output import (
     Json,
     Url,
     UsageError,
+    print_fields,
+    print_json,
+    print_line,
+    print_table,
     printable,
-    say,
-    say_json,
-    say_members,
-    say_table,
 )
 
 Name = Annotated[str, Parameter(help="The schedule.")]
@@ -47,12 +47,12 @@ def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
     """
     found = Client(url).pages("/v1/schedules", "schedule")
     if json:
-        say_json({"schedules": found})
+        print_json({"schedules": found})
     elif not found:
-        say("There are no schedules yet. Create one: trimaran schedules put NAME QUEUE BODY --cron '0 9 * * *'")
+        print_line("There are no schedules yet. Create one: trimaran schedules put NAME QUEUE BODY --cron '0 9 * * *'")
     else:
         columns = ("schedule", "when", "to", "next", "sent", "last error")
-        say_table(columns, (_row(schedule) for schedule in found), numbers=("sent",))
+        print_table(columns, (_row(schedule) for schedule in found), numbers=("sent",))
     return Exit.DONE
 
 
@@ -95,9 +95,9 @@ def put(
     elif body is None:
         raise UsageError("a destination and a body are required: NAME QUEUE BODY, or NAME BODY --topic TOPIC")
     given = target | {"routing_key": routing_key, "cron": cron, "time_zone": time_zone, "every_ms": every}
-    asked: dict[str, Any] = {field: value for field, value in given.items() if value is not None}
-    asked |= {"message": {"body": body}, "overlap": overlap, "catch_up": catch_up}
-    return _say_next(Client(url).request("PUT", path_of("schedule", name), asked), json=json)
+    params: dict[str, Any] = {field: value for field, value in given.items() if value is not None}
+    params |= {"message": {"body": body}, "overlap": overlap, "catch_up": catch_up}
+    return _print_next(Client(url).request("PUT", path_of("schedule", name), params), json=json)
 
 
 @schedules.command
@@ -108,8 +108,8 @@ def show(name: Name, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
     trimaran schedules show digest
     ```
     """
-    answer = Client(url).request("GET", path_of("schedule", name))
-    say_json(answer) if json else say_members(answer)
+    response = Client(url).request("GET", path_of("schedule", name))
+    print_json(response) if json else print_fields(response)
     return Exit.DONE
 
 
@@ -144,24 +144,24 @@ def delete(name: Name, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
     ```
     """
     Client(url).request("DELETE", path_of("schedule", name))
-    say_json({"schedule": name, "deleted": True}) if json else say(f"schedule {printable(name)} is deleted")
+    print_json({"schedule": name, "deleted": True}) if json else print_line(f"schedule {printable(name)} is deleted")
     return Exit.DONE
 
 
 def _set_paused(name: str, paused: bool, url: str, *, json: bool) -> int:
     client = Client(url)
     client.request("PATCH", path_of("schedule", name), {"paused": paused})
-    return _say_next(client.request("GET", path_of("schedule", name)), json=json)
+    return _print_next(client.request("GET", path_of("schedule", name)), json=json)
 
 
-def _say_next(answer: dict[str, Any], *, json: bool) -> int:
-    name, times = printable(answer["schedule"]), answer["next"]
+def _print_next(response: dict[str, Any], *, json: bool) -> int:
+    name, times = printable(response["schedule"]), response["next"]
     if json:
-        say_json(answer)
+        print_json(response)
     elif times:
-        say(f"schedule {name} sends next at {times[0]}, then at {', '.join(times[1:3]) or 'no later time'}")
+        print_line(f"schedule {name} sends next at {times[0]}, then at {', '.join(times[1:3]) or 'no later time'}")
     else:
-        say(f"schedule {name} sends nothing until it is resumed")
+        print_line(f"schedule {name} sends nothing until it is resumed")
     return Exit.DONE
 
 

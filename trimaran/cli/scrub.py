@@ -8,7 +8,16 @@ from typing import Annotated, Any
 from cyclopts import Parameter
 
 from trimaran.cli.terminal.client import Client
-from trimaran.cli.terminal.output import DEFAULT_URL, CommandError, Exit, Json, Url, complain, say_json, say_table
+from trimaran.cli.terminal.output import (
+    DEFAULT_URL,
+    CommandError,
+    Exit,
+    Json,
+    Url,
+    print_json,
+    print_stderr,
+    print_table,
+)
 
 POLL_S = 0.2
 PROGRESS_S = 2.0
@@ -34,21 +43,21 @@ def scrub(
     """
     client = Client(url)
     damages = _damages(client.request("GET", "/v1/cluster"))
-    asked_ms = client.request("POST", "/v1/cluster/scrub")["asked_ms"]
-    answer = _wait(client, asked_ms, damages, timeout_s)
-    nodes = {node["name"]: node["scrub"] or {} for node in answer["nodes"]}
+    requested_ms = client.request("POST", "/v1/cluster/scrub")["asked_ms"]
+    response = _wait(client, requested_ms, damages, timeout_s)
+    nodes = {node["name"]: node["scrub"] or {} for node in response["nodes"]}
     if json:
-        say_json(answer)
+        print_json(response)
     else:
         columns = ("passes", "bytes", "damages", "repairs")
         rows = ([name, *(scrub.get(column) for column in columns)] for name, scrub in nodes.items())
-        say_table(("node", *columns), rows, numbers=columns)
+        print_table(("node", *columns), rows, numbers=columns)
     found = {cause for scrub in nodes.values() for cause in _trouble(scrub)}
     found |= {
-        f"{node['name']} is unreachable, and was not verified" for node in answer["nodes"] if not node["reachable"]
+        f"{node['name']} is unreachable, and was not verified" for node in response["nodes"] if not node["reachable"]
     }
     for cause in sorted(found):
-        complain(f"trimaran: {cause}")
+        print_stderr(f"trimaran: {cause}")
     return Exit.FAILED if found else Exit.DONE
 
 
@@ -59,34 +68,34 @@ def _trouble(scrub: dict[str, Any]) -> list[str]:
     return found
 
 
-def _damages(answer: dict[str, Any]) -> dict[str, int]:
+def _damages(response: dict[str, Any]) -> dict[str, int]:
     """Return how often each node has found damage."""
-    return {node["name"]: node["scrub"]["damages"] for node in answer["nodes"] if node["scrub"]}
+    return {node["name"]: node["scrub"]["damages"] for node in response["nodes"] if node["scrub"]}
 
 
-def _is_through(node: dict[str, Any], asked_ms: int, damages: dict[str, int]) -> bool:
+def _has_finished(node: dict[str, Any], requested_ms: int, damages: dict[str, int]) -> bool:
     """Whether a node has finished a scrub that began after `requested_ms`, or has found new damage, which starts a
     repair.
     """
     scrub = node["scrub"]
     if scrub is None:
         return False
-    return bool(scrub["began_ms"] >= asked_ms or scrub["damages"] > damages.get(node["name"], 0))
+    return bool(scrub["began_ms"] >= requested_ms or scrub["damages"] > damages.get(node["name"], 0))
 
 
-def _wait(client: Client, asked_ms: int, damages: dict[str, int], timeout_s: int) -> dict[str, Any]:
+def _wait(client: Client, requested_ms: int, damages: dict[str, int], timeout_s: int) -> dict[str, Any]:
     """Poll until every reachable node has finished."""
-    begun_s = told_s = time.monotonic()
+    begun_s = reported_s = time.monotonic()
     while True:
-        answer: dict[str, Any] = client.request("GET", "/v1/cluster")
-        nodes = [node for node in answer["nodes"] if node["reachable"]]
-        waiting = [node["name"] for node in nodes if not _is_through(node, asked_ms, damages)]
+        response: dict[str, Any] = client.request("GET", "/v1/cluster")
+        nodes = [node for node in response["nodes"] if node["reachable"]]
+        waiting = [node["name"] for node in nodes if not _has_finished(node, requested_ms, damages)]
         if not waiting:
-            return answer
+            return response
         now_s = time.monotonic()
         if now_s - begun_s > timeout_s:
             raise CommandError(f"{', '.join(waiting)} did not finish within {timeout_s} s")
-        if now_s - told_s > PROGRESS_S:
-            told_s = now_s
-            complain(f"verifying {', '.join(waiting)}, for {now_s - begun_s:.0f} s")
+        if now_s - reported_s > PROGRESS_S:
+            reported_s = now_s
+            print_stderr(f"verifying {', '.join(waiting)}, for {now_s - begun_s:.0f} s")
         time.sleep(POLL_S)

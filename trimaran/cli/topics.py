@@ -17,10 +17,10 @@ from trimaran.cli.terminal.output import (
     Url,
     UsageError,
     json_option,
+    print_json,
+    print_line,
+    print_table,
     printable,
-    say,
-    say_json,
-    say_table,
 )
 
 Topic = Annotated[str, Parameter(help="The topic.")]
@@ -52,13 +52,13 @@ def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
     """
     found = Client(url).pages("/v1/topics", "topic")
     if json:
-        say_json({"topics": found})
+        print_json({"topics": found})
     elif not found:
-        say("There are no topics yet. Create one: trimaran topics create NAME")
+        print_line("There are no topics yet. Create one: trimaran topics create NAME")
     else:
         columns = ("topic", "fifo", "subscriptions", "published")
         rows = ([topic[column] for column in columns] for topic in found)
-        say_table(columns, rows, numbers=("subscriptions", "published"))
+        print_table(columns, rows, numbers=("subscriptions", "published"))
     return Exit.DONE
 
 
@@ -77,9 +77,9 @@ def create(
     trimaran topics create orders
     ```
     """
-    answer = Client(url).request("PUT", path_of("topic", topic), {"fifo": fifo})
-    done = "is created" if answer["changed"] else "already exists"
-    say_json(answer) if json else say(f"topic {printable(topic)} {done}")
+    response = Client(url).request("PUT", path_of("topic", topic), {"fifo": fifo})
+    done = "is created" if response["changed"] else "already exists"
+    print_json(response) if json else print_line(f"topic {printable(topic)} {done}")
     return Exit.DONE
 
 
@@ -95,11 +95,11 @@ def show(topic: Topic, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
     shown = client.request("GET", path_of("topic", topic))
     found = client.pages(path_of("topic", topic, "subscriptions"), "subscription")
     if json:
-        say_json(shown | {"subscriptions": found})
+        print_json(shown | {"subscriptions": found})
     elif not found:
-        say(f"topic {printable(topic)} has no subscriptions: published messages are discarded")
+        print_line(f"topic {printable(topic)} has no subscriptions: published messages are discarded")
     else:
-        say_table(("subscription", "queue", "pattern", "filter", "on"), map(_row, found))
+        print_table(("subscription", "queue", "pattern", "filter", "on"), map(_row, found))
     return Exit.DONE
 
 
@@ -123,7 +123,7 @@ def delete(topic: Topic, /, *, url: Url = DEFAULT_URL, json: Json = False) -> in
     ```
     """
     Client(url).request("DELETE", path_of("topic", topic))
-    say_json({"topic": topic, "deleted": True}) if json else say(f"topic {printable(topic)} is deleted")
+    print_json({"topic": topic, "deleted": True}) if json else print_line(f"topic {printable(topic)} is deleted")
     return Exit.DONE
 
 
@@ -148,14 +148,14 @@ def subscribe(
     trimaran topics subscribe orders large sales --filter '{"total": [{"numeric": [">", 100]}]}' --filter-on body
     ```
     """
-    asked: dict[str, Any] = {"queue": queue, "pattern": pattern, "filter_on": filter_on}
+    params: dict[str, Any] = {"queue": queue, "pattern": pattern, "filter_on": filter_on}
     if filter_ is not None:
-        asked["filter"] = json_option("--filter", filter_)
-    answer = Client(url).request("PUT", _path(topic, subscription), asked)
+        params["filter"] = json_option("--filter", filter_)
+    response = Client(url).request("PUT", _path(topic, subscription), params)
     if json:
-        say_json(answer)
+        print_json(response)
     else:
-        say(f"queue {printable(queue)} is subscribed to {printable(topic)} as {printable(subscription)}")
+        print_line(f"queue {printable(queue)} is subscribed to {printable(topic)} as {printable(subscription)}")
     return Exit.DONE
 
 
@@ -169,9 +169,9 @@ def unsubscribe(topic: Topic, subscription: Subscription, /, *, url: Url = DEFAU
     """
     Client(url).request("DELETE", _path(topic, subscription))
     if json:
-        say_json({"topic": topic, "subscription": subscription, "deleted": True})
+        print_json({"topic": topic, "subscription": subscription, "deleted": True})
     else:
-        say(f"subscription {printable(subscription)} of topic {printable(topic)} is deleted")
+        print_line(f"subscription {printable(subscription)} of topic {printable(topic)} is deleted")
     return Exit.DONE
 
 
@@ -199,14 +199,14 @@ def publish(
     message |= {"attributes": dict(map(read_attribute, attribute))} if attribute else {}
     message |= {} if group is None else {"group": group}
     path = path_of("topic", topic, "messages?dry_run=true" if dry_run else "messages")
-    answer = Client(url).request("POST", path, {"messages": [message]})
+    response = Client(url).request("POST", path, {"messages": [message]})
     if json:
-        say_json(answer)
+        print_json(response)
     elif dry_run:
-        _say_verdicts(answer["messages"][0])
+        _print_verdicts(response["messages"][0])
     else:
-        (told,) = answer["messages"]
-        _say_routes(told)
+        (result,) = response["messages"]
+        _print_routes(result)
     return Exit.DONE
 
 
@@ -225,28 +225,28 @@ def where(
     trimaran topics where orders 17
     ```
     """
-    answer = Client(url).request("GET", path_of("topic", topic, "messages", str(message)))
-    say_json(answer) if json else _say_routes(answer)
+    response = Client(url).request("GET", path_of("topic", topic, "messages", str(message)))
+    print_json(response) if json else _print_routes(response)
     return Exit.DONE
 
 
-def _say_routes(told: dict[str, Any]) -> None:
-    number, queues = told["message_id"], told["queues"]
+def _print_routes(result: dict[str, Any]) -> None:
+    number, queues = result["message_id"], result["queues"]
     if not queues:
-        say(f"message {number} went nowhere: no subscription matches")
+        print_line(f"message {number} went nowhere: no subscription matches")
         return
-    say(f"message {number} went to:")
+    print_line(f"message {number} went to:")
     columns = ("queue", "subscription", "as", "duplicate")
     rows = ([each["queue"], each["subscription"], each["message_id"], "duplicate" in each] for each in queues)
-    say_table(columns, rows, numbers=("as",))
+    print_table(columns, rows, numbers=("as",))
 
 
-def _say_verdicts(told: dict[str, Any]) -> None:
+def _print_verdicts(result: dict[str, Any]) -> None:
     rows = (
         [each["subscription"], each["queue"], each["takes"], each.get("why")]
-        for each in sorted(told["subscriptions"], key=lambda each: not each["takes"])
+        for each in sorted(result["subscriptions"], key=lambda each: not each["takes"])
     )
-    say_table(("subscription", "queue", "matches", "why not"), rows)
+    print_table(("subscription", "queue", "matches", "why not"), rows)
 
 
 def _path(topic: str, subscription: str) -> str:

@@ -9,7 +9,7 @@ from cyclopts import Parameter
 
 from trimaran.cli.terminal.client import Client
 from trimaran.cli.terminal.files import UserPath, read_text
-from trimaran.cli.terminal.output import DEFAULT_URL, Exit, Json, Url, UsageError, printable, say, say_json
+from trimaran.cli.terminal.output import DEFAULT_URL, Exit, Json, Url, UsageError, print_json, print_line, printable
 
 
 def transaction(
@@ -35,13 +35,13 @@ def transaction(
         steps = json_module.loads(read_text(file))
     except ValueError as error:
         raise UsageError(f"{file} is not JSON: {error}") from error
-    answer = Client(url).request("POST", "/v1/transactions", steps)
+    response = Client(url).request("POST", "/v1/transactions", steps)
     if json:
-        say_json(answer)
+        print_json(response)
         return Exit.DONE
     for name in ("acked", "nacked", "extended"):
-        if answer[name]:
-            say(f"{name} {answer[name]:,}")
-    for sent in answer["sends"]:
-        say(f"sent {len(sent['messages']):,} to {printable(sent['queue'])}")
+        if response[name]:
+            print_line(f"{name} {response[name]:,}")
+    for sent in response["sends"]:
+        print_line(f"sent {len(sent['messages']):,} to {printable(sent['queue'])}")
     return Exit.DONE

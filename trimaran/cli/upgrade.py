@@ -18,11 +18,11 @@ from trimaran.cli.terminal.output import (
     Exit,
     Json,
     Url,
-    complain,
+    print_json,
+    print_line,
+    print_stderr,
+    print_table,
     printable,
-    say,
-    say_json,
-    say_table,
 )
 from trimaran.cli.terminal.prompt import Yes, confirm
 
@@ -68,11 +68,11 @@ def may_stop(
     """
     reasons = _wait_until_safe(Client(url), node, max(wait, REPORT_LAG_MS) / 1000)
     if json:
-        say_json({"node": node, "may_stop": not reasons, "reasons": reasons})
+        print_json({"node": node, "may_stop": not reasons, "reasons": reasons})
     elif reasons:
-        complain(printable(f"trimaran: {node} must not stop now: {'; '.join(reasons)}"))
+        print_stderr(printable(f"trimaran: {node} must not stop now: {'; '.join(reasons)}"))
     else:
-        say(printable(f"{node} may stop"))
+        print_line(printable(f"{node} may stop"))
     return Exit.FAILED if reasons else Exit.DONE
 
 
@@ -95,7 +95,7 @@ def _wait_until_safe(client: Client, node: str, wait_s: float) -> list[str]:
             return reasons
         if time.monotonic() - reported_s > PROGRESS_S:
             reported_s = time.monotonic()
-            complain(printable(f"waiting: {'; '.join(reasons)}"))
+            print_stderr(printable(f"waiting: {'; '.join(reasons)}"))
         time.sleep(POLL_S)
 
 
@@ -121,11 +121,11 @@ def reasons_against_stopping(cluster: dict[str, Any], name: str, needed_index: i
         )
     if needed_index is None or cluster["shards"][0]["leader"] is None:
         return ["no leader is known"]
-    reasons = [f"{node['name']} {reason}" for node in others if (reason := _unfit(node, needed_index))]
+    reasons = [f"{node['name']} {reason}" for node in others if (reason := _not_ready_reason(node, needed_index))]
     return reasons if len(others) - len(reasons) < majority else []
 
 
-def _unfit(node: dict[str, Any], needed_index: int) -> str | None:
+def _not_ready_reason(node: dict[str, Any], needed_index: int) -> str | None:
     """Return why the cluster cannot count on a node, or None."""
     if not node["reachable"]:
         return "is unreachable"
@@ -149,18 +149,18 @@ def status(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
     found = _read_upgrade(Client(url))
     level, possible, nodes = found["level"], found["possible_level"], found["nodes"]
     if json:
-        say_json(found)
+        print_json(found)
         return Exit.DONE
-    say(f"level {level}" + (f"; all nodes support level {possible}" if possible > level else ""))
-    say_table(("node", "release", "highest level"), ([n["name"], n["release"], n["level_max"]] for n in nodes))
+    print_line(f"level {level}" + (f"; all nodes support level {possible}" if possible > level else ""))
+    print_table(("node", "release", "highest level"), ([n["name"], n["release"], n["level_max"]] for n in nodes))
     if not found["is_complete_view"]:
-        say(_OLD_NODE_ANSWERED)
+        print_line(_OLD_NODE_ANSWERED)
     elif obstacle := _obstacle(found):
-        say(f"{obstacle}.")
+        print_line(f"{obstacle}.")
     elif possible > level:
-        say("Any node can still go back to the previous release. To finish: trimaran cluster upgrade finish")
+        print_line("Any node can still go back to the previous release. To finish: trimaran cluster upgrade finish")
     else:
-        say("No upgrade is waiting to be finished.")
+        print_line("No upgrade is waiting to be finished.")
     return Exit.DONE
 
 
@@ -186,7 +186,7 @@ def finish(*, yes: Yes = False, url: Url = DEFAULT_URL, json: Json = False) -> i
     if possible > level:
         confirm(f"After this, releases below level {possible} cannot run in this cluster.", yes=yes)
         level = client.request("PUT", "/v1/cluster/level", {"level": possible})["level"]
-    say_json({"level": level}) if json else say(f"level {level}")
+    print_json({"level": level}) if json else print_line(f"level {level}")
     return Exit.DONE
 
 

@@ -7,9 +7,9 @@ from typing import Annotated
 
 from cyclopts import Parameter, validators
 
-from trimaran.cli.terminal.ca import authorities
+from trimaran.cli.terminal.ca import ca_file
 from trimaran.cli.terminal.output import CA_VARIABLE, CommandError, Duration, UsageError
-from trimaran.cli.terminal.saved_key import VARIABLE, own_key
+from trimaran.cli.terminal.saved_key import VARIABLE, saved_key
 from trimaran.client.errors import TrimaranError
 from trimaran.client.queues import LEASE_S
 from trimaran.tasks import command
@@ -44,9 +44,9 @@ def work(
     On SIGTERM or Ctrl-C it releases prefetched tasks to other workers, and gives running tasks --grace to finish. After
     that time, or on a second Ctrl-C, it interrupts them so that they run again elsewhere, and exits with code 1.
     """
-    if key := own_key():  # The application's clients use the CLI's saved key too.
+    if key := saved_key():  # The application's clients use the CLI's saved key too.
         os.environ[VARIABLE] = key
-    if authority := authorities():
+    if authority := ca_file():
         os.environ[CA_VARIABLE] = str(authority)
     try:
         return command.run(command.WorkerOptions(target, concurrency, queue, grace / 1000, lease / 1000), processes)

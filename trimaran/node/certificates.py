@@ -54,7 +54,7 @@ _USAGE = (
 )
 
 
-class Described(msgspec.Struct, frozen=True):
+class CertificateSummary(msgspec.Struct, frozen=True):
     """A summary of a certificate. `signed_by` names its CA, or is None if the CA is not among the files read."""
 
     name: str
@@ -66,7 +66,7 @@ class Described(msgspec.Struct, frozen=True):
     file: str
 
 
-def make_authority(
+def create_ca(
     directory: Path,
     *,
     days: int = CA_DAYS,
@@ -85,9 +85,9 @@ def make_authority(
                 f"{directory / name} exists: replacing the CA would invalidate its certificates; "
                 "choose another directory"
             )
-    key, begins = ec.generate_private_key(ec.SECP256R1()), now or datetime.now(UTC)
+    key, not_before = ec.generate_private_key(ec.SECP256R1()), now or datetime.now(UTC)
     # Each CA needs a unique name: during a rotation both are trusted, and the issuer is looked up by name.
-    certificate = _sign_itself(f"Trimaran CA {secrets.token_hex(4)}", key, begins, begins + timedelta(days=days))
+    certificate = _self_sign(f"Trimaran CA {secrets.token_hex(4)}", key, not_before, not_before + timedelta(days=days))
     contents = {CA_KEY: _pem(key), CA_CERT: _pem(certificate)}
     if previous is not None:
         contents[BOTH_CERTS] = b"".join(map(_pem, (*_read(previous / CA_CERT), certificate)))
@@ -103,7 +103,7 @@ def make_authority(
     return directory / CA_CERT
 
 
-def issue_by_secret(directory: Path, node: str, secret: bytes) -> None:
+def issue_from_secret(directory: Path, node: str, secret: bytes) -> None:
     """Write this node's certificate files to `directory`, signed by a CA that is derived from `secret`.
 
     Nodes can then authenticate each other by a shared secret without sending it. Raises `CertificateError`.
@@ -112,7 +112,7 @@ def issue_by_secret(directory: Path, node: str, secret: bytes) -> None:
     number = HKDF(hashes.SHA256(), 31, None, b"trimaran: the authority of nodes that share a seal key").derive(secret)
     ca_key = ec.derive_private_key(int.from_bytes(number, "big"), ec.SECP256R1())
     which = hashlib.sha256(_public(ca_key)).hexdigest()[:8]
-    ca = _sign_itself(f"Trimaran seal key {which}", ca_key, *ALWAYS)
+    ca = _self_sign(f"Trimaran seal key {which}", ca_key, *ALWAYS)
     key, certificate = _sign(node, [], ca, ca_key, *ALWAYS)
     _write(directory, {CA_CERT: _pem(ca), NODE_KEY: _pem(key), NODE_CERT: _pem(certificate)}, public=False)
 
@@ -133,14 +133,19 @@ def issue(
     existing seal key is never replaced. Raises `CertificateError`.
     """
     ca, ca_key = _authority(directory)
-    begins = now or datetime.now(UTC)
-    if ca.not_valid_after_utc <= begins:
+    not_before = now or datetime.now(UTC)
+    if ca.not_valid_after_utc <= not_before:
         raise CertificateError(f"the CA in {directory} has expired: create a new one in another directory")
-    places = [directory / node for node in nodes]
-    there = [place / name for place in places for name in (NODE_CERT, NODE_KEY, CA_CERT) if (place / name).exists()]
-    if there and not replace:
-        raise CertificateError(f"{there[0]} exists: add --replace to renew it")
-    ends = min(begins + timedelta(days=days), ca.not_valid_after_utc)
+    directories = [directory / node for node in nodes]
+    existing = [
+        node_directory / name
+        for node_directory in directories
+        for name in (NODE_CERT, NODE_KEY, CA_CERT)
+        if (node_directory / name).exists()
+    ]
+    if existing and not replace:
+        raise CertificateError(f"{existing[0]} exists: add --replace to renew it")
+    not_after = min(not_before + timedelta(days=days), ca.not_valid_after_utc)
     known = known_hosts(directory)
     added, removed = ([str(_alternative(host).value) for host in each] for each in (hosts, remove_hosts))
     for host in removed:
@@ -156,11 +161,13 @@ def issue(
         raise CertificateError(f"{error.filename or directory}: {error.strerror}") from error
     seal_key = _seal_key_bytes(find_seal_key(directory) or directory / SEAL_KEY)
     _write(directory, {HOSTS: _encode_hosts(known)})
-    for place in places:
-        key, certificate = _sign(place.name, list(map(_alternative, known[place.name])), ca, ca_key, begins, ends)
-        missing = {} if (place / SEAL_KEY).exists() else {SEAL_KEY: seal_key}
-        _write(place, {NODE_KEY: _pem(key), NODE_CERT: _pem(certificate), CA_CERT: authorities, **missing})
-    return places
+    for node_directory in directories:
+        key, certificate = _sign(
+            node_directory.name, list(map(_alternative, known[node_directory.name])), ca, ca_key, not_before, not_after
+        )
+        missing = {} if (node_directory / SEAL_KEY).exists() else {SEAL_KEY: seal_key}
+        _write(node_directory, {NODE_KEY: _pem(key), NODE_CERT: _pem(certificate), CA_CERT: authorities, **missing})
+    return directories
 
 
 def known_hosts(directory: Path) -> dict[str, list[str]]:
@@ -209,7 +216,7 @@ def _encode_hosts(hosts: dict[str, list[str]]) -> bytes:
     return msgspec.json.format(msgspec.json.encode(hosts, order="sorted")) + b"\n"
 
 
-def describe(paths: Sequence[Path], *, now: datetime | None = None) -> list[Described]:
+def describe(paths: Sequence[Path], *, now: datetime | None = None) -> list[CertificateSummary]:
     """Summarise each distinct certificate in these files and directories. Raises `CertificateError`."""
     found: dict[x509.Certificate, Path] = {}
     for path in paths:
@@ -221,7 +228,7 @@ def describe(paths: Sequence[Path], *, now: datetime | None = None) -> list[Desc
                 found.setdefault(certificate, file)
     authorities, today = [each for each in found if _is_authority(each)], now or datetime.now(UTC)
     return [
-        Described(
+        CertificateSummary(
             _common_name(each),
             _is_authority(each),
             _hosts(each),
@@ -239,14 +246,14 @@ def _sign(
     alternatives: list[x509.GeneralName],
     ca: x509.Certificate,
     ca_key: ec.EllipticCurvePrivateKey,
-    begins: datetime,
-    ends: datetime,
+    not_before: datetime,
+    not_after: datetime,
 ) -> tuple[ec.EllipticCurvePrivateKey, x509.Certificate]:
     key = ec.generate_private_key(ec.SECP256R1())
     purposes = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, node)])
     certificate = (
-        _builder(subject, ca.subject, key.public_key(), begins, ends)
+        _builder(subject, ca.subject, key.public_key(), not_before, not_after)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(_usage("digital_signature"), critical=True)
         .add_extension(x509.ExtendedKeyUsage(purposes), critical=False)
@@ -258,10 +265,12 @@ def _sign(
     return key, certificate
 
 
-def _sign_itself(name: str, key: ec.EllipticCurvePrivateKey, begins: datetime, ends: datetime) -> x509.Certificate:
+def _self_sign(
+    name: str, key: ec.EllipticCurvePrivateKey, not_before: datetime, not_after: datetime
+) -> x509.Certificate:
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
     return (
-        _builder(subject, subject, key.public_key(), begins, ends)
+        _builder(subject, subject, key.public_key(), not_before, not_after)
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
         .add_extension(_usage("key_cert_sign", "crl_sign"), critical=True)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
@@ -290,7 +299,7 @@ def _authority(directory: Path) -> tuple[x509.Certificate, ec.EllipticCurvePriva
 
 
 def _builder(
-    subject: x509.Name, issuer: x509.Name, key: ec.EllipticCurvePublicKey, begins: datetime, ends: datetime
+    subject: x509.Name, issuer: x509.Name, key: ec.EllipticCurvePublicKey, not_before: datetime, not_after: datetime
 ) -> x509.CertificateBuilder:
     return (
         x509.CertificateBuilder()
@@ -298,8 +307,8 @@ def _builder(
         .issuer_name(issuer)
         .public_key(key)
         .serial_number(x509.random_serial_number())
-        .not_valid_before(begins - CLOCK_SKEW)
-        .not_valid_after(ends)
+        .not_valid_before(not_before - CLOCK_SKEW)
+        .not_valid_after(not_after)
     )
 
 

@@ -77,7 +77,7 @@ async def _serve(config: Config, gateway: GatewayConfig, client_type: type[Clust
             insecure_listen=config.insecure_listen,
             seal_key=None if gateway.unsealed else seal_key(config),
             connections_per_address_max=connections_per_address_max,
-            under_way_bytes_max=config.in_flight_bytes_max or default_bytes(config.gateways),
+            in_flight_bytes_max=config.in_flight_bytes_max or default_bytes(config.gateways),
             gateway=f"gateway-{gateway.number}",
             sqs_without_pauses=config.sqs_without_pauses,
             flow_file=config.data / FLOW_FILE,
@@ -90,23 +90,23 @@ async def _serve(config: Config, gateway: GatewayConfig, client_type: type[Clust
     reuse_memory()
     address = Address.parse(config.http)
     await server.start(address.host, address.port)
-    duties = [forever(collect_all_when_idle(lambda: client.submitted)), forever(keep_dates(client))]
-    duties.append(forever(collect_periodically()))
+    tasks = [forever(collect_all_when_idle(lambda: client.submitted)), forever(keep_dates(client))]
+    tasks.append(forever(collect_periodically()))
     if gateway.number == 0:
-        duties.append(forever(FlowRecorder(client, FlowHistory(config.data / FLOW_FILE), server.tables).run()))
-        duties.append(forever(SelfChecker(client, server.keys, config, gateway.derived_from).run()))
+        tasks.append(forever(FlowRecorder(client, FlowHistory(config.data / FLOW_FILE), server.tables).run()))
+        tasks.append(forever(SelfChecker(client, server.keys, config, gateway.derived_from).run()))
     if gateway.number == 0 and gateway.unsealed:
-        duties.append(forever(_stop_at_access_key(client, config)))
+        tasks.append(forever(_stop_at_access_key(client, config)))
     if config.gateways > 1:
-        duties.append(forever(report_periodically(client, server.meter)))
+        tasks.append(forever(report_periodically(client, server.meter)))
     _log.info("gateway started", http=config.http)
     stopped = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, stopped.set)
     await stopped.wait()
     await server.close()
-    for duty in duties:
-        duty.cancel()
+    for task in tasks:
+        task.cancel()
     await client.close()
     _log.info("gateway stopped")
 
@@ -125,17 +125,17 @@ def _connections_max(config: Config) -> tuple[int, int]:
     Connections beyond that limit would be dropped without a response. The per-address limit shrinks in proportion.
     """
     per_address = config.connections_per_address_max or max(1, config.connections_max // 2)
-    most = max(1, raise_descriptor_limit(config.connections_max + OWN_DESCRIPTORS) - OWN_DESCRIPTORS)
-    if most < config.connections_max:
-        per_address = max(1, per_address * most // config.connections_max)
+    allowed = max(1, raise_descriptor_limit(config.connections_max + OWN_DESCRIPTORS) - OWN_DESCRIPTORS)
+    if allowed < config.connections_max:
+        per_address = max(1, per_address * allowed // config.connections_max)
         _log.warning(
             "connection limit lowered",
-            connections_max=most,
+            connections_max=allowed,
             connections_per_address_max=per_address,
             cause="the limit of open files",
             remedy=f"ulimit -n {config.connections_max + OWN_DESCRIPTORS}, or LimitNOFILE in a systemd unit",
         )
-    return most, per_address
+    return allowed, per_address
 
 
 def main() -> None:

@@ -67,8 +67,8 @@ class SelfChecker:
                     _log.error("cannot derive a certificate from the new seal key", cause=str(error))
 
     def _derive(self, seal_key: Path) -> bytes:
-        from trimaran.node.certificates import issue_by_secret  # slow to import
+        from trimaran.node.certificates import issue_from_secret  # slow to import
 
         secret = read(seal_key)
-        issue_by_secret(self._config.data / TLS_FOLDER, self._config.node, secret)
+        issue_from_secret(self._config.data / TLS_FOLDER, self._config.node, secret)
         return fingerprint(secret)

@@ -23,7 +23,7 @@ from trimaran.node import without_seal_key
 from trimaran.node.config import TLS_FILES, Config
 from trimaran.storage.base.private_files import ensure_private_folder
 
-STOP_SPARE_S = 2.0
+STOP_MARGIN_S = 2.0
 """Time that a process may take to stop in addition to the request timeout, for shutdown work."""
 TLS_FOLDER = "tls"
 """Holds the certificates that a node derives from its seal key."""
@@ -109,7 +109,7 @@ def serve(config: Config) -> int:
     if unsealed:
         _log.warning("no seal key: any program that reaches --raft can pose as a node", remedy=REMEDY)
     children = _children(config, identity, unsealed, derived_from)
-    return asyncio.run(supervise(children, stop_s=config.request_timeout_ms / 1000 + STOP_SPARE_S))
+    return asyncio.run(supervise(children, stop_s=config.request_timeout_ms / 1000 + STOP_MARGIN_S))
 
 
 def _check_certificates(config: Config, unsealed: bool = False) -> bytes:
@@ -123,11 +123,11 @@ def _check_certificates(config: Config, unsealed: bool = False) -> bytes:
         return b""
     derived_from = b""
     if config.tls_ca is None:
-        from trimaran.node.certificates import issue_by_secret  # slow to import
+        from trimaran.node.certificates import issue_from_secret  # slow to import
 
         warn_if_world_readable(str(seal_key(config)))
         secret = without_seal_key.PUBLIC_SECRET if unsealed else read(seal_key(config))
-        issue_by_secret(Path(files.key).parent, config.node, secret)
+        issue_from_secret(Path(files.key).parent, config.node, secret)
         derived_from = b"" if unsealed else fingerprint(secret)
     Tls(files, config.node)
     return derived_from
@@ -163,7 +163,7 @@ def _children(config: Config, identity: Identity, unsealed: bool = False, derive
         peers=dict(config.members),
         founders=identity.members,
         store_bytes_max=config.store_bytes_max,
-        room_reserve_bytes=config.disk_reserve_bytes,
+        disk_reserve_bytes=config.disk_reserve_bytes,
         scrub_interval_ms=config.scrub_interval_ms,
         scrub_bytes_per_s=config.scrub_bytes_per_s,
         heartbeat_ms=config.heartbeat_ms,

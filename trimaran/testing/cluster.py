@@ -62,7 +62,7 @@ class _Shard(Gateway):
             wall_ms=lambda: time.time_ns() // 1_000_000 + round(1000 * self._clock_offset_s),
             rng=random.Random(0),
             tuning=Tuning(),
-            room_reserve_bytes=0,
+            disk_reserve_bytes=0,
         )
         self._timer: asyncio.TimerHandle | None = None
 

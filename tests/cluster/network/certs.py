@@ -6,7 +6,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 from trimaran.cluster.network.tls import Tls, TlsFiles
-from trimaran.node.certificates import CA_CERT, NODE_CERT, NODE_KEY, issue, make_authority
+from trimaran.node.certificates import CA_CERT, NODE_CERT, NODE_KEY, create_ca, issue
 
 
 class Authority:
@@ -14,7 +14,7 @@ class Authority:
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
-        make_authority(directory)
+        create_ca(directory)
 
     def files(self, node: str, *, days_ago: int = 0) -> TlsFiles:
         """Issue a certificate for `node`, dated `days_ago` and valid for 60 days."""

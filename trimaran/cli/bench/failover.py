@@ -13,7 +13,7 @@ from cyclopts import Parameter, validators
 from trimaran.cli.loadgen.failover import Failover, FailoverError, Findings
 from trimaran.cli.local_cluster import local_cluster, taken_port, wait_until_ready
 from trimaran.cli.terminal.files import UserPath
-from trimaran.cli.terminal.output import CommandError, Exit, Json, complain, say, say_json, say_table
+from trimaran.cli.terminal.output import CommandError, Exit, Json, print_json, print_line, print_stderr, print_table
 
 NODES = 3
 TARGETS_MS = {False: "p50 200, p95 300", True: "50"}
@@ -65,7 +65,7 @@ def failover(
         raise CommandError(str(error)) from error
     if json:
         spreads = {name: found.spread(name) for name in ("first_ms", "every_ms", "gap_ms", "usual_gap_ms")}
-        say_json(msgspec.to_builtins({"findings": found, "timeline": found.timeline(), **spreads}))
+        print_json(msgspec.to_builtins({"findings": found, "timeline": found.timeline(), **spreads}))
     else:
         show(found)
     return Exit.DONE if found.is_clean else Exit.FAILED
@@ -82,7 +82,7 @@ def _run(data: Path, http_port: int, rounds: int, planned: bool, workers: int, b
             if not await wait_until_ready(nodes, asyncio.Event()):
                 raise FailoverError("the cluster did not start")
             run = Failover(nodes, planned=planned, workers=workers, body_bytes=body_bytes)
-            return await run.run([None] * rounds, complain)
+            return await run.run([None] * rounds, print_stderr)
         finally:
             await asyncio.gather(*(node.kill() for node in nodes))
 
@@ -93,7 +93,7 @@ def _run(data: Path, http_port: int, rounds: int, planned: bool, workers: int, b
 def show(found: Findings) -> None:
     """Print the results as tables."""
     signal = "SIGTERM to" if found.planned else "SIGKILL of"
-    say(f"{len(found.rounds)} rounds: {signal} the leader of three nodes on this machine, under load")
+    print_line(f"{len(found.rounds)} rounds: {signal} the leader of three nodes on this machine, under load")
     what = {
         "first_ms": "until a write sent after the signal is acknowledged",
         "every_ms": "until each surviving gateway has acknowledged one",
@@ -102,14 +102,16 @@ def show(found: Findings) -> None:
     }
     columns = ("", "p50 ms", "p95 ms", "max ms")
     spreads = ((words, found.spread(name)) for name, words in what.items())
-    say_table(columns, [(words, s.p50_ms, s.p95_ms, s.max_ms) for words, s in spreads], numbers=columns[1:])
-    say(f"target: {TARGETS_MS[found.planned]} ms. Time since the signal, from the nodes' logs:")
+    print_table(columns, [(words, s.p50_ms, s.p95_ms, s.max_ms) for words, s in spreads], numbers=columns[1:])
+    print_line(f"target: {TARGETS_MS[found.planned]} ms. Time since the signal, from the nodes' logs:")
     rows = [(step, s.p50_ms, s.p95_ms, s.max_ms) for step, s in found.timeline().items()]
-    say_table(columns, rows, numbers=columns[1:])
-    say(f"requests at surviving gateways: {', '.join(f'{count:,} {kind}' for kind, count in found.requests.items())}")
-    say(f"failed: {sum(found.failures.values()):,}")
-    say(f"messages: {found.sent:,} accepted, {found.lost:,} lost, {found.doubled:,} duplicated")
+    print_table(columns, rows, numbers=columns[1:])
+    print_line(
+        f"requests at surviving gateways: {', '.join(f'{count:,} {kind}' for kind, count in found.requests.items())}"
+    )
+    print_line(f"failed: {sum(found.failures.values()):,}")
+    print_line(f"messages: {found.sent:,} accepted, {found.lost:,} lost, {found.doubled:,} duplicated")
     for failure, count in found.failures.items():
-        complain(f"trimaran: failed {count} times: {failure}")
+        print_stderr(f"trimaran: failed {count} times: {failure}")
     if found.lost or found.doubled:
-        complain("trimaran: a delivery guarantee was violated")
+        print_stderr("trimaran: a delivery guarantee was violated")

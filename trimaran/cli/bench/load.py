@@ -14,7 +14,17 @@ from trimaran.cli.bench.failover import failover
 from trimaran.cli.bench.sqs import sqs
 from trimaran.cli.loadgen.load import NUMBER_BYTES, Bench, BenchError, Format, Plan, Progress, Result, Verdict
 from trimaran.cli.terminal.client import Client, path_of
-from trimaran.cli.terminal.output import DEFAULT_URL, CommandError, Exit, Json, Url, complain, say, say_json, say_table
+from trimaran.cli.terminal.output import (
+    DEFAULT_URL,
+    CommandError,
+    Exit,
+    Json,
+    Url,
+    print_json,
+    print_line,
+    print_stderr,
+    print_table,
+)
 from trimaran.storage.limits import BATCH_MESSAGES_MAX
 
 _batch = validators.Number(gte=1, lte=BATCH_MESSAGES_MAX)
@@ -81,7 +91,7 @@ def load(
         client.close()  # a node may have closed it while it was idle
         client.request("DELETE", path_of("queue", queue))
     if json:
-        say_json(msgspec.to_builtins({"plan": plan, "results": results, "check": verdict}))
+        print_json(msgspec.to_builtins({"plan": plan, "results": results, "check": verdict}))
     else:
         show(plan, results, verdict)
     return Exit.DONE if verdict.is_clean else Exit.FAILED
@@ -114,12 +124,12 @@ def run(plan: Plan, workload: str = "all", progress: Progress = lambda *_: None)
 
 def show(plan: Plan, results: list[Result], verdict: Verdict) -> None:
     """Print the results as tables."""
-    say(
+    print_line(
         f"{plan.messages:,} messages of {plan.body_bytes:,} bytes, {plan.batch} in a send, {plan.receive_batch} in a "
         f"receive, {plan.connections} connections to {len(plan.urls)} node(s), {plan.format}"
     )
     rates = ("workload", "messages/s", "MiB/s", "seconds", "requests", "retries")
-    say_table(
+    print_table(
         rates,
         [(r.workload, round(r.messages_per_s), r.mib_per_s, r.seconds, r.requests, r.retries) for r in results],
         numbers=rates[1:],
@@ -131,13 +141,13 @@ def show(plan: Plan, results: list[Result], verdict: Verdict) -> None:
         for what, took in r.latency.items()
         if what != "end_to_end" or r.workload == "stream"
     ]
-    say_table(times, rows, numbers=times[2:])
-    say(
+    print_table(times, rows, numbers=times[2:])
+    print_line(
         f"check: {verdict.sent:,} sent, {verdict.received:,} received, {verdict.lost:,} lost, "
         f"{verdict.twice:,} twice, {verdict.damaged:,} damaged"
     )
     if not verdict.is_clean:
-        complain("trimaran: a delivery guarantee was violated")
+        print_stderr("trimaran: a delivery guarantee was violated")
 
 
 def _progress(*, quiet: bool) -> Any:
@@ -152,10 +162,10 @@ def _progress(*, quiet: bool) -> Any:
             super().__enter__()
             known: dict[str, Any] = {}
 
-            def update(name: str, through: int, total: int) -> None:
+            def update(name: str, completed: int, total: int) -> None:
                 if name not in known:
                     known[name] = self.add_task(name, total=total)
-                self.update(known[name], completed=through)
+                self.update(known[name], completed=completed)
 
             return update
 

@@ -17,7 +17,7 @@ from cyclopts import Parameter, validators
 
 from trimaran.cli.loadgen.connection import Connection
 from trimaran.cli.loadgen.load import BenchError
-from trimaran.cli.loadgen.sqs import BATCH, WORKLOADS, Face, Figure, Native, Sqs, compare
+from trimaran.cli.loadgen.sqs import BATCH, WORKLOADS, Api, Figure, Native, Sqs, compare
 from trimaran.cli.terminal.client import Client, path_of
 from trimaran.cli.terminal.output import (
     DEFAULT_URL,
@@ -26,13 +26,13 @@ from trimaran.cli.terminal.output import (
     Json,
     Url,
     UsageError,
-    complain,
-    say,
-    say_json,
-    say_table,
+    print_json,
+    print_line,
+    print_stderr,
+    print_table,
 )
 
-MOTO_SHARE = 20
+MOTO_DIVISOR = 20
 """Moto gets this many times fewer messages than the others, because it is that much slower."""
 MOTO_STARTS_S = 30.0
 
@@ -75,7 +75,7 @@ def sqs(
         client.close()
         client.request("DELETE", path_of("queue", queue))
     if json:
-        say_json({"figures": msgspec.to_builtins(figures)})
+        print_json({"figures": msgspec.to_builtins(figures)})
     else:
         _show(figures, connections, body_bytes)
     return Exit.DONE
@@ -96,13 +96,13 @@ def _run(
 
     async def work() -> list[Figure]:
         made = Sqs("sqs", urls, await _create(urls[0], queue))
-        faces: dict[str, tuple[Face, int]] = {"native": (Native(urls, queue), messages), "sqs": (made, messages)}
+        apis: dict[str, tuple[Api, int]] = {"native": (Native(urls, queue), messages), "sqs": (made, messages)}
         if moto_url is not None:
             # moto's threads sometimes lease a message twice
             moto = Sqs("moto", [moto_url], await _create(moto_url, queue), exact=False)
-            faces["moto"] = (moto, max(BATCH, messages // MOTO_SHARE))
-        progress = (lambda _: None) if quiet else complain
-        return await compare(faces, rounds=rounds, connections=connections, body_bytes=body_bytes, progress=progress)
+            apis["moto"] = (moto, max(BATCH, messages // MOTO_DIVISOR))
+        progress = (lambda _: None) if quiet else print_stderr
+        return await compare(apis, rounds=rounds, connections=connections, body_bytes=body_bytes, progress=progress)
 
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         return runner.run(work())
@@ -113,10 +113,10 @@ async def _create(url: str, queue: str) -> str:
     request = Sqs("", [url], "").ask("CreateQueue", QueueName=queue)
     connection = await Connection.open(url)
     with closing(connection):
-        answer = await connection.request("POST", request.path, request.content, Sqs.kind, request.headers)
-    if answer.status != 200:
-        raise BenchError(f"HTTP {answer.status}: {answer.content[:300].decode(errors='replace')}")
-    created: dict[str, Any] = msgspec.json.decode(answer.content)
+        response = await connection.request("POST", request.path, request.content, Sqs.kind, request.headers)
+    if response.status != 200:
+        raise BenchError(f"HTTP {response.status}: {response.content[:300].decode(errors='replace')}")
+    created: dict[str, Any] = msgspec.json.decode(response.content)
     return str(created["QueueUrl"])
 
 
@@ -151,7 +151,7 @@ def _wait_for(port: int, server: subprocess.Popen[bytes]) -> None:
 
 
 def _show(figures: list[Figure], connections: int, body_bytes: int) -> None:
-    say(f"bodies of {body_bytes:,} bytes, {connections} connections")
+    print_line(f"bodies of {body_bytes:,} bytes, {connections} connections")
     columns = ("workload", "API", "requests/s", "messages/s", "p50 ms", "p95 ms", "p99 ms")
     rows = [
         (
@@ -160,9 +160,9 @@ def _show(figures: list[Figure], connections: int, body_bytes: int) -> None:
         )
         for each in figures
     ]
-    say_table(columns, rows, numbers=columns[2:])
+    print_table(columns, rows, numbers=columns[2:])
     rates = {(each.face, each.workload): each.requests_per_s for each in figures}
     for workload in WORKLOADS:
         share = rates["sqs", workload] / rates["native", workload]
         more = f", {rates['sqs', workload] / rates['moto', workload]:.1f} × moto" if ("moto", workload) in rates else ""
-        say(f"{workload}: SQS reaches {share:.0%} of the native API's request rate{more}")
+        print_line(f"{workload}: SQS reaches {share:.0%} of the native API's request rate{more}")

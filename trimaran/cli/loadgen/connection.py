@@ -11,15 +11,15 @@ import asyncio
 from typing import NamedTuple, cast
 from urllib.parse import urlsplit
 
-from trimaran.cli.terminal.ca import trusting
+from trimaran.cli.terminal.ca import tls_context
 from trimaran.cli.terminal.saved_key import authorization
 
 CONNECT_TIMEOUT_S = 3.0
-ANSWER_TIMEOUT_S = 40.0
+RESPONSE_TIMEOUT_S = 40.0
 """Longer than a node holds any request, so a timeout means that the node is down."""
 
 
-class Answer(NamedTuple):
+class Response(NamedTuple):
     """An HTTP response."""
 
     status: int
@@ -35,7 +35,7 @@ class Connection(asyncio.Protocol):
         self._host, key = host, authorization()
         self._key = "" if key is None else f"Authorization: {key}\r\n"
         self._received = bytearray()
-        self._waiting: asyncio.Future[Answer] | None = None
+        self._waiting: asyncio.Future[Response] | None = None
         self._transport: asyncio.Transport | None = None
         self._heads: dict[tuple[str, str], bytes] = {}
 
@@ -48,7 +48,7 @@ class Connection(asyncio.Protocol):
                 lambda: cls(parts.netloc),
                 parts.hostname or "",
                 parts.port or (443 if parts.scheme == "https" else 80),
-                ssl=trusting() if parts.scheme == "https" else None,
+                ssl=tls_context() if parts.scheme == "https" else None,
             )
         return connection
 
@@ -59,7 +59,7 @@ class Connection(asyncio.Protocol):
 
     async def request(
         self, method: str, path: str, content: bytes = b"", kind: str = "application/json", headers: bytes = b""
-    ) -> Answer:
+    ) -> Response:
         """Send one request and wait for its response. `headers` are extra header lines, each ending in CRLF."""
         if self._transport is None or not self.is_open:
             raise ConnectionError("the connection is closed")
@@ -70,10 +70,10 @@ class Connection(asyncio.Protocol):
                 f"{method} {path} HTTP/1.1\r\nHost: {self._host}\r\nContent-Type: {kind}\r\nAccept: {kind}\r\n"
                 f"{self._key}Content-Length: "
             ).encode()
-        waiting: asyncio.Future[Answer] = asyncio.get_running_loop().create_future()
+        waiting: asyncio.Future[Response] = asyncio.get_running_loop().create_future()
         self._waiting = waiting
         # A plain timer is cheaper than `asyncio.timeout`.
-        timer = asyncio.get_running_loop().call_later(ANSWER_TIMEOUT_S, self._give_up)
+        timer = asyncio.get_running_loop().call_later(RESPONSE_TIMEOUT_S, self._time_out)
         self._transport.write(b"%b%d\r\n%b\r\n%b" % (head, len(content), headers, content))
         try:
             return await waiting
@@ -106,15 +106,15 @@ class Connection(asyncio.Protocol):
         size = int(head[at + 17 :].split(b"\r\n", 1)[0]) if at >= 0 else 0
         if len(self._received) < end + 4 + size:
             return
-        answer = Answer(int(head[9:12]), bytes(self._received[end + 4 : end + 4 + size]))
+        response = Response(int(head[9:12]), bytes(self._received[end + 4 : end + 4 + size]))
         del self._received[: end + 4 + size]
         if b"\r\nconnection: close" in head:
             self.close()
         if self._waiting is not None and not self._waiting.done():
-            self._waiting.set_result(answer)
+            self._waiting.set_result(response)
 
-    def _give_up(self) -> None:
-        self._fail(TimeoutError(f"no response within {ANSWER_TIMEOUT_S:.0f} s"))
+    def _time_out(self) -> None:
+        self._fail(TimeoutError(f"no response within {RESPONSE_TIMEOUT_S:.0f} s"))
         self.close()
 
     def _fail(self, error: Exception) -> None:

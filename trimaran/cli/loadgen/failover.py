@@ -32,7 +32,7 @@ SETTLE_S = 1.0
 """Time under load before each kill. A restarted node does not vote during its first 0.6 s (`cluster.raft.engine`)."""
 HOLD_S = 0.5
 """Time that is still measured after writes resume, before the node is restarted."""
-WHOLE_S = 60.0
+STEP_TIMEOUT_S = 60.0
 """Timeout for any step. Exceeding it aborts the run."""
 POLL_S = 0.02
 
@@ -112,9 +112,9 @@ class Failover:
         """Run one round for each of `victims`, where None means the current leader. Raises `FailoverError`."""
         first = await Connection.open(next(iter(self._nodes.values())).url)
         for queue in (QUEUE, EMPTY):
-            answer = await first.request("PUT", f"/v1/queues/{queue}", b"{}")
-            if answer.status >= 300:
-                raise FailoverError(f"a queue could not be created: {answer.content.decode(errors='replace')}")
+            response = await first.request("PUT", f"/v1/queues/{queue}", b"{}")
+            if response.status >= 300:
+                raise FailoverError(f"a queue could not be created: {response.content.decode(errors='replace')}")
         first.close()
         measured = []
         for number, victim in enumerate(victims, 1):
@@ -126,9 +126,9 @@ class Failover:
             )
         await self._drain()
         ledger = self._ledger
-        lost = len(ledger.kept - ledger.came.keys())
+        lost = len(ledger.accepted - ledger.received.keys())
         requests, failures = dict(ledger.requests), dict(ledger.failures)
-        return Findings(self._planned, measured, requests, failures, len(ledger.kept), lost, ledger.doubled)
+        return Findings(self._planned, measured, requests, failures, len(ledger.accepted), lost, ledger.doubled)
 
     async def _round(self, victim: str) -> Round:
         doomed = self._nodes[victim]
@@ -167,7 +167,7 @@ class Failover:
             timeline(self._nodes.values(), logs, victim, at_s) | {"a fresh write is acknowledged": first_ms},
         )
         await doomed.start()
-        await self._whole(doomed, survivors)
+        await self._wait_until_caught_up(doomed, survivors)
         await load.stop()
         return measured
 
@@ -179,11 +179,11 @@ class Failover:
 
     async def _drain(self) -> None:
         connection = await Connection.open(next(iter(self._nodes.values())).url)
-        deadline_s = time.perf_counter() + WHOLE_S
+        deadline_s = time.perf_counter() + STEP_TIMEOUT_S
         # Consumers acked all their messages before they stopped, so there are no leases to wait for.
         while await self._ledger.consume(connection, wait_ms=200):
             if time.perf_counter() > deadline_s:
-                raise FailoverError(f"the queue was not drained within {WHOLE_S:.0f} s")
+                raise FailoverError(f"the queue was not drained within {STEP_TIMEOUT_S:.0f} s")
         connection.close()
 
     async def _leader(self) -> str:
@@ -193,33 +193,33 @@ class Failover:
 
         return str(await _eventually(agreed, "the nodes do not agree on a leader"))
 
-    async def _whole(self, returned: LocalNode, survivors: list[LocalNode]) -> None:
+    async def _wait_until_caught_up(self, returned: LocalNode, survivors: list[LocalNode]) -> None:
         goal = (await _shard(survivors[0]))["applied_index"]
 
-        async def level() -> bool:
+        async def caught_up() -> bool:
             shard = await _shard(returned)
             return shard["trouble"] is None and shard["leader"] is not None and shard["applied_index"] >= goal
 
-        await _eventually(level, f"{returned.name} did not come back; see {returned.log}")
+        await _eventually(caught_up, f"{returned.name} did not come back; see {returned.log}")
 
 
-async def _eventually(condition: Callable[[], Coroutine[Any, Any, Any]], trouble: str) -> Any:
-    deadline_s = time.perf_counter() + WHOLE_S
+async def _eventually(condition: Callable[[], Coroutine[Any, Any, Any]], failure: str) -> Any:
+    deadline_s = time.perf_counter() + STEP_TIMEOUT_S
     while True:
         with contextlib.suppress(OSError, TimeoutError, LookupError):
             found = await condition()
             if found:
                 return found
         if time.perf_counter() > deadline_s:
-            raise FailoverError(f"{trouble} (waited {WHOLE_S:.0f} s)")
+            raise FailoverError(f"{failure} (waited {STEP_TIMEOUT_S:.0f} s)")
         await asyncio.sleep(POLL_S)
 
 
 async def _shard(node: LocalNode) -> Any:
     connection = await Connection.open(node.url)
     with contextlib.closing(connection):
-        answer = await connection.request("GET", "/v1/cluster")
-        return msgspec.json.decode(answer.content)["shards"][0]
+        response = await connection.request("GET", "/v1/cluster")
+        return msgspec.json.decode(response.content)["shards"][0]
 
 
 def longest_gap_ms(moments_s: list[float], begin_s: float, end_s: float) -> float:
@@ -235,14 +235,14 @@ def timeline(nodes: Iterable[LocalNode], logs: dict[str, int], victim: str, at_s
 
     Several nodes may have tried to be elected: only the winner's steps count.
     """
-    told: list[tuple[float, dict[str, Any]]] = []
+    result: list[tuple[float, dict[str, Any]]] = []
     for node in nodes:
         for line in node.log.read_bytes()[logs[node.name] :].splitlines():
             with contextlib.suppress(msgspec.DecodeError, KeyError, ValueError):
-                said = msgspec.json.decode(line)
-                told.append((1000 * (datetime.fromisoformat(said["timestamp"]).timestamp() - at_s), said))
-    told.sort(key=lambda each: each[0])
-    winner = next((s["node"] for _, s in told if s["event"] == ELECTION_STEPS["won"] and s["node"] != victim), None)
+                record = msgspec.json.decode(line)
+                result.append((1000 * (datetime.fromisoformat(record["timestamp"]).timestamp() - at_s), record))
+    result.sort(key=lambda each: each[0])
+    winner = next((s["node"] for _, s in result if s["event"] == ELECTION_STEPS["won"] and s["node"] != victim), None)
     steps: dict[str, Callable[[dict[str, Any]], bool]] = {
         "the leader hands over": lambda s: s["event"] == "handing over" and s["node"] == victim,
         "a node loses its connection to it": lambda s: s["event"] == "replica disconnected" and s["peer"] == victim,
@@ -256,7 +256,7 @@ def timeline(nodes: Iterable[LocalNode], logs: dict[str, int], victim: str, at_s
     }
     found: dict[str, float] = {}
     for step, is_it in steps.items():
-        at_ms = next((at_ms for at_ms, said in told if is_it(said)), None)
+        at_ms = next((at_ms for at_ms, record in result if is_it(record)), None)
         if at_ms is not None:
             found[step] = round(at_ms, 1)
     return found

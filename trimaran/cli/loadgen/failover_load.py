@@ -12,7 +12,7 @@ from typing import Any
 
 import msgspec
 
-from trimaran.cli.loadgen.connection import Answer, Connection
+from trimaran.cli.loadgen.connection import Connection, Response
 
 WAIT_MS = 1000
 """Duration of the long polls on the empty queue. It is long enough that some are waiting at every kill."""
@@ -84,23 +84,23 @@ class Ledger:
         self.failures: Counter[str] = Counter()
         self.acknowledged_s: list[float] = []
         self.sent = itertools.count()
-        self.kept: set[int] = set()
-        self.came: dict[int, int] = {}
+        self.accepted: set[int] = set()
+        self.received: dict[int, int] = {}
         self.doubled = 0
 
     async def ask(
         self, kind: str, connection: Connection, method: str, path: str, content: bytes = b"", headers: bytes = b""
-    ) -> Answer | None:
+    ) -> Response | None:
         """Send and count a request. Returns None if it failed."""
         self.requests[kind] += 1
         try:
-            answer = await connection.request(method, path, content, headers=headers)
+            response = await connection.request(method, path, content, headers=headers)
         except (OSError, TimeoutError) as error:
             self.failures[f"{kind}: {error}"] += 1
             return None
-        if answer.status < 300:
-            return answer
-        self.failures[f"{kind}: {answer.status} {answer.content[:200].decode(errors='replace')}"] += 1
+        if response.status < 300:
+            return response
+        self.failures[f"{kind}: {response.status} {response.content[:200].decode(errors='replace')}"] += 1
         return None
 
     async def send(self, connection: Connection, fill: str, key: str | None = None) -> None:
@@ -110,16 +110,16 @@ class Ledger:
         kind, headers = ("send", b"") if key is None else ("send with a key", f"Idempotency-Key: {key}\r\n".encode())
         if await self.ask(kind, connection, "POST", f"/v1/queues/{QUEUE}/messages", content, headers) is not None:
             self.acknowledged_s.append(time.perf_counter())
-            self.kept.add(number)
+            self.accepted.add(number)
 
     async def consume(self, connection: Connection, wait_ms: int) -> int:
         """Receive and ack a batch, and return its size."""
         content = msgspec.json.encode({"max": 100, "wait_ms": wait_ms})
-        answer = await self.ask("receive", connection, "POST", f"/v1/queues/{QUEUE}/receive", content)
-        messages = [] if answer is None else msgspec.json.decode(answer.content)["messages"]
+        response = await self.ask("receive", connection, "POST", f"/v1/queues/{QUEUE}/receive", content)
+        messages = [] if response is None else msgspec.json.decode(response.content)["messages"]
         for message in messages:
             number, message_id = int(message["body"][:16], 16), message["message_id"]
-            self.doubled += self.came.setdefault(number, message_id) != message_id
+            self.doubled += self.received.setdefault(number, message_id) != message_id
         if messages:
             content = msgspec.json.encode({"receipts": [message["receipt"] for message in messages]})
             await self.ask("ack", connection, "POST", f"/v1/queues/{QUEUE}/ack", content)

@@ -17,7 +17,7 @@ from typing import Any, Literal
 
 import msgspec
 
-from trimaran.cli.loadgen.connection import Answer, Connection
+from trimaran.cli.loadgen.connection import Connection, Response
 
 NUMBER_BYTES = 16
 TAILS = 251
@@ -160,9 +160,9 @@ class Bench:
         self._deliveries: Callable[[bytes], _Deliveries] = codec(_Deliveries).decode
         self._settlement: Callable[[bytes], _Settlement] = codec(_Settlement).decode
         total = 2 * plan.messages  # publish and stream together
-        self._kept = bytearray(total)
-        self._unsure = bytearray(total)  # may be stored twice, because the response to its send was lost
-        self._came = bytearray(total)
+        self._accepted = bytearray(total)
+        self._maybe_duplicated = bytearray(total)  # may be stored twice, because the response to its send was lost
+        self._received = bytearray(total)
         self._acked = bytearray(total)
         self._began_s = array("d", bytes(8 * total))
         self._twice = self._damaged = 0
@@ -193,8 +193,8 @@ class Bench:
 
     def verdict(self) -> Verdict:
         """Check all messages so far."""
-        lost = sum(kept and not came for kept, came in zip(self._kept, self._came, strict=True))
-        return Verdict(sum(self._kept), sum(self._came), lost, self._twice, self._damaged)
+        lost = sum(accepted and not received for accepted, received in zip(self._accepted, self._received, strict=True))
+        return Verdict(sum(self._accepted), sum(self._received), lost, self._twice, self._damaged)
 
     def close(self) -> None:
         """Close the connections."""
@@ -208,11 +208,11 @@ class Bench:
         self, name: str, numbers: range, workers: Callable[[_Run], list[Coroutine[Any, Any, None]]]
     ) -> Result:
         run = _Run(name)
-        began_s = run.moved_s
+        began_s = run.progress_s
 
         async def report() -> None:
             while True:
-                self._progress(name, run.through, len(numbers))
+                self._progress(name, run.completed, len(numbers))
                 await asyncio.sleep(0.2)
 
         reporter = asyncio.create_task(report())
@@ -224,14 +224,14 @@ class Bench:
             raise errors.exceptions[0] from None
         finally:
             reporter.cancel()
-        self._progress(name, run.through, len(numbers))
-        seconds = run.moved_s - began_s
+        self._progress(name, run.completed, len(numbers))
+        seconds = run.progress_s - began_s
         return Result(
             workload=name,
-            messages=run.through,
+            messages=run.completed,
             seconds=round(seconds, 3),
-            messages_per_s=round(run.through / seconds, 1) if seconds else 0.0,
-            mib_per_s=round(run.through * self.plan.body_bytes / seconds / 2**20, 2) if seconds else 0.0,
+            messages_per_s=round(run.completed / seconds, 1) if seconds else 0.0,
+            mib_per_s=round(run.completed * self.plan.body_bytes / seconds / 2**20, 2) if seconds else 0.0,
             requests=run.requests,
             retries=run.retries,
             latency=run.samples.latency(),
@@ -254,21 +254,21 @@ class Bench:
             began_s = time.perf_counter()
             for number in numbers:
                 self._began_s[number] = began_s
-            await self._insist(run, slot, path, content, numbers)
+            await self._request_with_retries(run, slot, path, content, numbers)
             run.samples["send"].append(time.perf_counter() - began_s)
             for number in numbers:
-                self._kept[number] = 1
+                self._accepted[number] = 1
             if run.name == "publish":
                 run.advance(len(numbers))
 
     async def _consume(self, run: _Run, numbers: range, slot: int) -> None:
         receive, ack = (f"/v1/queues/{self.plan.queue}/{what}" for what in ("receive", "ack"))
-        wish = self._encode({"max": self.plan.receive_batch, "wait_ms": POLL_MS})
-        while run.through < len(numbers) and time.perf_counter() - run.moved_s < SILENCE_MAX_S:
+        params = self._encode({"max": self.plan.receive_batch, "wait_ms": POLL_MS})
+        while run.completed < len(numbers) and time.perf_counter() - run.progress_s < SILENCE_MAX_S:
             began_s = time.perf_counter()
-            answer = await self._insist(run, slot, receive, wish)
+            response = await self._request_with_retries(run, slot, receive, params)
             arrived_s = time.perf_counter()
-            messages = self._deliveries(answer.content).messages
+            messages = self._deliveries(response.content).messages
             if not messages:
                 continue
             run.samples["receive"].append(arrived_s - began_s)
@@ -278,9 +278,9 @@ class Bench:
                 run.samples["end_to_end"].extend(arrived_s - self._began_s[n] for n in known if n is not None)
             began_s = time.perf_counter()
             content = self._encode({"receipts": [message.receipt for message in messages]})
-            answer = await self._insist(run, slot, ack, content)
+            response = await self._request_with_retries(run, slot, ack, content)
             run.samples["ack"].append(time.perf_counter() - began_s)
-            for number, settled in zip(known, self._settlement(answer.content).results, strict=True):
+            for number, settled in zip(known, self._settlement(response.content).results, strict=True):
                 if number is not None and settled.status == "acked":
                     self._acked[number] = 1
             run.advance(new)
@@ -293,32 +293,34 @@ class Bench:
                 self._damaged += 1
                 continue
             # A redelivery is legitimate if the lease expired, or if the send was retried after a lost response.
-            self._twice += self._acked[number] and not self._unsure[number]
-            new += not self._came[number]
-            self._came[number] = 1
+            self._twice += self._acked[number] and not self._maybe_duplicated[number]
+            new += not self._received[number]
+            self._received[number] = 1
         return new
 
-    async def _insist(self, run: _Run, slot: int, path: str, content: bytes, unsure: range = range(0)) -> Answer:
+    async def _request_with_retries(
+        self, run: _Run, slot: int, path: str, content: bytes, maybe_duplicated: range = range(0)
+    ) -> Response:
         """Retry a request until it succeeds. Raises `BenchError` if it is rejected."""
         attempt = 0
         while True:
             try:
                 connection = await self._connection(slot, attempt)
-                answer = await connection.request("POST", path, content, self._kind)
+                response = await connection.request("POST", path, content, self._kind)
             except (OSError, TimeoutError) as error:
                 trouble, self._open[slot] = str(error), None
             else:
                 run.requests += 1
-                if answer.status < 300:
-                    return answer
-                trouble = answer.content[:500].decode(errors="replace")
-                if answer.status != 503:
-                    raise BenchError(f"{path} was refused with {answer.status}: {trouble}")
+                if response.status < 300:
+                    return response
+                trouble = response.content[:500].decode(errors="replace")
+                if response.status != 503:
+                    raise BenchError(f"{path} was refused with {response.status}: {trouble}")
             attempt += 1
             run.retries += 1
-            for number in unsure:
-                self._unsure[number] = 1
-            if time.perf_counter() - run.moved_s > SILENCE_MAX_S:
+            for number in maybe_duplicated:
+                self._maybe_duplicated[number] = 1
+            if time.perf_counter() - run.progress_s > SILENCE_MAX_S:
                 raise BenchError(f"no progress for {SILENCE_MAX_S:.0f} s: {trouble}")
             await asyncio.sleep(RETRY_S)
 
@@ -335,10 +337,10 @@ class _Run:
 
     def __init__(self, name: str) -> None:
         self.name = name
-        self.through = self.requests = self.retries = 0
-        self.moved_s = time.perf_counter()
+        self.completed = self.requests = self.retries = 0
+        self.progress_s = time.perf_counter()
         self.samples = _Samples()
 
     def advance(self, count: int) -> None:
-        self.through += count
-        self.moved_s = time.perf_counter()
+        self.completed += count
+        self.progress_s = time.perf_counter()

@@ -15,7 +15,7 @@ from typing import Any, NamedTuple, Protocol
 
 import msgspec
 
-from trimaran.cli.loadgen.connection import Answer, Connection
+from trimaran.cli.loadgen.connection import Connection, Response
 from trimaran.cli.loadgen.load import BenchError, Latency
 
 BATCH = 10
@@ -39,7 +39,7 @@ class Request(NamedTuple):
     headers: bytes = b""
 
 
-class Face(Protocol):
+class Api(Protocol):
     """An API for using the queue. `urls` are the nodes, and `kind` is the content type.
 
     If `exact`, a duplicate delivery or a server error fails the run. Otherwise duplicates are ignored, and failed
@@ -55,7 +55,7 @@ class Face(Protocol):
         """Build a request that sends the bodies."""
         ...
 
-    def receive(self, most: int) -> Request:
+    def receive(self, count: int) -> Request:
         """Build a request that receives up to `count` messages."""
         ...
 
@@ -79,12 +79,12 @@ class Native:
     def send(self, bodies: list[str]) -> Request:
         """Build a request that sends the bodies."""
         messages = [{"body": body} for body in bodies]
-        wish: Any = messages[0] if len(messages) == 1 else {"messages": messages}
-        return Request(f"{self._path}/messages", msgspec.json.encode(wish))
+        params: Any = messages[0] if len(messages) == 1 else {"messages": messages}
+        return Request(f"{self._path}/messages", msgspec.json.encode(params))
 
-    def receive(self, most: int) -> Request:
+    def receive(self, count: int) -> Request:
         """Build a request that receives up to `count` messages."""
-        return Request(f"{self._path}/receive", msgspec.json.encode({"max": most}))
+        return Request(f"{self._path}/receive", msgspec.json.encode({"max": count}))
 
     def received(self, content: bytes) -> list[tuple[str, str]]:
         """Return the bodies and receipts in a response."""
@@ -103,10 +103,10 @@ class Sqs:
     def __init__(self, name: str, urls: list[str], queue_url: str, *, exact: bool = True) -> None:
         self.name, self.urls, self.exact, self._queue_url = name, urls, exact, queue_url
 
-    def ask(self, action: str, **wish: Any) -> Request:
+    def ask(self, action: str, **params: Any) -> Request:
         """Build a request for an action."""
         headers = f"X-Amz-Target: AmazonSQS.{action}\r\nAuthorization: {_SIGNED}\r\n"
-        return Request("/", msgspec.json.encode(wish), headers.encode())
+        return Request("/", msgspec.json.encode(params), headers.encode())
 
     def send(self, bodies: list[str]) -> Request:
         """Build a request that sends the bodies."""
@@ -115,9 +115,9 @@ class Sqs:
         entries = [{"Id": str(number), "MessageBody": body} for number, body in enumerate(bodies)]
         return self.ask("SendMessageBatch", QueueUrl=self._queue_url, Entries=entries)
 
-    def receive(self, most: int) -> Request:
+    def receive(self, count: int) -> Request:
         """Build a request that receives up to `count` messages."""
-        return self.ask("ReceiveMessage", QueueUrl=self._queue_url, MaxNumberOfMessages=most)
+        return self.ask("ReceiveMessage", QueueUrl=self._queue_url, MaxNumberOfMessages=count)
 
     def received(self, content: bytes) -> list[tuple[str, str]]:
         """Return the bodies and receipts in a response."""
@@ -165,7 +165,7 @@ class _Measured:
 
 
 async def compare(
-    faces: dict[str, tuple[Face, int]],
+    apis: dict[str, tuple[Api, int]],
     *,
     rounds: int,
     connections: int,
@@ -176,15 +176,15 @@ async def compare(
 
     Raises `BenchError` if a request is rejected, or a message is lost or duplicated.
     """
-    measured = {(name, workload): _Measured() for workload in WORKLOADS for name in faces}
+    measured = {(name, workload): _Measured() for workload in WORKLOADS for name in apis}
     for number in range(rounds):
         for batch in (1, BATCH):
-            for name, (face, messages) in faces.items():
+            for name, (face, messages) in apis.items():
                 progress(f"round {number + 1} of {rounds}: {name}, {batch} at a time")
                 run = _Run(face, messages, batch, connections, body_bytes)
                 send, take = (WORKLOADS[0], WORKLOADS[1]) if batch == 1 else (WORKLOADS[2], WORKLOADS[3])
                 await run.work(run.sends, measured[name, send])
-                await run.work(run.takes, measured[name, take])
+                await run.work(run.consumes, measured[name, take])
                 run.check()
                 run.close()
     return [found.figure(*key) for key, found in measured.items()]
@@ -193,12 +193,12 @@ async def compare(
 class _Run:
     """One round: all messages are sent and received once, through one API."""
 
-    def __init__(self, face: Face, messages: int, batch: int, connections: int, body_bytes: int) -> None:
+    def __init__(self, face: Api, messages: int, batch: int, connections: int, body_bytes: int) -> None:
         self._face, self._messages, self._batch, self._connections = face, messages, batch, connections
         self._tail = "x" * max(0, body_bytes - 8)
         self._numbers = iter(range(0, messages, batch))
-        self._came: Counter[str] = Counter()
-        self._news_s = 0.0
+        self._received: Counter[str] = Counter()
+        self._progress_s = 0.0
         self._open: list[Connection | None] = [None] * connections
         self._measured = _Measured()
 
@@ -216,23 +216,23 @@ class _Run:
         """Send until no messages are left."""
         for first in self._numbers:
             bodies = [self._body(number) for number in range(first, min(first + self._batch, self._messages))]
-            await self._ask(connection, self._face.send(bodies))
+            await self._request(connection, self._face.send(bodies))
 
-    async def takes(self, connection: int) -> None:
+    async def consumes(self, connection: int) -> None:
         """Receive and delete until all messages have arrived, or none has for `SILENCE_MAX_S`."""
-        self._news_s = time.perf_counter()
-        while len(self._came) < self._messages and time.perf_counter() < self._news_s + SILENCE_MAX_S:
-            answer = await self._ask(connection, self._face.receive(self._batch))
-            got = self._face.received(answer.content)
-            self._came.update(body for body, _ in got)
+        self._progress_s = time.perf_counter()
+        while len(self._received) < self._messages and time.perf_counter() < self._progress_s + SILENCE_MAX_S:
+            response = await self._request(connection, self._face.receive(self._batch))
+            got = self._face.received(response.content)
+            self._received.update(body for body, _ in got)
             if got:
-                self._news_s = time.perf_counter()
-                await self._ask(connection, self._face.delete([receipt for _, receipt in got]))
+                self._progress_s = time.perf_counter()
+                await self._request(connection, self._face.delete([receipt for _, receipt in got]))
 
     def check(self) -> None:
         """Check that every message arrived once. Raises `BenchError`."""
-        lost = self._messages - len(self._came)
-        twice = sum(count != 1 for count in self._came.values()) if self._face.exact else 0
+        lost = self._messages - len(self._received)
+        twice = sum(count != 1 for count in self._received.values()) if self._face.exact else 0
         if lost or twice:
             raise BenchError(f"{self._face.name}: of {self._messages} messages {lost} were lost and {twice} came twice")
 
@@ -245,18 +245,18 @@ class _Run:
     def _body(self, number: int) -> str:
         return f"{number:08d}{self._tail}"
 
-    async def _ask(self, number: int, request: Request) -> Answer:
+    async def _request(self, number: int, request: Request) -> Response:
         connection = self._open[number]
         if connection is None or not connection.is_open:
             url = self._face.urls[number % len(self._face.urls)]
             connection = self._open[number] = await Connection.open(url)
         began_s = time.perf_counter()
-        answer = await connection.request("POST", request.path, request.content, self._face.kind, request.headers)
-        if answer.status >= 500 and not self._face.exact:
-            return await self._ask(number, request)
+        response = await connection.request("POST", request.path, request.content, self._face.kind, request.headers)
+        if response.status >= 500 and not self._face.exact:
+            return await self._request(number, request)
         self._measured.took_s.append(time.perf_counter() - began_s)
         self._measured.requests += 1
-        if not 200 <= answer.status < 300:
-            said = answer.content[:300].decode(errors="replace")
-            raise BenchError(f"{self._face.name}: HTTP {answer.status}: {said}")
-        return answer
+        if not 200 <= response.status < 300:
+            text = response.content[:300].decode(errors="replace")
+            raise BenchError(f"{self._face.name}: HTTP {response.status}: {text}")
+        return response

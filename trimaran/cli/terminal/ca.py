@@ -11,7 +11,7 @@ from trimaran.cli.terminal.output import CA_VARIABLE, UsageError
 from trimaran.cli.terminal.saved_key import key_file
 
 
-def authorities() -> Path | None:
+def ca_file() -> Path | None:
     """Return the file of trusted CA certificates, or None to use the system's."""
     if given := os.environ.get(CA_VARIABLE, "").strip():
         return Path(os.path.expanduser(given))
@@ -20,9 +20,9 @@ def authorities() -> Path | None:
 
 
 @cache
-def trusting() -> ssl.SSLContext:
+def tls_context() -> ssl.SSLContext:
     """Return the TLS context for connections to nodes. Raises `UsageError`."""
-    path = authorities()
+    path = ca_file()
     try:
         return ssl.create_default_context(cafile=path)
     except ssl.SSLError as error:

@@ -5,13 +5,13 @@ from __future__ import annotations
 from typing import Any
 from urllib.parse import quote, unquote
 
-from trimaran.cli.terminal.ca import authorities, trusting
+from trimaran.cli.terminal.ca import ca_file, tls_context
 from trimaran.cli.terminal.output import CommandError, Exit, UsageError, printable
-from trimaran.cli.terminal.saved_key import own_key
+from trimaran.cli.terminal.saved_key import saved_key
 from trimaran.client import errors
 from trimaran.client.background import in_background
 
-ANSWER_TIMEOUT_S = 30.0
+RESPONSE_TIMEOUT_S = 30.0
 """Response timeout, in addition to a request's own wait. It is longer than a node holds any request."""
 
 
@@ -51,8 +51,8 @@ def explain(status: int, problem: dict[str, Any]) -> str:
     title, detail, remedy = (
         printable(str(problem.get(name) or "")).rstrip(".") for name in ("title", "detail", "remedy")
     )
-    said = [part for part in (title, detail) if part] or [f"HTTP {status}"]
-    line = ": ".join(dict.fromkeys(said))
+    parts = [part for part in (title, detail) if part] or [f"HTTP {status}"]
+    line = ": ".join(dict.fromkeys(parts))
     return f"{line}\n{remedy}." if remedy else line
 
 
@@ -66,10 +66,10 @@ class Client:
 
         if not urls:
             raise UsageError("--url is empty: give at least one, such as http://127.0.0.1:7700")
-        if authority := authorities():
-            trusting()  # fail early, with a clear error, if the file is unusable
+        if authority := ca_file():
+            tls_context()  # fail early, with a clear error, if the file is unusable
         try:
-            self._nodes = Nodes(urls, own_key(), str(authority or ""), retry_timeout_s=0, media_type=JSON)
+            self._nodes = Nodes(urls, saved_key(), str(authority or ""), retry_timeout_s=0, media_type=JSON)
         except ValueError as error:
             raise UsageError(f"--url {error}") from error
         self.urls = self._nodes.urls
@@ -81,7 +81,7 @@ class Client:
         """
         try:
             return in_background(
-                self._nodes.request(method, path, content, only_new=only_new, response_timeout_s=ANSWER_TIMEOUT_S)
+                self._nodes.request(method, path, content, only_new=only_new, response_timeout_s=RESPONSE_TIMEOUT_S)
             ).document
         except errors.APIError as refused:
             raise Refused(refused.status, refused.problem, path) from refused

@@ -6,7 +6,7 @@ import base64
 import sys
 from typing import Any
 
-from trimaran.cli.terminal.output import UsageError, printable, say
+from trimaran.cli.terminal.output import UsageError, print_line, printable
 
 
 def read_body(text: str) -> bytes:
@@ -34,13 +34,13 @@ def show_message(message: dict[str, Any]) -> None:
     """Print a message's options, attributes and body."""
     for name in ("key", "group", "priority", "dedup_id", "expires"):
         if name in message:
-            say(f"  {name} {printable(str(message[name]))}")
+            print_line(f"  {name} {printable(str(message[name]))}")
     if dead := message.get("dead"):
         origin = f"message {dead['message_id']} of {printable(dead['queue'])}"
         why = f"{printable(dead['reason'])}, after {dead['attempts']} attempts"
-        say(f"  dead-lettered {dead['given_up']}, as {origin}: {why}")
+        print_line(f"  dead-lettered {dead['given_up']}, as {origin}: {why}")
     for name, value in (message.get("attributes") or {}).items():
-        say(f"  {printable(name)}: {printable(str(value))}")
+        print_line(f"  {printable(name)}: {printable(str(value))}")
     body = message.get("body")
     text = body if body is not None else f"(binary, base64) {message.get('body_base64', '')}"
-    say("\n".join(f"    {printable(line)}" for line in text.split("\n")))
+    print_line("\n".join(f"    {printable(line)}" for line in text.split("\n")))

@@ -56,18 +56,18 @@ class UsageError(CommandError):
     code = Exit.USAGE
 
 
-def say(text: str = "") -> None:
+def print_line(text: str = "") -> None:
     """Print a line to standard output."""
     sys.stdout.write(f"{text}\n")
 
 
-def complain(text: str) -> None:
+def print_stderr(text: str) -> None:
     """Print progress, a warning or an error to standard error."""
     sys.stderr.write(f"{text}\n")
     sys.stderr.flush()
 
 
-def say_json(value: Any) -> None:
+def print_json(value: Any) -> None:
     """Print a JSON document on one line, with non-ASCII characters unescaped if the output encoding allows it.
 
     Control and text-direction characters are always escaped, which does not change the JSON value.
@@ -76,12 +76,12 @@ def say_json(value: Any) -> None:
     if not line.isprintable():
         line = "".join(mark if mark.isprintable() else json.dumps(mark)[1:-1] for mark in line)
     try:
-        say(line)
+        print_line(line)
     except UnicodeEncodeError:
-        say(json.dumps(value))
+        print_line(json.dumps(value))
 
 
-def say_table(columns: Sequence[str], rows: Iterable[Sequence[object]], *, numbers: Sequence[str] = ()) -> None:
+def print_table(columns: Sequence[str], rows: Iterable[Sequence[object]], *, numbers: Sequence[str] = ()) -> None:
     """Print a table. The columns in `numbers` are right-aligned, and integers get thousands separators."""
     from rich import box
     from rich.console import Console
@@ -96,14 +96,14 @@ def say_table(columns: Sequence[str], rows: Iterable[Sequence[object]], *, numbe
     Console(markup=False, highlight=False).print(table)
 
 
-def say_members(answer: dict[str, Any]) -> None:
+def print_fields(response: dict[str, Any]) -> None:
     """Print a JSON object as a table, with a row for each field and for each field of a nested object."""
     rows = [
         (f"{name}.{inner}" if inner else name, ", ".join(map(str, item)) if isinstance(item, list) else item)
-        for name, value in answer.items()
+        for name, value in response.items()
         for inner, item in (value.items() if isinstance(value, dict) else (("", value),))
     ]
-    say_table(("field", "value"), rows)
+    print_table(("field", "value"), rows)
 
 
 def _cell(value: object) -> str:

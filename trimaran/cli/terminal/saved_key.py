@@ -21,11 +21,11 @@ def key_file() -> Path:
 
 def authorization() -> str | None:
     """Return the Authorization header of this user's requests; None without a key. Raises `UsageError`."""
-    key = own_key()
+    key = saved_key()
     return None if key is None else "Basic " + base64.b64encode(key.encode()).decode()
 
 
-def own_key() -> str | None:
+def saved_key() -> str | None:
     """Return this user's key as ID:SECRET; None without one. Raises `UsageError`."""
     text, source = os.environ.get(VARIABLE, "").strip(), VARIABLE
     if not text:

@@ -18,7 +18,7 @@ from rich.console import Console
 from rich.text import Text
 
 from trimaran.cli.terminal.client import Client
-from trimaran.cli.terminal.output import DEFAULT_URL, CommandError, Duration, Exit, Url, UsageError, say
+from trimaran.cli.terminal.output import DEFAULT_URL, CommandError, Duration, Exit, Url, UsageError, print_line
 from trimaran.cli.top.readings import Readings
 from trimaran.cli.top.screen import Order, View, draw, line
 
@@ -60,7 +60,7 @@ def top(
         return _watch(console, readings, view, every / 1000)
     time.sleep(every / 1000)
     readings.read(force=True)
-    say("\n".join(text.plain for text in draw(readings, view, console.width, None)))
+    print_line("\n".join(text.plain for text in draw(readings, view, console.width, None)))
     return Exit.DONE
 
 

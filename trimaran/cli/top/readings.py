@@ -14,7 +14,7 @@ WINDOW_S = 10.0
 """Window over which rates are averaged. Batches would make a shorter one jumpy."""
 PAGE = 250
 """Queues per request. The node serves other clients between pages."""
-REST = 10
+PAUSE_FACTOR = 10
 """The pause between listings of the queues, as a multiple of the time that a listing took. This limits the load on the
 node.
 """
@@ -53,12 +53,12 @@ class Readings:
         self.rows: list[Row] = []
         self._counters: dict[tuple[str, str], deque[_Counters]] = {}
         """Keyed by name and creation time, because a recreated queue counts from 0."""
-        self._heard_s = self._rows_s = self._due_s = monotonic()
+        self._responded_s = self._rows_s = self._due_s = monotonic()
 
     @property
     def silence_s(self) -> float:
         """Time since a node last responded."""
-        return self._monotonic() - self._heard_s
+        return self._monotonic() - self._responded_s
 
     @property
     def rows_age_s(self) -> float:
@@ -69,7 +69,7 @@ class Readings:
         """Read the status and the problems, and the queues if they are due or `force` is set. Errors of `get`
         propagate.
         """
-        self.cluster, self.problems = self._ask("/v1/cluster"), self._ask("/v1/problems")
+        self.cluster, self.problems = self._request("/v1/cluster"), self._request("/v1/problems")
         began_s = self._monotonic()
         if began_s < self._due_s and not force:
             return
@@ -77,26 +77,28 @@ class Readings:
         for queue in self._queues(pages_s):
             which = queue["queue"], queue["created"]
             past = counters[which] = self._counters.get(which) or deque()
-            past.append(_Counters(self._heard_s, queue["counts"]["sent"], queue["counts"]["acked"], queue["backlog"]))
-            while len(past) > 2 and self._heard_s - past[1].at_s >= WINDOW_S:
+            past.append(
+                _Counters(self._responded_s, queue["counts"]["sent"], queue["counts"]["acked"], queue["backlog"])
+            )
+            while len(past) > 2 and self._responded_s - past[1].at_s >= WINDOW_S:
                 past.popleft()
             rows.append(_row(queue, past[0], past[-1]))
         self.rows, self._counters, self._rows_s = rows, counters, self._monotonic()
         # exclude the slowest page, which may have waited for a hung node
-        self._due_s = began_s + REST * (sum(pages_s) - max(pages_s))
+        self._due_s = began_s + PAUSE_FACTOR * (sum(pages_s) - max(pages_s))
 
-    def _ask(self, path: str) -> Any:
-        answer = self._get(path)
-        self._heard_s = self._monotonic()
-        return answer
+    def _request(self, path: str) -> Any:
+        response = self._get(path)
+        self._responded_s = self._monotonic()
+        return response
 
     def _queues(self, pages_s: list[float]) -> Iterator[dict[str, Any]]:
         """Yield all queues, and append each page's duration to `pages_s`."""
         after = ""
         while True:
             began_s = self._monotonic()
-            page = self._ask(f"/v1/queues?consistency=local&limit={PAGE}&after={quote(after)}")["queues"]
-            pages_s.append(self._heard_s - began_s)
+            page = self._request(f"/v1/queues?consistency=local&limit={PAGE}&after={quote(after)}")["queues"]
+            pages_s.append(self._responded_s - began_s)
             if not page:
                 return
             yield from page

@@ -80,13 +80,13 @@ def _nodes(cluster: dict[str, Any]) -> Text:
     return Text("   ").join([*parts, line(f"(as {cluster['node']} sees it)", "dim")])
 
 
-def _problems(answer: dict[str, Any], most: int | None) -> Iterator[Text]:
-    shown = answer["problems"][:most]
+def _problems(response: dict[str, Any], limit: int | None) -> Iterator[Text]:
+    shown = response["problems"][:limit]
     for problem in shown:
         since = f" for {_duration(age_s(problem['since']))}" if "since" in problem else ""
         yield line(f"{problem['severity']}{since}: {problem['what']}", _STYLES[problem["severity"]])
         yield line(f"    {problem['remedy']}", "dim")
-    if more := len(answer["problems"]) - len(shown) + sum(answer["more"].values()):
+    if more := len(response["problems"]) - len(shown) + sum(response["more"].values()):
         yield line(f"and {more:,} more: trimaran doctor")
 
 
