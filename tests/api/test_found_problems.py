@@ -78,7 +78,7 @@ async def test_all_who_tell_what_is_wrong_tell_the_same(capsys: pytest.CaptureFi
         url = f"http://127.0.0.1:{node.port}"
         assert (await ask(node, "GET", "/v1/problems")).document == {"problems": [], "more": {}}
         assert await asyncio.to_thread(run, ["doctor", "--url", url]) == 0
-        assert "All is well" in capsys.readouterr().out
+        assert "No problems found" in capsys.readouterr().out
 
         node.client.found = [
             Finding("node-silent", "warning", "n3 does not answer", "Start it.", node="n3", since_ms=START_MS)

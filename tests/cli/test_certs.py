@@ -41,7 +41,7 @@ def test_what_is_made_is_what_a_node_needs_and_only_its_owner_reads_keys(trimara
     assert (code, "keep it off the nodes" in said) == (0, True)
     code, said, _ = trimaran("certs", "issue", "n1", "n_2", "--host", "box.example", "--host", "10.0.0.1")
     assert code == 0
-    assert "copy trimaran-certs/n1 to that node alone" in said
+    assert "copy trimaran-certs/n1 to that node only" in said
     assert 'cert = "/etc/trimaran/tls/node.crt"' in said
     for node in ("n1", "n_2"):
         place = tmp_path / "trimaran-certs" / node
@@ -122,7 +122,7 @@ def test_an_end_is_shown_and_no_certificate_outlives_its_authority(trimaran: Tri
     authority, node = json.loads(out)["certificates"]
     assert authority["expires"] == node["expires"]
     assert (code, "n1/node.crt has expired" in said) == (1, True)
-    with pytest.raises(CertificateError, match="the authority in .* has expired"):
+    with pytest.raises(CertificateError, match="the CA in .* has expired"):
         issue(directory, ["n2"])
 
 

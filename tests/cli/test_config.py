@@ -35,7 +35,7 @@ def test_certificates_may_stand_in_a_table_of_the_file(tmp_path: Path) -> None:
     assert config.tls_key == Path("/other/node.key"), "a flag beats the file"
     assert Config.from_json(config.to_json()) == config
     file.write_text('[tls]\ncertificate = "x"\n')
-    with pytest.raises(ConfigError, match="tls_certificate in .* is no setting"):
+    with pytest.raises(ConfigError, match="tls_certificate in .* is not a setting"):
         load({}, {}, file)
 
 
@@ -71,7 +71,7 @@ THREE = "n1=127.0.0.1:7800,n2=127.0.0.1:7801,n3=127.0.0.1:7802"
     ("given", "said"),
     [
         ({"node": "n4", "peers": THREE}, "--node n4 is not among --peers n1, n2, n3"),
-        ({"node": "-x"}, "--node '-x': 1 to 32 letters"),
+        ({"node": "-x"}, "--node '-x': use 1 to 32 letters"),
         ({"raft": "127.0.0.1:9", "peers": THREE}, "--raft 127.0.0.1:9 is not the address of n1 in --peers"),
         ({"peers": "n1=127.0.0.1:7800,n2=127.0.0.1:7800"}, "--peers n1 and n2 have the same address"),
         ({"peers": "n1=127.0.0.1:7800,n1=127.0.0.1:7801"}, "'n1=127.0.0.1:7801' is given twice"),
@@ -84,22 +84,25 @@ THREE = "n1=127.0.0.1:7800,n2=127.0.0.1:7801,n3=127.0.0.1:7802"
             {"http": "127.0.0.1:7800", "raft": "127.0.0.1:7800"},
             "and --raft 127.0.0.1:7800 use the same port",
         ),
-        ({"tls_ca": "ca.crt", "tls_key": "node.key"}, "--tls-ca, --tls-cert, --tls-key belong together: --tls-cert is"),
-        ({"https_cert": "a.crt"}, "--https-cert, --https-key belong together: --https-key is missing"),
-        ({"http": "0.0.0.0:7700"}, "--https-cert and --https-key; or add --plain-http, if a proxy in front"),
+        (
+            {"tls_ca": "ca.crt", "tls_key": "node.key"},
+            "--tls-ca, --tls-cert, --tls-key must be set together: --tls-cert is",
+        ),
+        ({"https_cert": "a.crt"}, "--https-cert, --https-key must be set together: --https-key is missing"),
+        ({"http": "0.0.0.0:7700"}, "--https-cert and --https-key, or add --plain-http if a proxy terminates"),
         ({"http": "localhost"}, "HOST:PORT is expected"),
         ({"http": "::1:7700"}, "write an IPv6 host in brackets"),
         ({"http": "localhost:70000"}, "HOST:PORT is expected"),
         ({"heartbeat_ms": "200"}, "--election-min-ms 600 is less than 4 times --heartbeat-ms 200: use at least 800"),
         ({"election_max_ms": "600"}, "--election-max-ms 600 must be above --election-min-ms 600"),
         ({"request_bytes_max": "17 MiB"}, "exceeds the maximum size of an operation"),
-        ({"room_reserve_bytes": "128 GiB", "store_bytes_max": "255 GiB"}, "is more than half of --store-bytes-max"),
+        ({"disk_reserve_bytes": "128 GiB", "store_bytes_max": "255 GiB"}, "is more than half of --store-bytes-max"),
         ({"heartbeat_ms": "often"}, "--heartbeat-ms: 'often' is not a duration"),
         ({"gateways": "0"}, "--gateways: '0' is not allowed: Expected int >= 1"),
         ({"log_format": "xml"}, "choose from json, console"),
         ({"data": ""}, "the path is empty"),
-        ({"public_url": "queue.example.com"}, "--public-url 'queue.example.com' is no URL"),
-        ({"public_url": "https://a/?x"}, "http(s)://HOST[:PORT][/PATH] is expected"),
+        ({"public_url": "queue.example.com"}, "--public-url 'queue.example.com' is not a URL"),
+        ({"public_url": "https://a/?x"}, "expected http(s)://HOST[:PORT][/PATH]"),
     ],
 )
 def test_what_is_refused_and_what_is_said(given: dict[str, Any], said: str) -> None:
@@ -119,7 +122,7 @@ def test_an_error_names_where_the_value_came_from(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(
     ("text", "said"),
-    [("heartbeat = 1\n", "heartbeat in .* is no setting"), ("{", "is not valid TOML"), (None, "cannot be read")],
+    [("heartbeat = 1\n", "heartbeat in .* is not a setting"), ("{", "is not valid TOML"), (None, "cannot be read")],
 )
 def test_a_bad_file_is_refused(tmp_path: Path, text: str | None, said: str) -> None:
     file = tmp_path / "trimaran.toml"
@@ -133,7 +136,7 @@ def test_a_child_process_gets_the_same_settings() -> None:
     told = {"public_url": "https://queue.example.com:8443/sqs", "trust_forwarded": True}
     config = load({"peers": THREE, "data": "/x/y", "store_bytes_max": "1 GiB"} | told)
     assert Config.from_json(config.to_json()) == config
-    with pytest.raises(ConfigError, match="damaged"):
+    with pytest.raises(ConfigError, match="child process is invalid"):
         Config.from_json(b'{"node": 1}')
 
 

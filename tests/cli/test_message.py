@@ -95,7 +95,7 @@ async def test_a_message_tells_its_history_and_why_it_waits(node: Gateway, trima
     _, said, _ = await trimaran("message", "history", "jobs", "1")
     told = [line.partition("  ")[2] for line in said.splitlines()[:-1]]
     assert told == ["sent", "leased", "nacked, reason no \\x1b wind", "cancelled"]
-    assert said.endswith("it is not in the queue any more\n")
+    assert said.endswith("it is no longer in the queue\n")
     assert (await trimaran("nack", "jobs", receipt))[0] == 1
     assert await trimaran("nack", "jobs", "-") == (0, "", "no receipts on standard input: nothing was nacked\n")
 

@@ -115,7 +115,7 @@ def test_what_may_be_lost_is_said_before_it_is_asked(
         "shard 1: this store is DAMAGED: a checksum is wrong",
         "shard 0: the cluster had REMOVED this node",
         "n2, n3 can never rejoin",
-        "a majority of them, started again, would serve clients as the old cluster",
+        "if a majority of them restarts, it will serve clients as the old cluster",
     ):
         assert words in before
 
@@ -129,7 +129,7 @@ def test_every_shard_is_another_cluster_then_and_the_same_one(
     first, second = memberships(data)
     assert first == second == Membership(first.cluster, {"n1": "h:1"}, {}, ("n2", "n3"))
     assert first.cluster != old
-    assert f"n1 is cluster {first.cluster} now" in said
+    assert f"n1 is now the only node of cluster {first.cluster}" in said
     assert read_members(data / "shard-0") == read_members(data / "shard-1") == first, "whom it asks if it is damaged"
 
     # Interrupted between two shards, or not sure: it is done again, under the name it has now.

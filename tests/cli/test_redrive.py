@@ -46,7 +46,7 @@ async def test_dead_letters_are_looked_at_redriven_and_taken_back(
             node.client.pass_time(100)
             await asyncio.wait([waiting], timeout=0.01)
         code, said, beside = waiting.result()
-        assert (code, said) == (0, "task 1, redrive: done, 2 moved, 3 looked at\n")
+        assert (code, said) == (0, "task 1, redrive: done, 2 moved, 3 scanned\n")
         assert "of 3" in beside or not beside
         assert (await shell("undo", "dead", "1"))[1].startswith("task 2, undo of task 1: running")
         assert (await shell("cancel", "dead", "2"))[1].startswith("task 2, undo of task 1: cancelled")
@@ -71,8 +71,8 @@ async def test_a_task_that_was_stopped_says_why_and_fails(
     ("tokens", "said"),
     [
         (("start", "dead", "--filter", "{"), "--filter is not JSON"),
-        (("start", "dead", "--filter", "[]"), "--filter is no JSON object"),
-        (("start", "dead", "--filter", '{"dead": {}}', "--of", "q"), "give either"),
+        (("start", "dead", "--filter", "[]"), "--filter is not a JSON object"),
+        (("start", "dead", "--filter", '{"dead": {}}', "--source", "q"), "cannot be combined"),
         (("start", ""), "name is empty"),
     ],
 )

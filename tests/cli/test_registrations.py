@@ -32,7 +32,7 @@ async def test_they_are_registered_listed_and_forgotten(
         assert "The shop" in said
         (told,) = json.loads((await trimaran("--json"))[1])[f"{kind}s"]
         assert (told["id"], told["type"], told["seen"]) == ("shop 1", "web", None)
-        assert await trimaran("forget", "shop 1") == (0, f"{kind} shop 1 is forgotten\n", "")
+        assert await trimaran("unregister", "shop 1") == (0, f"{kind} shop 1 is unregistered\n", "")
         code, _, said = await trimaran("forget", "shop 1")
         assert (code, "not registered" in said) == (1, True)
         assert (await trimaran("forget", ""))[0] == 2

@@ -29,12 +29,12 @@ async def test_topics_are_made_subscribed_tried_published_to_and_asked_about(
 
         assert "There are no topics yet" in (await trimaran())[1]
         assert await trimaran("create", "orders") == (0, "topic orders is created\n", "")
-        assert await trimaran("create", "orders") == (0, "topic orders is there already\n", "")
+        assert await trimaran("create", "orders") == (0, "topic orders already exists\n", "")
         assert "published messages are discarded" in (await trimaran("show", "orders"))[1]
         for queue in ("audit", "german", "sales"):
             await node.http.put(f"/v1/queues/{queue}", json={})
         said = (await trimaran("subscribe", "orders", "all", "audit"))[1]
-        assert said == "queue audit gets what subscription all wants of orders\n"
+        assert said == "queue audit is subscribed to orders as all\n"
         await trimaran("subscribe", "orders", "g", "german", "--pattern", "orders.de.#")
         large = '{"total": [{"numeric": [">", 100]}]}'
         await trimaran("subscribe", "orders", "large", "sales", "--filter", large, "--filter-on", "body")

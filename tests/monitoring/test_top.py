@@ -100,8 +100,8 @@ def test_hostile_texts_stay_text_on_their_line() -> None:
 def test_old_readings_do_not_say_that_all_is_well() -> None:
     node = Node()
     node.readings.read()
-    assert "All is well." in node.screen(View())
-    assert "All is well." not in node.screen(View(), trouble="no answer")
+    assert "No problems found." in node.screen(View())
+    assert "No problems found." not in node.screen(View(), trouble="no answer")
 
 
 async def test_it_prints_once_into_a_pipe_and_needs_no_leader(capsys: pytest.CaptureFixture[str]) -> None:
