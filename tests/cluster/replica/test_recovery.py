@@ -63,7 +63,7 @@ def test_recovery_makes_the_survivor_sole_leader_with_all_its_data(initialized: 
     assert [text for _, _, text in harness.applied] == TEXTS[1:], "also what was not known to be committed"
     assert harness.engine.membership == harness.engine.memberships.applied == ALONE
     assert harness.engine.current_term > 4
-    entries = map(harness.store.logged, range(1, harness.store.last_index + 1))
+    entries = map(harness.store.get_entry, range(1, harness.store.last_index + 1))
     terms = [entry.term for entry in entries if entry is not None]
     assert terms == sorted(terms), "as in every journal"
     again = start(harness.store)
