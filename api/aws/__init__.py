@@ -1,5 +1,5 @@
-"""The face that AWS's clients know: SQS, and as much of SNS as fan-out needs, on the node's one HTTP port.
+"""The AWS-compatible API on the node's HTTP port: all of SQS, and the part of SNS that fans out to queues.
 
-Nothing here decides what a queue does: requests are read, checked as AWS checks them, turned into the operations that
-the native API uses as well, and answered in AWS's shapes and words.
+This package contains no queue logic. It parses requests, validates them as AWS does, translates them into the same
+operations that the native API uses, and returns responses and errors in AWS's formats.
 """

@@ -1,14 +1,14 @@
-"""Attributes of messages, between SQS's types and the values that the cluster keeps and every API sees.
+"""Convert message attributes between SQS's typed form and the native values that the cluster stores.
 
-    SQS                          kept                          elsewhere
+    SQS                          stored value; stored type     other APIs
     String "a"                   "a"                           "a"
-    String.json "{}"             "{}", told String.json        "{}"
-    Number "42", Number.x "1.10" 42; 1.1, told Number.x 1.10   42; 1.1
-    Number "1e999"               "1e999", told Number          "1e999"
-    Binary                       bytes, told Binary            base64 in JSON, bytes in msgpack
-    String "true"                true                          true, as it was sent elsewhere
+    String.json "{}"             "{}"; String.json             "{}"
+    Number "42", Number.x "1.10" 42, 1.1; Number.x 1.10        42, 1.1
+    Number "1e999"               "1e999"; Number               "1e999"
+    Binary                       bytes; Binary                 base64 in JSON, bytes in msgpack
+    String "true"                true                          true, if it was sent through another API
 
-What is told beside a value brings it back to SQS exactly as it was sent: see `storage.properties`.
+The stored type lets SQS return an attribute exactly as it was sent. See `storage.properties`.
 """
 
 from __future__ import annotations
@@ -23,10 +23,10 @@ from trimaran.storage.properties import AttributeType
 
 _NUMBER = re.compile(r"[+-]?(\d+\.?\d*|\.\d+)([eE][+-]?\d{1,5})?", re.ASCII)
 _NUMBER_CHARACTERS_MAX = 256
-"""SQS's numbers have 38 digits; reading much longer ones takes more than linear time."""
+"""Length limit of a number. SQS numbers have at most 38 digits, and parsing very long ones takes superlinear time."""
 _INTEGER = re.compile(r"[+-]?\d{1,20}", re.ASCII)
 _PLAIN = {str: "String", bool: "String", int: "Number", float: "Number", bytes: "Binary"}
-"""The type of SQS that each type of value has by default."""
+"""The default SQS type for each Python type."""
 
 
 def is_number(text: str) -> bool:
@@ -35,7 +35,7 @@ def is_number(text: str) -> bool:
 
 
 def keep(attributes: Mapping[str, Attribute]) -> tuple[dict[str, Any], dict[str, AttributeType]]:
-    """Convert attributes of SQS to values, and to the types that the values alone do not tell."""
+    """Convert SQS attributes to native values, plus the types that cannot be inferred from those values."""
     values: dict[str, Any] = {}
     types: dict[str, AttributeType] = {}
     for name, (kind, text) in attributes.items():
@@ -47,7 +47,7 @@ def keep(attributes: Mapping[str, Attribute]) -> tuple[dict[str, Any], dict[str,
 
 
 def show(values: Mapping[str, Any], types: Mapping[str, AttributeType]) -> dict[str, Attribute]:
-    """Convert kept attributes back to those of SQS."""
+    """Convert stored attributes back to SQS attributes."""
     shown: dict[str, Attribute] = {}
     for name, value in values.items():
         told = types.get(name)
@@ -59,7 +59,7 @@ def show(values: Mapping[str, Any], types: Mapping[str, AttributeType]) -> dict[
 
 
 def _number(text: str) -> int | float | str:
-    """Convert a number's text to a number, or leave it as it is where 64 bits cannot hold it."""
+    """Parse a number. Return the text unchanged if it overflows a 64-bit float."""
     if _INTEGER.fullmatch(text):
         whole = int(text)
         if -(2**63) <= whole < 2**64:

@@ -1,7 +1,7 @@
-"""Authentication and rights of requests to SQS and SNS, and their refusals.
+"""Authentication and authorization of SQS and SNS requests.
 
-While there is no access key at all, clients on this machine are let in as they are, signed or not: SDKs always sign,
-with whatever they were given. As soon as there is one, every request must be signed with a key that is known.
+While the cluster has no access keys, local clients are accepted whether or not they sign, because SDKs always sign with
+whatever credentials they have. Once a key exists, every request must be signed with a known key.
 """
 
 from __future__ import annotations
@@ -25,16 +25,17 @@ from trimaran.storage.operations.entry import Operation
 
 
 class Sender(NamedTuple):
-    """The sender of a request: their rights, and what they signed, if they had to."""
+    """The sender of a request: its rights, and its signature's claim if a signature was required."""
 
     grant: Grant
     claim: Claim | None
 
 
 async def authenticate(request: web.Request, services: Sequence[str]) -> tuple[Sender, bytes]:
-    """Return the sender of a request that is signed for one of the services, and its body. Strangers' are not read.
+    """Authenticate a request that is signed for one of `services`, and return its sender and body.
 
-    Raises `AwsError`, `SignatureError`, `Problem` and `ClusterError`.
+    The body is not read unless the request names a known key. Raises `AwsError`, `SignatureError`, `Problem` and
+    `ClusterError`.
     """
     ring = request.app[KEYS]
     known = await ring.current()
@@ -42,8 +43,8 @@ async def authenticate(request: web.Request, services: Sequence[str]) -> tuple[S
         if is_local(request):
             return Sender(Grant(None, None, known.throttle), None), await read_bytes(request)
         said = (
-            "Access denied: there are no access keys, and without them only clients on the same machine are served, "
-            "which ask for it by its address or as localhost."
+            "Access denied: the cluster has no access keys, so it serves only clients on the same machine that address "
+            "it by IP address or as localhost. Create a key with `trimaran keys create`."
         )
         raise common("AccessDeniedException", said)
     asked = http_request(request, b"")
@@ -67,18 +68,19 @@ async def authenticate(request: web.Request, services: Sequence[str]) -> tuple[S
 
 
 def check_harmless(request: web.Request, sender: Sender, action: str) -> None:
-    """Check that a GET that nobody has signed for changes nothing: any page can have a browser send one.
+    """Reject an unauthenticated GET that would change state, because any web page can make a browser send one.
 
-    Without keys a signature in the query proves nothing, but no page can put one into a header. Raises `AwsError`.
+    Without access keys, a signature in the query string proves nothing. A signature in a header is accepted, because a
+    web page cannot set one. Raises `AwsError`.
     """
     is_signed = request.headers.get("Authorization", "").startswith(sigv4.ALGORITHM)
     if sender.claim is None and request.method == "GET" and not is_signed and not action.startswith(("Get", "List")):
-        said = f"Access denied: there are no access keys, and without them {action} must be sent by POST."
+        said = f"Access denied: while the cluster has no access keys, {action} must be sent by POST."
         raise common("AccessDeniedException", said)
 
 
 def admitted(grant: Grant, operation: Operation, service: str, action: str) -> Operation:
-    """Check that the sender may do an operation, and limit it to their queues. Raises `AwsError`."""
+    """Check the sender's rights and request quota, and restrict the operation to its queues. Raises `AwsError`."""
     need = grant.missing(operation)
     if need is not None:
         raise denied(grant, need, service, action)
@@ -90,7 +92,7 @@ def admitted(grant: Grant, operation: Operation, service: str, action: str) -> O
 
 
 def denied(grant: Grant, need: Need, service: str, action: str) -> AwsError:
-    """Return the refusal of what a key does not allow."""
+    """Return the error for an action that the access key does not allow."""
     assert grant.key is not None
     asked = f"{service}:{action.lower()}"
     return common(

@@ -1,4 +1,4 @@
-"""A request of an AWS client: it submits operations, and translates the cluster's refusals."""
+"""The context of one AWS request, and the translation of the cluster's refusals into SQS errors."""
 
 from __future__ import annotations
 
@@ -20,9 +20,9 @@ from trimaran.storage.operations.refusals import Refused
 
 
 class Once(NamedTuple):
-    """The name of an operation, under which it takes effect once, however often it is repeated.
+    """An idempotency key: an operation takes effect once under `name`, however often it is retried.
 
-    `whole` stands for all that is asked: the same name for something else is something else.
+    `whole` is a digest of the request. A different request under the same name does not count as a retry.
     """
 
     name: str
@@ -30,22 +30,24 @@ class Once(NamedTuple):
 
 
 class Submit(Protocol):
-    """Submits an operation to the cluster. Raises `ClusterError`."""
+    """A function that submits an operation to the cluster. Raises `ClusterError`."""
 
     async def __call__(
         self, operation: Returns[OutcomeT], block: bytes = b"", once: Once | None = None
     ) -> Reply[OutcomeT | Refused]:
-        """Submit it."""
+        """Submit the operation."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """A request under way.
+    """A request in flight.
 
-    base: tells how its client reaches this node. trace: its X-Ray header. invocation: what its SDK calls it, however
-    often it repeats it; `whole` is a digest of it. pauses: whether queues are purged and created anew as seldom as with
-    SQS. place: the region and account that it was signed for.
+    - `base` returns the URL at which the client reaches this node.
+    - `trace` is the request's X-Ray header.
+    - `invocation` is the id that the SDK sends with every retry of the call, and `whole` is a digest of the request.
+    - `pauses` is whether SQS's 60-second waits apply to purging a queue and to recreating a deleted one.
+    - `place` is the region and account that the request was signed for.
     """
 
     submit: Submit
@@ -67,25 +69,25 @@ class Call:
         return reply  # type: ignore[return-value]  # not a refusal: see above
 
     def once(self, what: str) -> Once | None:
-        """Return the name under which a part of this call takes effect once; None if the client gives none."""
+        """Return the idempotency key for one part of this call, or None if the client sent no invocation id."""
         return None if self.invocation is None else Once(f"{what}\n{self.invocation}", self.whole)
 
 
-# --- refusals ---------------------------------------------------------------------------------------------------------
+# --- errors -----------------------------------------------------------------------------------------------------------
 
 
 def invalid(message: str) -> AwsError:
-    """The refusal of a value."""
+    """Return the error for an invalid parameter value."""
     return sqs("InvalidParameterValueException", message)
 
 
 def missing(parameter: str) -> AwsError:
-    """The refusal of a request that lacks a parameter."""
+    """Return the error for a missing parameter."""
     return SQS.missing(parameter)
 
 
 def too_long(limit: int, *, in_batch: bool = False) -> AwsError:
-    """The refusal of a message above its limit."""
+    """Return the error for a message that exceeds a size limit."""
     said = "One or more parameters cannot be validated." if in_batch else "One or more parameters are invalid."
     return invalid(f"{said} Reason: Message must be shorter than {limit} bytes.")
 
@@ -123,7 +125,7 @@ _OF_OTHERS = (
         refusals.FILTER_LIMIT,
     ),
 )
-"""Refusals of what no client of SQS can ask for; for those of SNS, see `api.aws.sns.calls`."""
+"""Refusals of operations that SQS does not have. `api.aws.sns.calls` translates those that SNS can cause."""
 
 REFUSALS: dict[str, Callable[[Refused], AwsError]] = {
     refusals.QUEUE_NOT_FOUND: lambda _: no_such_queue(),
@@ -135,14 +137,14 @@ REFUSALS: dict[str, Callable[[Refused], AwsError]] = {
     refusals.QUEUE_PURGED_RECENTLY: lambda _: sqs(
         "PurgeQueueInProgress", "Only one PurgeQueue operation is allowed every 60 seconds."
     ),
-    refusals.QUEUE_LIMIT: lambda refusal: sqs("OverLimit", f"There are {refusal.limit} queues, and no more can be."),
+    refusals.QUEUE_LIMIT: lambda refusal: sqs("OverLimit", f"The limit of {refusal.limit} queues is reached."),
     refusals.QUEUE_FULL: lambda refusal: sqs(
         "OverLimit", f"The queue is full: its {refusal.detail} is {refusal.limit}."
     ),
     refusals.QUOTA_EXCEEDED: lambda refusal: sqs("OverLimit", quota_detail(refusal)),
     refusals.SHARE_EXCEEDED: lambda refusal: sqs("OverLimit", quota_detail(refusal)),
     refusals.SETTINGS_CHANGED: lambda _: common(
-        "ServiceUnavailableException", "Others change the queue. Send it again."
+        "ServiceUnavailableException", "Other requests keep changing the queue. Retry the request."
     ),
     refusals.SETTING_FIXED: lambda refusal: sqs(
         "InvalidAttributeValue", f"{refusal.detail} of a queue cannot be changed."
@@ -155,7 +157,9 @@ REFUSALS: dict[str, Callable[[Refused], AwsError]] = {
     refusals.DEDUP_ID_REQUIRED: _no_dedup_id,
     refusals.GROUP_REQUIRED: lambda _: missing("MessageGroupId"),
     refusals.PRIORITY_NOT_ALLOWED: lambda _: invalid("The queue has no priorities."),
-    refusals.CONSUMER_REQUIRED: lambda _: sqs("UnsupportedOperation", "The queue has one consumer, and must know it."),
+    refusals.CONSUMER_REQUIRED: lambda _: sqs(
+        "UnsupportedOperation", "The queue is single-active, so its consumers must use the native API."
+    ),
     refusals.MESSAGE_NOT_FOUND: lambda _: invalid("The message does not exist."),
     refusals.MESSAGE_LEASED: lambda _: invalid("The message is in flight."),
     refusals.STALE_RECEIPT: lambda _: invalid("The receipt handle has expired."),
@@ -163,40 +167,40 @@ REFUSALS: dict[str, Callable[[Refused], AwsError]] = {
     refusals.REDRIVE_RUNNING: lambda _: invalid(
         "There is already a task running. Only one active task is allowed for a source queue arn at a given time."
     ),
-    refusals.REDRIVE_IS_UNDO: lambda _: sqs("UnsupportedOperation", "The task moves messages back."),
+    refusals.REDRIVE_IS_UNDO: lambda _: sqs("UnsupportedOperation", "The task is an undo of another task."),
     refusals.REDRIVE_TO_NOT_FOUND: lambda _: sqs(
         "ResourceNotFoundException", "The resource that you specified for the DestinationArn parameter doesn't exist."
     ),
     refusals.REDRIVE_TO_KIND: lambda _: sqs(
-        "UnsupportedOperation", "The destination is of another type than the source."
+        "UnsupportedOperation", "Source and destination must be of the same queue type."
     ),
     refusals.REDRIVE_TO_FULL: lambda _: sqs("OverLimit", "The destination is full."),
     refusals.REDRIVE_TARGETS: lambda _: sqs("OverLimit", "There are too many destinations."),
     refusals.REDRIVE_PURGED: lambda _: sqs("UnsupportedOperation", "The queue was purged."),
-    refusals.REDRIVE_FILTER: lambda _: invalid("The filter cannot be read."),
+    refusals.REDRIVE_FILTER: lambda _: invalid("The filter is invalid."),
     refusals.MALFORMED: lambda _: invalid("One or more parameters are invalid."),
     refusals.DAMAGED: lambda _: common(
-        "ServiceUnavailableException", "A message was damaged on its way. Send it again."
+        "ServiceUnavailableException", "A message was corrupted in transit. Retry the request."
     ),
     refusals.STALE_OPERATION: lambda _: common(
-        "ServiceUnavailableException", "The request came too late. Send it again."
+        "ServiceUnavailableException", "The request expired before it was applied. Retry it."
     ),
     refusals.IDEMPOTENCY_MISMATCH: lambda _: invalid("The request was sent before with other parameters."),
     refusals.IDEMPOTENCY_WINDOW_FULL: lambda _: sqs("RequestThrottled", "Rate exceeded."),
     refusals.UPGRADE_NOT_FINISHED: lambda refusal: sqs("UnsupportedOperation", upgrade_detail(refusal)),
     **dict.fromkeys(_OF_ACCESS_KEYS, lambda _: common("AccessDeniedException", "Access denied.")),
     **dict.fromkeys(_OF_OTHERS, lambda _: sqs("UnsupportedOperation", "SQS does not have this operation.")),
-    STORE_FULL: lambda _: sqs("OverLimit", "There is no room for more messages. Receive and delete some first."),
+    STORE_FULL: lambda _: sqs("OverLimit", "The cluster is out of disk space. Receive and delete messages first."),
 }
-"""The AWS error for each refusal of the rules."""
+"""The SQS error for each refusal code."""
 
 
 def refused(refusal: Refused) -> AwsError:
-    """Translate a refusal of the rules into an error of SQS."""
+    """Translate a refusal from the cluster into an SQS error."""
     return REFUSALS[refusal.code](refusal)
 
 
 def check_range(value: int | None, name: str, lowest: int, highest: int, reason: str) -> None:
-    """Check a number, if it is given. Raises `AwsError`."""
+    """Check that an optional number is within its range. Raises `AwsError`."""
     if value is not None and not lowest <= value <= highest:
         raise invalid(f"Value {value} for parameter {name} is invalid. Reason: {reason}")

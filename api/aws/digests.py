@@ -1,9 +1,10 @@
-"""The MD5 digests by which SQS's clients check that what arrived is what was sent.
+"""The MD5 digests with which SQS clients verify bodies and attributes.
 
     digest of attributes = MD5 of, for each attribute in order of name:
         name_bytes u32 | name | type_bytes u32 | type | kind u8 | value_bytes u32 | value
 
-`kind` is 1 for text and numbers, 2 for bytes; numbers are big-endian; the type includes its label.
+`kind` is 1 for strings and numbers, and 2 for binary values. Lengths are big-endian. The type includes its custom
+label.
 """
 
 from __future__ import annotations
@@ -17,19 +18,19 @@ _U32 = struct.Struct(">I")
 
 
 class Attribute(NamedTuple):
-    """An attribute as SQS has it: a type such as `Number.int`, and text or bytes."""
+    """An SQS message attribute: a type such as `Number.int`, and a string or binary value."""
 
     type: str
     value: str | bytes
 
 
 def md5_of_body(body: bytes | memoryview) -> str:
-    """The digest of a message's body."""
+    """Return the digest of a message body."""
     return hashlib.md5(body, usedforsecurity=False).hexdigest()
 
 
 def md5_of_attributes(attributes: Mapping[str, Attribute]) -> str | None:
-    """The digest of attributes; None if there are none."""
+    """Return the digest of message attributes, or None if there are none."""
     if not attributes:
         return None
     digest = hashlib.md5(usedforsecurity=False)

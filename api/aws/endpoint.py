@@ -1,10 +1,10 @@
-"""The endpoint of AWS's clients: on the node's one port, at any path. Their requests are recognised by their form.
+"""The HTTP entry point of SQS and SNS. It shares the node's port, and recognises AWS requests at any path:
 
     JSON   an `X-Amz-Target` header
-    query  an `Action` in the query string of `/`, or of a path that no other API has; a form posted to such a path; a
-           queue's own path
+    query  an `Action` in the query string, or a form POST, at `/` or at a path that no other API uses; a request to a
+           queue's own path; or a request for the SNS signing certificate
 
-The native API takes no forms and has no `X-Amz-Target`, so no request is both.
+The native API uses neither forms nor `X-Amz-Target`, so no request is ambiguous.
 """
 
 from __future__ import annotations
@@ -54,10 +54,10 @@ from trimaran.storage.operations.refusals import Refused
 
 FORM = "application/x-www-form-urlencoded"
 ACTION = web.RequestKey("action", str)
-"""The request's item that holds its service and action."""
+"""The request key that holds the service and action, for metrics."""
 SHARED = web.AppKey("aws_shared_state", SharedState)
 _INVOCATION = "amz-sdk-invocation-id"
-"""The header by which AWS's SDKs name a call, however often they repeat it."""
+"""The header in which AWS SDKs send the same id with every retry of a call."""
 TRACE_HEADER = "X-Amzn-Trace-Id"
 _log = structlog.get_logger()
 
@@ -76,7 +76,7 @@ def is_for_aws(request: web.Request) -> bool:
 
 @web.middleware
 async def face(request: web.Request, handler: Any) -> web.StreamResponse:
-    """Answer requests to SQS and SNS, and pass on all others."""
+    """Handle SQS and SNS requests, and pass all others to the next handler."""
     if not is_for_aws(request):
         response: web.StreamResponse = await handler(request)
         return response
@@ -111,7 +111,7 @@ async def _answer(request: web.Request) -> web.Response:
         else:
             wish = dialect.read(action, content)
         told = await _act(request, sender.grant, body, dialect, action, wish)
-        if reservation_of(request).size > INLINE_BYTES:  # messages: Python lets the loop go on between any two of them
+        if reservation_of(request).size > INLINE_BYTES:  # a large response: encode it in a thread
             rendered = await asyncio.to_thread(dialect.answer, action, told, request_id)
         else:
             rendered = dialect.answer(action, told, request_id)
@@ -120,12 +120,12 @@ async def _answer(request: web.Request) -> web.Response:
     except SignatureError as error:
         refusal = of_signature(error)
     except ClusterError as trouble:
-        refusal = common("ServiceUnavailableException", f"The cluster cannot answer now: {trouble.detail}.")
+        refusal = common("ServiceUnavailableException", f"The cluster is unavailable: {trouble.detail}.")
     except Problem as problem:
         refusal = _told(problem)
     except Exception as error:
-        _log.error("a request failed unexpectedly", id=request_id, method=request.method, exc_info=error)
-        said = f"The node made a mistake. Report it with the id {request_id}; the node's log tells more."
+        _log.error("request failed unexpectedly", id=request_id, method=request.method, exc_info=error)
+        said = f"Internal error. Report it with the request id {request_id}; the node's log has the details."
         refusal = common("InternalFailure", said)
     if refusal is not None:
         rendered = dialect.refuse(refusal, request_id)
@@ -134,7 +134,7 @@ async def _answer(request: web.Request) -> web.Response:
     if refusal is not None:
         response[PROBLEM] = refusal.shape
     request.app[AUDIT].record(request, response.status, "" if refusal is None else refusal.shape)
-    del refusal  # its traceback holds this frame: as a circle, the body would wait for the garbage collector
+    del refusal  # its traceback refers to this frame; the cycle would keep the body alive until a collection
     return response
 
 
@@ -163,7 +163,7 @@ def _request_id() -> str:
 
 
 async def _parameters(request: web.Request, body: bytes) -> dict[str, str]:
-    """Return the parameters of a query request; one sent to a queue's own path is about that queue."""
+    """Return the parameters of a query request. At a queue's own path, `QueueUrl` defaults to that path."""
     path, asked = request.rel_url.raw_path, request.raw_path.partition("?")[2]
     given = query.parameters(asked.encode("utf-8", "surrogateescape"))
     if len(body) > INLINE_BYTES:
@@ -176,7 +176,7 @@ async def _parameters(request: web.Request, body: bytes) -> dict[str, str]:
 
 
 def _told(problem: Problem) -> AwsError:
-    """Translate an error that came up while a body was read."""
+    """Translate an error that occurred while the body was read."""
     shapes = {
         408: "RequestTimeoutException",
         413: "RequestEntityTooLargeException",
@@ -185,11 +185,11 @@ def _told(problem: Problem) -> AwsError:
     return common(shapes.get(problem.status, "SerializationException"), str(problem))
 
 
-# --- who asks ---------------------------------------------------------------------------------------------------------
+# --- client context ---------------------------------------------------------------------------------------------------
 
 
 _SERVICES_IN_JSON, _SERVICES_IN_QUERY = (SQS.name,), (SQS.name, SNS.name)
-"""The services for which a request may be signed. A form says which, but is not read for strangers."""
+"""The services that a request may be signed for. A form names its service, but is parsed only after authentication."""
 
 
 def base_url(request: web.Request) -> str:
@@ -207,11 +207,11 @@ def base_url(request: web.Request) -> str:
     return f"{scheme}://{host}"
 
 
-# --- what is asked ----------------------------------------------------------------------------------------------------
+# --- submitting operations --------------------------------------------------------------------------------------------
 
 
 def _call(request: web.Request, body: bytes, grant: Grant, service: str, action: str) -> Call:
-    """Make the call that the actions get from a request."""
+    """Build the `Call` that action handlers receive."""
     trace, invocation = (_header(request, name) for name in (TRACE_HEADER, _INVOCATION))
     whole = b"" if invocation is None else _digest(request, body)
     signature = request.headers.get("Authorization") or f"Credential={request.query.get('X-Amz-Credential', '')}"
@@ -243,15 +243,15 @@ def _digest(request: web.Request, body: bytes) -> bytes:
 
 
 def _header(request: web.Request, name: str) -> str | None:
-    """Return a header that is kept with messages. Raises `AwsError` when it is not UTF-8."""
+    """Return a header whose value is stored in the cluster. Raises `AwsError` if it is not valid UTF-8."""
     value = request.headers.get(name)
     if value is not None and sayable(value) != value:
-        raise common("SerializationException", f"The header {name} cannot be read: send it in ASCII, or leave it out.")
+        raise common("SerializationException", f"The header {name} is not valid text. Send it in ASCII, or omit it.")
     return value
 
 
 def _submit(request: web.Request, grant: Grant, service: str, action: str) -> Submit:
-    """Make the function that submits this request's operations, within the sender's rights."""
+    """Build the function that authorizes and submits this request's operations."""
     app = request.app
     client, drain, timeout_ms = app[CLIENT], app[DRAIN], app[SETTINGS].request_timeout_ms
 
@@ -297,7 +297,9 @@ def _submit(request: web.Request, grant: Grant, service: str, action: str) -> Su
 
 
 _UNKEPT = (refusals.IDEMPOTENCY_WINDOW_FULL, refusals.IDEMPOTENCY_MISMATCH)
-"""Refusals to remember a call: too many are remembered, or the client has given two the same name."""
+"""Refusals after which a call is submitted without its idempotency key: too many keys are stored, or the client used
+one key for two different calls.
+"""
 
 
 async def call_aws(request: web.Request) -> web.StreamResponse:
@@ -306,5 +308,6 @@ async def call_aws(request: web.Request) -> web.StreamResponse:
 
 
 ROUTES = (Route("POST", "/", call_aws, Right.ADMINISTER, None, {200: dict[str, Any]}),)
-"""The path that SDKs post to. It is a route because aiohttp takes half as long again for a path that is none. `face`
-answers all requests for AWS, whatever their path; only those for nobody get here."""
+"""The path that SDKs post to. It has a route because aiohttp takes 50% longer for an unrouted path. `face` handles all
+AWS requests at any path, so only other requests reach this handler.
+"""

@@ -1,8 +1,8 @@
-"""The errors of SQS and SNS, with their names in both protocols and their HTTP status.
+"""SQS and SNS errors, with their names in both protocols and their HTTP statuses.
 
-JSON answers name an error by its shape (`QueueDoesNotExist`), the query protocol, and with it every client that
-compares strings, by an older code (`AWS.SimpleQueueService.NonExistentQueue`). The pairs and the words are those that
-AWS was seen to answer (recorded by LocalStack's tests) or that its API reference gives.
+A JSON response identifies an error by its shape (`QueueDoesNotExist`). The query protocol uses an older code
+(`AWS.SimpleQueueService.NonExistentQueue`), and so do clients that compare strings. The names and messages come from
+AWS's API reference, and from AWS responses recorded by LocalStack's tests.
 """
 
 from __future__ import annotations
@@ -15,7 +15,9 @@ from trimaran.api.http.decoder import Refusal
 
 _LEGACY = "AWS.SimpleQueueService."
 _UNSAYABLE = re.compile("[^\t\n\r -\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
-"""Characters that XML cannot carry, nor, of surrogates, JSON. A header that is not UTF-8 is read as surrogates."""
+"""Characters that XML cannot carry. They include surrogates, which JSON cannot carry either, and which appear when a
+header is not valid UTF-8.
+"""
 
 
 class _Name(NamedTuple):
@@ -29,7 +31,7 @@ def sayable(text: str) -> str:
 
 
 class AwsError(Refusal):
-    """A refusal. `shape` is its name in JSON, `code` its name in the query protocol."""
+    """An error response. `shape` is its name in the JSON protocol, and `code` its name in the query protocol."""
 
     def __init__(self, shape: str, code: str, status: int, message: str) -> None:
         super().__init__(message)
@@ -37,17 +39,17 @@ class AwsError(Refusal):
 
     @property
     def arguments(self) -> tuple[object, ...]:
-        """Arguments from which it is made again."""
+        """The constructor arguments that recreate this error."""
         return self.shape, self.code, self.status, self.message
 
     @property
     def type(self) -> str:
-        """Its full name in JSON."""
+        """The fully qualified name, for `__type` in JSON."""
         return ("com.amazonaws.sqs#" if self.shape in SQS else "com.amazon.coral.service#") + self.shape
 
     @property
     def is_senders_fault(self) -> bool:
-        """Whether the client has to change something, so that sending it again does not help."""
+        """Whether the client caused the error, so that an unchanged retry would fail again."""
         return self.status < 500
 
 
@@ -67,7 +69,7 @@ COMMON: dict[str, _Name] = {
     "RequestEntityTooLargeException": _Name("RequestEntityTooLarge", 413),
     "RequestTimeoutException": _Name("RequestTimeout", 408),
 }
-"""Errors of every AWS service."""
+"""Errors that all AWS services share."""
 
 SQS: dict[str, _Name] = {
     "BatchEntryIdsNotDistinct": _Name(_LEGACY + "BatchEntryIdsNotDistinct"),
@@ -91,7 +93,9 @@ SQS: dict[str, _Name] = {
     "TooManyEntriesInBatchRequest": _Name(_LEGACY + "TooManyEntriesInBatchRequest"),
     "UnsupportedOperation": _Name(_LEGACY + "UnsupportedOperation"),
 }
-"""Errors of SQS. The two with `Parameter` are in no model of AWS, and are its most frequent ones."""
+"""SQS errors. The two with `Parameter` in their names are missing from AWS's model, although AWS returns them most
+often.
+"""
 
 SNS: dict[str, _Name] = {
     "AuthorizationErrorException": _Name("AuthorizationError", 403),
@@ -111,24 +115,24 @@ SNS: dict[str, _Name] = {
     "TopicLimitExceededException": _Name("TopicLimitExceeded", 403),
     "ValidationError": _Name("ValidationError"),
 }
-"""Errors of SNS by its service model, and a last one that it answers all the same."""
+"""SNS errors. All are in AWS's model except `ValidationError`, which AWS returns nevertheless."""
 
 
 def common(shape: str, message: str) -> AwsError:
-    """Make an error that every service has."""
+    """Create an error that all services share."""
     return AwsError(shape, *COMMON[shape], message)
 
 
 def of_signature(error: SignatureError) -> AwsError:
-    """The refusal of a request whose signature proves nothing."""
+    """Return the error for an invalid request signature."""
     return common(error.name, str(error))
 
 
 def sqs(shape: str, message: str) -> AwsError:
-    """Make an error of SQS."""
+    """Create an SQS error."""
     return AwsError(shape, *SQS[shape], message)
 
 
 def sns(shape: str, message: str) -> AwsError:
-    """Make an error of SNS."""
+    """Create an SNS error."""
     return AwsError(shape, *SNS[shape], message)

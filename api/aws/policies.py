@@ -15,7 +15,7 @@ ACCOUNT = re.compile(r"\d{12}", re.ASCII)
 
 
 class Policy:
-    """A policy document. Members and statements that are not edited stay as the client wrote them."""
+    """A policy document. Edits preserve all other members and statements."""
 
     def __init__(self, document: dict[str, Any]) -> None:
         self._document = document

@@ -1,10 +1,10 @@
-"""The two protocols of AWS: requests are read, and answers written, from the same shapes.
+"""The two AWS wire protocols. Both decode requests into shapes and encode responses from shapes.
 
     JSON 1.0   POST at any path, X-Amz-Target: AmazonSQS.SendMessage, the request as the body
-    query      form POST or GET at any path, Action=SendMessage among the parameters; answered in XML
+    query      form POST or GET at any path, Action=SendMessage among the parameters; the response is XML
 
-Every answer names its request in `x-amzn-RequestId`. JSON errors also carry their older code in `x-amzn-query-error`,
-which is what clients made for the query protocol compare: see `api.aws.errors`.
+Every response has a request id in `x-amzn-RequestId`. JSON errors also carry their older code in `x-amzn-query-error`,
+for clients that were written for the query protocol. See `api.aws.errors`.
 """
 
 from __future__ import annotations
@@ -26,14 +26,14 @@ from trimaran.api.http.problem import TOO_DEEP
 JSON_TYPE, XML_TYPE = "application/x-amz-json-1.0", "text/xml"
 _TARGET = "AmazonSQS."
 _OF_NO_QUEUE = {"CreateQueue", "ListQueues"}
-"""Actions that a queue's own URL does not take."""
+"""Actions that are invalid at a queue's own URL."""
 _SAID_BACK_MAX = 100
-"""Characters of a client's own words that an answer repeats."""
+"""Maximum number of characters of client input that an error message repeats."""
 _ABSENT = re.compile(r"Object missing required field `(\w+)`|got `null` - at `\$.*?(\w+)`$")
 
 
 class Service(NamedTuple):
-    """One of AWS's services. `missing` makes the refusal of a request that lacks a parameter."""
+    """An AWS service. `missing` creates its error for a missing parameter."""
 
     name: str
     version: str
@@ -57,7 +57,7 @@ SNS = Service("sns", "2010-03-31", "http://sns.amazonaws.com/doc/2010-03-31/", s
 
 
 class Rendered(NamedTuple):
-    """An encoded answer."""
+    """An encoded response."""
 
     status: int
     headers: dict[str, str]
@@ -65,18 +65,18 @@ class Rendered(NamedTuple):
 
 
 class Dialect(NamedTuple):
-    """A service, and the protocol in which it is spoken to. wants_json: it is query, but answered in JSON."""
+    """A service and its wire protocol. `wants_json` selects JSON responses to query-protocol requests."""
 
     service: Service
     is_json: bool
     wants_json: bool = False
 
     def accepting(self, media_type: str) -> Dialect:
-        """Return the dialect for a client that accepts this type only: with AWS, a GET may be answered in JSON."""
+        """Return the dialect for an `Accept` header. As on AWS, a GET can ask for a JSON response."""
         return self._replace(wants_json=media_type.partition(";")[0].strip() == "application/json")
 
     def known(self, action: str, *, of_a_queue: bool = False) -> str:
-        """Check that the service has an action, and that a queue's path takes it. Raises `AwsError`."""
+        """Return the action if the service has it and the request's path allows it. Raises `AwsError`."""
         if action in self.service.shapes and not (of_a_queue and action in _OF_NO_QUEUE):
             return action
         told = action[:_SAID_BACK_MAX]
@@ -104,7 +104,7 @@ class Dialect(NamedTuple):
             raise common("SerializationException", "The body is not JSON in UTF-8.") from None
 
     def answer(self, action: str, shape: Shape | None, request_id: str) -> Rendered:
-        """Encode a response. As with AWS, the body is empty in JSON where the action has none."""
+        """Encode a response. As on AWS, the JSON body is empty if the action has no result."""
         if self.is_json:
             body = b"" if shape is None else msgspec.json.encode(shape)
             return Rendered(200, _headers(JSON_TYPE, request_id), body)
@@ -132,7 +132,7 @@ class Dialect(NamedTuple):
 SQS_JSON, SQS_QUERY, SNS_QUERY = Dialect(SQS, True), Dialect(SQS, False), Dialect(SNS, False)
 NO_SUCH_QUEUE = "The specified queue does not exist."
 _WSDL = {NO_SUCH_QUEUE: "The specified queue does not exist for this wsdl version."}
-"""Errors that have other words in the query protocol."""
+"""Error messages that differ in the query protocol."""
 
 
 def read_json(data: bytes, action: str) -> Shape:
@@ -146,9 +146,9 @@ def targeted(target: str) -> str:
 
 
 def dialect(parameters: dict[str, str]) -> Dialect:
-    """Find out for which service a query request is. Both have actions of the same name, so the version decides.
+    """Return the dialect of a query request. The services share action names, so `Version` decides.
 
-    Without a version, as in an `UnsubscribeURL`, an action that only SNS has is for SNS.
+    A request without a version, such as an `UnsubscribeURL`, is for SNS if only SNS has its action.
     """
     version, action = parameters.get("Version"), parameters.get("Action")
     is_only_in_sns = action in SNS.shapes and action not in SQS.shapes

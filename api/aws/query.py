@@ -1,11 +1,11 @@
-"""The query protocol: numbered parameters in, XML out, or JSON for a GET that wants it.
+"""The query protocol: requests are numbered parameters, and responses are XML or, on request, JSON.
 
-`api.aws.shapes` tells how members are named. Parameters make a tree along their dots, and each member of a shape reads
-its own branch:
+`api.aws.shapes` describes how members are named. Parameter names are split at their dots into a tree, and each member
+of a shape reads its own branch:
 
     Attribute.1.Name=a & Attribute.1.Value=b   →   {"Attribute": {"1": {"Name": "a", "Value": "b"}}}   →   {"a": "b"}
 
-Readers and writers of a shape are built once from its types, and cached.
+Each shape's reader and writer are built once from its type annotations, and cached.
 """
 
 from __future__ import annotations
@@ -27,12 +27,13 @@ from trimaran.api.aws.errors import AwsError, common
 from trimaran.api.aws.shapes import Entries, Flat, Shape
 
 PARAMETERS_MAX = 10_000
-"""Parameters of one request: ten messages with ten attributes need a tenth of it."""
+"""Maximum number of parameters in a request. Ten messages with ten attributes each need a tenth of this."""
 FORM_BYTES_MAX = 4 * 1024 * 1024
-"""Bytes of one form: the largest batch, 1 MiB, with every byte as %XX, has room. Reading takes 0.13 s a MiB: a large
-one is read by a process beside the gateway."""
+"""Maximum size of a form. It fits the largest batch, 1 MiB, with every byte encoded as %XX. Parsing takes 0.13 s per
+MiB, so the gateway parses large forms in a helper process.
+"""
 _DEPTH_MAX = 8
-"""Dots of a parameter's name that are looked at: no shape is deeper."""
+"""Maximum number of dots at which a parameter name is split. No shape is nested more deeply."""
 
 _S = TypeVar("_S", bound=Shape)
 _Tree = dict[Any, Any]
@@ -40,18 +41,20 @@ _Read = Callable[[_Tree], Any]
 _Write = Callable[[str, Any], Iterator[str]]
 _INTEGER = re.compile(r"[+-]?\d{1,18}", re.ASCII)
 _NUMBER = re.compile(r"\d{1,100}", re.ASCII)
-"""A number in a parameter's name: what is longer is a name like any other, and Python would not read it."""
+"""A list index in a parameter name. Longer digit strings count as ordinary names, because `int` limits its input
+length.
+"""
 _ITSELF = None
-"""The key under which a node keeps the value of the parameter that ends there. No part of a name equals it."""
+"""The key under which a tree node stores its own value. It cannot collide with a part of a parameter name."""
 _ESCAPES = {"\r": "&#xD;", '"': "&quot;"}
-"""NB: a carriage return that is not escaped becomes a line feed when XML is read."""
+"""Additional XML escapes. XML parsers turn an unescaped carriage return into a line feed."""
 
 
 def parameters(*encoded: bytes) -> dict[str, str]:
-    """Decode form bodies and query strings; of a parameter given twice, the last counts. Raises `AwsError`."""
+    """Decode form bodies and query strings. If a parameter is repeated, its last value wins. Raises `AwsError`."""
     found: dict[str, str] = {}
     if sum(map(len, encoded)) > FORM_BYTES_MAX:
-        said = f"The parameters have more than {FORM_BYTES_MAX} bytes. Send smaller batches."
+        said = f"The parameters exceed {FORM_BYTES_MAX} bytes. Send smaller batches."
         raise common("RequestEntityTooLargeException", said)
     try:
         for text in encoded:
@@ -64,7 +67,7 @@ def parameters(*encoded: bytes) -> dict[str, str]:
             )
             found.update(pairs)
     except ValueError:
-        raise common("SerializationException", "The parameters cannot be read: send them URL-encoded.") from None
+        raise common("SerializationException", "The parameters cannot be parsed. Send them URL-encoded.") from None
     return found
 
 
@@ -72,7 +75,7 @@ def parameters(*encoded: bytes) -> dict[str, str]:
 
 
 def parse(given: dict[str, str], kind: type[_S]) -> _S:
-    """Build a request of this type from parameters. Raises `AwsError`, and `msgspec.ValidationError`."""
+    """Build a request of type `kind` from parameters. Raises `AwsError` and `msgspec.ValidationError`."""
     return msgspec.convert(_reader(kind)(_tree(given)) or {}, kind)
 
 
@@ -98,7 +101,7 @@ def _reader(kind: type[Shape]) -> _Read:
 
 
 def _member_reader(field: FieldInfo) -> _Read:
-    """Build the function that finds a member in its parent's node. A required list that is missing is empty."""
+    """Build the function that reads a member from its parent's node. A missing required list reads as empty."""
     name = field.encode_name
     kind, form = _told(field.type)
     element, inner = (form.element, None) if isinstance(form, Flat) else (name, _WITHIN.get(get_origin(kind)))
@@ -117,7 +120,7 @@ def _member_reader(field: FieldInfo) -> _Read:
 
 
 _WITHIN = {list: "member", dict: "entry"}
-"""The name between a list's or a map's own and the number, unless it is flat."""
+"""The name part between a list or map and an element's number. Flattened members omit it."""
 
 
 def _value_reader(name: str, kind: Any, form: Flat | Entries | None) -> _Read:
@@ -146,15 +149,15 @@ def _value_reader(name: str, kind: Any, form: Flat | Entries | None) -> _Read:
 
 
 def _nothing(kind: Any) -> Any:
-    """Return the value of an entry that gives none."""
+    """Return the default for a map entry that has no value."""
     return "" if get_args(kind)[1] is str else {}
 
 
 def _elements(node: _Tree, members: frozenset[str] | None) -> list[_Tree]:
-    """Return the nodes of a list or map in order of their numbers, after the one element that has no number.
+    """Return the element nodes of a list or map: the unnumbered one first, then the others by number.
 
-    `AttributeName=All` and `Tag.Key=a` are such elements. An empty value is not: SDKs write an empty list as `Tags=`.
-    `members` names the parts of an element; None: an element is a single value.
+    `AttributeName=All` and `Tag.Key=a` are unnumbered elements. An empty value is not, because SDKs encode an empty
+    list as `Tags=`. `members` names the fields of an element, and is None for scalar elements.
     """
     numbers = sorted((part for part in node if part and _NUMBER.fullmatch(part)), key=int)
     has_unnumbered = node.get(_ITSELF) if members is None else not members.isdisjoint(node)
@@ -284,11 +287,11 @@ def _text(text: str) -> str:
 
 
 _LISTS = {"Messages": "messages", "QueueUrls": "queueUrls"}
-"""Names of lists that differ from those in XML."""
+"""Lists whose names differ between JSON and XML."""
 
 
 def in_json(action: str, answer: Shape | None, request_id: str) -> bytes:
-    """Encode a response in the query protocol's own JSON, in which maps are lists of pairs."""
+    """Encode a response in the query protocol's JSON format, in which maps are lists of pairs."""
     told: dict[str, Any] = {"ResponseMetadata": {"RequestId": request_id}}
     if answer is not None:
         told[f"{action}Result"] = _plain(type(answer), None, answer)
@@ -296,7 +299,7 @@ def in_json(action: str, answer: Shape | None, request_id: str) -> bytes:
 
 
 def error_in_json(error: AwsError, message: str, request_id: str) -> bytes:
-    """Encode an error in the query protocol's own JSON."""
+    """Encode an error in the query protocol's JSON format."""
     fault = "Sender" if error.is_senders_fault else "Receiver"
     told = {"Code": error.code, "Message": message, "Type": fault}
     return msgspec.json.encode({"Error": told, "RequestId": request_id})
@@ -324,7 +327,7 @@ def _fields(kind: type[Shape]) -> tuple[FieldInfo, ...]:
 
 
 def _told(annotated: Any) -> tuple[Any, Flat | Entries | None]:
-    """Return a member's type without `None`, and the annotation that says how it is written."""
+    """Return a member's type without `None`, and its `Flat` or `Entries` annotation if it has one."""
     form = next((each for each in getattr(annotated, "__metadata__", ()) if isinstance(each, Flat | Entries)), None)
     kind = getattr(annotated, "__origin__", annotated) if form is not None else annotated
     if isinstance(kind, UnionType):

@@ -1,14 +1,14 @@
-"""The base of all shapes, and how a struct's members are named in JSON and in the query protocol.
+"""The base class of request and response shapes, and the naming of their members on the wire.
 
-A member is `queue_url` here and `QueueUrl` on the wire. Lists and maps of the query protocol need more names than that,
-because they are written as numbered parameters and, in XML, as elements:
+A member is `queue_url` in Python and `QueueUrl` on the wire. The query protocol encodes lists and maps as numbered
+parameters and as XML elements, which need additional names:
 
     SNS:  list  Tags.member.1.Key=…          <Tags><member><Key>…</Key></member></Tags>
           map   Attributes.entry.1.key=…     <Attributes><entry><key>…</key><value>…</value></entry></Attributes>
     SQS:  list  AttributeName.1=…            <AttributeName>…</AttributeName>
           map   Attribute.1.Name=…           <Attribute><Name>…</Name><Value>…</Value></Attribute>
 
-The annotations `Flat` and `Entries` on a member's type say what differs from the first two.
+The first two forms are the default. The annotations `Flat` and `Entries` on a member's type select the others.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ import msgspec
 
 
 class Flat(NamedTuple):
-    """A list, or a map, without an element of its own around it. `key` and `value` name the halves of a map's entry."""
+    """Marks a list or map that has no wrapper element. `key` and `value` name the fields of a map entry."""
 
     element: str
     key: str = "Name"
@@ -27,11 +27,11 @@ class Flat(NamedTuple):
 
 
 class Entries(NamedTuple):
-    """A map with an element around it whose entries' halves are not called `key` and `value`."""
+    """Marks a wrapped map whose entries use other field names than `key` and `value`."""
 
     key: str
     value: str
 
 
 class Shape(msgspec.Struct, rename="pascal", omit_defaults=True):
-    """A request, a response, or a part of one. Members that a request has and its shape does not are ignored."""
+    """A request, a response, or a part of one. Unknown members of a request are ignored."""

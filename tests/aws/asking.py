@@ -1,4 +1,4 @@
-"""Asking a served gateway as AWS's clients do, in either protocol, with botocore's serializers, signers and parsers."""
+"""Call a gateway like an AWS SDK, in either protocol, using botocore's serializers, signers and parsers."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ KEY_ID, SECRET = "AKIATRIMARANTEST", "secret/+="
 
 
 class RefusedError(Exception):
-    """What botocore would raise."""
+    """An error response, for which botocore would raise `ClientError`."""
 
     def __init__(self, status: int, code: str, message: str) -> None:
         super().__init__(f"{status} {code}: {message}")
@@ -26,7 +26,7 @@ class RefusedError(Exception):
 
 
 class Caller:
-    """`await caller("SendMessage", QueueUrl=…)` gives what boto3 would give. `path` is where requests go."""
+    """`await caller("SendMessage", QueueUrl=…)` returns the same result as boto3. Requests are sent to `path`."""
 
     def __init__(
         self, gateway: Gateway, *, in_json: bool, service: str = "sqs", sign: bool = False, path: str = "/"
@@ -48,7 +48,7 @@ class Caller:
     async def raw(
         self, action: str, headers: dict[str, str] | None = None, **asked: Any
     ) -> tuple[int, dict[str, str], bytes]:
-        """Status, headers and body of the answer."""
+        """Return the response's status, headers and body."""
         sent = models.serialize(self._model.operation_model(action), asked)
         body = sent["body"] if self.in_json else urlencode(sent["body"]).encode()
         url = f"http://127.0.0.1:{self.gateway.port}{self.path}"
@@ -61,7 +61,7 @@ class Caller:
 
 
 async def refused(caller: Caller, action: str, /, **asked: Any) -> tuple[int, str, str]:
-    """Status, code and words of an action that must be refused."""
+    """Call an action that must fail, and return the error's status, code and message."""
     with pytest.raises(RefusedError) as raised:
         await caller(action, **asked)
     return raised.value.told
@@ -80,7 +80,7 @@ async def receive(sqs: Caller, **more: Any) -> list[dict[str, Any]]:
 
 
 async def counts(sqs: Caller) -> tuple[int, int]:
-    """Messages ready and in flight."""
+    """Return the numbers of visible and in-flight messages."""
     shown = await sqs("GetQueueAttributes", QueueUrl=URL, AttributeNames=["All"])
     names = ("ApproximateNumberOfMessages", "ApproximateNumberOfMessagesNotVisible")
     ready, leased = (int(shown["Attributes"][name]) for name in names)

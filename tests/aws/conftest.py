@@ -10,7 +10,7 @@ from tests.aws.asking import Aws, Caller
 
 @pytest.fixture(params=["json", "query"])
 async def sqs(request: pytest.FixtureRequest) -> AsyncIterator[Caller]:
-    """SQS on a gateway of its own with a queue called jobs, in each protocol."""
+    """An SQS caller for each protocol, on a new gateway with a queue called jobs."""
     async with gateway() as opened:
         caller = Caller(opened, in_json=request.param == "json")
         await caller("CreateQueue", QueueName="jobs")
@@ -19,7 +19,7 @@ async def sqs(request: pytest.FixtureRequest) -> AsyncIterator[Caller]:
 
 @pytest.fixture
 async def sqs_json() -> AsyncIterator[Caller]:
-    """SQS on a gateway of its own with a queue called jobs, in JSON."""
+    """An SQS caller for the JSON protocol, on a new gateway with a queue called jobs."""
     async with gateway() as opened:
         caller = Caller(opened, in_json=True)
         await caller("CreateQueue", QueueName="jobs")

@@ -1,7 +1,7 @@
-"""AWS's own service models, as botocore brings them along, and what botocore makes of requests and answers with them.
+"""AWS's service models as shipped with botocore, and botocore's serializers and parsers for them.
 
-botocore knows SQS in JSON only by now. The names that its query protocol has for members come from the model that
-botocore had before; they are put back here, so that botocore's own serializer and parser speak for that protocol too.
+botocore now describes SQS only in the JSON protocol. This module restores the query protocol's member names from
+botocore's earlier model, so that botocore's serializer and parser can test that protocol too.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ def service(name: str) -> ServiceModel:
 
 @cache
 def in_query(name: str) -> ServiceModel:
-    """The service in the query protocol."""
+    """Return the service's model for the query protocol."""
     if name == "sns":
         return service("sns")
     model = deepcopy(botocore.session.get_session().get_component("data_loader").load_service_model("sqs", "service-2"))
@@ -86,13 +86,13 @@ def in_query(name: str) -> ServiceModel:
 
 
 def serialize(action: OperationModel, asked: dict[str, Any]) -> dict[str, Any]:
-    """What botocore would send: `headers` and `body`."""
+    """Return the request that botocore would send, with `headers` and `body`."""
     protocol = action.service_model.metadata["protocol"]
     return create_serializer(protocol, include_validation=False).serialize_to_request(asked, action)
 
 
 def parse(action: OperationModel, status: int, headers: dict[str, str], body: bytes) -> dict[str, Any]:
-    """What botocore gives the caller for an answer."""
+    """Parse a response as botocore does."""
     parser = create_parser(action.service_model.metadata["protocol"])
     answer = {"status_code": status, "headers": HeadersDict(headers), "body": body}
     return parser.parse(answer, action.output_shape)
@@ -101,11 +101,11 @@ def parse(action: OperationModel, status: int, headers: dict[str, str], body: by
 # --- values of a shape ------------------------------------------------------------------------------------------------
 
 TEXT = st.text(st.characters(exclude_categories=["Cs", "Cc", "Cn"]) | st.sampled_from("\t\n\r"), max_size=12)
-"""What XML can carry."""
+"""Text that XML can carry."""
 
 
 def values(shape: Shape, within: tuple[str, ...] = ()) -> st.SearchStrategy[Any]:
-    """Any value that the model allows, and as callers of botocore write it."""
+    """Return a strategy for all values that the model allows, in the form that botocore takes."""
     if isinstance(shape, StructureShape):
         members = {name: values(member, (*within, shape.name)) for name, member in shape.members.items()}
         required = {name: members.pop(name) for name in shape.required_members}
@@ -130,7 +130,7 @@ def values(shape: Shape, within: tuple[str, ...] = ()) -> st.SearchStrategy[Any]
 
 
 def without_empty(value: Any) -> Any:
-    """Lists and maps with nothing in them are as good as none: the query protocol cannot tell them apart."""
+    """Remove empty lists and maps, which the query protocol cannot distinguish from missing ones."""
     if isinstance(value, dict):
         kept = {name: without_empty(each) for name, each in value.items()}
         return {name: each for name, each in kept.items() if each not in ([], {})}
@@ -138,6 +138,6 @@ def without_empty(value: Any) -> Any:
 
 
 def complaints(action: OperationModel, answer: dict[str, Any]) -> set[str]:
-    """What botocore's validator has to say of an answer: members that are unknown, missing, or of another type."""
+    """Return botocore's validation errors for a response: unknown, missing or mistyped members."""
     report = ParamValidator().validate(answer, action.output_shape)
     return {line for line in report.generate_report().splitlines() if line and not line.startswith("Invalid length")}

@@ -1,6 +1,6 @@
-"""Attempts to do what one may not: requests that nobody signed, signed ones used for something else, browsers' pages.
+"""Unauthorized requests: unsigned ones, signed ones that were altered, and requests from web pages.
 
-Each is sent to a served gateway. What counts is the answer, and that nothing has reached the cluster.
+Each test checks the gateway's response, and that no operation reached the cluster.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ IN_FORM = {"Content-Type": FORM}
 
 @pytest.fixture
 async def node() -> AsyncIterator[Gateway]:
-    """A gateway with a queue called jobs, in which a message waits, and an admin's key."""
+    """A gateway with an admin key, and a queue called jobs that holds one message."""
     async with keyed_gateway() as opened:
         caller = Caller(opened, in_json=True)
         await caller("CreateQueue", QueueName="jobs")
@@ -49,7 +49,7 @@ async def node() -> AsyncIterator[Gateway]:
 
 
 def done(node: Gateway) -> list[Any]:
-    """What has reached the cluster, but for the gateway's own look at the keys."""
+    """Return the operations that reached the cluster, except the gateway's own lookups of access keys."""
     return [operation for operation in node.client.asked if not isinstance(operation, ListAccessKeys)]
 
 
@@ -59,7 +59,7 @@ async def told(node: Gateway, method: str, target: str, **more: Any) -> tuple[in
 
 
 async def is_kept_out(node: Gateway, method: str, target: str, code: str, **more: Any) -> None:
-    """The request is refused, in these words, and does nothing."""
+    """Assert that the request fails with the expected error and has no effect."""
     before = len(done(node))
     status, said = await told(node, method, target, **more)
     assert status in (400, 401, 403), (status, said)
@@ -67,7 +67,7 @@ async def is_kept_out(node: Gateway, method: str, target: str, code: str, **more
     assert len(done(node)) == before
 
 
-# --- nobody's requests ------------------------------------------------------------------------------------------------
+# --- unsigned requests ------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(("service", "action"), ACTIONS)
@@ -122,7 +122,7 @@ async def test_no_route_is_open_to_whoever_has_no_key(node: Gateway, method: str
 
 
 async def test_a_stranger_does_not_have_forms_read(node: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Reading a large form takes half a second in which nobody else is served."""
+    """Parsing a large form would block other clients for half a second."""
     large = "Action=SendMessage&QueueUrl=jobs&MessageBody=" + "%41" * (FORM_BYTES_MAX // 3)
     await is_kept_out(node, "POST", "/", "MissingAuthenticationToken", data=large, headers=IN_FORM)
     read: list[str] = []
@@ -131,12 +131,12 @@ async def test_a_stranger_does_not_have_forms_read(node: Gateway, monkeypatch: p
     assert not read
 
 
-# --- signed for something else ----------------------------------------------------------------------------------------
+# --- altered requests -------------------------------------------------------------------------------------------------
 
 
 @dataclass(frozen=True)
 class Sent:
-    """A request that its sender has signed, as somebody else may have seen it."""
+    """A signed request, as an eavesdropper could capture it."""
 
     method: str
     target: str
@@ -144,7 +144,7 @@ class Sent:
     body: bytes
 
     def with_headers(self, **headers: str | None) -> Sent:
-        """The same with other headers; None takes one away."""
+        """Return a copy with changed headers. None removes a header."""
         named = {name.replace("_", "-"): value for name, value in headers.items()}
         kept = {name: value for name, value in self.headers.items() if name not in named}
         return replace(self, headers=kept | {name: value for name, value in named.items() if value is not None})
@@ -177,7 +177,7 @@ async def answered(node: Gateway, sent: Sent) -> tuple[int, str]:
 
 
 async def is_forged(node: Gateway, sent: Sent) -> None:
-    """Nobody has signed this."""
+    """Assert that the request's signature is rejected."""
     before = len(done(node))
     status, said = await answered(node, sent)
     assert (status, len(done(node))) == (403, before), said
@@ -191,7 +191,7 @@ SEND = "Action=SendMessage&Version=2012-11-05&MessageBody=a%2Bb"
 async def test_a_signed_query_is_good_for_that_query_alone(node: Gateway, presign: bool) -> None:
     sent = signed(node, "GET", f"/000000000000/jobs?{SEND}", presign=presign)
     for target in (
-        sent.target.replace("a%2Bb", "a+b"),  # which is "a b"
+        sent.target.replace("a%2Bb", "a+b"),  # decodes to "a b"
         sent.target.replace("a%2Bb", "a%20b"),
         sent.target.replace("a%2Bb", "a"),
         sent.target.replace("SendMessage", "PurgeQueue"),
@@ -254,7 +254,7 @@ async def test_signed_json_is_good_for_that_action_alone(node: Gateway) -> None:
 
 
 async def test_a_body_in_signed_chunks_is_not_read(node: Gateway) -> None:
-    """As S3 takes them: the digest that is signed then says nothing of the body."""
+    """With S3's streaming signatures, the signed payload hash does not cover the body."""
     body = b'{"QueueUrl":"jobs"}'
     for digest in ("STREAMING-AWS4-HMAC-SHA256-PAYLOAD", "UNSIGNED-PAYLOAD", "STREAMING-UNSIGNED-PAYLOAD-TRAILER"):
         sent = signed(node, "POST", "/", body, X_Amz_Target="AmazonSQS.PurgeQueue", X_Amz_Content_SHA256=digest)
@@ -279,11 +279,11 @@ async def test_what_is_signed_for_aws_opens_no_native_route_and_the_other_way_ro
     assert (await answered(node, presigned))[0] == 401, "the native API has no presigned URLs"
 
 
-# --- repetitions that are none ----------------------------------------------------------------------------------------
+# --- reused invocation ids --------------------------------------------------------------------------------------------
 
 
 async def test_two_queries_under_one_invocation_are_two(node: Gateway) -> None:
-    """A GET has no body: what it asks for is in its query, and counts as much."""
+    """A GET has no body, so its query string must be part of the request's fingerprint."""
     once = {"amz_sdk_invocation_id": "11111111-2222-4333-8444-555555555555"}
     for body in ("b", "c"):
         sent = signed(node, "GET", f"/jobs?Action=SendMessage&Version=2012-11-05&MessageBody={body}", **once)
@@ -315,9 +315,9 @@ async def test_a_topic_and_a_queue_of_one_name_have_nothing_of_each_other(node: 
     ],
 )
 async def test_without_keys_a_page_whose_name_leads_here_is_kept_out(host: str) -> None:
-    """A browser takes evil.example for its own server when its owner has it lead to 127.0.0.1, and says no Origin.
+    """If evil.example resolves to 127.0.0.1, a browser treats the node as that site's server and sends no Origin.
 
-    Of a GET to an address that is none of its own machine's, but leads there, it does not say that it is a page's.
+    The browser also sends no fetch metadata with a GET to such a host, so only the Host header reveals it.
     """
     async with gateway() as node:
         assert (await ask(node, "PUT", "/v1/queues/jobs", {})).status == 201
@@ -348,7 +348,7 @@ async def test_without_keys_whatever_says_that_it_is_a_proxy_is_believed(name: s
 
 
 async def test_without_keys_no_link_changes_anything() -> None:
-    """Old browsers do not say that a GET is a page's; a signature in a link proves nothing while there is no key."""
+    """Old browsers do not mark a GET from a web page, and a signature in a link proves nothing without access keys."""
     async with gateway() as node:
         await Caller(node, in_json=True)("CreateQueue", QueueName="jobs")
         for service, action in ACTIONS:
@@ -403,7 +403,7 @@ async def test_what_a_header_asks_for_must_have_been_signed(node: Gateway) -> No
 
 
 async def raw(node: Gateway, method: str, target: str, headers: dict[str, str]) -> str:
-    """What is answered to a target that clients would tidy up."""
+    """Send a request target that HTTP clients would normalise, and return the response."""
     reader, writer = await asyncio.open_connection("127.0.0.1", node.port)
     head = [f"{method} {target} HTTP/1.1", "Connection: close", *(f"{n}: {v}" for n, v in headers.items()), "", ""]
     writer.write("\r\n".join(head).encode())

@@ -1,4 +1,4 @@
-"""Attributes of messages: SQS's digests of them, and their way through the cluster and back."""
+"""Message attributes: their SQS digests, and their conversion to native values and back."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def text(value: str, kind: str = "String") -> Attribute:
             {"a": text("42", "Number.int"), "b": Attribute("Binary.png", b"\x00\x01")},
             "5ecf6f1c2478fefc5dbe71aae7347553",
         ),
-        # Answers of AWS:
+        # Responses recorded from AWS:
         ({"Foo": text("Bar")}, "ae7155c6026991b6d54b11589678bf9c"),
         (
             {"Help.Me": text("Me"), "General": text("Kenobi"), "Hello": text("There")},
@@ -47,7 +47,7 @@ def test_the_digest_of_a_body_is_of_its_utf8() -> None:
     assert md5_of_body("wörld".encode()) == hashlib.md5("wörld".encode(), usedforsecurity=False).hexdigest()
 
 
-# --- there and back ---------------------------------------------------------------------------------------------------
+# --- round trips ------------------------------------------------------------------------------------------------------
 
 labels = st.sampled_from(["", ".int", ".json", ".a.b-c_1"])
 numbers = st.one_of(

@@ -1,4 +1,4 @@
-"""Who is let in, what is taken for whose request, and how the node names itself: raw HTTP against a served gateway."""
+"""The AWS endpoint over raw HTTP: request routing, authentication, queue URLs and error handling."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ async def told(node: Gateway, method: str, path: str, **more: Any) -> tuple[int,
         return answer.status, answer.content_type, await answer.read()
 
 
-# --- whose request it is ----------------------------------------------------------------------------------------------
+# --- routing ----------------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("path", ["/", "/000000000000/jobs", "/any/path/at/all", "/v1/queues", "/healthz"])
@@ -193,7 +193,7 @@ async def test_a_form_that_would_hold_up_others_is_refused(node: Gateway) -> Non
     assert str(FORM_BYTES_MAX) in str(refusal.findtext(f".//{NAMESPACE}Message"))
 
 
-# --- who is let in ----------------------------------------------------------------------------------------------------
+# --- authentication ---------------------------------------------------------------------------------------------------
 
 
 async def test_without_keys_this_machine_is_let_in_signed_or_not(node: Gateway) -> None:
@@ -298,7 +298,7 @@ async def test_a_role_allows_its_actions_on_its_queues(in_json: bool, role: str,
                 except RefusedError as error:
                     code = error.told[1]
                 assert (code != "AccessDenied") == (name == "mine" and action in OF_ALL | more), (name, action, code)
-        if role != "manager":  # to find a queue by creating it is not to create one
+        if role != "manager":  # CreateQueue for an existing queue needs no right to create one
             code, words = (await refused(caller, "CreateQueue", QueueName="mule"))[1:]
             assert code == "AccessDenied"
             assert words == (
@@ -349,7 +349,7 @@ async def test_a_presigned_url_is_let_in_and_a_changed_one_is_not() -> None:
         assert (status, b"SignatureDoesNotMatch" in body) == (403, True)
 
 
-# --- where the node says it is ----------------------------------------------------------------------------------------
+# --- queue URLs -------------------------------------------------------------------------------------------------------
 
 
 async def url_told(node: Gateway, **headers: str) -> str:
@@ -380,7 +380,7 @@ async def test_forwarded_headers_count_only_if_the_node_is_told_to_trust_them() 
         async with with_a_key(trust_forwarded=trust) as node:
             signed = Caller(node, in_json=True, sign=True)
             headers = {"Host": "inner:1"} | {name.replace("_", "-"): value for name, value in said.items()}
-            if trust:  # the proxy's client signed for the host that it was told
+            if trust:  # the client signed for the proxy's host
                 headers["Host"] = "queue.example.com"
             url = (await signed("CreateQueue", headers, QueueName="jobs"))["QueueUrl"]
             assert url == f"{expected}/000000000000/jobs"
@@ -402,7 +402,7 @@ async def test_a_configured_url_is_what_is_told() -> None:
         assert await url_told(node, Host="localhost:1") == "https://queue.example.com/sqs/000000000000/jobs"
 
 
-# --- when things go wrong ---------------------------------------------------------------------------------------------
+# --- errors -----------------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("in_json", [True, False])
@@ -495,7 +495,7 @@ async def test_boto3_tries_a_send_again_until_it_is_done_and_it_is_done_once(mon
         submit, attempts = node.client.submit, []
 
         async def unlucky(operation: Any, block: bytes = b"", *, timeout_ms: int) -> Any:
-            """The first answer is lost on its way: it has happened, and the gateway cannot tell."""
+            """Apply the first operation but lose its response, so that the gateway does not know the outcome."""
             reply = await submit(operation, block, timeout_ms=timeout_ms)
             if isinstance(operation, GetAwsState):
                 return reply

@@ -1,4 +1,4 @@
-"""Filter policies that cannot be, in the words that SNS was seen to use."""
+"""Error messages for invalid filter policies, compared with those recorded from SNS."""
 
 from __future__ import annotations
 

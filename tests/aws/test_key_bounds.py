@@ -1,4 +1,4 @@
-"""A key of some queues cannot have the cluster do on others what it may not do there itself, by whichever API."""
+"""A key that is limited to some queues cannot affect other queues, directly or indirectly, through any API."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ OWN, OTHERS = "mine", "theirs"
 
 
 class Cast:
-    """A node with queues and topics of two owners, and a manager's key for the one's alone."""
+    """A node with the queues and topics of two owners, and a manager key for only one owner's."""
 
     def __init__(self, node: Gateway, *, in_json: bool) -> None:
         self.node = node
@@ -26,7 +26,7 @@ class Cast:
         self.sns = Caller(node, in_json=False, service="sns", sign=True)
 
     async def prepare(self) -> None:
-        """NB: the keys come last, for as long as there are none everything is allowed."""
+        """Create the resources first and the keys last, because everything is allowed while there are no keys."""
         sns = Caller(self.node, in_json=False, service="sns")
         for owner in (OWN, OTHERS):
             await self.anybody("CreateQueue", QueueName=f"{owner}-dead")
@@ -46,7 +46,7 @@ class Cast:
         return int(counts["ready"] + counts["leased"] + counts["delayed"] + counts["dead"])
 
     async def native(self, method: str, path: str, content: Any = None, *, key: str = KEY_ID) -> Any:
-        """A request to the native API; a refusal is the AccessDenied that AWS's APIs would answer."""
+        """Send a native request. A denial raises the same AccessDenied error as in the AWS APIs."""
         answer = await ask(self.node, method, path, content, Authorization=basic(key, SECRET))
         if answer.status == 403:
             raise RefusedError(403, "AccessDenied", str(answer.document))
@@ -159,7 +159,7 @@ async def test_an_undo_takes_nothing_from_the_queues_of_others(cast: Cast) -> No
 
 
 async def test_what_an_admin_has_set_does_not_keep_a_manager_from_the_rest(cast: Cast) -> None:
-    """A dead-letter queue that is there already is not the manager's doing."""
+    """Keeping the existing dead-letter queue needs no right to send to it."""
     admin = "ADMINADMINADMIN0"
     await cast.native("PUT", f"/v1/queues/{OWN}", {"dead_letter_queue": OTHERS, "attempts_max": 1}, key=admin)
     await cast.sqs("TagQueue", QueueUrl=OWN, Tags={"a": "b"})

@@ -1,8 +1,8 @@
-"""Requests of every action with one thing wrong in them, in both protocols: refused or done, and never a mistake.
+"""Requests with one malformed value, for every action and both protocols. None may cause an internal error.
 
-Each action has one request that is good. Every value in it, at any depth, is replaced by odd ones, every parameter
-of its form named in odd ways. The odd ones take turns, so that each place gets some and all get a place. What is
-answered must be an answer of the model's.
+Each action has one valid request. Every value in it, at any depth, is replaced by unusual values, and every form
+parameter is given unusual names. The replacements rotate, so that each position gets some of them and all are used.
+Every response must be valid according to AWS's model.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ FILTER = {"FilterPolicy": '{"a": ["x"]}', "FilterPolicyScope": "MessageAttribute
 
 
 def wishes(handle: str, subscription: str, task: str) -> dict[str, dict[str, dict[str, Any]]]:
-    """A good request for each action of each service."""
+    """Return a valid request for each action of each service."""
     url: dict[str, Any] = {"QueueUrl": "jobs"}
     held = {"ReceiptHandle": handle}
     topic: dict[str, Any] = {"TopicArn": TOPIC}
@@ -110,7 +110,7 @@ def wishes(handle: str, subscription: str, task: str) -> dict[str, dict[str, dic
 
 @pytest.fixture
 async def node() -> AsyncIterator[tuple[Gateway, dict[str, dict[str, dict[str, Any]]]]]:
-    """A gateway with queues, a topic, a held message and a task, and good requests about them."""
+    """A gateway with queues, a topic, a leased message and a move task, and valid requests that refer to them."""
     async with gateway() as opened:
         sqs, sns = Caller(opened, in_json=True), Caller(opened, in_json=False, service="sns")
         for name in ("jobs", "dead", "gone"):
@@ -141,7 +141,7 @@ ENDS = ["", ".", ".0", ".-1", ".1.1", ".x", ".Value", "..", ".1.2.3.4.5.6.7.8.9.
 
 
 def places(value: Any, path: tuple[Any, ...] = ()) -> Iterator[tuple[Any, ...]]:
-    """Where something is in a request."""
+    """Yield the path of every value in a request."""
     yield path
     found = value.items() if isinstance(value, dict) else enumerate(value) if isinstance(value, list) else ()
     for key, inner in found:
@@ -149,7 +149,7 @@ def places(value: Any, path: tuple[Any, ...] = ()) -> Iterator[tuple[Any, ...]]:
 
 
 def put(value: Any, path: tuple[Any, ...], odd: Any) -> Any:
-    """The request with something else there."""
+    """Return the request with the value at `path` replaced."""
     if not path:
         return odd
     key, *rest = path
@@ -159,7 +159,7 @@ def put(value: Any, path: tuple[Any, ...], odd: Any) -> Any:
 
 
 def without(value: Any, path: tuple[Any, ...]) -> Any:
-    """The request with nothing there."""
+    """Return the request with the value at `path` removed."""
     *before, last = path
     parent = value
     for key in before:
@@ -171,11 +171,11 @@ def without(value: Any, path: tuple[Any, ...]) -> Any:
 LEFT_OUT = {
     f'Missing required parameter in input: "{name}"' for name in ("Failed", "Successful", "queueUrls", "Messages")
 }
-"""Lists with nothing in them: AWS says nothing for them either, and the query protocol cannot."""
+"""Lists that may be missing when empty: AWS omits them too, and the query protocol cannot express them."""
 
 
 class Prober:
-    """Asks, and holds every answer against the model."""
+    """Sends requests, and validates every response against the model."""
 
     def __init__(self, node: Gateway, service: str, action: str, *, in_json: bool) -> None:
         self.node, self.service, self.action, self.in_json = node, service, action, in_json
@@ -239,7 +239,7 @@ async def test_whatever_is_wrong_is_refused_or_done(
 def in_bad_json(wish: dict[str, Any]) -> Iterator[bytes]:
     for place, path in enumerate(places(wish)):
         for odd in (*ODD_VALUES, *ODD_TEXTS, LONE)[place % TURNS :: TURNS]:
-            if path != ("WaitTimeSeconds",) or odd in (None, -1, 2**31):  # nobody's time runs here
+            if path != ("WaitTimeSeconds",) or odd in (None, -1, 2**31):  # a long poll would never time out here
                 yield json.dumps(put(wish, path, odd)).encode()
         if path:
             yield json.dumps(without(wish, path)).encode()

@@ -1,4 +1,4 @@
-"""Message move tasks: dead letters go back by SQS's own calls, and the native API sees the same tasks."""
+"""Message move tasks: redriving dead letters through SQS, with the same tasks visible in the native API."""
 
 from __future__ import annotations
 
@@ -33,13 +33,13 @@ async def depth(sqs: Caller, queue: str) -> int:
 
 
 async def tasks(sqs: Caller, **asked: Any) -> list[dict[str, Any]]:
-    """NB: the query protocol has no way to say an empty list."""
+    """List the move tasks. The query protocol omits an empty list."""
     found: list[dict[str, Any]] = (await sqs("ListMessageMoveTasks", SourceArn=DEAD, **asked)).get("Results", [])
     return found
 
 
 def handle_of(task_id: str) -> str:
-    """As SQS makes them."""
+    """Build a task handle in SQS's format."""
     return base64.b64encode(f'{{"taskId":"{task_id}","sourceArn":"{DEAD}"}}'.encode()).decode()
 
 

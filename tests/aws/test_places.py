@@ -1,4 +1,4 @@
-"""Regions and accounts: clients are told of everything in their own, and may name it by any."""
+"""Regions and accounts: responses use the client's own, and requests may use any."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def test_regions_of_other_partitions_have_their_arns() -> None:
 
 
 async def test_a_client_is_told_of_everything_in_its_own_region_and_account() -> None:
-    """As infrastructure code needs it, which compares what it is told with what it has said."""
+    """Infrastructure tools need this, because they compare responses with their configuration."""
     answers: list[dict[str, Any]] = []
     async with gateway() as opened:
         sqs, sns = Caller(opened, in_json=True), Caller(opened, in_json=False, service="sns")

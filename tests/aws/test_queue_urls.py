@@ -1,4 +1,4 @@
-"""What is asked by a GET, at a queue's own URL or elsewhere, as AWS was seen to answer it."""
+"""GET requests at a queue's URL and elsewhere, compared with responses recorded from AWS."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ async def node() -> AsyncIterator[Gateway]:
 
 
 async def told(node: Gateway, path: str, **headers: str) -> tuple[int, str, str]:
-    signed = {"Authorization": "AWS4-HMAC-SHA256 whatever"}  # as long as there is no key
+    signed = {"Authorization": "AWS4-HMAC-SHA256 whatever"}  # accepted while there are no access keys
     async with node.http.get(path, headers=signed | headers) as answer:
         return answer.status, answer.content_type, await answer.text()
 

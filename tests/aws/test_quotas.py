@@ -1,4 +1,4 @@
-"""Quotas as clients of SQS and SNS are told of them."""
+"""The errors that quotas cause in SQS and SNS."""
 
 from __future__ import annotations
 

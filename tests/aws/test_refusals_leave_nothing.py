@@ -1,4 +1,6 @@
-"""What is refused is forgotten at once: the garbage collector counts objects, and a body is one however large."""
+"""A rejected request's body is freed immediately. The garbage collector counts objects, not bytes, so it would run too
+late.
+"""
 
 from __future__ import annotations
 

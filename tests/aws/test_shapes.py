@@ -1,4 +1,4 @@
-"""Requests and answers against AWS's own service models: every action, every member, in each protocol."""
+"""Requests and responses against AWS's service models: every action and every member, in each protocol."""
 
 from __future__ import annotations
 
@@ -31,10 +31,10 @@ NOT_TAKEN = {
     },
     "sqs": set(),
 }
-"""Text messages and mobile push."""
+"""The unsupported actions for SMS and mobile push."""
 
 LEFT_OUT_WHEN_EMPTY = {"Successful", "Failed"}
-"""Required members of answers that AWS leaves out all the same, and clients ask for with `in`."""
+"""Response members that the model requires but AWS omits when empty. Clients test for them with `in`."""
 
 SPOKEN: list[tuple[str, Dialect, str]] = [
     (name, dialect, action)
@@ -63,7 +63,7 @@ def test_every_action_is_known(name: str, dialect: Dialect) -> None:
 
 
 def agree(shape: Shape, kind: Any, told: str, *, answers: bool) -> None:
-    """Assert that `kind` has the members of the model's shape, of the same types, required alike, and no others."""
+    """Assert that `kind` has exactly the members of the model's shape, with the same types and required flags."""
     kind, _ = bare(kind)
     if isinstance(shape, ListShape):
         assert get_origin(kind) is list, told
@@ -121,17 +121,17 @@ def test_what_botocore_sends_is_read_without_loss(
 
 
 def members(shape: shapes.Shape) -> dict[str, Any]:
-    """A request as callers of botocore write it."""
+    """Convert a request to the form that botocore takes."""
     told = msgspec.to_builtins(shape, builtin_types=(bytes,))
     assert isinstance(told, dict)
     return told
 
 
-# --- answers ----------------------------------------------------------------------------------------------------------
+# --- responses --------------------------------------------------------------------------------------------------------
 
 
 def made(kind: Any) -> st.SearchStrategy[Any]:
-    """Any value of one of our types."""
+    """Return a strategy for all values of one of our types."""
     kind, options = bare(kind)
     if get_origin(kind) is list:
         found = st.lists(made(get_args(kind)[0]), max_size=3)
@@ -145,7 +145,7 @@ def made(kind: Any) -> st.SearchStrategy[Any]:
 
 
 def bare(kind: Any) -> tuple[Any, bool]:
-    """A type without its annotations, and whether there may be None instead."""
+    """Return a type without its annotations, and whether it is optional."""
     if hasattr(kind, "__metadata__"):
         kind = kind.__origin__
     options = [each for each in get_args(kind) if each is not NoneType]
@@ -175,7 +175,7 @@ def test_what_is_answered_is_what_callers_of_botocore_get(
         }
 
 
-# --- refusals ---------------------------------------------------------------------------------------------------------
+# --- errors -----------------------------------------------------------------------------------------------------------
 
 REFUSALS = [
     *((SQS_JSON, errors.sqs, shape) for shape in errors.SQS),
@@ -219,7 +219,7 @@ def test_a_missing_queue_is_told_in_the_words_of_each_protocol() -> None:
     assert b"does not exist for this wsdl version.<" in SQS_QUERY.refuse(refusal, "17").body
 
 
-# --- what cannot be read ----------------------------------------------------------------------------------------------
+# --- invalid input ----------------------------------------------------------------------------------------------------
 
 
 def refused(dialect: Dialect, action: str, content: bytes | dict[str, str]) -> tuple[str, str]:

@@ -1,4 +1,4 @@
-"""Signatures: AWS's own published examples, whatever botocore signs, and everything that must not pass."""
+"""Signature Version 4: AWS's published examples, requests signed by botocore, and requests that must be rejected."""
 
 from __future__ import annotations
 
@@ -120,7 +120,7 @@ def test_a_session_token_is_signed_along_and_otherwise_ignored() -> None:
     verify(claim, request, SECRET, "service", SUITE_AT)
 
 
-# --- whatever botocore signs ------------------------------------------------------------------------------------------
+# --- requests signed by botocore --------------------------------------------------------------------------------------
 
 visible = st.characters(min_codepoint=0x20, max_codepoint=0x7E)
 words = st.text(visible, max_size=20)
@@ -140,11 +140,11 @@ def encodable(text: str) -> bool:
 
 
 def on_the_wire(signed: AWSRequest) -> HttpRequest:
-    """What a server gets to see of a signed request."""
+    """Return a signed request as the server receives it."""
     prepared = signed.prepare()
     url = urlsplit(prepared.url)
     target = url.path + (f"?{url.query}" if url.query else "")
-    came = list(signed.headers.items())  # the prepared ones keep only the last of a name
+    came = list(signed.headers.items())  # a prepared request keeps only the last header of each name
     if not any(name.lower() == "host" for name, _ in came):
         came.append(("Host", url.netloc))
     text = [(name, value.decode() if isinstance(value, bytes) else str(value)) for name, value in came]
@@ -238,7 +238,7 @@ def test_what_botocore_presigns_is_believed_until_it_expires(
         verify(claim, changed, SECRET, "sqs", NOW)
 
 
-# --- what must not pass -----------------------------------------------------------------------------------------------
+# --- rejected requests ------------------------------------------------------------------------------------------------
 
 
 def signed(**changes: str) -> HttpRequest:

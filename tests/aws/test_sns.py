@@ -1,4 +1,4 @@
-"""Topics through SNS, over HTTP, on the real rules, beside SQS and the native API."""
+"""SNS over HTTP with the real rules, and its interplay with SQS and the native API."""
 
 from __future__ import annotations
 
@@ -165,7 +165,7 @@ async def test_a_subscription_is_made_once_shown_changed_and_taken_off(aws: Aws)
         assert await aws.sns("Unsubscribe", SubscriptionArn=arn) == {}
     missing = 404, "NotFound", "Subscription does not exist"
     assert await refused(aws.sns, "GetSubscriptionAttributes", SubscriptionArn=arn) == missing
-    for topic in (NEWS, ARN + "none"):  # nobody was ever given a token
+    for topic in (NEWS, ARN + "none"):  # no token is ever issued
         for token, said in (("randomtoken", "Invalid token"), ("51b2ff3e" * 36, "Invalid parameter: Token")):
             told = await refused(aws.sns, "ConfirmSubscription", TopicArn=topic, Token=token)
             assert told == (400, "InvalidParameter", said)
@@ -523,7 +523,7 @@ async def test_a_subscription_of_the_native_api_is_one_of_sns_and_keeps_its_patt
     assert (found.pattern, found.filter, found.enveloped) == ("orders.#", '{"a": ["b"]}', False)
 
 
-# --- trouble ----------------------------------------------------------------------------------------------------------
+# --- errors -----------------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("code", sorted({*refusals.CODES, STORE_FULL}))

@@ -1,4 +1,4 @@
-"""What SNS refuses, with the words that AWS was seen to use where they are known."""
+"""Validation of SNS requests, with the error messages recorded from AWS where they are known."""
 
 from __future__ import annotations
 

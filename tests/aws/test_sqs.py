@@ -1,4 +1,4 @@
-"""Messages through SQS, over HTTP, in both protocols, on the real rules."""
+"""SQS messages over HTTP with the real rules, in both protocols."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ LEGAL = st.text(
 )
 
 
-# --- there and back ---------------------------------------------------------------------------------------------------
+# --- round trips ------------------------------------------------------------------------------------------------------
 
 
 async def test_a_message_is_sent_received_and_deleted(sqs: Caller) -> None:
@@ -79,7 +79,7 @@ async def test_a_trace_and_a_tenant_go_along(sqs: Caller) -> None:
     assert sent["MD5OfMessageSystemAttributes"]
     await sqs("SendMessage", {"X-Amzn-Trace-Id": "Root=2"}, QueueUrl=URL, MessageBody="b")
     got = await receive(sqs, MaxNumberOfMessages=10, MessageSystemAttributeNames=["All"])
-    second, first = sorted(got, key=lambda message: str(message["Body"]))  # tenants take turns with messages of nobody
+    second, first = sorted(got, key=lambda message: str(message["Body"]))  # tenants take turns with ungrouped messages
     assert (first["Attributes"]["AWSTraceHeader"], first["Attributes"]["MessageGroupId"]) == ("Root=1", "tenant-1")
     assert second["Attributes"]["AWSTraceHeader"] == "Root=2"
 
@@ -160,7 +160,7 @@ async def test_a_body_is_not_digested_for_an_id_that_its_message_has(
     assert answer["Messages"][0]["Attributes"]["MessageDeduplicationId"] == "d"
 
 
-# --- what is refused --------------------------------------------------------------------------------------------------
+# --- errors -----------------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -267,7 +267,7 @@ def test_every_action_is_there() -> None:
     assert set(actions.HANDLERS) == set(SQS.shapes)
 
 
-# --- once -------------------------------------------------------------------------------------------------------------
+# --- retries ----------------------------------------------------------------------------------------------------------
 
 
 async def test_a_call_that_an_sdk_repeats_takes_effect_once(sqs: Caller) -> None:

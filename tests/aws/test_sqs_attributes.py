@@ -1,4 +1,4 @@
-"""Names, attributes and tags of queues as SQS checks them."""
+"""Validation of queue names, attributes and tags in SQS."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Batches of SQS: what is done, what fails alone, and what is refused as a whole."""
+"""SQS batches: successful entries, failed entries, and batches that are rejected as a whole."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which dead-letter queue a queue has, as SQS tells it and is told."""
+"""Setting and reading a queue's dead-letter queue through SQS."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ async def test_a_dead_letter_queue_is_told_shown_and_taken_back(sqs: Caller, mon
     native = {"dead_letter_queue": "dead", "overflow": "dead_letter", "messages_max": 5}
     await validated_requests.ask(
         sqs.gateway, "PUT", "/v1/queues/full", native
-    )  # what does not fit goes there, not what fails
+    )  # only for overflow, not for failed messages
     monkeypatch.setattr("trimaran.api.aws.sqs.queues.SCAN_MAX", 1)
     assert await sources() == (["jobs", "new"], None)
     await sqs("SetQueueAttributes", QueueUrl="jobs", Attributes={"RedrivePolicy": ""})

@@ -1,4 +1,4 @@
-"""FIFO queues as SQS has them: groups, what is the same, and receives that are attempted again."""
+"""SQS FIFO queues: message groups, deduplication and receive attempt ids."""
 
 from __future__ import annotations
 
@@ -111,7 +111,7 @@ async def test_ids_of_fifo_queues_have_a_form(fifo: Caller, name: str, text: str
         f"Value {text} for parameter {name} is invalid. Reason: {name} can only include alphanumeric and punctuation "
         "characters. 1 to 128 in length.",
     )
-    if name == "MessageGroupId":  # of a standard queue, it names a tenant
+    if name == "MessageGroupId":  # in a standard queue, it names a tenant
         assert (await refused(fifo, "SendMessage", QueueUrl=URL, MessageBody="a", MessageGroupId=text))[0] == 400
 
 
@@ -142,7 +142,7 @@ async def test_a_fifo_queue_refuses_a_handle_that_expired_and_no_other(fifo: Cal
     for body in ("a", "b", "c"):
         await put(fifo, body, body, body)
     handles = [message["ReceiptHandle"] for message in await take(fifo, VisibilityTimeout=5)]
-    for _ in range(2):  # what is gone already is no error
+    for _ in range(2):  # deleting a deleted message succeeds
         await fifo("DeleteMessage", QueueUrl="q.fifo", ReceiptHandle=handles[0])
     fifo.gateway.client.pass_time(5_000)
     said = f"Value {handles[1]} for parameter ReceiptHandle is invalid. Reason: The receipt handle has expired."
@@ -159,7 +159,7 @@ async def test_a_fifo_queue_refuses_a_handle_that_expired_and_no_other(fifo: Cal
 
 
 async def test_what_is_given_back_comes_again_behind_the_other_groups_and_before_its_own(fifo: Caller) -> None:
-    """As SQS does, by its recorded answers."""
+    """This matches responses recorded from SQS."""
     for body in ("a1", "a2", "b1"):
         await put(fifo, body, body[0], body)
     got = await fifo("ReceiveMessage", QueueUrl="q.fifo", MaxNumberOfMessages=2)

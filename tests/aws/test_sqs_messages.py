@@ -1,4 +1,4 @@
-"""Messages on their way in and out of SQS: what is refused with which words, and what a receive shows."""
+"""The SQS message format: validation errors on send, and attribute selection on receive."""
 
 from __future__ import annotations
 
@@ -191,7 +191,7 @@ def test_nothing_is_shown_that_was_not_asked_for() -> None:
 
 @pytest.mark.parametrize(
     ("names", "expected", "digest"),
-    [  # answers of AWS
+    [  # responses recorded from AWS
         (["All"], {"General", "Hello", "Help.Me"}, "4c360f3fdafd970e05fae2f149d997f5"),
         (["ALL"], {"General", "Hello", "Help.Me"}, "4c360f3fdafd970e05fae2f149d997f5"),
         (["*"], {"General", "Hello", "Help.Me"}, "4c360f3fdafd970e05fae2f149d997f5"),

@@ -1,4 +1,4 @@
-"""No request of SQS, however odd, is a mistake of the node; every refusal of the rules has words."""
+"""No SQS request causes an internal error, and every refusal from the cluster maps to an SQS error."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ async def test_parameters_of_any_name_are_no_mistake_of_the_node(
 ) -> None:
     form = {"QueueUrl": "jobs"} | given_for | {"Action": action}
     async with sqs_json.gateway.http.post("/", data=form) as answer:
-        assert answer.status in (200, 400, 403)  # 403: a queue is purged once in a minute
+        assert answer.status in (200, 400, 403)  # 403: only one purge per minute
         ElementTree.fromstring(await answer.read())
 
 

@@ -1,4 +1,4 @@
-"""Tags and permissions of SQS's queues."""
+"""Tags and permissions of SQS queues."""
 
 from __future__ import annotations
 

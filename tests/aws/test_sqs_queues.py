@@ -1,4 +1,4 @@
-"""Queues of SQS: their names and URLs, what they may be told, and what they show."""
+"""SQS queues: creating, listing, purging and deleting them, and setting and reading their attributes."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from trimaran.storage.settings import QueueSettings
 ARN = "arn:aws:sqs:eu-west-1:123456789012:"
 
 
-# --- what a queue shows -----------------------------------------------------------------------------------------------
+# --- attributes -------------------------------------------------------------------------------------------------------
 
 
 def test_a_queue_of_the_native_api_is_shown_with_whole_seconds() -> None:
@@ -189,7 +189,7 @@ async def test_with_no_visibility_timeout_a_message_is_there_again_at_once(sqs: 
         sqs.gateway.client.pass_time(0)
 
 
-# --- kinds ------------------------------------------------------------------------------------------------------------
+# --- queue types ------------------------------------------------------------------------------------------------------
 
 
 async def test_a_fifo_queue_shows_what_it_was_told(sqs: Caller) -> None:
@@ -255,7 +255,7 @@ async def test_two_that_change_a_queue_at_once_lose_nothing_of_each_other(
     others = iter([{"lease_ms": 9000}, {"lease_ms": 8000}])
 
     async def contended(operation: Any, block: bytes = b"", *, timeout_ms: int) -> Any:
-        """Somebody else changes the queue between our look and our change, twice."""
+        """Change the queue between the gateway's read and its write, twice."""
         if isinstance(operation, PutQueue) and (other := next(others, None)) is not None:
             before = (await submit(GetQueue("jobs"), timeout_ms=1)).outcome.settings
             await submit(PutQueue("jobs", msgspec.structs.replace(before, **other)), timeout_ms=1)
@@ -280,7 +280,7 @@ async def test_of_two_that_create_a_queue_at_once_the_second_hears_of_the_first(
     client, submit = sqs.gateway.client, sqs.gateway.client.submit
 
     async def faster(operation: Any, block: bytes = b"", *, timeout_ms: int) -> Any:
-        """Somebody else creates the queue between our look and our creation."""
+        """Create the queue between the gateway's lookup and its own attempt to create it."""
         if isinstance(operation, PutQueue):
             await submit(PutQueue(operation.queue, QueueSettings(lease_ms=60_000)), timeout_ms=1)
         return await submit(operation, block, timeout_ms=timeout_ms)
@@ -294,7 +294,7 @@ async def test_of_two_that_create_a_queue_at_once_the_second_hears_of_the_first(
     )
 
 
-# --- all of them ------------------------------------------------------------------------------------------------------
+# --- listing, purging and deleting ------------------------------------------------------------------------------------
 
 
 async def test_queues_are_listed_by_the_beginning_of_their_name_page_by_page(sqs: Caller) -> None:
@@ -319,7 +319,7 @@ async def test_queues_are_listed_by_the_beginning_of_their_name_page_by_page(sqs
         token = {"NextToken": after}
     assert found == ["a", "aa", "ab", "ab-1", "ab_2", "abz"]
     assert (await listed(MaxResults=9))[1] is None
-    assert (await listed(QueueNamePrefix="b", MaxResults=1))[0] == ["b"]  # however many begin with an a
+    assert (await listed(QueueNamePrefix="b", MaxResults=1))[0] == ["b"]  # regardless of how many names sort before it
     for wrong in (0, 1001, -1):
         assert (await refused(sqs, "ListQueues", MaxResults=wrong))[1] == "InvalidParameterValue"
     assert (await refused(sqs, "ListQueues", NextToken="é"))[1] == "InvalidParameterValue"
@@ -328,7 +328,7 @@ async def test_queues_are_listed_by_the_beginning_of_their_name_page_by_page(sqs
 async def test_a_queue_that_is_not_there_is_told_by_every_action(sqs: Caller) -> None:
     words = "The specified queue does not exist" + ("." if sqs.in_json else " for this wsdl version.")
     missing = (400, "AWS.SimpleQueueService.NonExistentQueue", words)
-    handle = "bad"  # which is not looked at
+    handle = "bad"  # the missing queue is reported first
     for url in ("http://a/0/nope", "http://a/0/no such queue", ""):
         for action, asked in {
             "GetQueueAttributes": {},
@@ -352,7 +352,7 @@ async def test_a_queue_that_is_not_there_is_told_by_every_action(sqs: Caller) ->
 async def test_queues_are_purged_and_created_anew_once_in_a_minute(sqs: Caller) -> None:
     for _ in range(2):
         await sqs("SendMessage", QueueUrl="jobs", MessageBody="a")
-        await sqs("PurgeQueue", {"amz-sdk-invocation-id": "17"}, QueueUrl="jobs")  # what an SDK repeats is done once
+        await sqs("PurgeQueue", {"amz-sdk-invocation-id": "17"}, QueueUrl="jobs")  # an SDK's retry takes effect once
     assert len((await sqs("ReceiveMessage", QueueUrl="jobs"))["Messages"]) == 1
     said = "Only one PurgeQueue operation on jobs is allowed every 60 seconds."
     told = await refused(sqs, "PurgeQueue", QueueUrl="jobs")

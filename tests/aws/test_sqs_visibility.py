@@ -1,4 +1,4 @@
-"""SQS: when a message is there, for whom, and where it goes when it was there too often."""
+"""SQS visibility timeouts, long polls, delays and dead-lettering."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ async def test_a_message_comes_back_when_its_visibility_timeout_ends(sqs: Caller
     }
     assert second["MessageId"] == first["MessageId"]
     assert second["ReceiptHandle"] != first["ReceiptHandle"]
-    # The old handle deletes nothing now that somebody else has the message, and is no error.
+    # The message has been received again, so the old handle succeeds without deleting it.
     await sqs("DeleteMessage", QueueUrl=URL, ReceiptHandle=first["ReceiptHandle"])
     assert await counts(sqs) == (0, 1)
     sqs.gateway.client.pass_time(30_000)
@@ -65,7 +65,7 @@ async def test_visibility_is_changed_and_given_up(sqs: Caller) -> None:
 
 
 async def test_a_finished_message_is_deleted_after_its_visibility_timeout(sqs: Caller) -> None:
-    """Unless somebody else has it: it does not run again."""
+    """The message is not redelivered, provided that it has not been received again."""
     await send(sqs)
     [got] = await receive(sqs, VisibilityTimeout=5)
     sqs.gateway.client.pass_time(5_000)

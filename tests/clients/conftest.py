@@ -1,4 +1,4 @@
-"""One cluster of three nodes for all clients, with access keys. A node that a test kills, it starts again."""
+"""A three-node cluster with access keys, shared by all client tests. A test that kills a node must restart it."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.processes.nodes import Cluster
 
 
 class Key:
-    """A key, and requests made with it."""
+    """An access key, with helpers that send requests with it."""
 
     def __init__(self, cluster: Cluster, made: dict[str, str]) -> None:
         self._cluster, self.id, self.secret = cluster, made["id"], made["secret"]
@@ -23,21 +23,21 @@ class Key:
         return await self._cluster.call(node, method, path, content, Authorization=self.header)
 
     async def ok(self, node: str, method: str, path: str, content: object = None) -> Any:
-        """A request that must succeed."""
+        """Send a request that must succeed, and return its response."""
         return await self._cluster.ok(node, method, path, content, Authorization=self.header)
 
     async def make(self, node: str, *roles: str, queues: str = "*") -> Key:
-        """Another key, made with this one."""
+        """Create another key, using this one."""
         return Key(self._cluster, await self.ok(node, "POST", "/v1/keys", {"roles": roles, "queues": [queues]}))
 
     async def leader(self) -> str:
-        """Who leads, as all nodes see it."""
+        """Return the leader, which all nodes must agree on."""
         seen = {(await self.ok(node, "GET", "/v1/cluster"))["shards"][0]["leader"] for node in self._cluster.nodes}
         (leader,) = seen
         return str(leader)
 
     async def messages(self, node: str, queue: str) -> int:
-        """How many messages a queue holds, in any state."""
+        """Return the number of messages in a queue, in any state."""
         counts = await self.ok(node, "GET", f"/v1/queues/{queue}")
         return sum(counts[state] for state in ("ready", "leased", "delayed", "dead"))
 
@@ -51,5 +51,5 @@ async def cluster(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Clu
 
 @pytest_asyncio.fixture(scope="package", loop_scope="package")
 async def admin(cluster: Cluster) -> Key:
-    """The first key, made from this machine without any."""
+    """The first admin key, created by an unauthenticated local request."""
     return Key(cluster, await cluster.ok("n1", "POST", "/v1/keys", {"roles": ["admin"]}))

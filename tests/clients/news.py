@@ -1,4 +1,4 @@
-"""A Celery application whose workers all hear what is broadcast, each by a queue of its own."""
+"""A Celery application in which every worker receives each broadcast through its own queue."""
 
 from __future__ import annotations
 
@@ -27,5 +27,5 @@ app.conf.update(
 
 @app.task
 def hear(number: int) -> None:
-    """What every worker does."""
+    """The broadcast task."""
     tasks.note("hear", number)

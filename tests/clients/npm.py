@@ -1,4 +1,4 @@
-"""The clients in JavaScript: where they lie, and how they come there. `make test` installs them, by the lockfile."""
+"""Install and run the JavaScript clients. `make test` installs them from the lockfile."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ INSTALL_S = 300
 
 
 def obstacle() -> str | None:
-    """Why they cannot be run here, in one line, or None."""
+    """Return a one-line reason why the clients cannot run here, or None."""
     if shutil.which("node") is None or shutil.which("npm") is None:
         return "clients in JavaScript need node and npm"
     version = subprocess.run(["node", "--version"], capture_output=True, text=True, check=False).stdout
@@ -32,7 +32,7 @@ def obstacle() -> str | None:
 
 @asynccontextmanager
 async def story(log: Path, key: tuple[str, str], *argv: str) -> AsyncIterator[Process]:
-    """Run a program of theirs with an access key (id, secret). It does not outlive the block. `log` gets its stderr."""
+    """Run a JavaScript program with an access key (id, secret) until the block exits. Its stderr goes to `log`."""
     identity = dict(zip(("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"), key, strict=True))
     with log.open("wb") as stderr:
         process = await asyncio.create_subprocess_exec(
@@ -47,7 +47,7 @@ async def story(log: Path, key: tuple[str, str], *argv: str) -> AsyncIterator[Pr
 
 
 def is_installed() -> bool:
-    """Whether what the lockfile says is there."""
+    """Whether the packages in the lockfile are installed."""
     try:
         wanted, found = (
             json.loads((PLACE / name).read_text())["packages"]
@@ -60,7 +60,7 @@ def is_installed() -> bool:
 
 
 def install() -> None:
-    """Install what is missing, if that can be done."""
+    """Install missing packages, if possible."""
     if is_installed() or shutil.which("npm") is None:
         return
     sys.stderr.write("==> installing clients in JavaScript\n")

@@ -1,6 +1,6 @@
-"""Frameworks' own tests: where they lie, and how they come there. `make test` gets them.
+"""Download and load the frameworks' own test suites. `make test` downloads them.
 
-They are not in the package that is installed, but in its source, of the version that is locked.
+The tests are not in the installed packages, so they come from the source distributions of the locked versions.
 """
 
 from __future__ import annotations
@@ -25,12 +25,12 @@ INSTALL_S = 300
 
 
 def place(package: str, file: str) -> Path:
-    """Where a file of tests lies."""
+    """Return the path of a test file."""
     return Path(sys.prefix) / "share" / f"{package}-{version(package)}-tests" / Path(file).name
 
 
 def load(package: str, file: str) -> ModuleType | None:
-    """The module with the tests, or None."""
+    """Import a test module. Return None if it has not been downloaded."""
     if not place(package, file).exists():
         return None
     spec = importlib.util.spec_from_file_location(f"{package}_{Path(file).stem}", place(package, file))
@@ -42,7 +42,7 @@ def load(package: str, file: str) -> ModuleType | None:
 
 
 def install(package: str) -> None:
-    """Get them, if that can be done."""
+    """Download a package's tests, if possible."""
     pip = shutil.which("pip", path=str(Path(sys.executable).parent)) or shutil.which("pip")
     locked = re.search(rf"^{package}=={re.escape(version(package))} (?:.*\\\n)+.*", LOCK.read_text(), re.MULTILINE)
     if all(place(package, file).exists() for file in FILES[package]) or pip is None or locked is None:

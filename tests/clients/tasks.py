@@ -1,6 +1,6 @@
-"""A Celery application on SQS, as anyone would write it: only the settings say that it is Trimaran.
+"""An ordinary Celery application on SQS. Only its settings refer to Trimaran.
 
-Tasks note each run in a file, so that a test can tell what ran, when, and how often.
+Tasks record each run in a file, so that a test can check which tasks ran, when and how often.
 """
 
 from __future__ import annotations
@@ -36,20 +36,20 @@ app.conf.update(
 
 
 def note(*words: object) -> None:
-    """One line at once, so that processes do not mix theirs."""
+    """Append a line with a single write, so that lines from several processes do not interleave."""
     with LOG.open("ab", buffering=0) as log:
         log.write((" ".join(map(str, words)) + "\n").encode())
 
 
 @app.task
 def count(number: int) -> None:
-    """A task that just runs."""
+    """A task that always succeeds."""
     note("count", number)
 
 
 @app.task(bind=True, max_retries=5)
 def stumble(self: Any, number: int) -> None:
-    """A task that succeeds at the third time."""
+    """A task that succeeds on its third attempt."""
     note("stumble", number, self.request.retries)
     if self.request.retries < 2:
         raise self.retry(countdown=0.2)
@@ -57,13 +57,13 @@ def stumble(self: Any, number: int) -> None:
 
 @app.task
 def late(number: int, not_before_s: float) -> None:
-    """A task that must not run before its time."""
+    """A task that must not run before `not_before_s`."""
     note("late", number, time.time() >= not_before_s)
 
 
 @app.task
 def linger(number: int, until: str, times: int) -> None:
-    """A task that goes on until a line has been noted so often, by whatever task."""
+    """A task that runs until the line `until` has been recorded `times` times, by any task."""
     note("linger", number, "begun")
     deadline_s = time.monotonic() + PATIENCE_S
     while LOG.read_text().splitlines().count(until) < times and time.monotonic() < deadline_s:

@@ -1,4 +1,4 @@
-"""A Celery worker on kombu's SQS transport, unchanged, while the leader is killed under it; and kombu alone.
+"""An unmodified Celery worker on kombu's SQS transport while the leader is killed, and kombu without Celery.
 
 The application sends through one follower and its worker receives through the other.
 """
@@ -29,11 +29,11 @@ pytestmark = [pytest.mark.processes, pytest.mark.asyncio(loop_scope="package")]
 COUNTED, STUMBLING, LATE = 60, 4, 4
 LATE_S = 3.0
 STOP_S = 15.0
-"""How long a worker may take to stop: it waits for the long polls that are under way."""
+"""How long a worker may take to stop. It waits for its long polls to return."""
 
 
 def broker(cluster: Cluster, node: str, key: Key) -> str:
-    """The one line that says where a Celery application's broker is."""
+    """Return the broker URL for a Celery application."""
     return f"sqs://{key.id}:{key.secret}@{urlsplit(cluster.nodes[node].url).netloc}"
 
 
@@ -41,7 +41,7 @@ def broker(cluster: Cluster, node: str, key: Key) -> str:
 def worker(
     broker: str, queues: str, directory: Path, module: str = "tests.clients.tasks", processes: int = 4
 ) -> Iterator[Path]:
-    """A worker as it is started anywhere; yields where its tasks note what they do."""
+    """Start a worker with the standard command, and yield the file in which its tasks record their runs."""
     notes, said = directory / "notes", (directory / "worker.log").open("wb")
     notes.touch()
     argv = [sys.executable, "-m", "celery", "-A", module, "worker", "-c", str(processes), "-Q", queues]
@@ -161,7 +161,7 @@ async def test_kombu_alone_publishes_receives_acks_and_requeues(cluster: Cluster
 
 
 async def test_kombu_broadcasts_to_every_worker_through_sns(cluster: Cluster, admin: Key) -> None:
-    """As Celery's `Broadcast` does it: a fanout exchange is a topic, to which each worker's own queue is subscribed."""
+    """As with Celery's `Broadcast`, the fanout exchange is a topic, and each worker's queue is subscribed to it."""
     key = await admin.make("n1", "manager", queues="cast-*")
     sent = [f"news {number}" for number in range(5)]
 

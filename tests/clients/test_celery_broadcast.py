@@ -1,4 +1,4 @@
-"""Two Celery workers on one broadcast, unchanged, while the leader is killed: each hears everything, and once.
+"""Two unmodified Celery workers each receive every broadcast exactly once while the leader is killed.
 
 The application sends through one follower, and its workers receive through both.
 """
@@ -32,7 +32,7 @@ async def test_every_worker_hears_every_broadcast_once_though_the_leader_is_kill
     going_on = asyncio.Event()
 
     async def send() -> None:
-        exchange = Exchange(news.EXCHANGE, type="fanout")  # which Celery does not declare by itself
+        exchange = Exchange(news.EXCHANGE, type="fanout")  # Celery does not declare it automatically
         with news.app.connection_for_write(url) as connection:
             for number in range(SENT):
                 if number == SENT // 2:

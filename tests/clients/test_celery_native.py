@@ -41,7 +41,7 @@ def stumble(self):
 
 
 def samples(cluster: Cluster, key: Key, nodes: list[str]) -> list[str]:
-    """The page's programs, with the addresses and the key of this cluster."""
+    """Return the page's code samples, with this cluster's addresses and key filled in."""
     found = re.findall(r"```python\n(.*?)```", read_page("celery.md"), re.DOTALL)
     for number, node in enumerate(nodes, 1):
         place = urlsplit(cluster.nodes[node].url).netloc
@@ -55,7 +55,7 @@ def samples(cluster: Cluster, key: Key, nodes: list[str]) -> list[str]:
 
 
 def use(shop: ModuleType, samples: list[str]) -> None:
-    """What the page says that one can do."""
+    """Use the features that the page describes."""
     variables: dict[str, Any] = {}
     for sample in samples:
         exec(sample, variables)

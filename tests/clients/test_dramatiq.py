@@ -15,12 +15,12 @@ from trimaran.dramatiq import TrimaranBroker, TrimaranResults
 from trimaran.testing import InMemoryCluster
 
 LEFT_OUT = re.compile(r"time\.sleep|timeout=\d00|backoff|redis|\._store\(")
-"""Tests that race against a clock, need Redis, or write into a backend's insides."""
+"""Tests that depend on timing, need Redis, or write to a backend's internals."""
 
 
 class Broker(TrimaranBroker):
     def join(self, queue_name: str, *, timeout: int | None = None, fail_fast: bool = False) -> None:
-        """Take the stub's arguments."""
+        """Accept the same arguments as the stub broker."""
         super().join(queue_name, timeout=60_000)
 
 

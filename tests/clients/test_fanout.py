@@ -1,4 +1,4 @@
-"""kombu's fan-out exchanges, which are topics of SNS, against a gateway in the same process."""
+"""kombu's fan-out exchanges, which are SNS topics, against an in-process gateway."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ PATIENCE_S = 20
 
 
 def broadcast(port: int) -> list[tuple[str, Any]]:
-    """Publish once to an exchange that two queues are bound to; returns what came by which."""
+    """Publish once to an exchange with two bound queues, and return each delivery with its queue."""
 
     def connect() -> Any:
         return kombu.Connection(f"sqs://any:any@127.0.0.1:{port}//", transport_options=OPTIONS)

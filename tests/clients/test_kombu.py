@@ -1,4 +1,4 @@
-"""kombu's own tests of a broker, unchanged, on Trimaran's transport."""
+"""kombu's own broker tests, unchanged, on Trimaran's transport."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ suite = suites.load("kombu", "common.py")
 
 
 def address(cluster: Cluster, key: Key, *nodes: str) -> str:
-    """Where kombu finds these nodes."""
+    """Return the kombu URL for these nodes."""
     return ";".join(f"trimaran://{key.id}:{key.secret}@{urlsplit(cluster.nodes[node].url).netloc}" for node in nodes)
 
 

@@ -1,4 +1,4 @@
-"""@aws-sdk/client-sns and client-sqs, unchanged, with an access key, each through a follower of its own."""
+"""Unmodified @aws-sdk/client-sns and client-sqs with an access key, each connected to a different follower."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""The actions of SNS."""
+"""The SNS actions."""

@@ -1,7 +1,7 @@
-"""The actions of SNS: each reads, submits what it asks for to the cluster, and answers in SNS's shapes.
+"""The table of SNS actions. Each handler validates a request, submits operations and returns an SNS response.
 
-What a topic does is decided by the cluster's rules alone. A topic of SNS is a topic of the native API, and a
-subscription of SNS one of the native API whose pattern is `#`.
+The cluster's rules define all topic behaviour. An SNS topic is a native topic, and an SNS subscription is a native
+subscription with the pattern `#`.
 """
 
 from __future__ import annotations
@@ -34,4 +34,4 @@ HANDLERS: dict[str, Handler] = {
     "Unsubscribe": subscription_actions.unsubscribe,
     "UntagResource": topic_actions.untag_resource,
 }
-"""All actions of SNS that are about topics and their subscriptions."""
+"""Handlers for all SNS actions on topics and subscriptions."""

@@ -1,4 +1,4 @@
-"""Submit operations for SNS, translate refusals into its errors, and page through its lists."""
+"""Shared helpers of the SNS actions: submitting operations, translating refusals, and pagination tokens."""
 
 from __future__ import annotations
 
@@ -17,21 +17,21 @@ from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.topics import GetTopic, TopicInfo
 
 PAGE = 100
-"""Topics or subscriptions in one answer: as many as SNS tells."""
+"""Maximum number of topics or subscriptions in a response, as in SNS."""
 
 
 def no_topic() -> AwsError:
-    """The refusal of a topic that does not exist."""
+    """Return the error for a topic that does not exist."""
     return sns("NotFoundException", "Topic does not exist")
 
 
 def no_subscription() -> AwsError:
-    """The refusal of a subscription that does not exist."""
+    """Return the error for a subscription that does not exist."""
     return sns("NotFoundException", "Subscription does not exist")
 
 
 def no_dedup_id() -> AwsError:
-    """The refusal of a message that cannot be told from its repetition."""
+    """Return the error for a FIFO message without a deduplication id."""
     return invalid(
         "The topic should either have ContentBasedDeduplication enabled or MessageDeduplicationId provided explicitly"
     )
@@ -45,21 +45,21 @@ def _over_quota(refusal: Refused) -> AwsError:
 REFUSALS: dict[str, Callable[[Refused], AwsError]] = {
     refusals.TOPIC_NOT_FOUND: lambda _: no_topic(),
     refusals.TOPIC_LIMIT: lambda refusal: sns(
-        "TopicLimitExceededException", f"There are {refusal.limit} topics, and no more can be."
+        "TopicLimitExceededException", f"The limit of {refusal.limit} topics is reached."
     ),
     refusals.QUOTA_EXCEEDED: _over_quota,
     refusals.SHARE_EXCEEDED: _over_quota,
     refusals.TOPIC_FIXED: lambda _: invalid("Attributes Reason: Topic already exists with different attributes"),
-    refusals.TOPIC_KIND: lambda _: invalid("Endpoint Reason: the queue is fifo, and the topic is not"),
+    refusals.TOPIC_KIND: lambda _: invalid("Endpoint Reason: a FIFO queue cannot subscribe to a standard topic"),
     refusals.LABELS_LIMIT: lambda refusal: invalid(
-        f"Attributes Reason: attributes and tags of a topic have at most {refusal.limit} bytes"
+        f"Attributes Reason: a topic's attributes and tags are limited to {refusal.limit} bytes"
     ),
     refusals.SUBSCRIPTION_NOT_FOUND: lambda _: no_subscription(),
     refusals.SUBSCRIPTION_LIMIT: lambda refusal: sns(
-        "SubscriptionLimitExceededException", f"The topic has {refusal.limit} subscriptions, and no more can be."
+        "SubscriptionLimitExceededException", f"The topic has reached its limit of {refusal.limit} subscriptions."
     ),
     refusals.SUBSCRIPTION_CHANGED: lambda _: common(
-        "ServiceUnavailableException", "Others change the subscription. Send it again."
+        "ServiceUnavailableException", "Another request changed the subscription. Retry the request."
     ),
     refusals.QUEUE_NOT_FOUND: lambda _: invalid("Endpoint Reason: the queue does not exist"),
     refusals.QUEUE_FULL: lambda refusal: sns(
@@ -67,39 +67,39 @@ REFUSALS: dict[str, Callable[[Refused], AwsError]] = {
         f"The queue {refusal.queue} is full: its {refusal.detail} is {refusal.limit}. No queue got the message.",
     ),
     refusals.COPIES_LIMIT: lambda refusal: invalid(
-        f"TopicArn Reason: a batch may make {refusal.limit} messages in all queues together. Send smaller batches."
+        f"TopicArn Reason: a batch can create at most {refusal.limit} messages across all queues. Send smaller batches."
     ),
     refusals.MATCHING_TOO_LONG: lambda _: sns(
         "ThrottledException", "The topic's filters take too long for these messages. Send smaller batches."
     ),
     refusals.TARGETS_CHANGED: lambda _: sns(
-        "ThrottledException", "The topic's subscriptions were changed at the same moment. Try again."
+        "ThrottledException", "The topic's subscriptions changed during the publish. Retry the request."
     ),
     refusals.BODY_TOO_LARGE: lambda refusal: invalid(
-        f"Message too long Reason: the queue {refusal.queue} takes {refusal.limit} bytes"
+        f"Message too long Reason: the queue {refusal.queue} accepts at most {refusal.limit} bytes"
     ),
     refusals.DEDUP_ID_REQUIRED: lambda _: no_dedup_id(),
     refusals.GROUP_REQUIRED: lambda _: invalid("The MessageGroupId parameter is required for FIFO topics"),
     refusals.DAMAGED: lambda _: common(
-        "ServiceUnavailableException", "A message was damaged on its way. Send it again."
+        "ServiceUnavailableException", "A message was corrupted in transit. Retry the request."
     ),
     refusals.STALE_OPERATION: lambda _: common(
-        "ServiceUnavailableException", "The request came too late. Send it again."
+        "ServiceUnavailableException", "The request expired before it was applied. Retry it."
     ),
     refusals.IDEMPOTENCY_MISMATCH: lambda _: invalid("the request was sent before with other parameters"),
     refusals.IDEMPOTENCY_WINDOW_FULL: lambda _: sns("ThrottledException", "Rate exceeded"),
     refusals.UPGRADE_NOT_FINISHED: lambda refusal: sns("InvalidParameterException", upgrade_detail(refusal)),
     STORE_FULL: lambda _: sns(
-        "ThrottledException", "There is no room for more messages. Receive and delete some first."
+        "ThrottledException", "The cluster is out of disk space. Receive and delete messages first."
     ),
 }
-"""The SNS error for each refusal of the rules; all others mean an invalid parameter."""
+"""The SNS error for each refusal code. Other codes are reported as an invalid parameter."""
 
 
 def refused(refusal: Refused) -> AwsError:
-    """Translate a refusal of the rules into an error of SNS."""
+    """Translate a refusal from the cluster into an SNS error."""
     told = REFUSALS.get(refusal.code)
-    return invalid(f"the cluster refuses it: {refusal.code}") if told is None else told(refusal)
+    return invalid(f"the cluster rejected the request: {refusal.code}") if told is None else told(refusal)
 
 
 async def do(call: Call, operation: Returns[OutcomeT], block: bytes = b"", once: Once | None = None) -> OutcomeT:
@@ -115,16 +115,16 @@ async def find_topic(call: Call, name: str) -> TopicInfo:
     return await do(call, GetTopic(name))
 
 
-# --- pages ------------------------------------------------------------------------------------------------------------
+# --- pagination -------------------------------------------------------------------------------------------------------
 
 
 def token(*where: str) -> str:
-    """Make the token from which a list goes on."""
+    """Encode the names after which a listing continues as a `NextToken`."""
     return base64.urlsafe_b64encode(":".join(where).encode()).decode()
 
 
 def read_token(text: str | None, count: int) -> list[str]:
-    """Read the `count` names in a token; empty ones without a token. Raises `AwsError`."""
+    """Decode the `count` names in a `NextToken`. Without a token, they are empty. Raises `AwsError`."""
     if not text:
         return [""] * count
     try:

@@ -1,4 +1,4 @@
-"""Checks of topics, subscriptions and messages, with the errors of SNS."""
+"""Validation of ARNs, tags, subscriptions and messages, with SNS's error messages."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from trimaran.storage.settings import TOPIC_NAME
 NAME_MAX = 256
 SUBJECT_MAX = 100
 FILTER_KEYS_MAX = 5
-"""Keys of a filter policy; the native API takes more."""
+"""Maximum number of keys in a filter policy. The native API allows more."""
 ENTRIES_MAX = 10
 TAGS_MAX = 50
 _ARN_PARTS = 6
@@ -39,11 +39,11 @@ SUBSCRIPTION_ATTRIBUTES = {
     "SubscriptionRoleArn",
 }
 SCOPES = {"MessageAttributes": "attributes", "MessageBody": "body"}
-"""The scopes of a filter, by SNS's name and by the cluster's."""
+"""The native name of each `FilterPolicyScope`."""
 
 
 def invalid(what: str) -> AwsError:
-    """The refusal of a value."""
+    """Return the error for an invalid parameter."""
     return sns("InvalidParameterException", f"Invalid parameter: {what}")
 
 
@@ -55,12 +55,12 @@ def _invalid_value(message: str) -> AwsError:
 
 
 def topic_of_arn(arn: str, parameter: str = "TopicArn") -> str:
-    """The topic that an ARN means: its sixth element, wherever the ARN was made. Raises `AwsError`."""
+    """Return the topic name, the sixth element of an ARN. Region and account are ignored. Raises `AwsError`."""
     return _parts(arn, parameter)[5]
 
 
 def subscription_of_arn(arn: str) -> tuple[str, str]:
-    """Topic and subscription that an ARN means. Raises `AwsError`."""
+    """Return the topic name and subscription name in an ARN. Raises `AwsError`."""
     if not arn:
         raise invalid("SubscriptionArn Reason: no value for required parameter")
     parts = _parts(arn, "SubscriptionArn")
@@ -79,12 +79,12 @@ def _parts(arn: str, parameter: str) -> list[str]:
 
 
 def is_token(token: str) -> bool:
-    """Whether SNS could have given out a token for a subscription that waits for its confirmation."""
+    """Whether a token has the format of an SNS confirmation token."""
     return _TOKEN.fullmatch(token) is not None
 
 
 def is_topic_name(name: str) -> bool:
-    """Whether a topic may have this name."""
+    """Whether this is a valid topic name."""
     return TOPIC_NAME.fullmatch(name) is not None
 
 
@@ -99,14 +99,14 @@ def check_tags(tags: Sequence[shapes.Tag]) -> None:
         raise sns("TagLimitExceededException", "Could not complete request: tag quota of per resource exceeded")
     for tag in tags:
         if not 1 <= len(tag.key) <= 128 or len(tag.value) > 256 or tag.key.lower().startswith("aws:"):
-            raise invalid("Tags Reason: a key has 1 to 128 characters and no prefix aws:, a value at most 256")
+            raise invalid("Tags Reason: keys must have 1 to 128 characters and no aws: prefix, and values at most 256")
 
 
 # --- subscriptions ----------------------------------------------------------------------------------------------------
 
 
 def check_subscription(wish: shapes.Subscribe) -> tuple[str, str, dict[str, str]]:
-    """Check a subscription to make; returns topic, queue and attributes. Raises `AwsError`."""
+    """Validate a `Subscribe` request, and return its topic, queue and attributes. Raises `AwsError`."""
     topic = topic_of_arn(wish.topic_arn)
     if wish.protocol not in _PROTOCOLS:
         raise invalid(f"Amazon SNS does not support this protocol string: {wish.protocol[:100]}")
@@ -128,7 +128,7 @@ def check_subscription(wish: shapes.Subscribe) -> tuple[str, str, dict[str, str]
 
 
 def check_subscription_attribute(name: str, text: str | None, *, topic: str, queue: str, scope: str) -> str:
-    """Check one attribute of a queue's subscription to a topic whose filter has this scope. Raises `AwsError`."""
+    """Validate one subscription attribute. `scope` is the current `FilterPolicyScope`. Raises `AwsError`."""
     return _checked(name, text or "", scope, topic, queue, "")
 
 
@@ -146,7 +146,7 @@ def _checked(name: str, text: str, scope: str, topic: str, queue: str, before: s
                     f"{before}{name}: Invalid value [{text[:100]}]. Please use either MessageBody or MessageAttributes"
                 )
         case "FilterPolicy" if json_object(text) == {}:
-            return ""  # with SNS, that takes the filter off
+            return ""  # as in SNS, an empty object removes the filter
         case "FilterPolicy" if text:
             wrong = check_policy(text, SCOPES.get(scope, "attributes"))
             if wrong:
@@ -186,17 +186,17 @@ def _redrive_policy(text: str, topic: str, queue: str, before: str) -> str:
 
 
 def redrive_policy(queue: str, place: Place = HOME) -> str:
-    """The RedrivePolicy that names this dead-letter queue."""
+    """Build the `RedrivePolicy` for a dead-letter queue."""
     return msgspec.json.encode({"deadLetterTargetArn": place.queue_arn(queue)}).decode()
 
 
 def dead_letter_target(policy: str) -> str:
-    """The queue that a checked RedrivePolicy names, or empty."""
+    """Return the queue in a validated `RedrivePolicy`, or an empty string if there is no policy."""
     return (queue_of_arn(msgspec.json.decode(policy)["deadLetterTargetArn"]) or "") if policy else ""
 
 
 def json_object(text: str) -> dict[str, Any] | None:
-    """Decode a JSON object; None if the text is anything else."""
+    """Decode a JSON object. Return None for any other text."""
     try:
         return msgspec.json.decode(text, type=dict[str, Any])
     except (msgspec.MsgspecError, RecursionError):
@@ -207,7 +207,7 @@ def json_object(text: str) -> dict[str, Any] | None:
 
 
 class Notice(NamedTuple):
-    """A message to publish, as subscribers by SQS get it."""
+    """A validated message to publish. `text` is the variant for SQS subscribers."""
 
     text: str
     subject: str | None
@@ -217,7 +217,7 @@ class Notice(NamedTuple):
 
 
 def check_publish(wish: shapes.Publish) -> tuple[str, Notice]:
-    """Check a message to publish; returns its topic, and itself. Raises `AwsError`."""
+    """Validate a `Publish` request except for its size, and return its topic and message. Raises `AwsError`."""
     if wish.phone_number is not None:
         raise invalid("PhoneNumber Reason: text messages are not supported here")
     if not (wish.topic_arn or wish.target_arn):
@@ -228,8 +228,10 @@ def check_publish(wish: shapes.Publish) -> tuple[str, Notice]:
 
 
 def check_publish_batch(wish: shapes.PublishBatch) -> tuple[str, dict[str, Notice]]:
-    """Check messages to publish; returns their topic, and each by its id. As with SNS, one that is wrong refuses them
-    all. Raises `AwsError`."""
+    """Validate a `PublishBatch` request except for its size, and return its topic and its messages by entry id.
+
+    As in SNS, one invalid message fails the whole batch. Raises `AwsError`.
+    """
     topic = topic_of_arn(wish.topic_arn)
     if not wish.entries:
         raise sns("EmptyBatchRequestException", "The batch request doesn't contain any entries.")
@@ -267,7 +269,7 @@ def _notice(topic: str, wish: shapes.Publishable) -> Notice:
 
 
 def _text(wish: shapes.Publishable) -> str:
-    """Return what subscribers by SQS get: the whole message, or their part of it."""
+    """Return the text for SQS subscribers: the whole message, or their variant of a structured message."""
     if wish.message_structure is None:
         return wish.message
     if wish.message_structure != "json":
@@ -287,7 +289,7 @@ def _check_order(topic: str, wish: shapes.Publishable) -> None:
         ("MessageDeduplicationId", wish.message_deduplication_id),
     ):
         if text is not None and not _FIFO_ID.fullmatch(text):
-            raise invalid(f"{name} Reason: it has 1 to 128 alphanumeric and punctuation characters")
+            raise invalid(f"{name} Reason: it must have 1 to 128 alphanumeric and punctuation characters")
     if is_fifo(topic) and wish.message_group_id is None:
         raise invalid("The MessageGroupId parameter is required for FIFO topics")
     if not is_fifo(topic) and wish.message_deduplication_id is not None:
@@ -298,7 +300,7 @@ def _check_order(topic: str, wish: shapes.Publishable) -> None:
 
 
 def _size(wish: shapes.Publishable) -> int:
-    """The bytes that SNS counts of a message, which need not be a valid one."""
+    """Return the size of a message as SNS counts it. The message need not be valid."""
     texts = [wish.message]
     binary_bytes = 0
     for name, value in (wish.message_attributes or {}).items():

@@ -1,4 +1,4 @@
-"""The errors of SNS for invalid filter policies: its own words first, then the place, and what would be right."""
+"""Error messages for invalid filter policies: SNS's message, followed by the position and the expected form."""
 
 from __future__ import annotations
 
@@ -16,16 +16,16 @@ _WORDS = {
     "not_text": "{key} match pattern must be a string",
     "unknown_operator": "Unrecognized match type {key}",
 }
-"""By the code of the error."""
+"""SNS's message for each `FilterError` code."""
 NESTED = "Filter policy scope MessageAttributes does not support nested filter policy"
 
 
 def check_policy(policy: str, scope: str) -> str:
-    """Say in SNS's words why a filter policy is invalid; empty if it is valid. `scope` is the cluster's name for it."""
+    """Return SNS's error message for a filter policy, or an empty string if it is valid. `scope` is the native name."""
     try:
         compile_filter(policy, "body" if scope == "body" else "attributes")
     except FilterError as error:
-        if error.code == "nested":  # with SNS, whatever else is wrong is told first
+        if error.code == "nested":  # SNS reports any other error first
             return check_policy(policy, "body") or NESTED
         return _told(error)
     return ""

@@ -1,6 +1,6 @@
-"""Features of SNS that the cluster's rules do not have yet.
+"""SNS attributes that need features which the cluster does not have.
 
-Nothing is imitated in a handler: what is missing here is missing in the rules, and is refused until they have it.
+The handlers reject these attributes instead of emulating them.
 """
 
 from __future__ import annotations
@@ -8,17 +8,17 @@ from __future__ import annotations
 from trimaran.api.aws.errors import AwsError, sns
 
 SNS_GAPS: dict[str, str] = {
-    # Attributes of a topic.
-    "ArchivePolicy": "archives of topics",
-    # Attributes of a subscription.
-    "DeliveryPolicy": "other endpoints than queues, which take everything at once",
-    "ReplayPolicy": "archives of topics",
-    "SubscriptionRoleArn": "other endpoints than queues",
+    # Topic attributes.
+    "ArchivePolicy": "message archives",
+    # Subscription attributes.
+    "DeliveryPolicy": "endpoints other than queues; delivery to a queue is never retried",
+    "ReplayPolicy": "message archives",
+    "SubscriptionRoleArn": "endpoints other than queues",
 }
-"""Each attribute of SNS, and what the rules would need for it."""
+"""The missing feature for each unsupported attribute."""
 
 
 def sns_gap(asked: str) -> AwsError:
-    """The refusal of an attribute that SNS has."""
-    said = f"Invalid parameter: {asked} Reason: it is not supported, it needs {SNS_GAPS[asked]}"
+    """Return the error for an unsupported attribute."""
+    said = f"Invalid parameter: {asked} Reason: not supported, because it needs {SNS_GAPS[asked]}"
     return sns("InvalidParameterException", said)

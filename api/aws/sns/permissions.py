@@ -1,4 +1,4 @@
-"""A topic's default policy, and the checks of SNS for `AddPermission`. See `api.aws.policies`."""
+"""A topic's default policy, and SNS's `AddPermission` and `RemovePermission`. See `api.aws.policies`."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ ACTIONS = {
 
 
 def default_policy(arn: str, account: str) -> str:
-    """Return the policy of a topic that was given none."""
+    """Return the policy of a topic that has no explicit one."""
     statement = {
         "Sid": "__default_statement_ID",
         "Effect": "Allow",
@@ -34,7 +34,7 @@ def default_policy(arn: str, account: str) -> str:
 
 
 def with_permission(text: str, arn: str, request: shapes.AddPermission) -> str:
-    """Return the policy with one more statement. Raises `AwsError`."""
+    """Return the policy with the requested statement added. Raises `AwsError`."""
     if not request.label:
         raise invalid("Label Reason: it must not be empty")
     if not request.account_ids or not all(map(ACCOUNT.fullmatch, request.account_ids)):
@@ -49,7 +49,7 @@ def with_permission(text: str, arn: str, request: shapes.AddPermission) -> str:
 
 
 def without_permission(text: str, label: str) -> str:
-    """Return the policy without the statement of this label, which need not exist."""
+    """Return the policy without the statement that has this label. An unknown label is ignored."""
     policy = Policy(json_object(text) or {})
     if not policy.has(label):
         return text

@@ -1,7 +1,7 @@
-"""The actions of SNS that publish.
+"""The SNS actions `Publish` and `PublishBatch`.
 
-Subscribers get a message as it was published (RawMessageDelivery), or as the `Message` of a JSON document that tells
-the rest. Both forms are sent along; the leader keeps those that a subscription takes, each once.
+A subscriber gets either the raw message (`RawMessageDelivery`) or a JSON notification that wraps it. The gateway
+submits both forms, and the leader stores only those that a matching subscription needs, once each.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ async def publish(call: Call, wish: shapes.Publish) -> shapes.Published:
 
 
 async def publish_batch(call: Call, wish: shapes.PublishBatch) -> shapes.PublishedBatch:
-    """Publish up to ten messages; only one that a queue does not take leaves the others unharmed."""
+    """Publish up to ten messages. An entry fails individually only if it is too large for a queue."""
     topic, notices = check_publish_batch(wish)
     place = call.place.at(wish.topic_arn)
     done, failures = await _publish_all(call, await _checked_topic(call, topic, wish), notices, place)
@@ -76,8 +76,10 @@ async def _checked_topic(call: Call, name: str, request: shapes.Publish | shapes
 async def _publish_all(
     call: Call, info: TopicInfo, notices: dict[str, Notice], place: Place
 ) -> tuple[dict[str, tuple[str, str | None]], dict[str, AwsError]]:
-    """Publish in one operation; a message that a queue does not take for its size is left out, and the others are
-    published. Returns the id and sequence number of each message, or why it is refused."""
+    """Publish messages in one operation. If one is too large for a queue, retry without it.
+
+    Returns the id and sequence number of each published message, and the error of each other one.
+    """
     failures: dict[str, AwsError] = {}
     topic = info.topic
     if is_fifo(topic):
@@ -98,7 +100,7 @@ async def _publish_all(
 
 
 async def _submit(call: Call, operation: PublishAll, block: bytes, message_ids: list[str]) -> Published | Refused:
-    """Submit a publish. A FIFO topic gets the messages' ids to return for repeats, unless the cluster is at level 7."""
+    """Submit a publish. From level 8 on, a FIFO topic stores the message ids, and returns them for duplicates."""
     once = call.once(f"{operation.topic} {operation.count}")
     if is_fifo(operation.topic):
         outcome = (await call.submit(msgspec.structs.replace(operation, external_ids=message_ids), block, once)).outcome
@@ -108,18 +110,18 @@ async def _submit(call: Call, operation: PublishAll, block: bytes, message_ids: 
 
 
 def _identities(topic: str, outcome: Published, message_ids: list[str]) -> Iterable[tuple[str, str | None]]:
-    """Yield the id and the sequence number of each message. A repeat has those of its original."""
+    """Yield the id and sequence number of each message. A duplicate has those of its original."""
     originals = originals_of(outcome)
     for position, message_id in enumerate(message_ids):
         original = originals.get(position)
         if original is None:
             yield message_id, f"{outcome.message_id + position:020d}" if is_fifo(topic) else None
-        else:  # an original from the native API has no such id
+        else:  # an original from the native API has no external id
             yield original.external_id or message_id, f"{original.message_id:020d}"
 
 
 def _with_dedup_ids(topic: TopicInfo, notices: dict[str, Notice]) -> dict[str, Notice]:
-    """Messages with their deduplication ids, those of their contents if the topic is set so. Raises `AwsError`."""
+    """Fill in missing deduplication ids from the content, if the topic enables that. Raises `AwsError` otherwise."""
     if all(notice.dedup_id is not None for notice in notices.values()):
         return notices
     if topic.labels.get(CONTENT_DEDUP) != "true":
@@ -131,7 +133,9 @@ def _with_dedup_ids(topic: TopicInfo, notices: dict[str, Notice]) -> dict[str, N
 
 
 def _message_ids(call: Call, topic: str, entries: Iterable[str]) -> Iterable[str]:
-    """Make an id for each message, the same when an SDK repeats the call: the first call's are kept in messages."""
+    """Yield an id for each message. An SDK's retry gets the same ids, because the first attempt's are already
+    stored.
+    """
     for entry in entries:
         if call.invocation is None:
             yield str(uuid.uuid4())
@@ -143,7 +147,7 @@ def _message_ids(call: Call, topic: str, entries: Iterable[str]) -> Iterable[str
 def _operation(
     topic: str, arn: str, notices: dict[str, Notice], trace: str | None, version: int
 ) -> tuple[PublishAll, bytes]:
-    """Make the operation that publishes messages, and the block with both their forms and the call's trace."""
+    """Build the publish operation, and its block with both forms of each message. Both carry the trace header."""
     runs = [Run(1, Options(group=each.group or "", dedup_id=each.dedup_id or "")) for each in notices.values()]
     plain = all(run.options == _PLAIN for run in runs)
     system = {} if trace is None else {TRACE: trace}
@@ -155,7 +159,7 @@ def _operation(
 
 
 def _raw(notice: Notice, system: dict[str, str]) -> tuple[bytes, bytes]:
-    """Encode a message as it was published."""
+    """Encode the raw form of a message."""
     values, types = keep(notice.attributes)
     return notice.text.encode(), encode_properties(Properties(False, values, types, system))
 

@@ -1,4 +1,4 @@
-"""As much of SNS (API version 2010-03-31) as fan-out to queues needs. A test holds it against AWS's service model."""
+"""The supported requests and responses of SNS (API version 2010-03-31). A test compares them with AWS's model."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from trimaran.api.aws.shapes import Entries, Shape
 
 
 class AttributeValue(Shape):
-    """One attribute of a message: a type, and a value in the member that belongs to it."""
+    """A message attribute: its type, and its value in the member for that type."""
 
     data_type: str
     string_value: str | None = None
@@ -31,7 +31,7 @@ class Tag(Shape):
 
 
 class CreateTopic(Shape):
-    """Create a topic, or find it again."""
+    """Create a topic, or return the existing one."""
 
     name: str
     attributes: dict[str, str] | None = None
@@ -40,23 +40,23 @@ class CreateTopic(Shape):
 
 
 class OnTopic(Shape):
-    """A request about one topic."""
+    """The base of requests that name a topic."""
 
     topic_arn: str
 
 
 class TopicArn(Shape):
-    """A topic. Answers `CreateTopic`."""
+    """The response to `CreateTopic`."""
 
     topic_arn: str
 
 
 class DeleteTopic(OnTopic):
-    """Forget a topic and its subscriptions."""
+    """Delete a topic and its subscriptions."""
 
 
 class ListTopics(Shape):
-    """Topics, a hundred at a time."""
+    """List topics, 100 per page."""
 
     next_token: str | None = None
 
@@ -68,24 +68,24 @@ class Topic(Shape):
 
 
 class Topics(Shape):
-    """Some topics, and where to go on."""
+    """A page of topics."""
 
     topics: list[Topic]
     next_token: str | None = None
 
 
 class GetTopicAttributes(OnTopic):
-    """A topic's settings and counts."""
+    """Get a topic's attributes."""
 
 
 class Attributes(Shape):
-    """Settings and counts, all as text."""
+    """The attributes of a topic or subscription."""
 
     attributes: dict[str, str]
 
 
 class SetTopicAttributes(OnTopic):
-    """Change one setting of a topic."""
+    """Set one attribute of a topic."""
 
     attribute_name: str
     attribute_value: str | None = None
@@ -112,29 +112,29 @@ class ResourceTags(Shape):
 
 
 class Tagged(Shape):
-    """Answers changes of tags: nothing, but an element for it."""
+    """The response to a change of tags: an empty result element."""
 
 
 class OnResource(Shape):
-    """A request about a topic's tags or its data protection policy."""
+    """The base of requests for a topic's tags or data protection policy."""
 
     resource_arn: str
 
 
 class TagResource(OnResource):
-    """Put tags on a topic."""
+    """Add tags to a topic."""
 
     tags: list[Tag]
 
 
 class UntagResource(OnResource):
-    """Take tags off a topic."""
+    """Remove tags from a topic."""
 
     tag_keys: list[str]
 
 
 class ListTagsForResource(OnResource):
-    """The tags of a topic."""
+    """List a topic's tags."""
 
 
 class PutDataProtectionPolicy(OnResource):
@@ -157,7 +157,7 @@ class DataProtection(Shape):
 
 
 class Subscribe(Shape):
-    """Send what is published on a topic to a queue as well."""
+    """Subscribe a queue to a topic."""
 
     topic_arn: str
     protocol: str
@@ -167,36 +167,36 @@ class Subscribe(Shape):
 
 
 class SubscriptionArn(Shape):
-    """A subscription. Answers `Subscribe`."""
+    """The response to `Subscribe`."""
 
     subscription_arn: str
 
 
 class OnSubscription(Shape):
-    """A request about one subscription."""
+    """The base of requests that name a subscription."""
 
     subscription_arn: str
 
 
 class Unsubscribe(OnSubscription):
-    """Forget a subscription."""
+    """Delete a subscription."""
 
 
 class ConfirmSubscription(OnTopic):
-    """Confirm a subscription. Those of queues need no confirmation."""
+    """Confirm a subscription. Queue subscriptions need no confirmation."""
 
     token: str
     authenticate_on_unsubscribe: str | None = None
 
 
 class ListSubscriptions(Shape):
-    """All subscriptions, a hundred at a time."""
+    """List all subscriptions, 100 per page."""
 
     next_token: str | None = None
 
 
 class ListSubscriptionsByTopic(OnTopic):
-    """A topic's subscriptions, a hundred at a time."""
+    """List a topic's subscriptions, 100 per page."""
 
     next_token: str | None = None
 
@@ -212,18 +212,18 @@ class Subscription(Shape):
 
 
 class Subscriptions(Shape):
-    """Some subscriptions, and where to go on."""
+    """A page of subscriptions."""
 
     subscriptions: list[Subscription]
     next_token: str | None = None
 
 
 class GetSubscriptionAttributes(OnSubscription):
-    """A subscription's settings."""
+    """Get a subscription's attributes."""
 
 
 class SetSubscriptionAttributes(OnSubscription):
-    """Change one setting of a subscription."""
+    """Set one attribute of a subscription."""
 
     attribute_name: str
     attribute_value: str | None = None
@@ -233,7 +233,7 @@ class SetSubscriptionAttributes(OnSubscription):
 
 
 class Publishable(Shape):
-    """The parts of a message to publish."""
+    """The members that `Publish` and a batch entry share."""
 
     message: str
     subject: str | None = None
@@ -252,7 +252,7 @@ class Publish(Publishable):
 
 
 class Published(Shape):
-    """One message was published."""
+    """The response to `Publish`."""
 
     message_id: str
     sequence_number: str | None = None
@@ -271,13 +271,13 @@ class PublishBatch(OnTopic):
 
 
 class PublishedEntry(Published, kw_only=True):
-    """One message of a batch was published."""
+    """A successful batch entry."""
 
     id: str
 
 
 class FailedEntry(Shape):
-    """One message of a batch was refused."""
+    """A failed batch entry."""
 
     id: str
     code: str
@@ -286,7 +286,7 @@ class FailedEntry(Shape):
 
 
 class PublishedBatch(Shape):
-    """Results of a batch to publish."""
+    """The response to `PublishBatch`."""
 
     successful: list[PublishedEntry]
     failed: list[FailedEntry]
@@ -315,4 +315,4 @@ SHAPES: dict[str, tuple[type[Shape], type[Shape] | None]] = {
     "UntagResource": (UntagResource, Tagged),
     "Unsubscribe": (Unsubscribe, None),
 }
-"""Request and response of each action; None where AWS answers with nothing."""
+"""The request and response shapes of each action. The response is None if the action has no result."""

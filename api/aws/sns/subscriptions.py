@@ -1,6 +1,6 @@
-"""The actions of SNS that are about subscriptions.
+"""The SNS actions on subscriptions.
 
-A subscription's name is made of topic and queue: whoever subscribes a queue again gets the subscription that is there.
+A subscription's name is derived from its topic and queue, so subscribing a queue again finds the existing subscription.
 """
 
 from __future__ import annotations
@@ -39,17 +39,17 @@ from trimaran.storage.operations.topics import (
 _SCOPE_NAMES = {on: scope for scope, on in SCOPES.items()}
 _ATTRIBUTES, _BODY = SCOPES
 LOOKS_MAX = 20
-"""Queries by which one page of all topics' subscriptions is found; if they do not fill it, it is a short one."""
+"""Maximum number of queries for one page of `ListSubscriptions`. If they do not fill the page, it is returned short."""
 SCAN_MAX = 1000
-"""Topics that are looked at in one query."""
+"""Maximum number of topics that one query scans."""
 
 
 async def subscribe(call: Call, wish: shapes.Subscribe) -> shapes.SubscriptionArn:
-    """Send what is published to a queue as well, or find the subscription that does so with the attributes given."""
+    """Subscribe a queue to a topic, or return the existing subscription if it has the given attributes."""
     try:
         topic, queue, attributes = check_subscription(wish)
     except AwsError:
-        await find_topic(call, topic_of_arn(wish.topic_arn))  # one that is not there is told before all else
+        await find_topic(call, topic_of_arn(wish.topic_arn))  # a missing topic is reported before other errors
         raise
     name = subscription_name(topic, queue)
     await _check_count(call, topic, name)
@@ -65,7 +65,9 @@ async def subscribe(call: Call, wish: shapes.Subscribe) -> shapes.SubscriptionAr
 
 
 async def _check_count(call: Call, topic: str, name: str) -> None:
-    """Check that the topic's message size allows one more subscription, unless this one exists. Raises `AwsError`."""
+    """Check the subscription limit of a topic with large messages. An existing subscription passes. Raises
+    `AwsError`.
+    """
     found = await find_topic(call, topic)
     try:
         check_subscription_count(found.labels, found.subscriptions + 1)
@@ -76,11 +78,11 @@ async def _check_count(call: Call, topic: str, name: str) -> None:
 
 
 _UNSET = {"FilterPolicyScope": _ATTRIBUTES}
-"""The scope of a subscription without a filter, which does not show it."""
+"""The implicit scope of a subscription without a filter. `GetSubscriptionAttributes` omits it."""
 
 
 def _changed(put: PutSubscription, attributes: dict[str, str]) -> PutSubscription:
-    """The subscription with checked attributes changed."""
+    """Return the operation with validated attributes applied."""
     filter_ = attributes.get("FilterPolicy", put.filter)
     scope = attributes.get("FilterPolicyScope", _SCOPE_NAMES[put.filter_on])
     raw = attributes.get("RawMessageDelivery", "false" if put.enveloped else "true")
@@ -93,7 +95,7 @@ def _changed(put: PutSubscription, attributes: dict[str, str]) -> PutSubscriptio
 
 
 async def unsubscribe(call: Call, wish: shapes.Unsubscribe) -> None:
-    """Forget a subscription; one that is gone already may be forgotten again."""
+    """Delete a subscription. Succeeds if it does not exist."""
     topic, name = subscription_of_arn(wish.subscription_arn)
     try:
         await do(call, DeleteSubscription(topic, name))
@@ -103,7 +105,7 @@ async def unsubscribe(call: Call, wish: shapes.Unsubscribe) -> None:
 
 
 async def confirm_subscription(call: Call, wish: shapes.ConfirmSubscription) -> None:
-    """Refuse it, whatever the topic: subscriptions of queues need no confirmation, so no token was ever given out."""
+    """Reject every token. Queue subscriptions need no confirmation, so no token is ever issued."""
     topic_of_arn(wish.topic_arn)
     if is_token(wish.token):
         raise invalid("Token")
@@ -114,7 +116,7 @@ async def confirm_subscription(call: Call, wish: shapes.ConfirmSubscription) -> 
 
 
 async def get_subscription_attributes(call: Call, wish: shapes.GetSubscriptionAttributes) -> shapes.Attributes:
-    """A subscription's settings."""
+    """Return a subscription's attributes."""
     found = await _find(call, *subscription_of_arn(wish.subscription_arn))
     return shapes.Attributes(attributes=_shown(found, call.place.at(wish.subscription_arn)))
 
@@ -139,7 +141,7 @@ def _shown(found: SubscriptionInfo, place: Place = HOME) -> dict[str, str]:
 
 
 async def set_subscription_attributes(call: Call, wish: shapes.SetSubscriptionAttributes) -> None:
-    """Change one attribute of a subscription, and leave the others as they are."""
+    """Set one attribute of a subscription, and keep the others."""
     topic, name = subscription_of_arn(wish.subscription_arn)
     found = await _find(call, topic, name)
     scope, policy = _SCOPE_NAMES[found.filter_on], found.filter
@@ -173,7 +175,7 @@ async def _find(call: Call, topic: str, name: str) -> SubscriptionInfo:
 
 
 async def list_subscriptions_by_topic(call: Call, wish: shapes.ListSubscriptionsByTopic) -> shapes.Subscriptions:
-    """A topic's subscriptions in order of name, a page at a time."""
+    """Return a page of a topic's subscriptions, sorted by name."""
     topic, (after,) = topic_of_arn(wish.topic_arn), read_token(wish.next_token, 1)
     found = await _list(call, topic, after, PAGE + 1)
     more = len(found) > PAGE
@@ -184,7 +186,7 @@ async def list_subscriptions_by_topic(call: Call, wish: shapes.ListSubscriptions
 
 
 async def list_subscriptions(call: Call, wish: shapes.ListSubscriptions) -> shapes.Subscriptions:
-    """All subscriptions in order of topic and name, a page at a time."""
+    """Return a page of all subscriptions, sorted by topic and name."""
     topic, after = read_token(wish.next_token, 2)
     found: list[SubscriptionInfo] = []
     looks = LOOKS_MAX
@@ -221,7 +223,7 @@ async def _list(call: Call, topic: str, after: str, limit: int) -> list[Subscrip
 
 
 async def _list_if_there(call: Call, topic: str, after: str, limit: int) -> list[SubscriptionInfo]:
-    """A topic's subscriptions; none of one that was deleted meanwhile."""
+    """List a topic's subscriptions. Return an empty list if the topic has been deleted meanwhile."""
     try:
         return await _list(call, topic, after, limit)
     except AwsError as error:

@@ -23,19 +23,19 @@ CONTENT_DEDUP = "ContentBasedDeduplication"
 MESSAGE_SIZE = "MaximumMessageSize"
 SIGNATURE_VERSION = "SignatureVersion"
 DATA_PROTECTION = "DataProtectionPolicy"
-"""The label of the data protection policy, which has actions of its own and is not an attribute."""
+"""The label that stores the data protection policy. It has separate actions and is not an attribute."""
 TAG_PREFIX = "tag:"
-"""Begins the labels that are tags."""
+"""The prefix of labels that store tags."""
 
 MESSAGE_BYTES_DEFAULT = 256 * 1024
 LARGE_MESSAGE_SUBSCRIPTIONS_MAX = 100
-"""Subscriptions of a topic whose `MaximumMessageSize` is above the default."""
+"""Subscription limit of a topic whose `MaximumMessageSize` is above the default."""
 DATA_PROTECTION_MAX = 30_720
-"""Characters of a data protection policy."""
+"""Maximum length of a data protection policy."""
 
 _FEEDBACK = ("Application", "Firehose", "HTTP", "Lambda", "SQS")
 INTEGERS = {MESSAGE_SIZE: (1024, 1024 * 1024)} | {f"{each}SuccessFeedbackSampleRate": (0, 100) for each in _FEEDBACK}
-"""Attributes that are numbers, with their minimum and maximum."""
+"""The minimum and maximum of each integer attribute."""
 CHOICES = {SIGNATURE_VERSION: ("1", "2"), "TracingConfig": ("PassThrough", "Active")}
 _FLAGS = ("FifoTopic", CONTENT_DEDUP)
 _DOCUMENTS = ("ArchivePolicy", "DeliveryPolicy", "Policy")
@@ -81,7 +81,7 @@ def check_topic_attribute(name: str, text: str | None, *, fifo: bool) -> str:
     if name == CONTENT_DEDUP and not fifo:
         raise invalid("Attributes Reason: Content-based deduplication can only be set for FIFO topics")
     if name == "FifoThroughputScope" and (not fifo or text not in ("Topic", "MessageGroup")):
-        raise invalid("FifoThroughputScope Reason: it is Topic or MessageGroup, of a FIFO topic")
+        raise invalid("FifoThroughputScope Reason: it must be Topic or MessageGroup, and needs a FIFO topic")
     if name in _FLAGS:
         if text.lower() not in ("true", "false"):
             raise _invalid_value(name, text, "true or false")

@@ -1,6 +1,6 @@
-"""The actions of SNS that are about topics.
+"""The SNS actions on topics.
 
-A topic's attributes and tags are its labels in the cluster, the tags under names that begin with `tag:`.
+A topic's attributes and tags are stored as its labels. The labels of tags have the prefix `tag:`.
 """
 
 from __future__ import annotations
@@ -34,9 +34,9 @@ _EDIT_ATTEMPTS = 20
 
 
 async def create_topic(call: Call, wish: shapes.CreateTopic) -> shapes.TopicArn:
-    """Create a topic, or find the one that has all the attributes and tags given, and maybe more."""
+    """Create a topic, or return the existing one if it has at least the given attributes and tags."""
     labels = check_topic(wish)
-    labels.pop("FifoTopic", None)  # the name has said it
+    labels.pop("FifoTopic", None)  # implied by the name
     outcome = await do(call, PutTopic(wish.name, is_fifo(wish.name), labels | _labels(wish.tags or []), when="new"))
     if not outcome.created:
         found = await find_topic(call, wish.name)
@@ -48,7 +48,7 @@ async def create_topic(call: Call, wish: shapes.CreateTopic) -> shapes.TopicArn:
 
 
 async def delete_topic(call: Call, wish: shapes.DeleteTopic) -> None:
-    """Forget a topic and its subscriptions; one that is gone already may be deleted again."""
+    """Delete a topic and its subscriptions. Succeeds if it does not exist."""
     try:
         await do(call, DeleteTopic(topic_of_arn(wish.topic_arn)))
     except AwsError as error:
@@ -57,7 +57,7 @@ async def delete_topic(call: Call, wish: shapes.DeleteTopic) -> None:
 
 
 async def list_topics(call: Call, wish: shapes.ListTopics) -> shapes.Topics:
-    """Topics in order of name, a page at a time."""
+    """Return a page of topics, sorted by name."""
     (after,) = read_token(wish.next_token, 1)
     outcome = await do(call, ListTopics(after, PAGE + 1))
     page = [info.topic for info in outcome.topics[:PAGE]]
@@ -67,7 +67,7 @@ async def list_topics(call: Call, wish: shapes.ListTopics) -> shapes.Topics:
 
 
 async def get_topic_attributes(call: Call, wish: shapes.GetTopicAttributes) -> shapes.Attributes:
-    """A topic's settings and counts."""
+    """Return a topic's attributes."""
     found = await find_topic(call, topic_of_arn(wish.topic_arn))
     return shapes.Attributes(attributes=shown(found, call.place.at(wish.topic_arn)))
 
@@ -135,7 +135,7 @@ async def get_data_protection_policy(call: Call, request: shapes.GetDataProtecti
 
 
 async def tag_resource(call: Call, wish: shapes.TagResource) -> shapes.Tagged:
-    """Put tags on a topic, in place of those with the same keys."""
+    """Add tags to a topic, replacing those with the same keys."""
     check_tags(wish.tags)
     found = await _tagged(call, wish.resource_arn)
     if len(_tags(found).keys() | {tag.key for tag in wish.tags}) > TAGS_MAX:
@@ -145,14 +145,14 @@ async def tag_resource(call: Call, wish: shapes.TagResource) -> shapes.Tagged:
 
 
 async def untag_resource(call: Call, wish: shapes.UntagResource) -> shapes.Tagged:
-    """Take tags off a topic; those that it has not do not matter."""
+    """Remove tags from a topic. Unknown keys are ignored."""
     found = await _tagged(call, wish.resource_arn)
     await do(call, PutTopic(found.topic, found.fifo, {TAG_PREFIX + key: "" for key in wish.tag_keys}, when="there"))
     return shapes.Tagged()
 
 
 async def list_tags_for_resource(call: Call, wish: shapes.ListTagsForResource) -> shapes.ResourceTags:
-    """The tags of a topic."""
+    """Return a topic's tags."""
     found = await _tagged(call, wish.resource_arn)
     return shapes.ResourceTags(tags=[shapes.Tag(key=key, value=text) for key, text in _tags(found).items()])
 
@@ -167,7 +167,7 @@ async def _tagged(call: Call, arn: str) -> TopicInfo:
 
 
 def _labels(tags: Sequence[shapes.Tag]) -> dict[str, str]:
-    """Tags as labels, whose texts are never empty."""
+    """Convert tags to labels. Values get the prefix `=`, because an empty value would remove the label."""
     return {TAG_PREFIX + tag.key: f"={tag.value}" for tag in tags}
 
 

@@ -1,1 +1,1 @@
-"""The actions of SQS."""
+"""The SQS actions."""

@@ -1,6 +1,6 @@
-"""The actions of SQS: each reads, submits what it asks for to the cluster, and answers in SQS's shapes.
+"""The table of SQS actions. Each handler validates a request, submits operations and returns an SQS response.
 
-What a queue does is decided by the cluster's rules alone.
+The cluster's rules define all queue behaviour.
 """
 
 from __future__ import annotations
@@ -40,4 +40,4 @@ HANDLERS: dict[str, Handler] = {
     "TagQueue": queue_actions.tag_queue,
     "UntagQueue": queue_actions.untag_queue,
 }
-"""All actions of SQS."""
+"""Handlers for all SQS actions."""

@@ -1,4 +1,4 @@
-"""Checks of every batch of SQS: the number of its entries, and their ids."""
+"""Validation that all SQS batch actions share: the number of entries, and their ids."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ class Entry(Protocol):
 
 
 def check_batch(entries: Sequence[Entry], element: str) -> None:
-    """Check a batch as a whole; `element` is what AWS calls one of its entries. Raises `AwsError`."""
+    """Validate a batch as a whole. `element` is AWS's name for its entry type. Raises `AwsError`."""
     if not entries:
         raise sqs("EmptyBatchRequest", f"There should be at least one {element} in the request.")
     if len(entries) > ENTRIES_MAX:
@@ -40,5 +40,5 @@ def check_batch(entries: Sequence[Entry], element: str) -> None:
 
 
 def failed(entry_id: str, error: AwsError) -> shapes.FailedEntry:
-    """Make the answer for an entry that was refused."""
+    """Build the result of a failed entry."""
     return shapes.FailedEntry(id=entry_id, sender_fault=error.is_senders_fault, code=error.code, message=error.message)

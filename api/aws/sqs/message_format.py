@@ -1,4 +1,4 @@
-"""Messages between SQS and the cluster: checked and encoded when sent, chosen from and described when received."""
+"""Convert messages between SQS and the cluster: validate and encode them on send, and select attributes on receive."""
 
 from __future__ import annotations
 
@@ -24,17 +24,17 @@ from trimaran.storage.properties import (
 )
 
 MESSAGE_BYTES_MAX = 1024 * 1024
-"""Bytes of a message with its attributes, and of a whole batch: SQS's own limit since 2025."""
+"""Size limit of a message with its attributes, and of a whole batch. SQS has had this limit since 2025."""
 ATTRIBUTES_MAX = 10
 ATTRIBUTE_NAME_MAX = 256
 NAMES_MAX = 1000
-"""Attributes a receive may ask for by name: every attribute received may be held against each."""
+"""Maximum number of attribute names in a receive. Each received attribute may be compared with all of them."""
 BODY_ENCODING = "body_encoding"
-"""The attribute that says `base64` of a body that SQS cannot carry as it is: bytes, or text with control characters."""
+"""The attribute that is set to `base64` when SQS cannot carry a body unchanged: binary data, or control characters."""
 
 _LEGAL_BYTES = bytes({*range(256)} - {*range(0x20)} | {0x09, 0x0A, 0x0D})
 _FFFE, _FFFF = b"\xef\xbf\xbe", b"\xef\xbf\xbf"
-"""U+FFFE and U+FFFF, the only characters beyond the control characters that XML does not have."""
+"""U+FFFE and U+FFFF, the only characters besides control characters that XML forbids."""
 _ILLEGAL = (
     "Invalid characters found. Valid unicode characters are "
     "#x9 | #xA | #xD | #x20 to #xD7FF | #xE000 to #xFFFD | #x10000 to #x10FFFF"
@@ -47,7 +47,7 @@ TRACE = "AWSTraceHeader"
 
 
 def is_legal(encoded: bytes | memoryview) -> bool:
-    """Whether UTF-8 text has only characters that XML 1.0 has."""
+    """Whether UTF-8 text contains only characters that XML 1.0 allows."""
     data = bytes(encoded)
     if data.translate(None, _LEGAL_BYTES):
         return False
@@ -58,7 +58,7 @@ def is_legal(encoded: bytes | memoryview) -> bool:
 
 
 class Outgoing(NamedTuple):
-    """A message ready to be kept. `size` is what SQS counts of it: body, and names, types and values of attributes."""
+    """A message that is ready to be stored. As in SQS, `size` counts the body and attribute names, types and values."""
 
     body: bytes
     properties: bytes
@@ -69,7 +69,7 @@ class Outgoing(NamedTuple):
 
 
 def outgoing(wish: shapes.Sendable, trace: str | None = None) -> Outgoing:
-    """Check and encode a message. `trace` is the request's own trace header. Raises `AwsError`."""
+    """Validate and encode a message. `trace` is the request's trace header. Raises `AwsError`."""
     body = wish.message_body.encode()
     if not body:
         raise missing("MessageBody")
@@ -97,7 +97,7 @@ def outgoing(wish: shapes.Sendable, trace: str | None = None) -> Outgoing:
 
 
 def size_of(wish: shapes.Sendable) -> int:
-    """The bytes that SQS counts of a message, which need not be a valid one."""
+    """Return the size of a message as SQS counts it. The message need not be valid."""
     texts = [wish.message_body]
     binary_bytes = 0
     for name, value in (wish.message_attributes or {}).items():
@@ -174,7 +174,7 @@ def _system_attributes(given: Mapping[str, shapes.AttributeValue]) -> dict[str, 
 
 
 def check_fifo_id(name: str, text: str | None) -> None:
-    """Check an id that FIFO queues know. Raises `AwsError`."""
+    """Validate an optional group id, deduplication id or receive attempt id. Raises `AwsError`."""
     if text is not None and not _FIFO_ID.fullmatch(text):
         raise invalid(
             f"Value {text[:200]} for parameter {name} is invalid. Reason: {name} can only include alphanumeric and "
@@ -186,7 +186,7 @@ def check_fifo_id(name: str, text: str | None) -> None:
 
 
 def not_of_this_kind(name: str, value: Any) -> None:
-    """Refuse a parameter, if it is given: it is for FIFO queues or for standard ones alone. Raises `AwsError`."""
+    """Raise `AwsError` if a parameter is set although the queue's type (FIFO or standard) does not support it."""
     if value is not None:
         raise invalid(
             f"Value {str(value)[:200]} for parameter {name} is invalid. Reason: The request include parameter that is "
@@ -195,13 +195,13 @@ def not_of_this_kind(name: str, value: Any) -> None:
 
 
 UNNUMBERED = "0" * 20
-"""The SequenceNumber in a document of SNS until it is received: the number is given when the document is written."""
+"""The placeholder for `SequenceNumber` in a stored SNS notification, which is encoded before the number is assigned."""
 _MEMBER = f'"SequenceNumber":"{UNNUMBERED}"'.encode()
 _MEMBER_AT = len('{"Type":"Notification","MessageId":"00000000-0000-0000-0000-000000000000",')
 
 
 def numbered(part: StoredMessage, number: int) -> StoredMessage:
-    """A message of a FIFO topic, with its number in its document, if it is one."""
+    """Fill in the sequence number if the message is a FIFO topic's notification. Return other messages unchanged."""
     end = _MEMBER_AT + len(_MEMBER)
     if part.data[_MEMBER_AT:end] != _MEMBER:
         return part
@@ -211,7 +211,7 @@ def numbered(part: StoredMessage, number: int) -> StoredMessage:
 
 
 class Chosen(NamedTuple):
-    """The attributes that a receive asks for: SQS's own, and the sender's by name or by the beginning of a name."""
+    """The attributes that a receive asks for: system attributes by name, and message attributes by name or prefix."""
 
     system: frozenset[str]
     all_of_system: bool
@@ -219,13 +219,13 @@ class Chosen(NamedTuple):
     prefixes: tuple[str, ...]
 
     def of_system(self, attributes: Mapping[str, str]) -> dict[str, str]:
-        """Return those of SQS's own attributes that were asked for."""
+        """Return the requested system attributes."""
         if self.all_of_system:
             return dict(attributes)
         return {name: value for name, value in attributes.items() if name in self.system}
 
     def of_sender(self, attributes: Mapping[str, Attribute]) -> dict[str, Attribute]:
-        """Return those of the sender's attributes that were asked for."""
+        """Return the requested message attributes."""
         return {
             name: value
             for name, value in attributes.items()
@@ -234,7 +234,7 @@ class Chosen(NamedTuple):
 
 
 def chosen(wish: shapes.ReceiveMessage) -> Chosen:
-    """Read which attributes a receive asks for. Unknown names are ignored, as with SQS. Raises `AwsError`."""
+    """Return the attributes that a receive asks for. As in SQS, unknown names are ignored. Raises `AwsError`."""
     names = wish.message_attribute_names or []
     if len(names) > NAMES_MAX:
         raise invalid(f"Number of MessageAttributeNames [{len(names)}] exceeds the allowed maximum [{NAMES_MAX}].")
@@ -247,7 +247,7 @@ def chosen(wish: shapes.ReceiveMessage) -> Chosen:
 def incoming(
     part: StoredMessage, message_id: str, receipt_handle: str, system: Mapping[str, str], choice: Chosen
 ) -> shapes.Message:
-    """Make a message for its consumer. `system` has the attributes that the cluster gives it."""
+    """Build a message for a receive response. `system` holds the system attributes that the cluster assigns."""
     body, properties = _body(part)
     message = shapes.Message(
         message_id=message_id, receipt_handle=receipt_handle, md5_of_body=md5_of_body(body), body=body.decode()
@@ -264,7 +264,7 @@ def incoming(
 
 
 def _body(part: StoredMessage) -> tuple[bytes, Properties]:
-    """Return the body as SQS can carry it, and the properties, which say so if the body is encoded."""
+    """Return the body and properties. If SQS cannot carry the body, encode it and add `BODY_ENCODING`."""
     properties = decode_properties(part.properties) if part.body_bytes != len(part.data) else NONE
     body = bytes(part.body)
     if not properties.binary and is_legal(body):
@@ -275,7 +275,7 @@ def _body(part: StoredMessage) -> tuple[bytes, Properties]:
 
 
 def _carried(attribute: Attribute) -> Attribute:
-    """The attribute, as bytes if its text has characters that SQS cannot carry: other APIs can send them."""
+    """Convert a string attribute to binary if it has characters that SQS forbids. Other APIs can send those."""
     kind, value = attribute
     if isinstance(value, bytes) or is_legal(encoded := value.encode()):
         return attribute
@@ -290,5 +290,5 @@ def _value(attribute: Attribute) -> shapes.AttributeValue:
 
 
 def sequence_number(queue: str, message_id: int) -> str | None:
-    """Return the sequence number of a FIFO queue's message, twenty digits that grow; None in a standard queue."""
+    """Return a message's sequence number as twenty digits, or None for a standard queue."""
     return f"{message_id:020d}" if is_fifo(queue) else None

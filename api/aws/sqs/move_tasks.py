@@ -1,4 +1,4 @@
-"""The actions of SQS that move dead letters back: redrive tasks of the cluster, as SQS tells of them."""
+"""The SQS actions on message move tasks, which are the cluster's redrive tasks."""
 
 from __future__ import annotations
 
@@ -30,25 +30,25 @@ from trimaran.storage.rules.redrive import CANCELLED, FINISHED, RUNNING, STOPPED
 from trimaran.storage.settings import Rate
 
 RATE_MAX = 500
-"""Messages a second that a task may be asked for."""
+"""Maximum rate of a task, in messages per second."""
 LIST_MAX = 10
-"""Tasks that one answer names."""
+"""Maximum number of tasks in a response."""
 _PAGE = 1000
 _TASK = "00000000-0000-4000-8000-"
-"""The beginning of all tasks' ids: they are UUIDs that end with the task's number."""
+"""The prefix of every task id. An id is a UUID that ends with the task's number."""
 _NUMBER = re.compile(_TASK + "([0-9a-f]{12})")
 _STATUS = {RUNNING: "RUNNING", FINISHED: "COMPLETED", CANCELLED: "CANCELLED", STOPPED: "FAILED"}
 
 
 class _Handle(msgspec.Struct, rename="camel"):
-    """The content of a task's handle, which clients get in base64."""
+    """The content of a task handle. Clients receive it as base64-encoded JSON."""
 
     task_id: str
     source_arn: str
 
 
 async def start_message_move_task(call: Call, wish: shapes.StartMessageMoveTask) -> shapes.TaskStarted:
-    """Begin to move dead letters to where they came from, or elsewhere."""
+    """Start moving dead letters to their source queues, or to a given destination."""
     source, to = _existing(wish.source_arn, "SourceArn"), ""
     most = wish.max_number_of_messages_per_second
     reason = f"Value must be between 1 and {RATE_MAX}, if provided."
@@ -64,7 +64,7 @@ async def start_message_move_task(call: Call, wish: shapes.StartMessageMoveTask)
 
 
 async def cancel_message_move_task(call: Call, wish: shapes.CancelMessageMoveTask) -> shapes.TaskCancelled:
-    """Stop a task that runs."""
+    """Cancel a running task."""
     queue, task = _read_handle(wish.task_handle)
     found = await _do(call, GetRedrive(queue, task), "TaskHandle")
     if found.redrive.state != RUNNING:
@@ -74,7 +74,7 @@ async def cancel_message_move_task(call: Call, wish: shapes.CancelMessageMoveTas
 
 
 async def list_message_move_tasks(call: Call, wish: shapes.ListMessageMoveTasks) -> shapes.MoveTasks:
-    """The latest tasks of a queue, the newest first: one, if the client does not say how many."""
+    """Return a queue's latest tasks, newest first. `MaxResults` defaults to 1."""
     source = _existing(wish.source_arn, "SourceArn")
     reason = f"Value must be between 1 and {LIST_MAX}, if provided."
     check_range(wish.max_results, "MaxResults", 1, LIST_MAX, reason)
@@ -85,7 +85,7 @@ async def list_message_move_tasks(call: Call, wish: shapes.ListMessageMoveTasks)
 
 
 async def _do(call: Call, operation: Returns[OutcomeT], parameter: str) -> OutcomeT:
-    """Submit an operation; if a queue does not exist, the error names the parameter. Raises `AwsError`."""
+    """Submit an operation. If its queue does not exist, the error names `parameter`. Raises `AwsError`."""
     try:
         return (await call.do(operation)).outcome
     except AwsError as error:
@@ -112,7 +112,7 @@ def _told(task: RedriveTask, place: Place) -> shapes.MoveTask:
 
 
 def _failure(redrive: Redrive) -> str | None:
-    """Return AWS's code for the reason why a task has failed."""
+    """Return the AWS error code for a task's failure, or None if it has not failed."""
     if not redrive.cause:
         return None
     if redrive.cause == refusals.REDRIVE_TO_NOT_FOUND:
@@ -121,7 +121,7 @@ def _failure(redrive: Redrive) -> str | None:
 
 
 async def _takes_dead_letters(call: Call, queue: str) -> bool:
-    """Whether a queue is the dead-letter queue of any other: with SQS, tasks move from such queues only."""
+    """Whether any queue uses this one as its dead-letter queue. SQS moves messages only out of such queues."""
     after = ""
     while True:
         outcome = (await call.do(ListQueues(after, _PAGE))).outcome
@@ -133,7 +133,7 @@ async def _takes_dead_letters(call: Call, queue: str) -> bool:
 
 
 def _existing(arn: str, parameter: str) -> str:
-    """The queue that an ARN means. Raises `AwsError`."""
+    """Return the queue name in an ARN. Raises `AwsError`."""
     queue = queue_of_arn(arn)
     if queue is None:
         form = "arn:<partition>:<service>:<region>:<account-id>:<resource-id>"
@@ -147,7 +147,7 @@ def _handle(task: RedriveTask, place: Place) -> str:
 
 
 def _read_handle(handle: str) -> tuple[str, int]:
-    """The queue and the number of a task, 0 if it is none of this cluster. Raises `AwsError`."""
+    """Return the queue and task number in a handle. The number is 0 for a foreign task id. Raises `AwsError`."""
     try:
         said = msgspec.json.decode(base64.b64decode(handle, validate=True), type=_Handle)
     except (binascii.Error, ValueError):

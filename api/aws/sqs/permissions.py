@@ -1,4 +1,4 @@
-"""The checks of SQS for `AddPermission` and `RemovePermission`. See `api.aws.policies`."""
+"""SQS's `AddPermission` and `RemovePermission`. See `api.aws.policies`."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ ACTIONS = frozenset(
     {"*", "ChangeMessageVisibility", "DeleteMessage", "GetQueueAttributes", "GetQueueUrl"}
     | {"ListDeadLetterSourceQueues", "PurgeQueue", "ReceiveMessage", "SendMessage"}
 )
-"""Actions that may be permitted to others; all else is the owner's."""
+"""Actions that a policy can grant to other accounts. All others are reserved for the queue's owner."""
 ACTIONS_MAX = 7
-"""Actions of one statement."""
+"""Maximum number of actions in a statement."""
 _LABEL = re.compile(r"[A-Za-z0-9_-]{1,80}", re.ASCII)
 
 
 def with_permission(policy: str, arn: str, label: str, accounts: list[str], actions: list[str]) -> str:
-    """The policy with one more statement. Raises `AwsError`."""
+    """Return the policy with a statement added. Raises `AwsError`."""
     if not _LABEL.fullmatch(label):
         raise invalid(
             f"Value {label[:100]} for parameter Label is invalid. Reason: Can only include alphanumeric characters, "
@@ -51,7 +51,7 @@ def with_permission(policy: str, arn: str, label: str, accounts: list[str], acti
 
 
 def without_permission(policy: str, arn: str, label: str) -> str:
-    """The policy without the statement of this label. Raises `AwsError`."""
+    """Return the policy without the statement that has this label. Raises `AwsError`."""
     edited = _read(policy, arn)
     if not edited.has(label):
         raise invalid(f"Value {label[:100]} for parameter Label is invalid. Reason: can't find label.")
@@ -60,7 +60,7 @@ def without_permission(policy: str, arn: str, label: str) -> str:
 
 
 def _read(policy: str, arn: str) -> Policy:
-    """Decode a stored policy, which was checked to be a JSON object, or begin a new one."""
+    """Decode a stored policy, which is known to be a JSON object, or create an empty one."""
     if not policy:
         return Policy({"Version": VERSION, "Id": f"{arn}/SQSDefaultPolicy"})
     return Policy(msgspec.json.decode(policy, type=dict[str, Any]))

@@ -1,7 +1,7 @@
-"""Queues between SQS and the cluster: the attributes a queue may be given, and those it shows.
+"""Validate SQS queue attributes, and convert them to and from native queue settings.
 
-Every attribute is text. What is checked is also brought into one form, with ARNs of one region and account, so that
-equal attributes are equal texts: that is how `CreateQueue` tells whether it is asked for the queue that exists already.
+Every attribute is a string. Validation also normalises each value, with ARNs in one fixed region and account, so that
+equivalent values are equal strings. `CreateQueue` relies on that to compare a request with an existing queue.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ INTEGERS: dict[str, tuple[int, int]] = {
     "ReceiveMessageWaitTimeSeconds": (0, 20),
     "VisibilityTimeout": (0, 43_200),
 }
-"""Attributes that are numbers, with the least and the most."""
+"""The minimum and maximum of each integer attribute."""
 FLAGS = {"ContentBasedDeduplication", "FifoQueue", "SqsManagedSseEnabled"}
 CHOICES = {
     "DeduplicationScope": ("queue", "messageGroup"),
@@ -50,7 +50,7 @@ KNOWN = {*INTEGERS, *FLAGS, *CHOICES, *READ_ONLY, "KmsMasterKeyId", "Policy", "R
 TAGS_MAX = 50
 TAG_KEY_MAX, TAG_VALUE_MAX = 128, 256
 SOURCE_QUEUES_MAX = 10
-"""Queues that a RedriveAllowPolicy may name."""
+"""Maximum number of queues in a `RedriveAllowPolicy`."""
 MAX_RECEIVES = (1, 1000)
 
 _INTEGER = re.compile(r"[+-]?\d{1,12}", re.ASCII)
@@ -61,7 +61,7 @@ _SETTINGS = {
     "ReceiveMessageWaitTimeSeconds": ("wait_ms", SECOND_MS),
     "VisibilityTimeout": ("lease_ms", SECOND_MS),
 }
-"""Numbers that are settings of the cluster's queues, and in what unit."""
+"""The native setting for each integer attribute, and the factor that converts its unit."""
 _KEPT = {
     "FifoThroughputLimit": "perQueue",
     "KmsDataKeyReusePeriodSeconds": "300",
@@ -69,19 +69,19 @@ _KEPT = {
     "Policy": "",
     "SqsManagedSseEnabled": "true",
 }
-"""Attributes that are kept and shown but have no effect, with their defaults."""
+"""The defaults of attributes that are stored and returned but have no effect."""
 _OWN_DEAD_LETTERS = "OwnMaxReceiveCount"
-"""Keeps the RedrivePolicy of a queue that is its own dead-letter queue. Its messages stay in place."""
+"""The key that stores `maxReceiveCount` when a queue is its own dead-letter queue. Its messages are never moved."""
 _ALLOW_ALL = '{"redrivePermission":"allowAll"}'
-"""The RedriveAllowPolicy that acts like none. It is stored only to be returned."""
+"""The `RedriveAllowPolicy` that is equivalent to having none. It is stored only so that it can be returned."""
 POLICY_BYTES_MAX = 8192
-"""Bytes of a policy."""
+"""Size limit of a policy."""
 DEDUP_WINDOW_MS = 5 * MINUTE_MS
-"""Time for which SQS remembers a deduplication id."""
+"""How long SQS remembers a deduplication id."""
 DEDUP_MAX = 1_000_000
-"""Ids that a FIFO queue remembers: five minutes of 3,000 messages a second."""
+"""Maximum number of ids that a FIFO queue remembers: enough for five minutes at 3,000 messages per second."""
 STANDARD = QueueSettings(fair=True, retention_ms=4 * DAY_MS)
-"""A standard queue with no attributes given. With SQS, message groups of such a queue share it fairly."""
+"""The default settings of a standard queue. As in SQS, its message groups are served fairly."""
 FIFO = QueueSettings(
     fifo=True,
     retention_ms=4 * DAY_MS,
@@ -89,7 +89,7 @@ FIFO = QueueSettings(
     dedup_max=DEDUP_MAX,
     dedup_by="required_id",
 )
-"""A FIFO queue with no attributes given."""
+"""The default settings of a FIFO queue."""
 
 
 class RedrivePolicy(msgspec.Struct, rename="camel", omit_defaults=True):
@@ -106,7 +106,7 @@ class RedriveAllowPolicy(msgspec.Struct, rename="camel", omit_defaults=True):
     source_queue_arns: list[str] | None = None
 
 
-# --- checking ---------------------------------------------------------------------------------------------------------
+# --- validation -------------------------------------------------------------------------------------------------------
 
 
 def check_name(name: str, *, fifo: bool) -> None:
@@ -121,14 +121,14 @@ def check_name(name: str, *, fifo: bool) -> None:
 
 
 def check_visibility(visibility_s: int | None) -> None:
-    """Check a VisibilityTimeout, if it is given. Raises `AwsError`."""
+    """Validate an optional `VisibilityTimeout`. Raises `AwsError`."""
     shortest_s, longest_s = INTEGERS["VisibilityTimeout"]
     reason = f"VisibilityTimeout must be an integer between {shortest_s} and {longest_s}."
     check_range(visibility_s, "VisibilityTimeout", shortest_s, longest_s, reason)
 
 
 def check_attributes(given: Mapping[str, str], *, fifo: bool) -> dict[str, str]:
-    """Check the attributes given for a queue, and bring each into its one form. Raises `AwsError`."""
+    """Validate queue attributes, and return their normalised values. Raises `AwsError`."""
     checked = {name: _checked(name, text, fifo) for name, text in given.items()}
     if checked.get("FifoThroughputLimit") == "perMessageGroupId" and checked.get("DeduplicationScope") == "queue":
         raise _throughput_without_scope()
@@ -178,7 +178,7 @@ def _checked(name: str, text: str, fifo: bool) -> str:
 
 
 def _policy(text: str) -> str:
-    """A policy is kept as it came, if it is a JSON object and not too long."""
+    """Check that a policy is a JSON object within the size limit, and return it unchanged."""
     if text and (len(text.encode()) > POLICY_BYTES_MAX or _read(text, dict[str, Any]) is None):
         raise _invalid_value("Invalid value for the parameter Policy.")
     return text
@@ -227,7 +227,7 @@ def _redrive_allow_policy(text: str) -> str:
 
 
 def _allowing(sources: list[str], place: Place = HOME) -> str:
-    """The RedriveAllowPolicy that allows these queues and no others."""
+    """Build the `RedriveAllowPolicy` that allows exactly these queues."""
     arns = [place.queue_arn(source) for source in sources]
     return msgspec.json.encode(RedriveAllowPolicy("byQueue" if arns else "denyAll", arns or None)).decode()
 
@@ -253,7 +253,7 @@ def check_tags(tags: Mapping[str, str], queue: str) -> None:
 
 
 def tagged(queue: str, settings: QueueSettings, tags: Mapping[str, str]) -> QueueSettings:
-    """The settings of a queue that has these tags. Raises `AwsError`."""
+    """Return the settings with their tags replaced. Raises `AwsError`."""
     check_tags(tags, queue)
     told = msgspec.structs.replace(settings, tags=dict(tags))
     _check_size(told)
@@ -261,10 +261,10 @@ def tagged(queue: str, settings: QueueSettings, tags: Mapping[str, str]) -> Queu
 
 
 def _check_size(settings: QueueSettings) -> None:
-    """Each may be as large as with SQS, but not all of them together. Raises `AwsError`."""
+    """Check the total size of tags and stored attributes, which SQS limits only individually. Raises `AwsError`."""
     bad = malformed(settings)
     if bad is not None:
-        raise sqs("OverLimit", f"The {bad[0]} of the queue are too much: {bad[1]}.")
+        raise sqs("OverLimit", f"The queue's setting {bad[0]} is too large: {bad[1]}.")
 
 
 def _invalid_value(message: str) -> AwsError:
@@ -279,13 +279,13 @@ def _invalid_redrive(text: str, reason: str) -> AwsError:
 
 
 def changed(queue: str, settings: QueueSettings, checked: Mapping[str, str]) -> QueueSettings:
-    """The settings of a queue with checked attributes changed. Raises `AwsError`."""
+    """Return the settings with validated attributes applied. Raises `AwsError`."""
     changes: dict[str, Any] = {}
     kept = dict(settings.sqs)
     for name, text in checked.items():
         match name:
             case "FifoQueue":
-                pass  # the name has said it
+                pass  # implied by the name
             case "ContentBasedDeduplication":
                 changes["dedup_by"] = "content" if text == "true" else "required_id"
             case "DeduplicationScope":
@@ -314,13 +314,13 @@ def changed(queue: str, settings: QueueSettings, checked: Mapping[str, str]) -> 
     assert out_of_range(told) is None, "the limits of SQS are the narrower ones"
     _check_size(told)
     at_odds = contradiction(queue, told)
-    if at_odds is not None:  # with what only the native API can set
-        raise _invalid_value("The queue's setting {} does not allow it: {}.".format(*at_odds))
+    if at_odds is not None:  # a conflict with a setting that only the native API can set
+        raise _invalid_value("The value conflicts with the queue's setting {}: {}.".format(*at_odds))
     return told
 
 
 def _check_encryption(checked: Mapping[str, str], kept: dict[str, str]) -> None:
-    """One kind at a time is shown: choosing one gives up the other. Raises `AwsError` for both at once."""
+    """Disable the other kind of encryption when one is enabled. Raises `AwsError` if a request enables both."""
     by_kms, by_sqs = bool(checked.get("KmsMasterKeyId")), checked.get("SqsManagedSseEnabled") == "true"
     if by_kms and by_sqs:
         raise sqs(
@@ -335,27 +335,27 @@ def _check_encryption(checked: Mapping[str, str], kept: dict[str, str]) -> None:
 
 
 def _allowed_sources(policy: str) -> list[str] | None:
-    """The queues that a checked RedriveAllowPolicy names; None for any."""
+    """Return the queues that a validated `RedriveAllowPolicy` allows, or None if it allows all."""
     if policy in ("", _ALLOW_ALL):
         return None
     return [queue_of_arn(arn) or "" for arn in _read(policy, RedriveAllowPolicy).source_queue_arns or ()]
 
 
 def dead_letter_target(policy: str) -> str | None:
-    """The queue that a checked RedrivePolicy names."""
+    """Return the queue in a validated `RedrivePolicy`, or None if there is no policy."""
     read = _read(policy, RedrivePolicy) if policy else None
     return None if read is None else queue_of_arn(read.dead_letter_target_arn)
 
 
 def sends_dead_letters(info: QueueInfo, target: str) -> bool:
-    """Whether the queue's messages that were received too often go to `target`."""
+    """Whether the queue's `RedrivePolicy` names `target`."""
     if info.queue == target:
         return _OWN_DEAD_LETTERS in info.settings.sqs
     return info.settings.dead_letter_queue == target and info.settings.attempts_max > 0
 
 
 def shown(info: QueueInfo, place: Place = HOME) -> dict[str, str]:
-    """Return all attributes of a queue, with ARNs of the client's place."""
+    """Return all attributes of a queue, with ARNs in the client's region and account."""
     settings = info.settings
     attributes = {
         "QueueArn": place.queue_arn(info.queue),
@@ -401,7 +401,7 @@ def chosen(names: list[str], attributes: Mapping[str, str]) -> dict[str, str]:
 
 
 def difference(given: Mapping[str, str], info: QueueInfo) -> str | None:
-    """Return the first attribute given that differs from the queue's, or None."""
+    """Return the name of the first given attribute that differs from the queue's, or None."""
     own = {"RedriveAllowPolicy": "", "RedrivePolicy": "", **_KEPT, **shown(info)}
     if info.settings.dead_letters_from is None and given.get("RedriveAllowPolicy") in ("", _ALLOW_ALL):
         own["RedriveAllowPolicy"] = given["RedriveAllowPolicy"]  # both mean the same

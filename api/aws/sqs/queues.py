@@ -1,4 +1,4 @@
-"""The actions of SQS that are about queues."""
+"""The SQS actions on queues."""
 
 from __future__ import annotations
 
@@ -39,16 +39,16 @@ from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.settings import QueueSettings
 
 LIST_MAX = 1000
-"""Queues that one answer names."""
+"""Maximum number of queues in a response."""
 SCAN_MAX = 1000
-"""Queues that are looked at in one query."""
+"""Maximum number of queues that one query scans."""
 _TRIES = 5
-"""Attempts to change a queue that others change at the same time."""
+"""Attempts to change a queue's settings while other requests change them too."""
 _PREFIX = re.compile(r"[A-Za-z0-9_.-]*", re.ASCII)
 
 
 async def create_queue(call: Call, wish: shapes.CreateQueue) -> shapes.QueueUrl:
-    """Create a queue, or find the one that has all the attributes given."""
+    """Create a queue, or return the existing one if it has the given attributes."""
     given, name = wish.attributes or {}, wish.queue_name
     fifo = given.get("FifoQueue", "").lower() == "true"
     check_name(name, fifo=fifo)
@@ -62,7 +62,7 @@ async def create_queue(call: Call, wish: shapes.CreateQueue) -> shapes.QueueUrl:
         except AwsError as error:
             if error.shape != "QueueNameExists":
                 raise
-            found = await _find(call, name)  # somebody was faster
+            found = await _find(call, name)  # a concurrent request created it first
     differs = None if found is None else difference(checked, found)
     if differs is not None:
         said = f"A queue already exists with the same name and a different value for attribute {differs}"
@@ -84,7 +84,7 @@ async def _get(call: Call, name: str) -> QueueInfo:
 
 
 async def _check_target(call: Call, attributes: Mapping[str, str]) -> None:
-    """Check that a dead-letter queue exists: with SQS, it must be there first. Raises `AwsError`."""
+    """Check that the dead-letter queue exists, as SQS requires. Raises `AwsError`."""
     policy = attributes.get("RedrivePolicy", "")
     target = dead_letter_target(policy)
     if target is not None and await _find(call, target) is None:
@@ -94,7 +94,7 @@ async def _check_target(call: Call, attributes: Mapping[str, str]) -> None:
 
 
 async def set_queue_attributes(call: Call, wish: shapes.SetQueueAttributes) -> None:
-    """Change some attributes of a queue, and leave the others as they are."""
+    """Set the given attributes of a queue, and keep the others."""
     name, attributes = queue_of_url(wish.queue_url), wish.attributes
     if not attributes:
         raise missing("Attribute.Name")
@@ -109,7 +109,7 @@ async def set_queue_attributes(call: Call, wish: shapes.SetQueueAttributes) -> N
 
 
 async def _change(call: Call, name: str, make: Callable[[QueueSettings], Awaitable[QueueSettings]]) -> None:
-    """Change a queue's settings, also when others do so at the same time. Raises `AwsError`."""
+    """Update a queue's settings with compare-and-swap, retrying after a concurrent change. Raises `AwsError`."""
     for left in reversed(range(_TRIES)):
         found = await _get(call, name)
         settings = await make(found.settings)
@@ -121,7 +121,7 @@ async def _change(call: Call, name: str, make: Callable[[QueueSettings], Awaitab
 
 
 async def tag_queue(call: Call, wish: shapes.TagQueue) -> None:
-    """Put tags on a queue, in place of those with the same keys."""
+    """Add tags to a queue, replacing those with the same keys."""
     name, tags = queue_of_url(wish.queue_url), wish.tags
     if not tags:
         raise missing("Tags")
@@ -133,7 +133,7 @@ async def tag_queue(call: Call, wish: shapes.TagQueue) -> None:
 
 
 async def untag_queue(call: Call, wish: shapes.UntagQueue) -> None:
-    """Take tags off a queue; fine if it has none of them."""
+    """Remove tags from a queue. Unknown keys are ignored."""
     if not wish.tag_keys:
         raise missing("TagKeys")
 
@@ -145,7 +145,7 @@ async def untag_queue(call: Call, wish: shapes.UntagQueue) -> None:
 
 
 async def list_queue_tags(call: Call, wish: shapes.ListQueueTags) -> shapes.QueueTags:
-    """The tags of a queue."""
+    """Return a queue's tags."""
     found = await _get(call, queue_of_url(wish.queue_url))
     return shapes.QueueTags(tags=found.settings.tags or None)
 
@@ -164,7 +164,7 @@ async def add_permission(call: Call, wish: shapes.AddPermission) -> None:
 
 
 async def remove_permission(call: Call, wish: shapes.RemovePermission) -> None:
-    """Take a statement out of the queue's policy."""
+    """Remove a statement from the queue's policy."""
     name = queue_of_url(wish.queue_url)
     arn = call.place.at(wish.queue_url).queue_arn(name)
 
@@ -185,10 +185,10 @@ async def get_queue_url(call: Call, wish: shapes.GetQueueUrl) -> shapes.QueueUrl
 
 
 async def list_queues(call: Call, wish: shapes.ListQueues) -> shapes.QueueUrls:
-    """Queues by the beginning of their name, in order, a page at a time if the client says how many."""
+    """List the queues with a name prefix, sorted by name. The list is paginated if `MaxResults` is set."""
     prefix, most = wish.queue_name_prefix or "", _most(wish.max_results)
     names: list[str] = []
-    if _PREFIX.fullmatch(prefix):  # else no queue is called so
+    if _PREFIX.fullmatch(prefix):  # otherwise no queue name can match
         after = _read_token(wish.next_token) if wish.next_token else _just_before(prefix)
         infos = await _list(call, after, most + 1)
         names = [info.queue for info in infos if info.queue.startswith(prefix)]
@@ -197,7 +197,7 @@ async def list_queues(call: Call, wish: shapes.ListQueues) -> shapes.QueueUrls:
 
 
 async def list_dead_letter_source_queues(call: Call, wish: shapes.ListDeadLetterSourceQueues) -> shapes.SourceQueueUrls:
-    """The queues whose dead letters come to this one, in order, a page at a time if the client says how many."""
+    """List the source queues of a dead-letter queue, sorted by name. The list is paginated if `MaxResults` is set."""
     name, most = queue_of_url(wish.queue_url), _most(wish.max_results)
     await _get(call, name)
     names: list[str] = []
@@ -217,7 +217,7 @@ def _most(max_results: int | None) -> int:
 
 
 async def _list(call: Call, after: str, limit: int) -> list[QueueInfo]:
-    """Return the next `limit` queues; fewer if there are no more."""
+    """Return up to `limit` queues whose names sort after `after`."""
     queues: list[QueueInfo] = []
     while len(queues) < limit:
         outcome = (await call.do(ListQueues(after, limit - len(queues)))).outcome
@@ -229,14 +229,14 @@ async def _list(call: Call, after: str, limit: int) -> list[QueueInfo]:
 
 
 def _page(names: list[str], most: int, max_results: int | None) -> tuple[list[str], str | None]:
-    """A page of names and where to go on: as with SQS, only clients that say how many they want are told."""
+    """Return a page of names and its `NextToken`. As in SQS, there is a token only if `MaxResults` is set."""
     page = names[:most]
     more = max_results is not None and len(names) > most
     return page, base64.urlsafe_b64encode(page[-1].encode()).decode() if more else None
 
 
 def _just_before(prefix: str) -> str:
-    """Return a text that sorts directly before all names with this beginning."""
+    """Return a string that sorts immediately before all names with this prefix."""
     return prefix[:-1] + chr(ord(prefix[-1]) - 1) + "\x7f" if prefix else ""
 
 
@@ -248,14 +248,14 @@ def _read_token(token: str) -> str:
 
 
 async def get_queue_attributes(call: Call, wish: shapes.GetQueueAttributes) -> shapes.QueueAttributes:
-    """Settings and counts of a queue."""
+    """Return the requested attributes of a queue."""
     found = await _get(call, queue_of_url(wish.queue_url))
     attributes = shown(found, call.place.at(wish.queue_url))
     return shapes.QueueAttributes(attributes=chosen(wish.attribute_names or [], attributes) or None)
 
 
 async def purge_queue(call: Call, wish: shapes.PurgeQueue) -> None:
-    """Forget all messages of a queue, at once; with SQS, once in a minute."""
+    """Delete all messages of a queue immediately. SQS allows this once per minute."""
     name = queue_of_url(wish.queue_url)
     outcome = (await call.submit(PurgeQueue(name, call.pauses), once=call.once(name))).outcome
     if isinstance(outcome, Refused):
@@ -265,6 +265,6 @@ async def purge_queue(call: Call, wish: shapes.PurgeQueue) -> None:
 
 
 async def delete_queue(call: Call, wish: shapes.DeleteQueue) -> None:
-    """Forget a queue. With SQS, another of its name may be created after a minute."""
+    """Delete a queue. SQS blocks its name for a minute afterwards."""
     name = queue_of_url(wish.queue_url)
     await call.do(DeleteQueue(name, call.pauses), once=call.once(name))

@@ -1,4 +1,4 @@
-"""The action of SQS that receives messages."""
+"""The SQS action `ReceiveMessage`."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ _NOTHING = MessageMetadata()
 
 
 async def receive_message(call: Call, wish: shapes.ReceiveMessage) -> shapes.Received:
-    """Receive up to ten messages, waiting for the first if the client says how long."""
+    """Receive up to ten messages. A long poll waits for the first one."""
     queue = queue_of_url(wish.queue_url)
     most, wait_s, visibility_s = wish.max_number_of_messages, wish.wait_time_seconds, wish.visibility_timeout
     check_range(most, "MaxNumberOfMessages", 1, RECEIVE_MAX, f"Must be between 1 and {RECEIVE_MAX}, if provided.")
@@ -49,12 +49,12 @@ async def receive_message(call: Call, wish: shapes.ReceiveMessage) -> shapes.Rec
         if not is_fifo(queue):
             not_of_this_kind("ReceiveRequestAttemptId", wish.receive_request_attempt_id)
         once = Once(f"{queue}\n{wish.receive_request_attempt_id}")
-    lease_ms = 0 if visibility_s is None else max(1, visibility_s * _MS)  # to the rules, 0 is the queue's own
+    lease_ms = 0 if visibility_s is None else max(1, visibility_s * _MS)  # 0 selects the queue's default
     operation = Receive(queue, most or 1, lease_ms, new_token(), -1 if wait_s is None else wait_s * _MS)
     ids = await call.shared.message_ids()
     outcome, block = await call.do(operation, once=once)
     if once is not None and outcome.until_ms and not outcome.deliveries:
-        # The attempt had leased messages, and holds none of them any more. An empty queue has no `until_ms`.
+        # The attempt leased messages earlier, but all those leases have ended. An empty receive has no `until_ms`.
         outcome, block = await call.do(operation, once=call.once(f"{queue} receive"))
     parts = await _stored_messages(call, queue, outcome, block)
     messages = await _delivered(queue, outcome, iter(parts), choice, call.place.at(wish.queue_url), ids)
@@ -91,11 +91,11 @@ async def _delivered(
         for position in range(delivery.count):
             part, message_id = next(found), delivery.message_id + position
             if len(part.data) > INLINE_BYTES:
-                await asyncio.sleep(0)  # its digest takes a while
+                await asyncio.sleep(0)  # hashing a large message is slow, so let other tasks run
             system = shared
             if shared and is_fifo(queue):
                 system = shared | {"SequenceNumber": str(sequence_number(queue, message_id))}
-                if "MessageDeduplicationId" not in shared:  # then it is the content's
+                if "MessageDeduplicationId" not in shared:  # content-based deduplication
                     system["MessageDeduplicationId"] = hashlib.sha256(part.body).hexdigest()
             identity = _identity(ids, queue, message_id, delivery, position)
             messages.append(incoming(part, identity, receipt(message_id, outcome.token), system, choice))
@@ -103,7 +103,7 @@ async def _delivered(
 
 
 def _identity(ids: MessageIds, queue: str, message_id: int, delivery: Delivery, position: int) -> str:
-    """Return a message's id, which it keeps in a dead-letter queue."""
+    """Return a message's `MessageId`, which does not change when it is dead-lettered."""
     dead = None if delivery.about is None else delivery.about.dead
     if dead is None:
         return ids.of(queue, message_id, delivery.sent_ms)
@@ -111,7 +111,7 @@ def _identity(ids: MessageIds, queue: str, message_id: int, delivery: Delivery, 
 
 
 def _system(queue: str, delivery: Delivery, place: Place) -> dict[str, str]:
-    """Return the system attributes of a delivery's messages. In a dead-letter queue, counts and times go on."""
+    """Return the system attributes of a delivery. Receive counts and timestamps carry over to a dead-letter queue."""
     about = delivery.about or _NOTHING
     dead = about.dead
     first_ms = about.first_ms or int(time.time() * _MS)

@@ -1,4 +1,4 @@
-"""The actions of SQS that send messages."""
+"""The SQS actions `SendMessage` and `SendMessageBatch`."""
 
 from __future__ import annotations
 
@@ -50,13 +50,13 @@ async def send_message(call: Call, wish: shapes.SendMessage) -> shapes.Sent:
 
 
 def _counted(messages: list[Outgoing]) -> list[int]:
-    """Return the messages' sizes as MaximumMessageSize counts them, or nothing if no message has attributes."""
+    """Return the sizes that count towards `MaximumMessageSize`, or an empty list if they equal the body sizes."""
     sizes = [message.size for message in messages]
     return sizes if sizes != [len(message.body) for message in messages] else []
 
 
 def _options(queue: str, wish: shapes.Sendable) -> Options:
-    """Check a message's delay, group and deduplication id, by the kind of its queue. Raises `AwsError`."""
+    """Validate a message's delay, group and deduplication id for its queue's type. Raises `AwsError`."""
     if (wish.delay_seconds, wish.message_group_id, wish.message_deduplication_id) == _NONE and not is_fifo(queue):
         return _PLAIN
     delay_s = wish.delay_seconds
@@ -67,7 +67,7 @@ def _options(queue: str, wish: shapes.Sendable) -> Options:
         if wish.message_group_id is None:
             raise missing("MessageGroupId")
         not_of_this_kind("DelaySeconds", delay_s or None)
-        delay_s = None  # the queue's
+        delay_s = None  # use the queue's delay
     else:
         not_of_this_kind("MessageDeduplicationId", wish.message_deduplication_id)
     return Options(
@@ -78,7 +78,7 @@ def _options(queue: str, wish: shapes.Sendable) -> Options:
 
 
 def _sent(outcome: Sent) -> Iterator[tuple[int, int]]:
-    """Yield id and time of each message; of one that was sent before, the original's."""
+    """Yield the id and send time of each message. A duplicate has those of its original."""
     if not outcome.runs:
         for message_id in range(outcome.message_id, outcome.message_id + outcome.count):
             yield message_id, outcome.at_ms
@@ -88,7 +88,7 @@ def _sent(outcome: Sent) -> Iterator[tuple[int, int]]:
 
 
 async def send_message_batch(call: Call, wish: shapes.SendMessageBatch) -> shapes.SentBatch:
-    """Send up to ten messages; those that are refused leave the others unharmed."""
+    """Send up to ten messages. Each entry succeeds or fails individually."""
     queue = queue_of_url(wish.queue_url)
     check_batch(wish.entries, "SendMessageBatchRequestEntry")
     size = sum(size_of(entry) for entry in wish.entries)
@@ -124,10 +124,10 @@ async def send_message_batch(call: Call, wish: shapes.SendMessageBatch) -> shape
 async def _send_all(
     call: Call, queue: str, messages: dict[str, tuple[Outgoing, Options]], failures: list[shapes.FailedEntry]
 ) -> dict[str, tuple[int, int]]:
-    """Send messages in one operation; one that is too large for the queue is left out, and the others sent again."""
+    """Send messages in one operation. If one is too large for the queue, add it to `failures` and retry without it."""
     waiting = list(messages)
     if not waiting:
-        await call.do(GetQueue(queue))  # a queue that is not there is told before what its messages lack
+        await call.do(GetQueue(queue))  # a missing queue is reported before invalid entries
     while waiting:
         block = encode_block([messages[entry_id][0][:2] for entry_id in waiting])
         runs = [Run(1, messages[entry_id][1]) for entry_id in waiting]

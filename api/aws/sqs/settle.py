@@ -1,4 +1,4 @@
-"""The actions of SQS that delete messages, or change how long they are held."""
+"""The SQS actions that delete messages or change their visibility timeout."""
 
 from __future__ import annotations
 
@@ -41,11 +41,11 @@ async def delete_message_batch(call: Call, wish: shapes.DeleteMessageBatch) -> s
 
 
 async def _delete(call: Call, queue: str, handles: list[str]) -> set[str]:
-    """Delete messages; returns the handles that have expired.
+    """Delete messages, and return the receipt handles that have expired.
 
-    As with SQS, a standard queue takes any handle. It deletes the message until somebody else has received it, and
-    changes nothing from then on. A FIFO queue refuses one whose visibility timeout has ended; a message that is gone
-    already is none of them.
+    As in SQS, a standard queue accepts any handle. The handle deletes its message until the message is received again,
+    and has no effect afterwards. A FIFO queue rejects a handle whose visibility timeout has expired, unless its message
+    no longer exists.
     """
     if not handles:
         await call.do(GetQueue(queue))
@@ -65,7 +65,7 @@ async def _is_there(call: Call, queue: str, handle: str) -> bool:
 
 
 async def change_message_visibility(call: Call, wish: shapes.ChangeMessageVisibility) -> None:
-    """Hold a message for so long from now, or give it back."""
+    """Restart a message's visibility timeout with a new value. A value of 0 releases the message."""
     queue = queue_of_url(wish.queue_url)
     check_visibility(wish.visibility_timeout)
     handle = await _held_in(call, queue, wish.receipt_handle)
@@ -74,7 +74,7 @@ async def change_message_visibility(call: Call, wish: shapes.ChangeMessageVisibi
 
 
 async def change_message_visibility_batch(call: Call, wish: shapes.ChangeMessageVisibilityBatch) -> shapes.ChangedBatch:
-    """Hold up to ten messages for so long from now, or give them back."""
+    """Change the visibility timeout of up to ten messages."""
     queue = queue_of_url(wish.queue_url)
     check_batch(wish.entries, "ChangeMessageVisibilityBatchRequestEntry")
     held, failures = _sort(wish.entries)
@@ -104,7 +104,9 @@ async def change_message_visibility_batch(call: Call, wish: shapes.ChangeMessage
 
 
 def _change(queue: str, visibility_s: int) -> Callable[[list[Claim]], Returns[Settled]]:
-    """A handle is valid until the message is received again: a visibility timeout of 0 has ended at once."""
+    """Return a factory for the operation. It is `late`, because a handle stays valid until the next receive, even after
+    a visibility timeout of 0.
+    """
     if not visibility_s:
         return lambda claims: Nack(queue, claims, 0, late=True)
     return lambda claims: Extend(queue, claims, visibility_s * _MS, late=True)
@@ -141,7 +143,7 @@ def _no_longer_held(handle: str) -> AwsError:
 def _sort(
     entries: Sequence[shapes.DeleteEntry | shapes.ChangeEntry],
 ) -> tuple[dict[str, str], list[shapes.FailedEntry]]:
-    """Return the valid receipt handles by id of their entry, and the entries that have none."""
+    """Return the valid receipt handles by entry id, and the failures of the other entries."""
     held: dict[str, str] = {}
     failures: list[shapes.FailedEntry] = []
     for entry in entries:
@@ -153,7 +155,7 @@ def _sort(
 
 
 async def _settle(call: Call, handles: list[str], operation: Callable[[list[Claim]], Returns[Settled]]) -> set[str]:
-    """Settle messages; returns the handles that were no longer held."""
+    """Settle messages, and return the handles whose leases were no longer valid."""
     settling = read_receipts(handles)
     outcome = (await call.do(operation(settling.claims))).outcome
     stale = stale_pairs(settling.claims, outcome)

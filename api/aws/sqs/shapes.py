@@ -1,4 +1,4 @@
-"""Every request and response of SQS (API version 2012-11-05). A test holds them against AWS's own service model."""
+"""All requests and responses of SQS (API version 2012-11-05). A test compares them with AWS's model."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _Tags = Annotated[dict[str, str] | None, Flat("Tag", "Key", "Value")]
 
 
 class AttributeValue(Shape):
-    """One attribute of a message: a type, and a value in the member that belongs to it."""
+    """A message attribute: its type, and its value in the member for that type."""
 
     data_type: str
     string_value: str | None = None
@@ -31,13 +31,13 @@ MessageSystemAttributes = Annotated[dict[str, AttributeValue] | None, Flat("Mess
 
 
 class OnQueue(Shape):
-    """A request about one queue."""
+    """The base of requests that name a queue."""
 
     queue_url: str
 
 
 class CreateQueue(Shape):
-    """Create a queue, or find it again."""
+    """Create a queue, or return the existing one."""
 
     queue_name: str
     attributes: _Attributes = None
@@ -52,13 +52,13 @@ class GetQueueUrl(Shape):
 
 
 class QueueUrl(Shape):
-    """A queue's URL. Answers `CreateQueue` and `GetQueueUrl`."""
+    """The response to `CreateQueue` and `GetQueueUrl`."""
 
     queue_url: str
 
 
 class ListQueues(Shape):
-    """Queues by the beginning of their name."""
+    """List queues by name prefix."""
 
     queue_name_prefix: str | None = None
     next_token: str | None = None
@@ -66,40 +66,40 @@ class ListQueues(Shape):
 
 
 class QueueUrls(Shape):
-    """Some queues, and where to go on."""
+    """A page of queue URLs."""
 
     queue_urls: Annotated[list[str] | None, Flat("QueueUrl")] = None
     next_token: str | None = None
 
 
 class DeleteQueue(OnQueue):
-    """Forget a queue."""
+    """Delete a queue."""
 
 
 class PurgeQueue(OnQueue):
-    """Forget a queue's messages."""
+    """Delete all messages of a queue."""
 
 
 class GetQueueAttributes(OnQueue):
-    """A queue's settings and counts."""
+    """Get a queue's attributes."""
 
     attribute_names: _AttributeNames = None
 
 
 class QueueAttributes(Shape):
-    """A queue's settings and counts, all as text."""
+    """The response to `GetQueueAttributes`."""
 
     attributes: _Attributes = None
 
 
 class SetQueueAttributes(OnQueue):
-    """Change some settings of a queue."""
+    """Set attributes of a queue."""
 
     attributes: Annotated[dict[str, str], Flat("Attribute")]
 
 
 class AddPermission(OnQueue):
-    """Allow accounts to use a queue."""
+    """Add a statement to a queue's policy."""
 
     label: str
     account_ids: Annotated[list[str], Flat("AWSAccountId")] = field(name="AWSAccountIds")
@@ -107,29 +107,29 @@ class AddPermission(OnQueue):
 
 
 class RemovePermission(OnQueue):
-    """Take back what was allowed."""
+    """Remove a statement from a queue's policy."""
 
     label: str
 
 
 class TagQueue(OnQueue):
-    """Put tags on a queue."""
+    """Add tags to a queue."""
 
     tags: Annotated[dict[str, str], Flat("Tag", "Key", "Value")]
 
 
 class UntagQueue(OnQueue):
-    """Take tags off a queue."""
+    """Remove tags from a queue."""
 
     tag_keys: Annotated[list[str], Flat("TagKey")]
 
 
 class ListQueueTags(OnQueue):
-    """The tags of a queue."""
+    """List a queue's tags."""
 
 
 class QueueTags(Shape):
-    """The tags of a queue."""
+    """The response to `ListQueueTags`."""
 
     tags: _Tags = None
 
@@ -138,7 +138,7 @@ class QueueTags(Shape):
 
 
 class Sendable(Shape):
-    """The parts of a message to send."""
+    """The members that `SendMessage` and a batch entry share."""
 
     message_body: str
     delay_seconds: int | None = None
@@ -155,7 +155,7 @@ class SendMessage(Sendable, kw_only=True):
 
 
 class Sent(Shape):
-    """One message was sent."""
+    """The response to `SendMessage`."""
 
     message_id: str
     md5_of_body: str = field(name="MD5OfMessageBody")
@@ -177,13 +177,13 @@ class SendMessageBatch(OnQueue):
 
 
 class SentEntry(Sent, kw_only=True):
-    """One message of a batch was sent."""
+    """A successful entry of `SendMessageBatch`."""
 
     id: str
 
 
 class FailedEntry(Shape):
-    """One entry of a batch was refused."""
+    """A failed batch entry."""
 
     id: str
     sender_fault: bool
@@ -195,7 +195,7 @@ _Failed = Annotated[list[FailedEntry] | None, Flat("BatchResultErrorEntry")]
 
 
 class SentBatch(Shape):
-    """Results of a batch to send. As with AWS, an empty list is left out."""
+    """The response to `SendMessageBatch`. As on AWS, empty lists are omitted."""
 
     successful: Annotated[list[SentEntry] | None, Flat("SendMessageBatchResultEntry")] = None
     failed: _Failed = None
@@ -214,7 +214,7 @@ class ReceiveMessage(OnQueue):
 
 
 class Message(Shape):
-    """A message as it is received. `attributes` are SQS's, `message_attributes` the sender's."""
+    """A received message. `attributes` holds system attributes, and `message_attributes` those of the sender."""
 
     message_id: str
     receipt_handle: str
@@ -226,7 +226,7 @@ class Message(Shape):
 
 
 class Received(Shape):
-    """Messages; the member is missing when there are none."""
+    """The response to `ReceiveMessage`. `messages` is omitted if there are none."""
 
     messages: Annotated[list[Message] | None, Flat("Message")] = None
 
@@ -238,7 +238,7 @@ class DeleteMessage(OnQueue):
 
 
 class DeleteEntry(Shape):
-    """One message of a batch to delete."""
+    """An entry of `DeleteMessageBatch`."""
 
     id: str
     receipt_handle: str
@@ -251,27 +251,27 @@ class DeleteMessageBatch(OnQueue):
 
 
 class DoneEntry(Shape):
-    """One entry of a batch was done."""
+    """A successful batch entry that has no further result."""
 
     id: str
 
 
 class DeletedBatch(Shape):
-    """Results of a batch to delete."""
+    """The response to `DeleteMessageBatch`."""
 
     successful: Annotated[list[DoneEntry] | None, Flat("DeleteMessageBatchResultEntry")] = None
     failed: _Failed = None
 
 
 class ChangeMessageVisibility(OnQueue):
-    """Hold a message for longer, or give it back."""
+    """Change the visibility timeout of a message."""
 
     receipt_handle: str
     visibility_timeout: int
 
 
 class ChangeEntry(Shape):
-    """One message of a batch to hold for longer, or to give back."""
+    """An entry of `ChangeMessageVisibilityBatch`."""
 
     id: str
     receipt_handle: str
@@ -279,13 +279,13 @@ class ChangeEntry(Shape):
 
 
 class ChangeMessageVisibilityBatch(OnQueue):
-    """Hold up to ten messages for longer, or give them back."""
+    """Change the visibility timeout of up to ten messages."""
 
     entries: Annotated[list[ChangeEntry], Flat("ChangeMessageVisibilityBatchRequestEntry")]
 
 
 class ChangedBatch(Shape):
-    """Results of a batch to change."""
+    """The response to `ChangeMessageVisibilityBatch`."""
 
     successful: Annotated[list[DoneEntry] | None, Flat("ChangeMessageVisibilityBatchResultEntry")] = None
     failed: _Failed = None
@@ -295,21 +295,21 @@ class ChangedBatch(Shape):
 
 
 class ListDeadLetterSourceQueues(OnQueue):
-    """Queues whose dead letters come here."""
+    """List the queues that use this one as their dead-letter queue."""
 
     next_token: str | None = None
     max_results: int | None = None
 
 
 class SourceQueueUrls(Shape):
-    """Queues whose dead letters come here, and where to go on."""
+    """A page of source queue URLs."""
 
     queue_urls: Annotated[list[str], Flat("QueueUrl")] = field(name="queueUrls")
     next_token: str | None = None
 
 
 class StartMessageMoveTask(Shape):
-    """Move dead letters back, or elsewhere."""
+    """Start moving dead letters to their source queues, or to a given destination."""
 
     source_arn: str
     destination_arn: str | None = None
@@ -317,32 +317,32 @@ class StartMessageMoveTask(Shape):
 
 
 class TaskStarted(Shape):
-    """A move task was started."""
+    """The response to `StartMessageMoveTask`."""
 
     task_handle: str | None = None
 
 
 class CancelMessageMoveTask(Shape):
-    """Stop moving."""
+    """Cancel a move task."""
 
     task_handle: str
 
 
 class TaskCancelled(Shape):
-    """A move task was stopped."""
+    """The response to `CancelMessageMoveTask`."""
 
     approximate_number_of_messages_moved: int
 
 
 class ListMessageMoveTasks(Shape):
-    """The latest move tasks of a queue."""
+    """List a queue's latest move tasks."""
 
     source_arn: str
     max_results: int | None = None
 
 
 class MoveTask(Shape):
-    """A move task. `task_handle` is there while it runs."""
+    """A move task. `task_handle` is set only while it runs."""
 
     status: str
     source_arn: str
@@ -356,7 +356,7 @@ class MoveTask(Shape):
 
 
 class MoveTasks(Shape):
-    """The latest move tasks of a queue, the newest first."""
+    """A queue's latest move tasks, newest first."""
 
     results: Annotated[list[MoveTask] | None, Flat("ListMessageMoveTasksResultEntry")] = None
 
@@ -386,4 +386,4 @@ SHAPES: dict[str, tuple[type[Shape], type[Shape] | None]] = {
     "TagQueue": (TagQueue, None),
     "UntagQueue": (UntagQueue, None),
 }
-"""Request and response of each action; None where AWS answers with nothing."""
+"""The request and response shapes of each action. The response is None if the action has no result."""
