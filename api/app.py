@@ -43,7 +43,7 @@ from trimaran.cluster.runtime.process import forever
 _OPENAPI = document(ROUTES)
 
 
-MIDDLEWARES = (endpoint.face, measured, problem_middleware, authentication_middleware(ChainMap(RIGHTS, OPEN)))
+MIDDLEWARES = (endpoint.aws_middleware, measured, problem_middleware, authentication_middleware(ChainMap(RIGHTS, OPEN)))
 """The steps of every request on its way to a handler."""
 
 

@@ -25,7 +25,7 @@ _NUMBER = re.compile(r"[+-]?(\d+\.?\d*|\.\d+)([eE][+-]?\d{1,5})?", re.ASCII)
 _NUMBER_CHARACTERS_MAX = 256
 """Length limit of a number. SQS numbers have at most 38 digits, and parsing very long ones takes superlinear time."""
 _INTEGER = re.compile(r"[+-]?\d{1,20}", re.ASCII)
-_PLAIN = {str: "String", bool: "String", int: "Number", float: "Number", bytes: "Binary"}
+_DEFAULT_TYPES = {str: "String", bool: "String", int: "Number", float: "Number", bytes: "Binary"}
 """The default SQS type for each Python type."""
 
 
@@ -34,36 +34,38 @@ def is_number(text: str) -> bool:
     return len(text) <= _NUMBER_CHARACTERS_MAX and _NUMBER.fullmatch(text) is not None
 
 
-def keep(attributes: Mapping[str, Attribute]) -> tuple[dict[str, Any], dict[str, AttributeType]]:
+def to_native(attributes: Mapping[str, Attribute]) -> tuple[dict[str, Any], dict[str, AttributeType]]:
     """Convert SQS attributes to native values, plus the types that cannot be inferred from those values."""
     values: dict[str, Any] = {}
     types: dict[str, AttributeType] = {}
     for name, (kind, text) in attributes.items():
         value = values[name] = _number(text) if isinstance(text, str) and kind.startswith("Number") else text
-        own = _text(value)
-        if kind != _PLAIN[type(value)] or own != text or kind == "Binary":
-            types[name] = AttributeType(kind, None if own == text else str(text))
+        default_text = _text(value)
+        if kind != _DEFAULT_TYPES[type(value)] or default_text != text or kind == "Binary":
+            types[name] = AttributeType(kind, None if default_text == text else str(text))
     return values, types
 
 
-def show(values: Mapping[str, Any], types: Mapping[str, AttributeType]) -> dict[str, Attribute]:
+def to_sqs(values: Mapping[str, Any], types: Mapping[str, AttributeType]) -> dict[str, Attribute]:
     """Convert stored attributes back to SQS attributes."""
-    shown: dict[str, Attribute] = {}
+    converted: dict[str, Attribute] = {}
     for name, value in values.items():
-        told = types.get(name)
-        if told is None:
-            shown[name] = Attribute(_PLAIN[type(value)], _text(value))
+        stored_type = types.get(name)
+        if stored_type is None:
+            converted[name] = Attribute(_DEFAULT_TYPES[type(value)], _text(value))
         else:
-            shown[name] = Attribute(told.type, _text(value) if told.text is None else told.text)
-    return shown
+            converted[name] = Attribute(
+                stored_type.type, _text(value) if stored_type.text is None else stored_type.text
+            )
+    return converted
 
 
 def _number(text: str) -> int | float | str:
     """Parse a number. Return the text unchanged if it overflows a 64-bit float."""
     if _INTEGER.fullmatch(text):
-        whole = int(text)
-        if -(2**63) <= whole < 2**64:
-            return whole
+        integer = int(text)
+        if -(2**63) <= integer < 2**64:
+            return integer
     number = float(text)
     return number if isfinite(number) else text
 

@@ -18,7 +18,7 @@ from trimaran.api.access.key_cache import KEYS
 from trimaran.api.access.rights import Grant, Need
 from trimaran.api.access.sigv4 import Claim, SignatureError
 from trimaran.api.aws.errors import AwsError, common, sns, sqs
-from trimaran.api.aws.names import HOME
+from trimaran.api.aws.names import DEFAULT_LOCATION
 from trimaran.api.http.memory_budget import reservation_of
 from trimaran.api.http.request import read_bytes
 from trimaran.storage.operations.entry import Operation
@@ -42,13 +42,13 @@ async def authenticate(request: web.Request, services: Sequence[str]) -> tuple[S
     if not known.keys:
         if is_local(request):
             return Sender(Grant(None, None, known.throttle), None), await read_bytes(request)
-        said = (
+        message = (
             "Access denied: the cluster has no access keys, so it serves only clients on the same machine that address "
             "it by IP address or as localhost. Create a key with `trimaran keys create`."
         )
-        raise common("AccessDeniedException", said)
-    asked = http_request(request, b"")
-    claim = sigv4.read(asked)
+        raise common("AccessDeniedException", message)
+    signed = http_request(request, b"")
+    claim = sigv4.read(signed)
     if claim is None:
         raise common("MissingAuthenticationTokenException", "Request is missing Authentication Token")
     key = await ring.find(claim.access_key_id, known)
@@ -59,7 +59,7 @@ async def authenticate(request: web.Request, services: Sequence[str]) -> tuple[S
     body = await read_bytes(request)
     service = claim.service if claim.service in services else services[0]
     try:
-        sigv4.verify(claim, asked._replace(body=body), key.secret, service, datetime.now(UTC))
+        sigv4.verify(claim, signed._replace(body=body), key.secret, service, datetime.now(UTC))
     except SignatureError:
         await delay_failed_sign_in(request, known, key.id, key)
         raise
@@ -67,7 +67,7 @@ async def authenticate(request: web.Request, services: Sequence[str]) -> tuple[S
     return Sender(Grant(key, None, known.throttle), claim), body
 
 
-def check_harmless(request: web.Request, sender: Sender, action: str) -> None:
+def check_unsigned_get(request: web.Request, sender: Sender, action: str) -> None:
     """Reject an unauthenticated GET that would change state, because any web page can make a browser send one.
 
     Without access keys, a signature in the query string proves nothing. A signature in a header is accepted, because a
@@ -75,8 +75,8 @@ def check_harmless(request: web.Request, sender: Sender, action: str) -> None:
     """
     is_signed = request.headers.get("Authorization", "").startswith(sigv4.ALGORITHM)
     if sender.claim is None and request.method == "GET" and not is_signed and not action.startswith(("Get", "List")):
-        said = f"Access denied: while the cluster has no access keys, {action} must be sent by POST."
-        raise common("AccessDeniedException", said)
+        message = f"Access denied: while the cluster has no access keys, {action} must be sent by POST."
+        raise common("AccessDeniedException", message)
 
 
 def admitted(grant: Grant, operation: Operation, service: str, action: str) -> Operation:
@@ -86,18 +86,18 @@ def admitted(grant: Grant, operation: Operation, service: str, action: str) -> O
         raise denied(grant, need, service, action)
     excess = grant.excess(operation)
     if excess is not None:
-        said = f"Rate exceeded. {excess.detail}"
-        raise sqs("RequestThrottled", said) if service == "sqs" else sns("ThrottledException", said)
+        message = f"Rate exceeded. {excess.detail}"
+        raise sqs("RequestThrottled", message) if service == "sqs" else sns("ThrottledException", message)
     return grant.bound(operation)
 
 
 def denied(grant: Grant, need: Need, service: str, action: str) -> AwsError:
     """Return the error for an action that the access key does not allow."""
     assert grant.key is not None
-    asked = f"{service}:{action.lower()}"
+    permission = f"{service}:{action.lower()}"
     return common(
         "AccessDeniedException",
-        f"User: arn:aws:iam::{HOME.account}:user/{grant.key.id} is not authorized to perform: {asked} on resource: "
-        f"{HOME.arn(service, need.name or '*')} because no identity-based policy allows the "
-        f"{asked} action",
+        f"User: arn:aws:iam::{DEFAULT_LOCATION.account}:user/{grant.key.id} is not authorized to perform: "
+        f"{permission} on resource: {DEFAULT_LOCATION.arn(service, need.name or '*')} because no identity-based policy "
+        f"allows the {permission} action",
     )

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import NamedTuple, Protocol
 
 from trimaran.api.aws.errors import AwsError, common, sqs
-from trimaran.api.aws.names import HOME, Place, no_such_queue
+from trimaran.api.aws.names import DEFAULT_LOCATION, Location, no_such_queue
 from trimaran.api.aws.protocols import SQS
 from trimaran.api.aws.shared_state import SharedState
 from trimaran.api.http.problem import quota_detail, upgrade_detail
@@ -19,21 +19,21 @@ from trimaran.storage.operations.entry import OutcomeT
 from trimaran.storage.operations.refusals import Refused
 
 
-class Once(NamedTuple):
+class IdempotencyKey(NamedTuple):
     """An idempotency key: an operation takes effect once under `name`, however often it is retried.
 
-    `whole` is a digest of the request. A different request under the same name does not count as a retry.
+    `fingerprint` is a digest of the request. A different request under the same name does not count as a retry.
     """
 
     name: str
-    whole: bytes = b""
+    fingerprint: bytes = b""
 
 
 class Submit(Protocol):
     """A function that submits an operation to the cluster. Raises `ClusterError`."""
 
     async def __call__(
-        self, operation: Returns[OutcomeT], block: bytes = b"", once: Once | None = None
+        self, operation: Returns[OutcomeT], block: bytes = b"", idempotency_key: IdempotencyKey | None = None
     ) -> Reply[OutcomeT | Refused]:
         """Submit the operation."""
         ...
@@ -45,9 +45,10 @@ class Call:
 
     - `base` returns the URL at which the client reaches this node.
     - `trace` is the request's X-Ray header.
-    - `invocation` is the id that the SDK sends with every retry of the call, and `whole` is a digest of the request.
+    - `invocation` is the id that the SDK sends with every retry of the call.
+    - `fingerprint` is a digest of the request.
     - `pauses` is whether SQS's 60-second waits apply to purging a queue and to recreating a deleted one.
-    - `place` is the region and account that the request was signed for.
+    - `location` is the region and account that the request was signed for.
     """
 
     submit: Submit
@@ -57,20 +58,22 @@ class Call:
     base: Callable[[], str]
     trace: str | None = None
     invocation: str | None = None
-    whole: bytes = b""
+    fingerprint: bytes = b""
     pauses: bool = True
-    place: Place = HOME
+    location: Location = DEFAULT_LOCATION
 
-    async def do(self, operation: Returns[OutcomeT], block: bytes = b"", once: Once | None = None) -> Reply[OutcomeT]:
+    async def do(
+        self, operation: Returns[OutcomeT], block: bytes = b"", idempotency_key: IdempotencyKey | None = None
+    ) -> Reply[OutcomeT]:
         """Submit an operation. Raises `AwsError` if it is refused, and `ClusterError`."""
-        reply = await self.submit(operation, block, once)
+        reply = await self.submit(operation, block, idempotency_key)
         if isinstance(reply.outcome, Refused):
             raise refused(reply.outcome)
         return reply  # type: ignore[return-value]  # not a refusal: see above
 
-    def once(self, what: str) -> Once | None:
+    def idempotency_key(self, part: str) -> IdempotencyKey | None:
         """Return the idempotency key for one part of this call, or None if the client sent no invocation id."""
-        return None if self.invocation is None else Once(f"{what}\n{self.invocation}", self.whole)
+        return None if self.invocation is None else IdempotencyKey(f"{part}\n{self.invocation}", self.fingerprint)
 
 
 # --- errors -----------------------------------------------------------------------------------------------------------
@@ -88,8 +91,8 @@ def missing(parameter: str) -> AwsError:
 
 def too_long(limit: int, *, in_batch: bool = False) -> AwsError:
     """Return the error for a message that exceeds a size limit."""
-    said = "One or more parameters cannot be validated." if in_batch else "One or more parameters are invalid."
-    return invalid(f"{said} Reason: Message must be shorter than {limit} bytes.")
+    prefix = "One or more parameters cannot be validated." if in_batch else "One or more parameters are invalid."
+    return invalid(f"{prefix} Reason: Message must be shorter than {limit} bytes.")
 
 
 def _no_dedup_id(_: Refused) -> AwsError:
@@ -98,11 +101,11 @@ def _no_dedup_id(_: Refused) -> AwsError:
     )
 
 
-_OF_ACCESS_KEYS = (
+_ACCESS_KEY_REFUSALS = (
     *(refusals.ACCESS_KEY_NOT_FOUND, refusals.ACCESS_KEY_EXISTS, refusals.ACCESS_KEY_LIMIT),
     *(refusals.FIRST_ADMIN, refusals.LAST_ADMIN),
 )
-_OF_OTHERS = (
+_NON_SQS_REFUSALS = (
     *(refusals.TOPIC_NOT_FOUND, refusals.TOPIC_LIMIT, refusals.TOPIC_FIXED, refusals.TOPIC_KIND, refusals.LABELS_LIMIT),
     *(
         refusals.SUBSCRIPTION_NOT_FOUND,
@@ -188,8 +191,8 @@ REFUSALS: dict[str, Callable[[Refused], AwsError]] = {
     refusals.IDEMPOTENCY_MISMATCH: lambda _: invalid("The request was sent before with other parameters."),
     refusals.IDEMPOTENCY_WINDOW_FULL: lambda _: sqs("RequestThrottled", "Rate exceeded."),
     refusals.UPGRADE_NOT_FINISHED: lambda refusal: sqs("UnsupportedOperation", upgrade_detail(refusal)),
-    **dict.fromkeys(_OF_ACCESS_KEYS, lambda _: common("AccessDeniedException", "Access denied.")),
-    **dict.fromkeys(_OF_OTHERS, lambda _: sqs("UnsupportedOperation", "SQS does not have this operation.")),
+    **dict.fromkeys(_ACCESS_KEY_REFUSALS, lambda _: common("AccessDeniedException", "Access denied.")),
+    **dict.fromkeys(_NON_SQS_REFUSALS, lambda _: sqs("UnsupportedOperation", "SQS does not have this operation.")),
     STORE_FULL: lambda _: sqs("OverLimit", "The cluster is out of disk space. Receive and delete messages first."),
 }
 """The SQS error for each refusal code."""

@@ -26,10 +26,10 @@ from trimaran.api.access.key_cache import KEYS
 from trimaran.api.access.rights import Grant, Right
 from trimaran.api.access.sigv4 import SignatureError
 from trimaran.api.aws import protocols, query
-from trimaran.api.aws.authentication import admitted, authenticate, check_harmless
-from trimaran.api.aws.calls import Call, Once, Submit
-from trimaran.api.aws.errors import AwsError, common, of_signature, sayable
-from trimaran.api.aws.names import is_host, is_queue_path, place_of
+from trimaran.api.aws.authentication import admitted, authenticate, check_unsigned_get
+from trimaran.api.aws.calls import Call, IdempotencyKey, Submit
+from trimaran.api.aws.errors import AwsError, common, of_signature, xml_safe
+from trimaran.api.aws.names import is_host, is_queue_path, location_of
 from trimaran.api.aws.protocols import SNS, SQS, SQS_JSON, SQS_QUERY, Dialect
 from trimaran.api.aws.shapes import Shape
 from trimaran.api.aws.shared_state import SharedState
@@ -75,15 +75,15 @@ def is_for_aws(request: web.Request) -> bool:
 
 
 @web.middleware
-async def face(request: web.Request, handler: Any) -> web.StreamResponse:
+async def aws_middleware(request: web.Request, handler: Any) -> web.StreamResponse:
     """Handle SQS and SNS requests, and pass all others to the next handler."""
     if not is_for_aws(request):
         response: web.StreamResponse = await handler(request)
         return response
-    return await measure(request, _answer, lambda asked: asked.get(ACTION, UNROUTED))
+    return await measure(request, _handle, lambda each: each.get(ACTION, UNROUTED))
 
 
-async def _answer(request: web.Request) -> web.Response:
+async def _handle(request: web.Request) -> web.Response:
     if request.method == "GET" and "Action" not in request.query and "X-Amz-Target" not in request.headers:
         if CERTIFICATE_PATH.search(request.path):
             return await _certificate(request)
@@ -94,7 +94,7 @@ async def _answer(request: web.Request) -> web.Response:
         sender, body = await authenticate(request, _SERVICES_IN_JSON if dialect.is_json else _SERVICES_IN_QUERY)
         content: bytes | dict[str, str] = body
         if dialect.is_json:
-            action = protocols.targeted(request.headers["X-Amz-Target"])
+            action = protocols.action_of_target(request.headers["X-Amz-Target"])
         else:
             content = await _parameters(request, body)
             dialect = protocols.dialect(content)
@@ -102,33 +102,33 @@ async def _answer(request: web.Request) -> web.Response:
                 sigv4.check_service(sender.claim, dialect.service.name)
             if request.method == "GET":
                 dialect = dialect.accepting(request.headers.get("Accept", ""))
-            action = dialect.known(content.get("Action", ""), of_a_queue=is_queue_path(request.path))
-            check_harmless(request, sender, action)
+            action = dialect.check_action(content.get("Action", ""), at_queue_url=is_queue_path(request.path))
+            check_unsigned_get(request, sender, action)
         request[ACTION] = f"{dialect.service.name.upper()} {action}"
         if isinstance(content, bytes) and is_slow_to_decode(content, in_json=True):
             kind = dialect.service.shapes[action][0]
-            wish = await request.app[DECODER].read(request, kind, protocols.read_json, content, action)
+            params = await request.app[DECODER].read(request, kind, protocols.read_json, content, action)
         else:
-            wish = dialect.read(action, content)
-        told = await _act(request, sender.grant, body, dialect, action, wish)
+            params = dialect.read(action, content)
+        result = await _dispatch(request, sender.grant, body, dialect, action, params)
         if reservation_of(request).size > INLINE_BYTES:  # a large response: encode it in a thread
-            rendered = await asyncio.to_thread(dialect.answer, action, told, request_id)
+            rendered = await asyncio.to_thread(dialect.render_response, action, result, request_id)
         else:
-            rendered = dialect.answer(action, told, request_id)
+            rendered = dialect.render_response(action, result, request_id)
     except AwsError as error:
         refusal = error
     except SignatureError as error:
         refusal = of_signature(error)
-    except ClusterError as trouble:
-        refusal = common("ServiceUnavailableException", f"The cluster is unavailable: {trouble.detail}.")
+    except ClusterError as cluster_error:
+        refusal = common("ServiceUnavailableException", f"The cluster is unavailable: {cluster_error.detail}.")
     except Problem as problem:
-        refusal = _told(problem)
+        refusal = _translate_problem(problem)
     except Exception as error:
         _log.error("request failed unexpectedly", id=request_id, method=request.method, exc_info=error)
-        said = f"Internal error. Report it with the request id {request_id}; the node's log has the details."
-        refusal = common("InternalFailure", said)
+        detail = f"Internal error. Report it with the request id {request_id}; the node's log has the details."
+        refusal = common("InternalFailure", detail)
     if refusal is not None:
-        rendered = dialect.refuse(refusal, request_id)
+        rendered = dialect.render_error(refusal, request_id)
     headers = rendered.headers | {"Server": SERVER}
     response = web.Response(status=rendered.status, body=rendered.body, headers=headers)
     if refusal is not None:
@@ -150,11 +150,11 @@ async def _certificate(request: web.Request) -> web.Response:
     return web.Response(body=signer.certificate, content_type="text/plain")
 
 
-async def _act(
-    request: web.Request, grant: Grant, body: bytes, dialect: Dialect, action: str, wish: Shape
+async def _dispatch(
+    request: web.Request, grant: Grant, body: bytes, dialect: Dialect, action: str, params: Shape
 ) -> Shape | None:
     handlers = sns.HANDLERS if dialect.service is SNS else sqs.HANDLERS
-    return await handlers[action](_call(request, body, grant, dialect.service.name, action), wish)
+    return await handlers[action](_call(request, body, grant, dialect.service.name, action), params)
 
 
 def _request_id() -> str:
@@ -164,8 +164,8 @@ def _request_id() -> str:
 
 async def _parameters(request: web.Request, body: bytes) -> dict[str, str]:
     """Return the parameters of a query request. At a queue's own path, `QueueUrl` defaults to that path."""
-    path, asked = request.rel_url.raw_path, request.raw_path.partition("?")[2]
-    given = query.parameters(asked.encode("utf-8", "surrogateescape"))
+    path, query_string = request.rel_url.raw_path, request.raw_path.partition("?")[2]
+    given = query.parameters(query_string.encode("utf-8", "surrogateescape"))
     if len(body) > INLINE_BYTES:
         given |= await request.app[DECODER].read(request, dict[str, str], query.parameters, body)
     else:
@@ -175,7 +175,7 @@ async def _parameters(request: web.Request, body: bytes) -> dict[str, str]:
     return given
 
 
-def _told(problem: Problem) -> AwsError:
+def _translate_problem(problem: Problem) -> AwsError:
     """Translate an error that occurred while the body was read."""
     shapes = {
         408: "RequestTimeoutException",
@@ -213,7 +213,7 @@ def base_url(request: web.Request) -> str:
 def _call(request: web.Request, body: bytes, grant: Grant, service: str, action: str) -> Call:
     """Build the `Call` that action handlers receive."""
     trace, invocation = (_header(request, name) for name in (TRACE_HEADER, _INVOCATION))
-    whole = b"" if invocation is None else _digest(request, body)
+    fingerprint = b"" if invocation is None else _digest(request, body)
     signature = request.headers.get("Authorization") or f"Credential={request.query.get('X-Amz-Credential', '')}"
     pauses = not request.app[SETTINGS].sqs_without_pauses
     submit = _submit(request, grant, service, action)
@@ -225,27 +225,27 @@ def _call(request: web.Request, body: bytes, grant: Grant, service: str, action:
         partial(base_url, request),
         trace,
         invocation,
-        whole,
+        fingerprint,
         pauses,
-        place_of(signature),
+        location_of(signature),
     )
 
 
-def _once_key(name: str) -> bytes:
+def _hash_key(name: str) -> bytes:
     """Compute the idempotency key under which the cluster stores the outcome of the request `name`."""
     return hashlib.blake2b(name.encode(), digest_size=16, person=b"sqs").digest()
 
 
 def _digest(request: web.Request, body: bytes) -> bytes:
     """Compute a digest of the whole request: its query and its body."""
-    _, mark, asked = request.raw_path.partition("?")
-    return hashlib.blake2b(body + (mark + asked).encode("utf-8", "surrogateescape"), digest_size=16).digest()
+    _, mark, query_string = request.raw_path.partition("?")
+    return hashlib.blake2b(body + (mark + query_string).encode("utf-8", "surrogateescape"), digest_size=16).digest()
 
 
 def _header(request: web.Request, name: str) -> str | None:
     """Return a header whose value is stored in the cluster. Raises `AwsError` if it is not valid UTF-8."""
     value = request.headers.get(name)
-    if value is not None and sayable(value) != value:
+    if value is not None and xml_safe(value) != value:
         raise common("SerializationException", f"The header {name} is not valid text. Send it in ASCII, or omit it.")
     return value
 
@@ -255,59 +255,62 @@ def _submit(request: web.Request, grant: Grant, service: str, action: str) -> Su
     app = request.app
     client, drain, timeout_ms = app[CLIENT], app[DRAIN], app[SETTINGS].request_timeout_ms
 
-    async def submit(operation: Operation, block: bytes = b"", once: Once | None = None) -> Reply[Any]:
-        if (changed := changed_by(operation)) is not None:
-            request[CHANGE] = Change(grant.owner, f"{service.upper()} {action}", changed)
+    async def submit(
+        operation: Operation, block: bytes = b"", idempotency_key: IdempotencyKey | None = None
+    ) -> Reply[Any]:
+        if (target := changed_by(operation)) is not None:
+            request[CHANGE] = Change(grant.owner, f"{service.upper()} {action}", target)
         operation = admitted(grant, operation, service, action)
         if isinstance(operation, Receive):
             check_capacity(reservation_of(request))
-        reply = await carry_out(operation, block, once)
+        reply = await execute(operation, block, idempotency_key)
         if await app[KEYS].withhold_if_revoked(grant, operation, reply.outcome):
             raise common("InvalidClientTokenIdException", "The security token included in the request is invalid.")
         if len(reply.block) > UNCOUNTED_BYTES:
-            reserve_for_reply(reservation_of(request), reply, client, operation if once is None else None)
+            reserve_for_reply(reservation_of(request), reply, client, operation if idempotency_key is None else None)
         return reply
 
-    async def carry_out(operation: Operation, block: bytes, once: Once | None) -> Reply:
-        if once is not None:
-            reply = await submit_once(operation, block, once)
-            if not isinstance(reply.outcome, Refused) or reply.outcome.code not in _UNKEPT:
+    async def execute(operation: Operation, block: bytes, idempotency_key: IdempotencyKey | None) -> Reply:
+        if idempotency_key is not None:
+            reply = await submit_idempotent(operation, block, idempotency_key)
+            if not isinstance(reply.outcome, Refused) or reply.outcome.code not in _KEY_NOT_STORED:
                 return reply
         if isinstance(operation, Receive):
-            return await receive(operation, lambda asked: asked)
+            return await receive(operation, lambda each: each)
         return await client.submit(operation, block, timeout_ms=timeout_ms)
 
-    async def submit_once(operation: Operation, block: bytes, once: Once) -> Reply:
-        key, fingerprint = _once_key(grant.owner + once.name), once.whole or bytes(16)
+    async def submit_idempotent(operation: Operation, block: bytes, idempotency_key: IdempotencyKey) -> Reply:
+        key, fingerprint = _hash_key(grant.owner + idempotency_key.name), idempotency_key.fingerprint or bytes(16)
         operation = with_stable_token(operation, key)
         if client.has_old_idempotency_keys:
-            key, _ = await choose_digests(client, (key, fingerprint), (_once_key(once.name), fingerprint), timeout_ms)
+            key, _ = await choose_digests(
+                client, (key, fingerprint), (_hash_key(idempotency_key.name), fingerprint), timeout_ms
+            )
 
-        def named(asked: Operation) -> Keyed:
-            return Keyed(key, fingerprint, asked, grant.owner)  # type: ignore[arg-type]
+        def with_key(each: Operation) -> Keyed:
+            return Keyed(key, fingerprint, each, grant.owner)  # type: ignore[arg-type]
 
         if isinstance(operation, Receive):
-            return await receive(operation, named)
-        return await client.submit(named(operation), block, timeout_ms=timeout_ms)
+            return await receive(operation, with_key)
+        return await client.submit(with_key(operation), block, timeout_ms=timeout_ms)
 
-    async def receive(operation: Receive, named: Callable[[Receive], Operation]) -> Reply:
-        return await drain.poll(operation, lambda asked: client.submit(named(asked), timeout_ms=timeout_ms))
+    async def receive(operation: Receive, with_key: Callable[[Receive], Operation]) -> Reply:
+        return await drain.poll(operation, lambda each: client.submit(with_key(each), timeout_ms=timeout_ms))
 
     return submit
 
 
-_UNKEPT = (refusals.IDEMPOTENCY_WINDOW_FULL, refusals.IDEMPOTENCY_MISMATCH)
+_KEY_NOT_STORED = (refusals.IDEMPOTENCY_WINDOW_FULL, refusals.IDEMPOTENCY_MISMATCH)
 """Refusals after which a call is submitted without its idempotency key: too many keys are stored, or the client used
 one key for two different calls.
 """
 
 
 async def call_aws(request: web.Request) -> web.StreamResponse:
-    """Call SQS or SNS, in the protocols of AWS: see docs/use/sqs.md."""
+    """Call SQS or SNS with an AWS protocol. See docs/use/sqs.md."""
     raise web.HTTPMethodNotAllowed(request.method, ["GET", "HEAD"])
 
 
 ROUTES = (Route("POST", "/", call_aws, Right.ADMINISTER, None, {200: dict[str, Any]}),)
-"""The path that SDKs post to. It has a route because aiohttp takes 50% longer for an unrouted path. `face` handles all
-AWS requests at any path, so only other requests reach this handler.
-"""
+"""The path that SDKs post to. It has a route because aiohttp takes 50% longer for an unrouted path. `aws_middleware`
+handles all AWS requests at any path, so only other requests reach this handler."""

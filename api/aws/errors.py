@@ -14,7 +14,7 @@ from trimaran.api.access.sigv4 import SignatureError
 from trimaran.api.http.decoder import Refusal
 
 _LEGACY = "AWS.SimpleQueueService."
-_UNSAYABLE = re.compile("[^\t\n\r -\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
+_NOT_IN_XML = re.compile("[^\t\n\r -\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
 """Characters that XML cannot carry. They include surrogates, which JSON cannot carry either, and which appear when a
 header is not valid UTF-8.
 """
@@ -25,9 +25,9 @@ class _Name(NamedTuple):
     status: int = 400
 
 
-def sayable(text: str) -> str:
+def xml_safe(text: str) -> str:
     """Replace each character that the protocols cannot carry by U+FFFD."""
-    return _UNSAYABLE.sub("\ufffd", text)
+    return _NOT_IN_XML.sub("\ufffd", text)
 
 
 class AwsError(Refusal):
@@ -35,7 +35,7 @@ class AwsError(Refusal):
 
     def __init__(self, shape: str, code: str, status: int, message: str) -> None:
         super().__init__(message)
-        self.shape, self.code, self.status, self.message = shape, code, status, sayable(message)
+        self.shape, self.code, self.status, self.message = shape, code, status, xml_safe(message)
 
     @property
     def arguments(self) -> tuple[object, ...]:

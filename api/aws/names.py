@@ -2,7 +2,7 @@
 
 Only the name identifies a queue or topic. Clients build URLs themselves, with any host and account, and reuse ARNs from
 other systems, so only the last element of either is used. Responses use the client's own region and account, because
-clients compare them with their own values. See `Place`.
+clients compare them with their own values. See `Location`.
 """
 
 from __future__ import annotations
@@ -80,7 +80,7 @@ _PARTITIONS = {"cn-": "aws-cn", "us-gov-": "aws-us-gov"}
 _CREDENTIAL = re.compile(r"Credential=([^/]{1,128})/\d{8}/([a-z0-9-]{1,32})/", re.ASCII)
 
 
-class Place(NamedTuple):
+class Location(NamedTuple):
     """The region and account that a client uses. They affect only URLs and ARNs: all clients share the same
     resources.
     """
@@ -88,16 +88,16 @@ class Place(NamedTuple):
     region: str = "us-east-1"
     account: str = "000000000000"
 
-    def at(self, named: str | None) -> Place:
+    def at(self, resource: str | None) -> Location:
         """Return the region and account in a URL or ARN. Missing parts default to this object's."""
-        if not named:
+        if not resource:
             return self
-        if named.startswith("arn:"):
-            _, _, _, region, account, *_ = *named.split(":"), "", "", "", ""
+        if resource.startswith("arn:"):
+            _, _, _, region, account, *_ = *resource.split(":"), "", "", "", ""
         else:
-            region, account = "", named.rstrip("/").rpartition("/")[0].rpartition("/")[2]
+            region, account = "", resource.rstrip("/").rpartition("/")[0].rpartition("/")[2]
         region = region if _REGION.fullmatch(region) else self.region
-        return Place(region, account if _ACCOUNT.fullmatch(account) else self.account)
+        return Location(region, account if _ACCOUNT.fullmatch(account) else self.account)
 
     def arn(self, service: str, name: str) -> str:
         """Build an ARN."""
@@ -121,13 +121,13 @@ class Place(NamedTuple):
         return f"{base}/{self.account}/{name}"
 
 
-HOME = Place()
+DEFAULT_LOCATION = Location()
 """The region and account for clients that specify neither."""
 
 
-def place_of(signature: str) -> Place:
+def location_of(signature: str) -> Location:
     """Return the region of a signature's credential. Its access key id is the account, if it has twelve digits."""
     found = _CREDENTIAL.search(signature)
     if found is None:
-        return HOME
-    return Place(found[2], found[1] if _ACCOUNT.fullmatch(found[1]) else HOME.account)
+        return DEFAULT_LOCATION
+    return Location(found[2], found[1] if _ACCOUNT.fullmatch(found[1]) else DEFAULT_LOCATION.account)

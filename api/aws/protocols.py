@@ -25,9 +25,9 @@ from trimaran.api.http.problem import TOO_DEEP
 
 JSON_TYPE, XML_TYPE = "application/x-amz-json-1.0", "text/xml"
 _TARGET = "AmazonSQS."
-_OF_NO_QUEUE = {"CreateQueue", "ListQueues"}
+_ACTIONS_WITHOUT_QUEUE = {"CreateQueue", "ListQueues"}
 """Actions that are invalid at a queue's own URL."""
-_SAID_BACK_MAX = 100
+_ECHO_MAX = 100
 """Maximum number of characters of client input that an error message repeats."""
 _ABSENT = re.compile(r"Object missing required field `(\w+)`|got `null` - at `\$.*?(\w+)`$")
 
@@ -47,9 +47,11 @@ def _missing_in_sqs(parameter: str) -> AwsError:
 
 
 def _missing_in_sns(parameter: str) -> AwsError:
-    named = f"'{parameter[0].lower()}{parameter[1:]}'"
-    said = f"1 validation error detected: Value null at {named} failed to satisfy constraint: Member must not be null"
-    return errors.sns("ValidationError", said)
+    member = f"'{parameter[0].lower()}{parameter[1:]}'"
+    detail = (
+        f"1 validation error detected: Value null at {member} failed to satisfy constraint: Member must not be null"
+    )
+    return errors.sns("ValidationError", detail)
 
 
 SQS = Service("sqs", "2012-11-05", "http://queue.amazonaws.com/doc/2012-11-05/", sqs_shapes.SHAPES, _missing_in_sqs)
@@ -75,16 +77,16 @@ class Dialect(NamedTuple):
         """Return the dialect for an `Accept` header. As on AWS, a GET can ask for a JSON response."""
         return self._replace(wants_json=media_type.partition(";")[0].strip() == "application/json")
 
-    def known(self, action: str, *, of_a_queue: bool = False) -> str:
+    def check_action(self, action: str, *, at_queue_url: bool = False) -> str:
         """Return the action if the service has it and the request's path allows it. Raises `AwsError`."""
-        if action in self.service.shapes and not (of_a_queue and action in _OF_NO_QUEUE):
+        if action in self.service.shapes and not (at_queue_url and action in _ACTIONS_WITHOUT_QUEUE):
             return action
-        told = action[:_SAID_BACK_MAX]
+        echoed = action[:_ECHO_MAX]
         if self.is_json:
-            raise common("UnknownOperationException", f"The operation {told} is not known.")
+            raise common("UnknownOperationException", f"The operation {echoed} is not known.")
         if not action:
             raise common("MissingActionException", "The request must contain the parameter Action.")
-        raise common("InvalidActionException", f"The action {told} is not valid for this endpoint.")
+        raise common("InvalidActionException", f"The action {echoed} is not valid for this endpoint.")
 
     def read(self, action: str, content: bytes | dict[str, str]) -> Shape:
         """Decode a request from JSON or from parameters. Raises `AwsError`."""
@@ -103,17 +105,17 @@ class Dialect(NamedTuple):
         except (msgspec.DecodeError, UnicodeDecodeError):
             raise common("SerializationException", "The body is not JSON in UTF-8.") from None
 
-    def answer(self, action: str, shape: Shape | None, request_id: str) -> Rendered:
+    def render_response(self, action: str, shape: Shape | None, request_id: str) -> Rendered:
         """Encode a response. As on AWS, the JSON body is empty if the action has no result."""
         if self.is_json:
             body = b"" if shape is None else msgspec.json.encode(shape)
             return Rendered(200, _headers(JSON_TYPE, request_id), body)
         if self.wants_json:
-            return Rendered(200, _headers("application/json", request_id), query.in_json(action, shape, request_id))
+            return Rendered(200, _headers("application/json", request_id), query.render_json(action, shape, request_id))
         body = query.render(action, self.service.namespace, shape, request_id)
         return Rendered(200, _headers(XML_TYPE, request_id), body)
 
-    def refuse(self, error: AwsError, request_id: str) -> Rendered:
+    def render_error(self, error: AwsError, request_id: str) -> Rendered:
         """Encode an error."""
         if self.is_json:
             fault = "Sender" if error.is_senders_fault else "Receiver"
@@ -122,7 +124,7 @@ class Dialect(NamedTuple):
             return Rendered(error.status, headers, body)
         message = _WSDL.get(error.message, error.message)
         if self.wants_json:
-            body = query.error_in_json(error, message, request_id)
+            body = query.render_error_json(error, message, request_id)
             return Rendered(error.status, _headers("application/json", request_id), body)
         detail = "<Detail/>" if self.service is SQS else ""
         body = query.render_error(self.service.namespace, error, message, request_id, detail)
@@ -140,9 +142,9 @@ def read_json(data: bytes, action: str) -> Shape:
     return SQS_JSON.read(action, data)
 
 
-def targeted(target: str) -> str:
+def action_of_target(target: str) -> str:
     """Return the action that an `X-Amz-Target` names. Raises `AwsError`."""
-    return SQS_JSON.known(target[len(_TARGET) :] if target.startswith(_TARGET) else target)
+    return SQS_JSON.check_action(target[len(_TARGET) :] if target.startswith(_TARGET) else target)
 
 
 def dialect(parameters: dict[str, str]) -> Dialect:

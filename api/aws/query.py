@@ -44,7 +44,7 @@ _NUMBER = re.compile(r"\d{1,100}", re.ASCII)
 """A list index in a parameter name. Longer digit strings count as ordinary names, because `int` limits its input
 length.
 """
-_ITSELF = None
+_VALUE = None
 """The key under which a tree node stores its own value. It cannot collide with a part of a parameter name."""
 _ESCAPES = {"\r": "&#xD;", '"': "&quot;"}
 """Additional XML escapes. XML parsers turn an unescaped carriage return into a line feed."""
@@ -54,8 +54,8 @@ def parameters(*encoded: bytes) -> dict[str, str]:
     """Decode form bodies and query strings. If a parameter is repeated, its last value wins. Raises `AwsError`."""
     found: dict[str, str] = {}
     if sum(map(len, encoded)) > FORM_BYTES_MAX:
-        said = f"The parameters exceed {FORM_BYTES_MAX} bytes. Send smaller batches."
-        raise common("RequestEntityTooLargeException", said)
+        detail = f"The parameters exceed {FORM_BYTES_MAX} bytes. Send smaller batches."
+        raise common("RequestEntityTooLargeException", detail)
     try:
         for text in encoded:
             pairs = parse_qsl(
@@ -85,7 +85,7 @@ def _tree(given: dict[str, str]) -> _Tree:
         node = root
         for part in name.split(".", _DEPTH_MAX):
             node = node.setdefault(part, {})
-        node[_ITSELF] = value
+        node[_VALUE] = value
     return root
 
 
@@ -103,8 +103,8 @@ def _reader(kind: type[Shape]) -> _Read:
 def _member_reader(field: FieldInfo) -> _Read:
     """Build the function that reads a member from its parent's node. A missing required list reads as empty."""
     name = field.encode_name
-    kind, form = _told(field.type)
-    element, inner = (form.element, None) if isinstance(form, Flat) else (name, _WITHIN.get(get_origin(kind)))
+    kind, form = _unwrap(field.type)
+    element, inner = (form.element, None) if isinstance(form, Flat) else (name, _ELEMENT_NAMES.get(get_origin(kind)))
     read = _value_reader(name, kind, form)
     empty = get_origin(kind) if field.required else None
 
@@ -119,7 +119,7 @@ def _member_reader(field: FieldInfo) -> _Read:
     return find
 
 
-_WITHIN = {list: "member", dict: "entry"}
+_ELEMENT_NAMES = {list: "member", dict: "entry"}
 """The name part between a list or map and an element's number. Flattened members omit it."""
 
 
@@ -132,23 +132,23 @@ def _value_reader(name: str, kind: Any, form: Flat | Entries | None) -> _Read:
         return lambda node: [item(each) for each in _elements(node, members)]
     if origin is dict:
         key_name, value_name = (form.key, form.value) if form is not None else ("key", "value")
-        value, halves = _value_reader(name, get_args(kind)[1], None), frozenset((key_name, value_name))
+        value, entry_fields = _value_reader(name, get_args(kind)[1], None), frozenset((key_name, value_name))
         return lambda node: {
-            each.get(key_name, {}).get(_ITSELF, ""): value(each.get(value_name, {})) or _nothing(kind)
-            for each in _elements(node, halves)
+            each.get(key_name, {}).get(_VALUE, ""): value(each.get(value_name, {})) or _empty_value(kind)
+            for each in _elements(node, entry_fields)
         }
     if isinstance(kind, type) and issubclass(kind, Shape):
         return _reader(kind)
     convert = _SCALARS[kind]
 
     def read(node: _Tree) -> Any:
-        text = node.get(_ITSELF)
+        text = node.get(_VALUE)
         return None if text is None else convert(name, text)
 
     return read
 
 
-def _nothing(kind: Any) -> Any:
+def _empty_value(kind: Any) -> Any:
     """Return the default for a map entry that has no value."""
     return "" if get_args(kind)[1] is str else {}
 
@@ -160,19 +160,19 @@ def _elements(node: _Tree, members: frozenset[str] | None) -> list[_Tree]:
     list as `Tags=`. `members` names the fields of an element, and is None for scalar elements.
     """
     numbers = sorted((part for part in node if part and _NUMBER.fullmatch(part)), key=int)
-    has_unnumbered = node.get(_ITSELF) if members is None else not members.isdisjoint(node)
+    has_unnumbered = node.get(_VALUE) if members is None else not members.isdisjoint(node)
     return ([node] if has_unnumbered else []) + [node[number] for number in numbers]
 
 
 def _integer(name: str, text: str) -> int:
     if not _INTEGER.fullmatch(text):
-        raise _unreadable(name, text, "an integer")
+        raise _invalid_value(name, text, "an integer")
     return int(text)
 
 
 def _flag(name: str, text: str) -> bool:
     if text.lower() not in ("true", "false"):
-        raise _unreadable(name, text, "true or false")
+        raise _invalid_value(name, text, "true or false")
     return text.lower() == "true"
 
 
@@ -180,12 +180,12 @@ def _bytes(name: str, text: str) -> bytes:
     try:
         return base64.b64decode(text, validate=True)
     except (binascii.Error, ValueError):
-        raise _unreadable(name, text, "base64") from None
+        raise _invalid_value(name, text, "base64") from None
 
 
-def _unreadable(name: str, text: str, wanted: str) -> AwsError:
+def _invalid_value(name: str, text: str, expected: str) -> AwsError:
     return common(
-        "SerializationException", f"Value {text[:100]} for parameter {name} is invalid. Reason: Must be {wanted}."
+        "SerializationException", f"Value {text[:100]} for parameter {name} is invalid. Reason: Must be {expected}."
     )
 
 
@@ -200,9 +200,11 @@ _SCALARS: dict[Any, Callable[[str, str], Any]] = {
 # --- writing ----------------------------------------------------------------------------------------------------------
 
 
-def render(action: str, namespace: str, answer: Shape | None, request_id: str) -> bytes:
+def render(action: str, namespace: str, response: Shape | None, request_id: str) -> bytes:
     """Encode a response as XML."""
-    result = "" if answer is None else f"<{action}Result>{''.join(_writer(type(answer))(answer))}</{action}Result>"
+    result = (
+        "" if response is None else f"<{action}Result>{''.join(_writer(type(response))(response))}</{action}Result>"
+    )
     return (
         f'<?xml version="1.0"?><{action}Response xmlns="{namespace}">{result}'
         f"<ResponseMetadata><RequestId>{request_id}</RequestId></ResponseMetadata></{action}Response>"
@@ -232,13 +234,13 @@ def _writer(kind: type[Shape]) -> Callable[[Shape], Iterator[str]]:
 
 
 def _member_writer(annotated: Any) -> _Write:
-    kind, form = _told(annotated)
+    kind, form = _unwrap(annotated)
     origin = get_origin(kind)
     if origin is list:
         item = _value_writer(get_args(kind)[0])
         if isinstance(form, Flat):
             return lambda name, values: (part for each in values for part in item(form.element, each))
-        return lambda name, values: _within(name, (part for each in values for part in item("member", each)))
+        return lambda name, values: _wrap(name, (part for each in values for part in item("member", each)))
     if origin is dict:
         return _map_writer(_value_writer(get_args(kind)[1]), form)
     return _value_writer(kind)
@@ -255,17 +257,17 @@ def _map_writer(value: _Write, form: Flat | Entries | None) -> _Write:
 
     if isinstance(form, Flat):
         return lambda name, values: entries(form.element, values)
-    return lambda name, values: _within(name, entries("entry", values))
+    return lambda name, values: _wrap(name, entries("entry", values))
 
 
 def _value_writer(kind: Any) -> _Write:
     if isinstance(kind, type) and issubclass(kind, Shape):
         inner = _writer(kind)
-        return lambda name, shape: _within(name, inner(shape))
+        return lambda name, shape: _wrap(name, inner(shape))
     return lambda name, value: iter((f"<{name}>{_scalar(value)}</{name}>",))
 
 
-def _within(name: str, inner: Iterator[str]) -> Iterator[str]:
+def _wrap(name: str, inner: Iterator[str]) -> Iterator[str]:
     yield f"<{name}>"
     yield from inner
     yield f"</{name}>"
@@ -290,33 +292,33 @@ _LISTS = {"Messages": "messages", "QueueUrls": "queueUrls"}
 """Lists whose names differ between JSON and XML."""
 
 
-def in_json(action: str, answer: Shape | None, request_id: str) -> bytes:
+def render_json(action: str, response: Shape | None, request_id: str) -> bytes:
     """Encode a response in the query protocol's JSON format, in which maps are lists of pairs."""
-    told: dict[str, Any] = {"ResponseMetadata": {"RequestId": request_id}}
-    if answer is not None:
-        told[f"{action}Result"] = _plain(type(answer), None, answer)
-    return msgspec.json.encode({f"{action}Response": told})
+    content: dict[str, Any] = {"ResponseMetadata": {"RequestId": request_id}}
+    if response is not None:
+        content[f"{action}Result"] = _to_json(type(response), None, response)
+    return msgspec.json.encode({f"{action}Response": content})
 
 
-def error_in_json(error: AwsError, message: str, request_id: str) -> bytes:
+def render_error_json(error: AwsError, message: str, request_id: str) -> bytes:
     """Encode an error in the query protocol's JSON format."""
     fault = "Sender" if error.is_senders_fault else "Receiver"
-    told = {"Code": error.code, "Message": message, "Type": fault}
-    return msgspec.json.encode({"Error": told, "RequestId": request_id})
+    content = {"Code": error.code, "Message": message, "Type": fault}
+    return msgspec.json.encode({"Error": content, "RequestId": request_id})
 
 
-def _plain(kind: Any, form: Flat | Entries | None, value: Any) -> Any:
+def _to_json(kind: Any, form: Flat | Entries | None, value: Any) -> Any:
     if isinstance(value, Shape):
-        members = [(field, *_told(field.type)) for field in _fields(type(value))]
+        members = [(field, *_unwrap(field.type)) for field in _fields(type(value))]
         return {
-            _LISTS.get(field.encode_name, field.encode_name): _plain(inner, told, getattr(value, field.name))
-            for field, inner, told in members
+            _LISTS.get(field.encode_name, field.encode_name): _to_json(inner, inner_form, getattr(value, field.name))
+            for field, inner, inner_form in members
         }
     if isinstance(value, dict):
         key_name, value_name = (form.key, form.value) if form is not None else ("key", "value")
         inner = get_args(kind)[1]
-        return [{key_name: key, value_name: _plain(inner, None, each)} for key, each in value.items()]
-    return [_plain(get_args(kind)[0], None, each) for each in value] if isinstance(value, list) else value
+        return [{key_name: key, value_name: _to_json(inner, None, each)} for key, each in value.items()]
+    return [_to_json(get_args(kind)[0], None, each) for each in value] if isinstance(value, list) else value
 
 
 # --- types ------------------------------------------------------------------------------------------------------------
@@ -326,7 +328,7 @@ def _fields(kind: type[Shape]) -> tuple[FieldInfo, ...]:
     return msgspec.structs.fields(kind)
 
 
-def _told(annotated: Any) -> tuple[Any, Flat | Entries | None]:
+def _unwrap(annotated: Any) -> tuple[Any, Flat | Entries | None]:
     """Return a member's type without `None`, and its `Flat` or `Entries` annotation if it has one."""
     form = next((each for each in getattr(annotated, "__metadata__", ()) if isinstance(each, Flat | Entries)), None)
     kind = getattr(annotated, "__origin__", annotated) if form is not None else annotated

@@ -22,7 +22,7 @@ class RefusedError(Exception):
 
     def __init__(self, status: int, code: str, message: str) -> None:
         super().__init__(f"{status} {code}: {message}")
-        self.told = (status, code, message)
+        self.details = (status, code, message)
 
 
 class Caller:
@@ -35,21 +35,21 @@ class Caller:
         self._service, self._sign = service, sign
         self._model = models.service(service) if in_json else models.in_query(service)
 
-    async def __call__(self, action: str, /, headers: dict[str, str] | None = None, **asked: Any) -> dict[str, Any]:
-        status, got, body = await self.raw(action, headers, **asked)
+    async def __call__(self, action: str, /, headers: dict[str, str] | None = None, **arguments: Any) -> dict[str, Any]:
+        status, got, body = await self.raw(action, headers, **arguments)
         parsed = models.parse(self._model.operation_model(action), status, got, body)
-        told = parsed.pop("ResponseMetadata")
-        assert told["HTTPStatusCode"] == status
-        assert len(told["RequestId"]) == 36
+        result = parsed.pop("ResponseMetadata")
+        assert result["HTTPStatusCode"] == status
+        assert len(result["RequestId"]) == 36
         if status >= 300:
             raise RefusedError(status, parsed["Error"]["Code"], parsed["Error"]["Message"])
         return parsed
 
     async def raw(
-        self, action: str, headers: dict[str, str] | None = None, **asked: Any
+        self, action: str, headers: dict[str, str] | None = None, **arguments: Any
     ) -> tuple[int, dict[str, str], bytes]:
         """Return the response's status, headers and body."""
-        sent = models.serialize(self._model.operation_model(action), asked)
+        sent = models.serialize(self._model.operation_model(action), arguments)
         body = sent["body"] if self.in_json else urlencode(sent["body"]).encode()
         url = f"http://127.0.0.1:{self.gateway.port}{self.path}"
         request = AWSRequest("POST", url, headers=sent["headers"] | (headers or {}), data=body)
@@ -60,11 +60,11 @@ class Caller:
             return answer.status, dict(answer.headers), await answer.read()
 
 
-async def refused(caller: Caller, action: str, /, **asked: Any) -> tuple[int, str, str]:
+async def refused(caller: Caller, action: str, /, **arguments: Any) -> tuple[int, str, str]:
     """Call an action that must fail, and return the error's status, code and message."""
     with pytest.raises(RefusedError) as raised:
-        await caller(action, **asked)
-    return raised.value.told
+        await caller(action, **arguments)
+    return raised.value.details
 
 
 # --- SQS, on the queue called jobs ------------------------------------------------------------------------------------
@@ -100,10 +100,10 @@ class Aws(NamedTuple):
     sqs: Caller
 
     async def subscribe(self, queue: str = "jobs", topic: str = "news", **attributes: str) -> str:
-        told = await self.sns(
+        result = await self.sns(
             "Subscribe", TopicArn=ARN + topic, Protocol="sqs", Endpoint=QUEUE + queue, Attributes=attributes
         )
-        return str(told["SubscriptionArn"])
+        return str(result["SubscriptionArn"])
 
     async def set_attribute(self, name: str, value: str, topic: str = "news") -> None:
         await self.sns("SetTopicAttributes", TopicArn=ARN + topic, AttributeName=name, AttributeValue=value)

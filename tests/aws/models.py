@@ -85,10 +85,10 @@ def in_query(name: str) -> ServiceModel:
     return ServiceModel(model, "sqs")
 
 
-def serialize(action: OperationModel, asked: dict[str, Any]) -> dict[str, Any]:
+def serialize(action: OperationModel, arguments: dict[str, Any]) -> dict[str, Any]:
     """Return the request that botocore would send, with `headers` and `body`."""
     protocol = action.service_model.metadata["protocol"]
-    return create_serializer(protocol, include_validation=False).serialize_to_request(asked, action)
+    return create_serializer(protocol, include_validation=False).serialize_to_request(arguments, action)
 
 
 def parse(action: OperationModel, status: int, headers: dict[str, str], body: bytes) -> dict[str, Any]:
@@ -137,7 +137,7 @@ def without_empty(value: Any) -> Any:
     return [without_empty(each) for each in value] if isinstance(value, list) else value
 
 
-def complaints(action: OperationModel, answer: dict[str, Any]) -> set[str]:
+def validation_errors(action: OperationModel, answer: dict[str, Any]) -> set[str]:
     """Return botocore's validation errors for a response: unknown, missing or mistyped members."""
     report = ParamValidator().validate(answer, action.output_shape)
     return {line for line in report.generate_report().splitlines() if line and not line.startswith("Invalid length")}

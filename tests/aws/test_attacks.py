@@ -53,17 +53,17 @@ def done(node: Gateway) -> list[Any]:
     return [operation for operation in node.client.asked if not isinstance(operation, ListAccessKeys)]
 
 
-async def told(node: Gateway, method: str, target: str, **more: Any) -> tuple[int, str]:
+async def fetch(node: Gateway, method: str, target: str, **more: Any) -> tuple[int, str]:
     async with node.http.request(method, URL(target, encoded=True), **more) as answer:
         return answer.status, await answer.text()
 
 
-async def is_kept_out(node: Gateway, method: str, target: str, code: str, **more: Any) -> None:
+async def assert_rejected(node: Gateway, method: str, target: str, code: str, **more: Any) -> None:
     """Assert that the request fails with the expected error and has no effect."""
     before = len(done(node))
-    status, said = await told(node, method, target, **more)
-    assert status in (400, 401, 403), (status, said)
-    assert code in said
+    status, error_text = await fetch(node, method, target, **more)
+    assert status in (400, 401, 403), (status, error_text)
+    assert code in error_text
     assert len(done(node)) == before
 
 
@@ -71,7 +71,7 @@ async def is_kept_out(node: Gateway, method: str, target: str, code: str, **more
 
 
 @pytest.mark.parametrize(("service", "action"), ACTIONS)
-async def test_no_action_is_done_for_whoever_does_not_sign(node: Gateway, service: str, action: str) -> None:
+async def test_unsigned_request_is_rejected_for_every_action(node: Gateway, service: str, action: str) -> None:
     asked = f"Action={action}&Version={VERSIONS[service]}&QueueUrl=jobs&QueueName=jobs&TopicArn={TOPIC}"
     claim = f"AWS4-HMAC-SHA256 Credential={KEY_ID}/{STALE[:8]}/x/{service}/aws4_request, SignedHeaders=host, Signature="
     for headers, code in (
@@ -81,14 +81,14 @@ async def test_no_action_is_done_for_whoever_does_not_sign(node: Gateway, servic
         ({"Authorization": basic(KEY_ID, SECRET)}, "IncompleteSignature"),
         ({"Authorization": "", "X-Amz-Date": STALE}, "IncompleteSignature"),
     ):
-        await is_kept_out(node, "GET", f"/?{asked}", code, headers=headers)
-        await is_kept_out(node, "GET", f"/000000000000/jobs?{asked}", code, headers=headers)
-        await is_kept_out(node, "POST", "/", code, data=asked, headers=headers | IN_FORM)
+        await assert_rejected(node, "GET", f"/?{asked}", code, headers=headers)
+        await assert_rejected(node, "GET", f"/000000000000/jobs?{asked}", code, headers=headers)
+        await assert_rejected(node, "POST", "/", code, data=asked, headers=headers | IN_FORM)
         if service == "sqs":
             shape = {"SignatureDoesNotMatch": "InvalidSignature"}.get(code, code)
             named = headers | {"X-Amz-Target": f"AmazonSQS.{action}"}
             for path in ("/", "/v1/queues", "/metrics", "/healthz"):
-                await is_kept_out(node, "POST", path, shape, data=b'{"QueueUrl":"jobs"}', headers=named)
+                await assert_rejected(node, "POST", path, shape, data=b'{"QueueUrl":"jobs"}', headers=named)
 
 
 PRESIGNED = "X-Amz-Algorithm=AWS4-HMAC-SHA256&X-Amz-SignedHeaders=host"
@@ -105,29 +105,31 @@ PRESIGNED = "X-Amz-Algorithm=AWS4-HMAC-SHA256&X-Amz-SignedHeaders=host"
         ("AWSAccessKeyId=a&Signature=b&SignatureVersion=2", "MissingAuthenticationToken"),
     ],
 )
-async def test_something_like_a_signature_in_the_query_is_none(node: Gateway, query: str, code: str) -> None:
+async def test_signature_lookalike_in_the_query_is_rejected(node: Gateway, query: str, code: str) -> None:
     asked = "Action=PurgeQueue&Version=2012-11-05&QueueUrl=jobs"
-    await is_kept_out(node, "GET", f"/?{asked}&{query}", code)
-    await is_kept_out(node, "POST", f"/?{query}", code, data=asked, headers=IN_FORM)
-    await is_kept_out(node, "POST", "/", "MissingAuthenticationToken", data=f"{asked}&{query}", headers=IN_FORM)
+    await assert_rejected(node, "GET", f"/?{asked}&{query}", code)
+    await assert_rejected(node, "POST", f"/?{query}", code, data=asked, headers=IN_FORM)
+    await assert_rejected(node, "POST", "/", "MissingAuthenticationToken", data=f"{asked}&{query}", headers=IN_FORM)
 
 
 @pytest.mark.parametrize(("method", "path"), sorted(key for key, right in RIGHTS.items() if right is not Right.OPEN))
-async def test_no_route_is_open_to_whoever_has_no_key(node: Gateway, method: str, path: str) -> None:
+async def test_native_routes_reject_requests_without_a_key(node: Gateway, method: str, path: str) -> None:
     where = re.sub(r"{\w+}", "1", path.replace("{queue}", "jobs"))
     claim = f"{PRESIGNED}&X-Amz-Signature=0&X-Amz-Credential={KEY_ID}/{STALE[:8]}/x/trimaran/aws4_request"
     for headers in ({}, {"Authorization": basic(KEY_ID, "x")}, {"X-Amz-Date": STALE}):
         for query in ("", f"?{claim}"):
-            await is_kept_out(node, method, where + query, "" if method == "HEAD" else "unauthorized", headers=headers)
+            await assert_rejected(
+                node, method, where + query, "" if method == "HEAD" else "unauthorized", headers=headers
+            )
 
 
-async def test_a_stranger_does_not_have_forms_read(node: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_form_is_not_parsed_before_authentication(node: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
     """Parsing a large form would block other clients for half a second."""
     large = "Action=SendMessage&QueueUrl=jobs&MessageBody=" + "%41" * (FORM_BYTES_MAX // 3)
-    await is_kept_out(node, "POST", "/", "MissingAuthenticationToken", data=large, headers=IN_FORM)
+    await assert_rejected(node, "POST", "/", "MissingAuthenticationToken", data=large, headers=IN_FORM)
     read: list[str] = []
     monkeypatch.setattr("trimaran.api.aws.query.parse_qsl", lambda text, **_: read.append(text) or [])
-    await is_kept_out(node, "POST", "/", "MissingAuthenticationToken", data="Action=X", headers=IN_FORM)
+    await assert_rejected(node, "POST", "/", "MissingAuthenticationToken", data="Action=X", headers=IN_FORM)
     assert not read
 
 
@@ -172,23 +174,23 @@ def signed(
     )
 
 
-async def answered(node: Gateway, sent: Sent) -> tuple[int, str]:
-    return await told(node, sent.method, sent.target, data=sent.body, headers=sent.headers)
+async def send_signed(node: Gateway, sent: Sent) -> tuple[int, str]:
+    return await fetch(node, sent.method, sent.target, data=sent.body, headers=sent.headers)
 
 
-async def is_forged(node: Gateway, sent: Sent) -> None:
+async def assert_bad_signature(node: Gateway, sent: Sent) -> None:
     """Assert that the request's signature is rejected."""
     before = len(done(node))
-    status, said = await answered(node, sent)
-    assert (status, len(done(node))) == (403, before), said
-    assert "SignatureDoesNotMatch" in said or "InvalidSignature" in said
+    status, error_text = await send_signed(node, sent)
+    assert (status, len(done(node))) == (403, before), error_text
+    assert "SignatureDoesNotMatch" in error_text or "InvalidSignature" in error_text
 
 
 SEND = "Action=SendMessage&Version=2012-11-05&MessageBody=a%2Bb"
 
 
 @pytest.mark.parametrize("presign", [False, True])
-async def test_a_signed_query_is_good_for_that_query_alone(node: Gateway, presign: bool) -> None:
+async def test_signed_query_cannot_be_altered(node: Gateway, presign: bool) -> None:
     sent = signed(node, "GET", f"/000000000000/jobs?{SEND}", presign=presign)
     for target in (
         sent.target.replace("a%2Bb", "a+b"),  # decodes to "a b"
@@ -204,30 +206,32 @@ async def test_a_signed_query_is_good_for_that_query_alone(node: Gateway, presig
         "/?" + sent.target.partition("?")[2],
     ):
         assert target != sent.target
-        await is_forged(node, replace(sent, target=target))
-    await is_forged(node, replace(sent, method="POST"))
-    await is_forged(node, replace(sent, method="POST", body=b"DelaySeconds=9").with_headers(Content_Type=FORM))
-    await is_forged(node, replace(sent, body=b"DelaySeconds=9"))
-    await is_forged(node, sent.with_headers(X_Amz_Target="AmazonSQS.PurgeQueue"))
-    await is_forged(node, sent.with_headers(Host="queue.example.com"))
-    assert (await answered(node, sent))[0] == 200
-    assert (await answered(node, replace(sent, target=sent.target.replace("a%2Bb", "a%2bb"))))[0] == 200, "as it was"
+        await assert_bad_signature(node, replace(sent, target=target))
+    await assert_bad_signature(node, replace(sent, method="POST"))
+    await assert_bad_signature(
+        node, replace(sent, method="POST", body=b"DelaySeconds=9").with_headers(Content_Type=FORM)
+    )
+    await assert_bad_signature(node, replace(sent, body=b"DelaySeconds=9"))
+    await assert_bad_signature(node, sent.with_headers(X_Amz_Target="AmazonSQS.PurgeQueue"))
+    await assert_bad_signature(node, sent.with_headers(Host="queue.example.com"))
+    assert (await send_signed(node, sent))[0] == 200
+    assert (await send_signed(node, replace(sent, target=sent.target.replace("a%2Bb", "a%2bb"))))[0] == 200, "as it was"
 
 
-async def test_a_signed_form_is_good_for_that_form_alone(node: Gateway) -> None:
+async def test_signed_form_cannot_be_altered(node: Gateway) -> None:
     sent = signed(node, "POST", "/", f"{SEND}&QueueUrl=jobs".encode(), Content_Type=FORM)
     for body in (sent.body + b"&DelaySeconds=9", sent.body.replace(b"%2B", b"+"), b"", sent.body[:-1]):
-        await is_forged(node, replace(sent, body=body))
-    await is_forged(node, replace(sent, target=f"/?{sent.body.decode()}", body=b""))
-    await is_forged(node, replace(sent, target=f"/?{sent.body.decode()}"))
-    await is_forged(node, replace(sent, target="/000000000000/other"))
-    await is_forged(node, replace(sent, target="/?QueueUrl=other"))
-    await is_forged(node, replace(sent, method="GET", target="/?Action=PurgeQueue"))
-    await is_forged(node, sent.with_headers(X_Amz_Target="AmazonSQS.PurgeQueue"))
-    assert (await answered(node, sent))[0] == 200
+        await assert_bad_signature(node, replace(sent, body=body))
+    await assert_bad_signature(node, replace(sent, target=f"/?{sent.body.decode()}", body=b""))
+    await assert_bad_signature(node, replace(sent, target=f"/?{sent.body.decode()}"))
+    await assert_bad_signature(node, replace(sent, target="/000000000000/other"))
+    await assert_bad_signature(node, replace(sent, target="/?QueueUrl=other"))
+    await assert_bad_signature(node, replace(sent, method="GET", target="/?Action=PurgeQueue"))
+    await assert_bad_signature(node, sent.with_headers(X_Amz_Target="AmazonSQS.PurgeQueue"))
+    assert (await send_signed(node, sent))[0] == 200
 
 
-async def test_signed_json_is_good_for_that_action_alone(node: Gateway) -> None:
+async def test_signed_json_cannot_be_used_for_another_action(node: Gateway) -> None:
     target = "AmazonSQS.DeleteMessage"
     body = b'{"QueueUrl":"jobs","MessageBody":"a"}'
     sent = signed(node, "POST", "/", body, X_Amz_Target="AmazonSQS.SendMessage")
@@ -249,59 +253,59 @@ async def test_signed_json_is_good_for_that_action_alone(node: Gateway) -> None:
         sent.with_headers(X_Amz_Date=STALE, Authorization=re.sub(r"/\d{8}/", f"/{STALE[:8]}/", claim)),
     ]
     for each in forged:
-        await is_forged(node, each)
-    assert (await answered(node, sent))[0] == 200
+        await assert_bad_signature(node, each)
+    assert (await send_signed(node, sent))[0] == 200
 
 
-async def test_a_body_in_signed_chunks_is_not_read(node: Gateway) -> None:
+async def test_chunk_signed_body_is_rejected(node: Gateway) -> None:
     """With S3's streaming signatures, the signed payload hash does not cover the body."""
     body = b'{"QueueUrl":"jobs"}'
     for digest in ("STREAMING-AWS4-HMAC-SHA256-PAYLOAD", "UNSIGNED-PAYLOAD", "STREAMING-UNSIGNED-PAYLOAD-TRAILER"):
         sent = signed(node, "POST", "/", body, X_Amz_Target="AmazonSQS.PurgeQueue", X_Amz_Content_SHA256=digest)
-        await is_forged(node, sent)
+        await assert_bad_signature(node, sent)
         before = len(done(node))
-        status, said = await answered(node, sent.with_headers(Content_Encoding="aws-chunked"))
-        assert (status, "SerializationException" in said) == (400, True)
+        status, error_text = await send_signed(node, sent.with_headers(Content_Encoding="aws-chunked"))
+        assert (status, "SerializationException" in error_text) == (400, True)
         assert len(done(node)) == before
 
 
-async def test_what_is_signed_for_aws_opens_no_native_route_and_the_other_way_round(node: Gateway) -> None:
+async def test_signatures_are_not_interchangeable_between_aws_and_native_apis(node: Gateway) -> None:
     for service, status in (("sqs", 401), ("sns", 401), ("trimaran", 200)):
         sent = signed(node, "POST", "/v1/queues/jobs/purge", service=service)
-        assert (await answered(node, sent))[0] == status
+        assert (await send_signed(node, sent))[0] == status
     for service, status in (("trimaran", 403), ("sns", 403), ("sqs", 200)):
         sent = signed(node, "GET", "/jobs?Action=ReceiveMessage&Version=2012-11-05", service=service)
-        assert (await answered(node, sent))[0] == status
+        assert (await send_signed(node, sent))[0] == status
     for service, status in (("sqs", 403), ("sns", 200)):
         sent = signed(node, "GET", "/?Action=ListTopics&Version=2010-03-31", service=service)
-        assert (await answered(node, sent))[0] == status
+        assert (await send_signed(node, sent))[0] == status
     presigned = signed(node, "POST", "/v1/queues/jobs/purge", service="trimaran", presign=True)
-    assert (await answered(node, presigned))[0] == 401, "the native API has no presigned URLs"
+    assert (await send_signed(node, presigned))[0] == 401, "the native API has no presigned URLs"
 
 
 # --- reused invocation ids --------------------------------------------------------------------------------------------
 
 
-async def test_two_queries_under_one_invocation_are_two(node: Gateway) -> None:
+async def test_invocation_id_does_not_merge_different_queries(node: Gateway) -> None:
     """A GET has no body, so its query string must be part of the request's fingerprint."""
     once = {"amz_sdk_invocation_id": "11111111-2222-4333-8444-555555555555"}
     for body in ("b", "c"):
         sent = signed(node, "GET", f"/jobs?Action=SendMessage&Version=2012-11-05&MessageBody={body}", **once)
-        assert (await answered(node, sent))[0] == 200
-    got = await told(
+        assert (await send_signed(node, sent))[0] == 200
+    got = await fetch(
         node, "GET", signed(node, "GET", "/jobs?Action=ReceiveMessage&MaxNumberOfMessages=10", presign=True).target
     )
     assert re.findall("<Body>(.)</Body>", got[1]) == ["a", "b", "c"]
 
 
-async def test_a_topic_and_a_queue_of_one_name_have_nothing_of_each_other(node: Gateway) -> None:
+async def test_topic_and_queue_with_the_same_name_are_independent(node: Gateway) -> None:
     once = {"amz_sdk_invocation_id": "11111111-2222-4333-8444-555555555555"}
     entry = "SendMessageBatchRequestEntry.1.Id=1&SendMessageBatchRequestEntry.1.MessageBody=b"
     sent = signed(node, "GET", f"/jobs?Action=SendMessageBatch&Version=2012-11-05&{entry}", **once)
-    assert (await answered(node, sent))[0] == 200
+    assert (await send_signed(node, sent))[0] == 200
     for asked in ("Action=CreateTopic&Name=jobs", f"Action=Publish&TopicArn={TOPIC}&Message=c"):
         sent = signed(node, "GET", f"/?{asked}&Version=2010-03-31", service="sns", **once)
-        assert (await answered(node, sent))[0] == 200
+        assert (await send_signed(node, sent))[0] == 200
 
 
 # --- browsers ---------------------------------------------------------------------------------------------------------
@@ -314,7 +318,7 @@ async def test_a_topic_and_a_queue_of_one_name_have_nothing_of_each_other(node: 
         *("0.0.0.0:7700", "[::ffff:127.0.0.1]:7700", "[::]", "10.0.0.1", "node:7700", socket.gethostname()),
     ],
 )
-async def test_without_keys_a_page_whose_name_leads_here_is_kept_out(host: str) -> None:
+async def test_keyless_mode_rejects_dns_rebinding(host: str) -> None:
     """If evil.example resolves to 127.0.0.1, a browser treats the node as that site's server and sends no Origin.
 
     The browser also sends no fetch metadata with a GET to such a host, so only the Host header reveals it.
@@ -325,8 +329,8 @@ async def test_without_keys_a_page_whose_name_leads_here_is_kept_out(host: str) 
             ("GET", "/?Action=PurgeQueue&QueueUrl=jobs"),
             ("POST", "/?Action=PurgeQueue&QueueUrl=jobs"),
         ):
-            await is_kept_out(node, method, path, "AccessDenied", headers={"Host": host})
-        await is_kept_out(node, "GET", "/v1/queues", "unauthorized", headers={"Host": host})
+            await assert_rejected(node, method, path, "AccessDenied", headers={"Host": host})
+        await assert_rejected(node, "GET", "/v1/queues", "unauthorized", headers={"Host": host})
         with pytest.raises(RefusedError, match="AccessDenied"):
             await Caller(node, in_json=True)("ListQueues", {"Host": host})
 
@@ -334,39 +338,39 @@ async def test_without_keys_a_page_whose_name_leads_here_is_kept_out(host: str) 
 @pytest.mark.parametrize(
     "host", ["127.0.0.1", "127.1.2.3:80", "[::1]", "[::1]:80", "localhost", "LOCALHOST:80", "a.localhost", ""]
 )
-async def test_without_keys_this_machine_is_called_by_address_or_by_a_name_of_its_own(host: str) -> None:
+async def test_keyless_mode_accepts_only_addresses_and_local_host_names(host: str) -> None:
     async with gateway() as node:
-        assert (await told(node, "GET", "/v1/queues", headers={"Host": host}))[0] == 200
+        assert (await fetch(node, "GET", "/v1/queues", headers={"Host": host}))[0] == 200
         assert await Caller(node, in_json=True)("ListQueues", {"Host": host}) == {}
 
 
 @pytest.mark.parametrize("name", ["Via", "X-Real-IP", "X-Forwarded-Proto"])
-async def test_without_keys_whatever_says_that_it_is_a_proxy_is_believed(name: str) -> None:
+async def test_keyless_mode_rejects_any_proxy_header(name: str) -> None:
     async with gateway() as node:
-        await is_kept_out(node, "GET", "/v1/queues", "unauthorized", headers={name: "x"})
-        await is_kept_out(node, "GET", "/?Action=ListQueues", "AccessDenied", headers={name: "x"})
+        await assert_rejected(node, "GET", "/v1/queues", "unauthorized", headers={name: "x"})
+        await assert_rejected(node, "GET", "/?Action=ListQueues", "AccessDenied", headers={name: "x"})
 
 
-async def test_without_keys_no_link_changes_anything() -> None:
+async def test_keyless_mode_rejects_changes_by_get() -> None:
     """Old browsers do not mark a GET from a web page, and a signature in a link proves nothing without access keys."""
     async with gateway() as node:
         await Caller(node, in_json=True)("CreateQueue", QueueName="jobs")
         for service, action in ACTIONS:
             asked = f"/?Action={action}&Version={VERSIONS[service]}&QueueUrl=jobs&QueueName=jobs&TopicArn={TOPIC}"
             if action.startswith(("Get", "List")):
-                assert "AccessDenied" not in (await told(node, "GET", asked))[1]
+                assert "AccessDenied" not in (await fetch(node, "GET", asked))[1]
                 continue
             for target in (asked, f"{asked}&X-Amz-Algorithm=AWS4-HMAC-SHA256&X-Amz-Signature=0"):
-                await is_kept_out(node, "GET", target, "AccessDenied")
-        assert (await answered(node, signed(node, "GET", f"/jobs?{SEND}")))[0] == 200, "no page can sign in a header"
+                await assert_rejected(node, "GET", target, "AccessDenied")
+        assert (await send_signed(node, signed(node, "GET", f"/jobs?{SEND}")))[0] == 200, "no page can sign in a header"
 
 
 # --- the native API ---------------------------------------------------------------------------------------------------
 
 
-async def test_a_signed_native_request_is_good_for_the_path_that_was_signed(node: Gateway) -> None:
+async def test_signed_native_request_is_valid_only_for_its_path(node: Gateway) -> None:
     sent = signed(node, "GET", "/v1/queues/jobs", service="trimaran")
-    assert (await answered(node, sent))[0] == 200
+    assert (await send_signed(node, sent))[0] == 200
     before = len(done(node))
     for target, status in (
         ("/v1/keys#/../queues/jobs", 400),
@@ -379,27 +383,27 @@ async def test_a_signed_native_request_is_good_for_the_path_that_was_signed(node
         ("/v1/queues/jobs?consistency=local", 401),
         ("/v1/keys", 401),
     ):
-        said = await raw(node, "GET", target, sent.headers)
-        assert said.startswith(f"HTTP/1.1 {status} "), (target, said)
+        error_text = await raw(node, "GET", target, sent.headers)
+        assert error_text.startswith(f"HTTP/1.1 {status} "), (target, error_text)
     assert len(done(node)) == before
 
 
-async def test_what_a_header_asks_for_must_have_been_signed(node: Gateway) -> None:
+async def test_headers_that_change_behaviour_must_be_signed(node: Gateway) -> None:
     path, body = "/v1/queues/jobs/messages", b'{"body":"a"}'
     kind = {"Content_Type": "application/json"}
     sent = signed(node, "POST", path, body, service="trimaran", **kind)
     before = len(done(node))
     for header in ("Idempotency-Key", "ce-specversion", "CE-Id", "Trimaran-Anything"):
-        status, said = await answered(node, sent.with_headers(**{header: "1"}))
-        assert (status, f"'{header.lower()}' must be a 'SignedHeader'" in said) == (401, True)
+        status, error_text = await send_signed(node, sent.with_headers(**{header: "1"}))
+        assert (status, f"'{header.lower()}' must be a 'SignedHeader'" in error_text) == (401, True)
     assert len(done(node)) == before
-    assert (await answered(node, sent.with_headers(User_Agent="x", Traceparent="x")))[0] == 201, "proxies add such"
+    assert (await send_signed(node, sent.with_headers(User_Agent="x", Traceparent="x")))[0] == 201, "proxies add such"
     whole = signed(node, "POST", path, body, service="trimaran", Idempotency_Key="k", **kind)
-    assert (await answered(node, whole))[0] == 201
+    assert (await send_signed(node, whole))[0] == 201
     event = {"ce_specversion": "1.0", "ce_id": "1", "ce_source": "s", "ce_type": "t"}
     sent = signed(node, "POST", path, body, service="trimaran", **event)
-    status, said = await answered(node, sent.with_headers(Content_Type="text/html"))
-    assert (status, "'content-type' must be a 'SignedHeader'" in said) == (401, True)
+    status, error_text = await send_signed(node, sent.with_headers(Content_Type="text/html"))
+    assert (status, "'content-type' must be a 'SignedHeader'" in error_text) == (401, True)
 
 
 async def raw(node: Gateway, method: str, target: str, headers: dict[str, str]) -> str:

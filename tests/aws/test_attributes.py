@@ -9,7 +9,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from trimaran.api.aws.attributes import is_number, keep, show
+from trimaran.api.aws.attributes import is_number, to_native, to_sqs
 from trimaran.api.aws.digests import Attribute, md5_of_attributes, md5_of_body
 from trimaran.storage.properties import AttributeType, Properties, decode_properties, encode_properties
 
@@ -38,11 +38,11 @@ def text(value: str, kind: str = "String") -> Attribute:
         ({}, None),
     ],
 )
-def test_the_digest_of_attributes(attributes: dict[str, Attribute], digest: str | None) -> None:
+def test_attribute_digest_matches_aws(attributes: dict[str, Attribute], digest: str | None) -> None:
     assert md5_of_attributes(attributes) == digest
 
 
-def test_the_digest_of_a_body_is_of_its_utf8() -> None:
+def test_body_digest_covers_utf8_bytes() -> None:
     assert md5_of_body(b"test") == "098f6bcd4621d373cade4e832627b4f6"
     assert md5_of_body("wörld".encode()) == hashlib.md5("wörld".encode(), usedforsecurity=False).hexdigest()
 
@@ -72,9 +72,9 @@ def through_the_cluster(values: dict[str, Any], types: dict[str, AttributeType])
 @example({"n": text(str(2**64), "Number"), "m": text(str(2**64 - 1), "Number"), "l": text(str(-(2**63)), "Number")})
 @example({"n": text("-0", "Number"), "m": text("+1", "Number"), "l": text("1.0", "Number"), "k": text("007", "Number")})
 @example({"t": text("true"), "n": text("None"), "i": text("1")})
-def test_what_sqs_sent_comes_back_to_sqs_as_it_was(attributes: dict[str, Attribute]) -> None:
-    kept = through_the_cluster(*keep(attributes))
-    assert show(kept.attributes, kept.types) == attributes
+def test_sqs_attributes_round_trip_unchanged(attributes: dict[str, Attribute]) -> None:
+    kept = through_the_cluster(*to_native(attributes))
+    assert to_sqs(kept.attributes, kept.types) == attributes
 
 
 @pytest.mark.parametrize(
@@ -94,11 +94,11 @@ def test_what_sqs_sent_comes_back_to_sqs_as_it_was(attributes: dict[str, Attribu
         (Attribute("Binary.png", b"\x00"), b"\x00", AttributeType("Binary.png")),
     ],
 )
-def test_other_clients_see_values(attribute: Attribute, value: Any, told: AttributeType | None) -> None:
-    values, types = keep({"x": attribute})
+def test_sqs_attributes_become_native_values(attribute: Attribute, value: Any, result: AttributeType | None) -> None:
+    values, types = to_native({"x": attribute})
     assert values == {"x": value}
     assert type(values["x"]) is type(value)
-    assert types.get("x") == told
+    assert types.get("x") == result
 
 
 @pytest.mark.parametrize(
@@ -115,19 +115,19 @@ def test_other_clients_see_values(attribute: Attribute, value: Any, told: Attrib
         (b"\x00", Attribute("Binary", b"\x00")),
     ],
 )
-def test_what_others_sent_has_a_type_in_sqs(value: Any, attribute: Attribute) -> None:
-    assert show({"x": value}, {}) == {"x": attribute}
+def test_native_attributes_get_sqs_types(value: Any, attribute: Attribute) -> None:
+    assert to_sqs({"x": value}, {}) == {"x": attribute}
     if attribute.type == "Number":
         assert is_number(str(attribute.value))
 
 
 @pytest.mark.parametrize("said", ["0", "-1", "+1", "1.", ".5", "1.5e-3", "1E10", "0" * 40])
-def test_numbers(said: str) -> None:
-    assert is_number(said)
+def test_valid_numbers_are_accepted(error_text: str) -> None:
+    assert is_number(error_text)
 
 
 @pytest.mark.parametrize(
     "said", ["", "a", "1a", "0x1", "1 ", " 1", "1_000", "NaN", "Infinity", "-", ".", "1e", "١", "1\n", "1" * 257]
 )
-def test_what_is_no_number(said: str) -> None:
-    assert not is_number(said)
+def test_invalid_numbers_are_rejected(error_text: str) -> None:
+    assert not is_number(error_text)

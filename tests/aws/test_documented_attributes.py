@@ -15,7 +15,7 @@ from tests.aws import models
 from tests.aws.asking import ARN, JOBS, NEWS, QUEUE, Aws, refused
 from trimaran.api.aws import names
 from trimaran.api.aws.sns import checks, topic_attributes
-from trimaran.api.aws.sns.gaps import SNS_GAPS
+from trimaran.api.aws.sns.gaps import UNSUPPORTED_ATTRIBUTES
 from trimaran.api.aws.sqs import message_format, move_tasks, queue_attributes, queues, receive, send
 
 NUMBER = r"(\d[\d,]*)"
@@ -195,7 +195,7 @@ async def test_subscription_attributes_of_the_model_read_back_or_are_listed_as_g
         "RawMessageDelivery": "true",
         "RedrivePolicy": f'{{"deadLetterTargetArn":"{QUEUE}dead"}}',
     }
-    assert values.keys() == checks.SUBSCRIPTION_ATTRIBUTES - SNS_GAPS.keys()
+    assert values.keys() == checks.SUBSCRIPTION_ATTRIBUTES - UNSUPPORTED_ATTRIBUTES.keys()
     shown = (await aws.sns("GetSubscriptionAttributes", SubscriptionArn=await aws.subscribe(**values)))["Attributes"]
     assert values.items() <= shown.items()
     assert attribute_names(("GetSubscriptionAttributes", "Attributes")) - OF_OTHER_ENDPOINTS <= shown.keys()

@@ -49,13 +49,13 @@ async def node() -> AsyncIterator[Gateway]:
 
 
 @asynccontextmanager
-async def with_a_key(**settings: Any) -> AsyncIterator[Gateway]:
+async def keyed_node(**settings: Any) -> AsyncIterator[Gateway]:
     async with keyed_gateway(**settings) as opened:
         make_key(opened, KEY_ID, SECRET, "admin")
         yield opened
 
 
-async def told(node: Gateway, method: str, path: str, **more: Any) -> tuple[int, str, bytes]:
+async def fetch(node: Gateway, method: str, path: str, **more: Any) -> tuple[int, str, bytes]:
     async with node.http.request(method, URL(path, encoded=True), **more) as answer:
         return answer.status, answer.content_type, await answer.read()
 
@@ -64,34 +64,34 @@ async def told(node: Gateway, method: str, path: str, **more: Any) -> tuple[int,
 
 
 @pytest.mark.parametrize("path", ["/", "/000000000000/jobs", "/any/path/at/all", "/v1/queues", "/healthz"])
-async def test_json_is_taken_at_any_path(node: Gateway, path: str) -> None:
-    status, kind, body = await told(node, "POST", path, data=b"{}", headers=JSON_HEADERS)
+async def test_json_protocol_is_served_at_any_path(node: Gateway, path: str) -> None:
+    status, kind, body = await fetch(node, "POST", path, data=b"{}", headers=JSON_HEADERS)
     assert (status, kind) == (200, "application/x-amz-json-1.0")
     assert len(msgspec.json.decode(body)["QueueUrls"]) == 1
 
 
 @pytest.mark.parametrize("path", ["/", "/000000000000/", "/any/path/at/all"])
-async def test_forms_and_queries_are_taken_at_any_path_that_is_nobody_elses(node: Gateway, path: str) -> None:
+async def test_query_protocol_is_served_at_any_unused_path(node: Gateway, path: str) -> None:
     asked = urlencode(LIST)
     for answer in (
-        await told(node, "POST", path, data=LIST),
-        await told(node, "GET", f"{path}?{asked}"),
-        await told(node, "POST", f"{path}?{asked}"),
+        await fetch(node, "POST", path, data=LIST),
+        await fetch(node, "GET", f"{path}?{asked}"),
+        await fetch(node, "POST", f"{path}?{asked}"),
     ):
         assert answer[:2] == (200, "text/xml")
         assert len(ElementTree.fromstring(answer[2]).findall(f".//{NAMESPACE}QueueUrl")) == 1
 
 
-async def test_a_request_at_a_queues_path_is_about_that_queue(node: Gateway) -> None:
+async def test_queue_path_implies_the_queue_url(node: Gateway) -> None:
     asked = {"Action": "SendMessage", "Version": "2012-11-05", "MessageBody": "a b+c"}
-    assert (await told(node, "POST", "/000000000000/jobs", data=asked))[0] == 200
-    got = await told(node, "POST", "/000000000000/jobs?Action=ReceiveMessage&Version=2012-11-05")
+    assert (await fetch(node, "POST", "/000000000000/jobs", data=asked))[0] == 200
+    got = await fetch(node, "POST", "/000000000000/jobs?Action=ReceiveMessage&Version=2012-11-05")
     assert ElementTree.fromstring(got[2]).findtext(f".//{NAMESPACE}Body") == "a b+c"
     other = asked | {"QueueUrl": "http://a/0/nope"}
-    assert (await told(node, "POST", "/000000000000/jobs", data=other))[0] == 400
+    assert (await fetch(node, "POST", "/000000000000/jobs", data=other))[0] == 400
 
 
-async def test_the_native_apis_keep_their_requests(node: Gateway) -> None:
+async def test_native_requests_are_not_intercepted(node: Gateway) -> None:
     assert (await ask(node, "GET", "/")).document["description"] == "/openapi.json"
     assert (await ask(node, "GET", "/v1/queues?Action=ListQueues"))["queues"][0]["queue"] == "jobs"
     assert (await ask(node, "GET", "/healthz?Action=ListQueues")).status == 200
@@ -110,7 +110,7 @@ async def test_the_native_apis_keep_their_requests(node: Gateway) -> None:
     ("target", "code"),
     [("AmazonSQS.Nope", "InvalidAction"), ("AmazonSNS.Publish", "InvalidAction"), ("", "InvalidAction")],
 )
-async def test_targets_that_are_not_known(node: Gateway, target: str, code: str) -> None:
+async def test_unknown_targets_are_rejected(node: Gateway, target: str, code: str) -> None:
     async with node.http.post("/", data=b"{}", headers={"X-Amz-Target": target}) as answer:
         assert answer.status == 400
         assert answer.headers["x-amzn-query-error"] == f"{code};Sender"
@@ -129,14 +129,14 @@ async def test_targets_that_are_not_known(node: Gateway, target: str, code: str)
         ("Action=ListQueues&x=ü".encode(), "MalformedInput"),
     ],
 )
-async def test_forms_that_ask_for_nothing_known(node: Gateway, asked: bytes, code: str) -> None:
+async def test_unknown_form_actions_are_rejected(node: Gateway, asked: bytes, code: str) -> None:
     headers = {"Content-Type": "application/x-www-form-urlencoded"}
-    status, kind, body = await told(node, "POST", "/", data=asked, headers=headers)
+    status, kind, body = await fetch(node, "POST", "/", data=asked, headers=headers)
     assert (status, kind) == (400, "text/xml")
     assert ElementTree.fromstring(body).findtext(f".//{NAMESPACE}Code") == code
 
 
-def test_every_action_of_sns_is_there() -> None:
+def test_sns_actions_all_have_handlers() -> None:
     assert set(sns.HANDLERS) == set(SNS.shapes)
 
 
@@ -151,14 +151,14 @@ def test_every_action_of_sns_is_there() -> None:
     ],
     ids=["twice", "a number", "far", "nameless", "a key"],
 )
-async def test_names_of_parameters_however_odd_are_no_mistake_of_the_node(node: Gateway, asked: bytes) -> None:
+async def test_odd_parameter_names_cause_no_internal_error(node: Gateway, asked: bytes) -> None:
     data = b"Action=ReceiveMessage&" + asked
-    status, _, _ = await told(node, "POST", "/", data=data, headers={"Content-Type": FORM})
+    status, _, _ = await fetch(node, "POST", "/", data=data, headers={"Content-Type": FORM})
     assert status in (200, 400)
 
 
 @pytest.mark.parametrize("header", ["X-Amz-Target", "X-Amzn-Trace-Id", "amz-sdk-invocation-id", "Authorization"])
-async def test_a_header_that_is_no_text_is_refused_and_no_mistake(header: str) -> None:
+async def test_non_utf8_header_is_rejected_without_internal_error(header: str) -> None:
     claim = f"AWS4-HMAC-SHA256 Credential={KEY_ID}/20261124/\udcff/sqs/aws4_request, SignedHeaders=host, Signature=a"
     is_claim = header == "Authorization"
     odd = {"X-Amz-Target": "AmazonSQS.SendMessage", "X-Amz-Date": "20261124T000000Z"}
@@ -166,7 +166,7 @@ async def test_a_header_that_is_no_text_is_refused_and_no_mistake(header: str) -
     body = b'{"QueueUrl":"jobs","MessageBody":"a"}'
     head = [f"{name}: {value}" for name, value in odd.items()]
     head = ["POST / HTTP/1.1", "Host: localhost", f"Content-Length: {len(body)}", "Connection: close", *head, "", ""]
-    async with with_a_key() if is_claim else gateway() as node:
+    async with keyed_node() if is_claim else gateway() as node:
         reader, writer = await asyncio.open_connection("127.0.0.1", node.port)
         writer.write("\r\n".join(head).encode("utf-8", "surrogateescape") + body)
         answer = await reader.read()
@@ -177,16 +177,16 @@ async def test_a_header_that_is_no_text_is_refused_and_no_mistake(header: str) -
 
 
 @pytest.mark.parametrize("asked", [b"Action=%01", b"Action=SendMessage&QueueUrl=jobs&DelaySeconds=%EF%BF%BF"])
-async def test_what_is_said_back_is_xml(node: Gateway, asked: bytes) -> None:
-    status, _, body = await told(node, "POST", "/", data=asked, headers={"Content-Type": FORM})
+async def test_echoed_input_is_valid_xml(node: Gateway, asked: bytes) -> None:
+    status, _, body = await fetch(node, "POST", "/", data=asked, headers={"Content-Type": FORM})
     assert status == 400
     assert "\ufffd" in str(ElementTree.fromstring(body).findtext(f".//{NAMESPACE}Message"))
 
 
-async def test_a_form_that_would_hold_up_others_is_refused(node: Gateway) -> None:
+async def test_oversized_form_is_rejected(node: Gateway) -> None:
     asked, headers = b"Action=SendMessage&QueueUrl=jobs&MessageBody=", {"Content-Type": FORM}
-    assert (await told(node, "POST", "/", data=asked + b"%41" * MESSAGE_BYTES_MAX, headers=headers))[0] == 200
-    status, _, body = await told(node, "POST", "/", data=asked + b"%41" * (FORM_BYTES_MAX // 3), headers=headers)
+    assert (await fetch(node, "POST", "/", data=asked + b"%41" * MESSAGE_BYTES_MAX, headers=headers))[0] == 200
+    status, _, body = await fetch(node, "POST", "/", data=asked + b"%41" * (FORM_BYTES_MAX // 3), headers=headers)
     assert status == 413
     refusal = ElementTree.fromstring(body)
     assert refusal.findtext(f".//{NAMESPACE}Code") == "RequestEntityTooLarge"
@@ -196,7 +196,7 @@ async def test_a_form_that_would_hold_up_others_is_refused(node: Gateway) -> Non
 # --- authentication ---------------------------------------------------------------------------------------------------
 
 
-async def test_without_keys_this_machine_is_let_in_signed_or_not(node: Gateway) -> None:
+async def test_keyless_mode_accepts_local_requests_signed_or_not(node: Gateway) -> None:
     for in_json in (True, False):
         for sign in (True, False):
             assert await Caller(node, in_json=in_json, sign=sign)("ListQueues")
@@ -212,13 +212,11 @@ async def test_without_keys_this_machine_is_let_in_signed_or_not(node: Gateway) 
         {"Sec-Fetch-Site": "cross-site"},
     ],
 )
-async def test_without_keys_nobody_is_let_in_through_a_proxy_or_a_browsers_page(
-    node: Gateway, header: dict[str, str]
-) -> None:
+async def test_keyless_mode_rejects_proxies_and_browsers(node: Gateway, header: dict[str, str]) -> None:
     with pytest.raises(RefusedError, match="only clients on the same machine") as raised:
         await Caller(node, in_json=True)("ListQueues", header)
-    assert raised.value.told[:2] == (403, "AccessDenied")
-    status, _, body = await told(node, "POST", "/", data=LIST, headers=header)
+    assert raised.value.details[:2] == (403, "AccessDenied")
+    status, _, body = await fetch(node, "POST", "/", data=LIST, headers=header)
     assert (status, b"AccessDenied" in body) == (403, True)
 
 
@@ -235,14 +233,14 @@ async def test_without_keys_nobody_is_let_in_through_a_proxy_or_a_browsers_page(
         ("", False),
     ],
 )
-def test_this_machine_is_known_by_its_address(peer: str, local: bool) -> None:
+def test_local_client_is_recognised_by_its_address(peer: str, local: bool) -> None:
     transport = Mock(get_extra_info=Mock(return_value=(peer, 4711)))
     assert is_local(make_mocked_request("GET", "/", transport=transport)) == local
 
 
 @pytest.mark.parametrize("in_json", [True, False])
-async def test_with_a_key_only_what_it_signed_is_let_in(in_json: bool) -> None:
-    async with with_a_key() as node:
+async def test_signature_is_required_once_a_key_exists(in_json: bool) -> None:
+    async with keyed_node() as node:
         signed, unsigned = Caller(node, in_json=in_json, sign=True), Caller(node, in_json=in_json)
         assert await signed("CreateQueue", QueueName="jobs")
         assert await signed("ListQueues", {"X-Forwarded-For": "203.0.113.9", "Origin": "https://a.example"})
@@ -281,7 +279,7 @@ ACTIONS: dict[str, dict[str, Any]] = OF_ALL | OF_A_PRODUCER | OF_A_CONSUMER | OF
         ("manager", OF_A_PRODUCER | OF_A_CONSUMER | OF_A_MANAGER),
     ],
 )
-async def test_a_role_allows_its_actions_on_its_queues(in_json: bool, role: str, more: dict[str, Any]) -> None:
+async def test_roles_allow_their_actions_on_their_queues(in_json: bool, role: str, more: dict[str, Any]) -> None:
     async with keyed_gateway() as node:
         for name in ("mine", "other"):
             await Caller(node, in_json=in_json)("CreateQueue", QueueName=name)
@@ -290,13 +288,13 @@ async def test_a_role_allows_its_actions_on_its_queues(in_json: bool, role: str,
         caller = Caller(node, in_json=in_json, sign=True)
         assert len((await caller("ListQueues"))["QueueUrls"]) == 1
         for name in ("other", "mine"):
-            for action, wish in ACTIONS.items():
+            for action, params in ACTIONS.items():
                 named = {"QueueName" if action in ("GetQueueUrl", "CreateQueue") else "QueueUrl": name}
                 try:
-                    await caller(action, **named, **wish)
+                    await caller(action, **named, **params)
                     code = ""
                 except RefusedError as error:
-                    code = error.told[1]
+                    code = error.details[1]
                 assert (code != "AccessDenied") == (name == "mine" and action in OF_ALL | more), (name, action, code)
         if role != "manager":  # CreateQueue for an existing queue needs no right to create one
             code, words = (await refused(caller, "CreateQueue", QueueName="mule"))[1:]
@@ -308,8 +306,8 @@ async def test_a_role_allows_its_actions_on_its_queues(in_json: bool, role: str,
             )
 
 
-async def test_a_stranger_a_forger_and_a_late_comer_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    async with with_a_key() as node:
+async def test_unknown_key_wrong_signature_and_expired_request_are_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with keyed_node() as node:
         signed = Caller(node, in_json=True, sign=True)
         monkeypatch.setattr("tests.aws.asking.KEY_ID", "AKIASTRANGER0000")
         assert await refused(signed, "ListQueues") == (
@@ -327,32 +325,32 @@ async def test_a_stranger_a_forger_and_a_late_comer_are_refused(monkeypatch: pyt
         assert "is now earlier than" in words
 
 
-async def test_a_signature_for_one_service_is_none_for_the_other() -> None:
-    async with with_a_key() as node:
+async def test_signature_is_valid_only_for_its_service() -> None:
+    async with keyed_node() as node:
         caller = Caller(node, in_json=False, service="sns", sign=True)
         assert await caller("ListTopics") == {"Topics": []}
         caller._service = "sqs"
         assert (await refused(caller, "ListTopics"))[1] == "SignatureDoesNotMatch"
 
 
-async def test_a_presigned_url_is_let_in_and_a_changed_one_is_not() -> None:
-    async with with_a_key() as node:
+async def test_presigned_url_is_accepted_unless_altered() -> None:
+    async with keyed_node() as node:
         await Caller(node, in_json=True, sign=True)("CreateQueue", QueueName="jobs")
         request = AWSRequest(
             "GET", f"http://127.0.0.1:{node.port}/000000000000/jobs", params={"Action": "ReceiveMessage"}
         )
         SigV4QueryAuth(Credentials(KEY_ID, SECRET), "sqs", "eu-west-1", expires=60).add_auth(request)
         url = urlsplit(request.url)
-        assert (await told(node, "GET", f"{url.path}?{url.query}"))[0] == 200
+        assert (await fetch(node, "GET", f"{url.path}?{url.query}"))[0] == 200
         assert "X-Amz-Signature" in parse_qs(url.query)
-        status, _, body = await told(node, "GET", f"{url.path}?{url.query}".replace("ReceiveMessage", "PurgeQueue"))
+        status, _, body = await fetch(node, "GET", f"{url.path}?{url.query}".replace("ReceiveMessage", "PurgeQueue"))
         assert (status, b"SignatureDoesNotMatch" in body) == (403, True)
 
 
 # --- queue URLs -------------------------------------------------------------------------------------------------------
 
 
-async def url_told(node: Gateway, **headers: str) -> str:
+async def returned_url(node: Gateway, **headers: str) -> str:
     headers = {name.replace("_", "-"): value for name, value in headers.items()} | JSON_HEADERS
     headers["X-Amz-Target"] = "AmazonSQS.CreateQueue"
     async with node.http.post("/", data=b'{"QueueName":"jobs"}', headers=headers) as answer:
@@ -360,53 +358,53 @@ async def url_told(node: Gateway, **headers: str) -> str:
         return str(msgspec.json.decode(await answer.read())["QueueUrl"])
 
 
-async def test_urls_are_where_the_client_came_to(node: Gateway) -> None:
-    async with with_a_key() as other:
+async def test_queue_urls_use_the_host_header(node: Gateway) -> None:
+    async with keyed_node() as other:
         signed, host = Caller(other, in_json=True, sign=True), {"Host": "queue.example.com:8080"}
         url = (await signed("CreateQueue", host, QueueName="jobs"))["QueueUrl"]
         assert url == "http://queue.example.com:8080/000000000000/jobs"
-    assert await url_told(node, Host="[::1]:7700") == "http://[::1]:7700/000000000000/jobs"
-    assert await url_told(node, Host="") == f"http://127.0.0.1:{node.port}/000000000000/jobs"
+    assert await returned_url(node, Host="[::1]:7700") == "http://[::1]:7700/000000000000/jobs"
+    assert await returned_url(node, Host="") == f"http://127.0.0.1:{node.port}/000000000000/jobs"
     for wrong in ("a b", 'a"><script>', "a/b"):
-        async with with_a_key() as other:
+        async with keyed_node() as other:
             signed = Caller(other, in_json=True, sign=True)
             url = (await signed("CreateQueue", {"Host": wrong}, QueueName="jobs"))["QueueUrl"]
             assert url == f"http://127.0.0.1:{other.port}/000000000000/jobs"
 
 
-async def test_forwarded_headers_count_only_if_the_node_is_told_to_trust_them() -> None:
-    said = {"X_Forwarded_Host": "queue.example.com, inner", "X_Forwarded_Proto": "https"}
+async def test_forwarded_headers_apply_only_if_trusted() -> None:
+    error_text = {"X_Forwarded_Host": "queue.example.com, inner", "X_Forwarded_Proto": "https"}
     for trust, expected in ((True, "https://queue.example.com"), (False, "http://inner:1")):
-        async with with_a_key(trust_forwarded=trust) as node:
+        async with keyed_node(trust_forwarded=trust) as node:
             signed = Caller(node, in_json=True, sign=True)
-            headers = {"Host": "inner:1"} | {name.replace("_", "-"): value for name, value in said.items()}
+            headers = {"Host": "inner:1"} | {name.replace("_", "-"): value for name, value in error_text.items()}
             if trust:  # the client signed for the proxy's host
                 headers["Host"] = "queue.example.com"
             url = (await signed("CreateQueue", headers, QueueName="jobs"))["QueueUrl"]
             assert url == f"{expected}/000000000000/jobs"
 
 
-async def test_a_proxy_may_change_the_host_if_it_says_what_it_was() -> None:
-    async with with_a_key(trust_forwarded=True) as node:
+async def test_signature_is_verified_against_the_forwarded_host() -> None:
+    async with keyed_node(trust_forwarded=True) as node:
         request = AWSRequest("POST", "http://queue.example.com/", headers=dict(JSON_HEADERS), data=b"{}")
         SigV4Auth(Credentials(KEY_ID, SECRET), "sqs", "eu-west-1").add_auth(request)
         headers = dict(request.headers.items()) | {"Host": "inner:1"}
         for forwarded, status in (("queue.example.com", 200), ("other.example.com", 403)):
             came = headers | {"X-Forwarded-Host": forwarded}
-            assert (await told(node, "POST", "/", data=b"{}", headers=came))[0] == status
-        assert (await told(node, "POST", "/", data=b"{}", headers=headers))[0] == 403
+            assert (await fetch(node, "POST", "/", data=b"{}", headers=came))[0] == status
+        assert (await fetch(node, "POST", "/", data=b"{}", headers=headers))[0] == 403
 
 
-async def test_a_configured_url_is_what_is_told() -> None:
+async def test_queue_urls_use_the_public_url() -> None:
     async with gateway(public_url="https://queue.example.com/sqs/") as node:
-        assert await url_told(node, Host="localhost:1") == "https://queue.example.com/sqs/000000000000/jobs"
+        assert await returned_url(node, Host="localhost:1") == "https://queue.example.com/sqs/000000000000/jobs"
 
 
 # --- errors -----------------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("in_json", [True, False])
-async def test_trouble_of_the_cluster_is_what_sdks_try_again(node: Gateway, in_json: bool) -> None:
+async def test_cluster_errors_are_retryable_for_sdks(node: Gateway, in_json: bool) -> None:
     node.client.fails_with = unknown()
     assert await refused(Caller(node, in_json=in_json), "ListQueues") == (
         503,
@@ -416,14 +414,14 @@ async def test_trouble_of_the_cluster_is_what_sdks_try_again(node: Gateway, in_j
 
 
 @pytest.mark.parametrize("in_json", [True, False])
-async def test_a_mistake_of_the_node_is_logged_and_not_shown(node: Gateway, in_json: bool) -> None:
+async def test_internal_error_is_logged_without_leaking_details(node: Gateway, in_json: bool) -> None:
     node.client.fails_with = RuntimeError("secret detail")
     status, code, words = await refused(Caller(node, in_json=in_json), "ListQueues")
     assert (status, code) == (500, "InternalFailure")
     assert "secret" not in words
 
 
-async def test_bodies_that_are_too_large_slow_or_packed_are_refused_in_shape() -> None:
+async def test_oversized_slow_and_compressed_bodies_get_aws_errors() -> None:
     async with gateway(request_bytes_max=1000) as node:
         caller = Caller(node, in_json=True)
         assert (await refused(caller, "SendMessage", QueueUrl="q", MessageBody="x" * 2000))[:2] == (
@@ -433,7 +431,7 @@ async def test_bodies_that_are_too_large_slow_or_packed_are_refused_in_shape() -
         packed = {"Content-Encoding": "gzip"}
         with pytest.raises(RefusedError, match="MalformedInput"):
             await caller("ListQueues", packed)
-        nothing = await told(node, "POST", "/", data=b"", headers=JSON_HEADERS)
+        nothing = await fetch(node, "POST", "/", data=b"", headers=JSON_HEADERS)
         assert nothing[0] == 200
 
 
@@ -451,7 +449,7 @@ def client(port: int, **config: Any) -> Any:
     )
 
 
-async def test_boto3_does_all_there_is_to_do() -> None:
+async def test_boto3_works_end_to_end() -> None:
     def story(port: int) -> None:
         sqs = client(port)
         url = sqs.create_queue(QueueName="q", Attributes={"VisibilityTimeout": "5"})["QueueUrl"]
@@ -485,16 +483,16 @@ async def test_boto3_does_all_there_is_to_do() -> None:
             sqs.get_queue_url(QueueName="q")
         assert missing.value.response["Error"]["Code"] == "AWS.SimpleQueueService.NonExistentQueue"
 
-    async with with_a_key() as node:
+    async with keyed_node() as node:
         await asyncio.to_thread(story, node.port)
 
 
-async def test_boto3_tries_a_send_again_until_it_is_done_and_it_is_done_once(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_boto3_retries_a_send_which_takes_effect_once(monkeypatch: pytest.MonkeyPatch) -> None:
     async with gateway() as node:
         await Caller(node, in_json=True)("CreateQueue", QueueName="q")
         submit, attempts = node.client.submit, []
 
-        async def unlucky(operation: Any, block: bytes = b"", *, timeout_ms: int) -> Any:
+        async def lose_first_response(operation: Any, block: bytes = b"", *, timeout_ms: int) -> Any:
             """Apply the first operation but lose its response, so that the gateway does not know the outcome."""
             reply = await submit(operation, block, timeout_ms=timeout_ms)
             if isinstance(operation, GetAwsState):
@@ -504,7 +502,7 @@ async def test_boto3_tries_a_send_again_until_it_is_done_and_it_is_done_once(mon
                 raise unknown()
             return reply
 
-        monkeypatch.setattr(node.client, "submit", unlucky)
+        monkeypatch.setattr(node.client, "submit", lose_first_response)
         sqs = client(node.port, retries={"mode": "standard", "max_attempts": 3})
         sent = await asyncio.to_thread(sqs.send_message, QueueUrl="http://a/0/q", MessageBody="once")
         assert sent["ResponseMetadata"]["RetryAttempts"] == 1
@@ -513,7 +511,7 @@ async def test_boto3_tries_a_send_again_until_it_is_done_and_it_is_done_once(mon
         assert [message["body"] for message in page["messages"]] == ["once"]
 
 
-async def test_boto3_gives_up_on_what_trying_again_does_not_help(node: Gateway) -> None:
+async def test_boto3_does_not_retry_client_errors(node: Gateway) -> None:
     sqs = client(node.port, retries={"mode": "standard", "max_attempts": 3})
     with pytest.raises(botocore.exceptions.ClientError) as raised:
         await asyncio.to_thread(sqs.send_message, QueueUrl="http://a/0/jobs", MessageBody="\x00")

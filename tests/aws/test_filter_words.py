@@ -27,14 +27,14 @@ from trimaran.api.aws.sns.filter_words import NESTED, check_policy
         ({"key": [{"anything-but": {"prefix": False}}]}, "prefix match pattern must be a string"),
     ],
 )
-def test_what_is_wrong_is_said_in_snss_words_and_where(policy: dict[str, Any], said: str) -> None:
+def test_filter_errors_have_the_sns_message_and_a_position(policy: dict[str, Any], error_text: str) -> None:
     for scope in ("attributes", "body"):
         words, _, where = check_policy(json.dumps(policy), scope).partition("\n at ")
-        assert words == said
+        assert words == error_text
         assert where.startswith("/")
 
 
-def test_what_has_words_of_its_own() -> None:
+def test_filter_errors_with_special_messages() -> None:
     nested = json.dumps({"a": {"b": ["c"]}})
     assert (check_policy(nested, "attributes"), check_policy(nested, "body")) == (NESTED, "")
     assert check_policy("{", "body").startswith("failed to parse JSON.\n at the filter: ")

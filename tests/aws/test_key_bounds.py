@@ -16,7 +16,7 @@ QUEUE, TOPIC = "arn:aws:sqs:us-east-1:000000000000:", "arn:aws:sns:us-east-1:000
 OWN, OTHERS = "mine", "theirs"
 
 
-class Cast:
+class TwoOwners:
     """A node with the queues and topics of two owners, and a manager key for only one owner's."""
 
     def __init__(self, node: Gateway, *, in_json: bool) -> None:
@@ -59,9 +59,9 @@ def policy(queue: str) -> str:
 
 
 @pytest.fixture(params=["json", "query"])
-async def cast(request: pytest.FixtureRequest) -> AsyncIterator[Cast]:
+async def owners(request: pytest.FixtureRequest) -> AsyncIterator[TwoOwners]:
     async with keyed_gateway() as node:
-        made = Cast(node, in_json=request.param == "json")
+        made = TwoOwners(node, in_json=request.param == "json")
         await made.prepare()
         yield made
 
@@ -82,9 +82,11 @@ async def cast(request: pytest.FixtureRequest) -> AsyncIterator[Cast]:
         ("SendMessage", {"QueueUrl": f"http://127.0.0.1/{OWN}/{OTHERS}", "MessageBody": "a"}),
     ],
 )
-async def test_sqs_does_nothing_to_the_queues_of_others(cast: Cast, action: str, wish: dict[str, Any]) -> None:
+async def test_sqs_denies_queues_outside_the_key_patterns(
+    owners: TwoOwners, action: str, params: dict[str, Any]
+) -> None:
     with pytest.raises(RefusedError, match="403 AccessDenied"):
-        await cast.sqs(action, **wish)
+        await owners.sqs(action, **params)
 
 
 @pytest.mark.parametrize(
@@ -103,19 +105,19 @@ async def test_sqs_does_nothing_to_the_queues_of_others(cast: Cast, action: str,
         ("TagResource", {"ResourceArn": TOPIC + OTHERS, "Tags": [{"Key": "a", "Value": "b"}]}),
     ],
 )
-async def test_sns_does_nothing_to_the_topics_and_queues_of_others(
-    cast: Cast, action: str, wish: dict[str, Any]
+async def test_sns_denies_topics_and_queues_outside_the_key_patterns(
+    owners: TwoOwners, action: str, params: dict[str, Any]
 ) -> None:
     with pytest.raises(RefusedError, match="403 AccessDenied"):
-        await cast.sns(action, **wish)
+        await owners.sns(action, **params)
 
 
-async def test_a_subscription_to_a_queue_of_others_is_not_changed(cast: Cast) -> None:
-    (one,) = (await cast.sns("ListSubscriptions"))["Subscriptions"]
+async def test_subscription_to_a_foreign_queue_cannot_be_changed(owners: TwoOwners) -> None:
+    (one,) = (await owners.sns("ListSubscriptions"))["Subscriptions"]
     changed = {"AttributeName": "RawMessageDelivery", "AttributeValue": "true"}
     with pytest.raises(RefusedError, match="403 AccessDenied"):
-        await cast.sns("SetSubscriptionAttributes", SubscriptionArn=one["SubscriptionArn"], **changed)
-    assert (await cast.sns("ListTopics"))["Topics"] == [{"TopicArn": one["TopicArn"]}], "of lists, what is one's own"
+        await owners.sns("SetSubscriptionAttributes", SubscriptionArn=one["SubscriptionArn"], **changed)
+    assert (await owners.sns("ListTopics"))["Topics"] == [{"TopicArn": one["TopicArn"]}], "of lists, what is one's own"
 
 
 @pytest.mark.parametrize(
@@ -133,36 +135,36 @@ async def test_a_subscription_to_a_queue_of_others_is_not_changed(cast: Cast) ->
         ("GET", "/v1/queues/theirs/messages", None),
     ],
 )
-async def test_the_native_api_does_nothing_to_the_queues_of_others(
-    cast: Cast, method: str, path: str, wish: dict[str, Any] | None
+async def test_native_api_denies_queues_outside_the_key_patterns(
+    owners: TwoOwners, method: str, path: str, params: dict[str, Any] | None
 ) -> None:
     with pytest.raises(RefusedError, match="403 AccessDenied"):
-        await cast.native(method, path, wish)
+        await owners.native(method, path, params)
 
 
-async def test_dead_letters_go_back_only_to_queues_that_the_key_may_send_to(cast: Cast) -> None:
-    preview = await cast.native("POST", "/v1/queues/mine-dead/redrive", {"dry_run": True})
+async def test_redrive_moves_only_to_queues_that_the_key_may_send_to(owners: TwoOwners) -> None:
+    preview = await owners.native("POST", "/v1/queues/mine-dead/redrive", {"dry_run": True})
     assert preview["destinations"] == {OWN: 1}
-    await cast.sqs("StartMessageMoveTask", SourceArn=f"{QUEUE}mine-dead")
-    cast.node.client.lead()
-    assert [await cast.depth(queue) for queue in (OWN, OTHERS, "mine-dead")] == [1, 0, 1]
+    await owners.sqs("StartMessageMoveTask", SourceArn=f"{QUEUE}mine-dead")
+    owners.node.client.lead()
+    assert [await owners.depth(queue) for queue in (OWN, OTHERS, "mine-dead")] == [1, 0, 1]
 
 
-async def test_an_undo_takes_nothing_from_the_queues_of_others(cast: Cast) -> None:
+async def test_redrive_undo_skips_foreign_queues(owners: TwoOwners) -> None:
     admin = "ADMINADMINADMIN0"
-    task = (await cast.native("POST", "/v1/queues/mine-dead/redrive", {}, key=admin))["task"]
-    cast.node.client.lead()
-    assert [await cast.depth(queue) for queue in (OWN, OTHERS, "mine-dead")] == [1, 1, 0]
-    await cast.native("POST", f"/v1/queues/mine-dead/redrive/{task}/undo", {})
-    cast.node.client.lead()
-    assert [await cast.depth(queue) for queue in (OWN, OTHERS, "mine-dead")] == [0, 1, 1]
+    task = (await owners.native("POST", "/v1/queues/mine-dead/redrive", {}, key=admin))["task"]
+    owners.node.client.lead()
+    assert [await owners.depth(queue) for queue in (OWN, OTHERS, "mine-dead")] == [1, 1, 0]
+    await owners.native("POST", f"/v1/queues/mine-dead/redrive/{task}/undo", {})
+    owners.node.client.lead()
+    assert [await owners.depth(queue) for queue in (OWN, OTHERS, "mine-dead")] == [0, 1, 1]
 
 
-async def test_what_an_admin_has_set_does_not_keep_a_manager_from_the_rest(cast: Cast) -> None:
+async def test_manager_can_change_a_queue_whose_dead_letter_queue_an_admin_set(owners: TwoOwners) -> None:
     """Keeping the existing dead-letter queue needs no right to send to it."""
     admin = "ADMINADMINADMIN0"
-    await cast.native("PUT", f"/v1/queues/{OWN}", {"dead_letter_queue": OTHERS, "attempts_max": 1}, key=admin)
-    await cast.sqs("TagQueue", QueueUrl=OWN, Tags={"a": "b"})
-    await cast.sqs("SetQueueAttributes", QueueUrl=OWN, Attributes={"VisibilityTimeout": "7"})
+    await owners.native("PUT", f"/v1/queues/{OWN}", {"dead_letter_queue": OTHERS, "attempts_max": 1}, key=admin)
+    await owners.sqs("TagQueue", QueueUrl=OWN, Tags={"a": "b"})
+    await owners.sqs("SetQueueAttributes", QueueUrl=OWN, Attributes={"VisibilityTimeout": "7"})
     with pytest.raises(RefusedError, match="403 AccessDenied"):
-        await cast.sqs("SetQueueAttributes", QueueUrl=OWN, Attributes={"RedrivePolicy": policy(f"{OTHERS}-dead")})
+        await owners.sqs("SetQueueAttributes", QueueUrl=OWN, Attributes={"RedrivePolicy": policy(f"{OTHERS}-dead")})

@@ -38,7 +38,7 @@ SETTINGS = {"VisibilityTimeout": "7", "RedrivePolicy": POLICY, "RedriveAllowPoli
 FILTER = {"FilterPolicy": '{"a": ["x"]}', "FilterPolicyScope": "MessageAttributes", "RawMessageDelivery": "true"}
 
 
-def wishes(handle: str, subscription: str, task: str) -> dict[str, dict[str, dict[str, Any]]]:
+def valid_requests(handle: str, subscription: str, task: str) -> dict[str, dict[str, dict[str, Any]]]:
     """Return a valid request for each action of each service."""
     url: dict[str, Any] = {"QueueUrl": "jobs"}
     held = {"ReceiptHandle": handle}
@@ -121,7 +121,7 @@ async def node() -> AsyncIterator[tuple[Gateway, dict[str, dict[str, dict[str, A
         await sqs("SendMessage", QueueUrl="jobs", MessageBody="a")
         (got,) = (await sqs("ReceiveMessage", QueueUrl="jobs"))["Messages"]
         task = (await sqs("StartMessageMoveTask", SourceArn=f"{QUEUE}dead"))["TaskHandle"]
-        yield opened, wishes(got["ReceiptHandle"], subscribed["SubscriptionArn"], task)
+        yield opened, valid_requests(got["ReceiptHandle"], subscribed["SubscriptionArn"], task)
 
 
 DEEP: Any = "x"
@@ -140,12 +140,12 @@ TURNS = 5
 ENDS = ["", ".", ".0", ".-1", ".1.1", ".x", ".Value", "..", ".1.2.3.4.5.6.7.8.9.10", "." * 30, "." + "9" * 200]
 
 
-def places(value: Any, path: tuple[Any, ...] = ()) -> Iterator[tuple[Any, ...]]:
+def paths(value: Any, path: tuple[Any, ...] = ()) -> Iterator[tuple[Any, ...]]:
     """Yield the path of every value in a request."""
     yield path
     found = value.items() if isinstance(value, dict) else enumerate(value) if isinstance(value, list) else ()
     for key, inner in found:
-        yield from places(inner, (*path, key))
+        yield from paths(inner, (*path, key))
 
 
 def put(value: Any, path: tuple[Any, ...], odd: Any) -> Any:
@@ -189,42 +189,42 @@ class Prober:
     async def ask(self, body: bytes, query: str = "") -> int:
         headers = self.target if self.in_json else {"Content-Type": FORM}
         async with self.node.http.post("/" + query, data=body, headers=headers) as answer:
-            status, said = answer.status, await answer.read()
-            parsed = models.parse(self.model, status, dict(answer.headers), said)
+            status, error_text = answer.status, await answer.read()
+            parsed = models.parse(self.model, status, dict(answer.headers), error_text)
         self.asked += 1
         if status == 200:
-            told = {name: value for name, value in parsed.items() if name != "ResponseMetadata"}
+            result = {name: value for name, value in parsed.items() if name != "ResponseMetadata"}
             if self.model.output_shape is not None:
-                assert not models.complaints(self.model, told) - LEFT_OUT, body
+                assert not models.validation_errors(self.model, result) - LEFT_OUT, body
         else:
-            assert status < 500, (body[:500], said)
-            assert parsed["Error"]["Code"] in self.codes, (body[:500], said)
+            assert status < 500, (body[:500], error_text)
+            assert parsed["Error"]["Code"] in self.codes, (body[:500], error_text)
             assert parsed["Error"]["Message"]
         return status
 
 
 CASES = [
     (service, action, in_json)
-    for service, found in wishes("", "", "").items()
+    for service, found in valid_requests("", "", "").items()
     for action in found
     for in_json in ((True, False) if service == "sqs" else (False,))
 ]
 
 
-def test_no_action_is_left_out() -> None:
+def test_malformed_requests_cover_every_action() -> None:
     assert {(service, action) for service, action, _ in CASES} == {
         (service.name, action) for service in (SQS, SNS) for action in service.shapes
     }
 
 
 @pytest.mark.parametrize(("service", "action", "in_json"), CASES)
-async def test_whatever_is_wrong_is_refused_or_done(
+async def test_malformed_requests_get_valid_responses(
     node: tuple[Gateway, dict[str, dict[str, dict[str, Any]]]], service: str, action: str, in_json: bool
 ) -> None:
     opened, good = node
-    wish = good[service][action]
+    params = good[service][action]
     prober = Prober(opened, service, action, in_json=in_json)
-    sent = models.serialize(prober.model, wish)["body"]
+    sent = models.serialize(prober.model, params)["body"]
     if in_json:
         await prober.ask(sent)
         for body in in_bad_json(json.loads(sent)):
@@ -236,14 +236,14 @@ async def test_whatever_is_wrong_is_refused_or_done(
     assert prober.asked > 30
 
 
-def in_bad_json(wish: dict[str, Any]) -> Iterator[bytes]:
-    for place, path in enumerate(places(wish)):
+def in_bad_json(params: dict[str, Any]) -> Iterator[bytes]:
+    for place, path in enumerate(paths(params)):
         for odd in (*ODD_VALUES, *ODD_TEXTS, LONE)[place % TURNS :: TURNS]:
             if path != ("WaitTimeSeconds",) or odd in (None, -1, 2**31):  # a long poll would never time out here
-                yield json.dumps(put(wish, path, odd)).encode()
+                yield json.dumps(put(params, path, odd)).encode()
         if path:
-            yield json.dumps(without(wish, path)).encode()
-    whole = json.dumps(wish).encode()
+            yield json.dumps(without(params, path)).encode()
+    whole = json.dumps(params).encode()
     yield from (whole[:-1], whole + b"}", whole + b"\0", b"\xef\xbb\xbf" + whole, whole.decode().encode("utf-16"))
     yield from (whole.replace(b'": "', b'": "\xff'), b"\xff", b"null", b"[" * 5000, b'{"a":' * 5000, b"1", b'"', b"{}")
     yield whole.replace(b"{", b'{"QueueUrl":"dead","Entries":[],', 1)

@@ -32,9 +32,9 @@ async def depth(sqs: Caller, queue: str) -> int:
     return int(shown["Attributes"]["ApproximateNumberOfMessages"])
 
 
-async def tasks(sqs: Caller, **asked: Any) -> list[dict[str, Any]]:
+async def tasks(sqs: Caller, **arguments: Any) -> list[dict[str, Any]]:
     """List the move tasks. The query protocol omits an empty list."""
-    found: list[dict[str, Any]] = (await sqs("ListMessageMoveTasks", SourceArn=DEAD, **asked)).get("Results", [])
+    found: list[dict[str, Any]] = (await sqs("ListMessageMoveTasks", SourceArn=DEAD, **arguments)).get("Results", [])
     return found
 
 
@@ -43,7 +43,7 @@ def handle_of(task_id: str) -> str:
     return base64.b64encode(f'{{"taskId":"{task_id}","sourceArn":"{DEAD}"}}'.encode()).decode()
 
 
-async def test_dead_letters_go_back_where_they_came_from(sqs: Caller) -> None:
+async def test_move_task_returns_dead_letters_to_their_source(sqs: Caller) -> None:
     await with_dead_letters(sqs, "a", "b")
     await with_dead_letters(sqs, "c", queue="cars")
     handle = (await sqs("StartMessageMoveTask", SourceArn=DEAD))["TaskHandle"]
@@ -67,17 +67,19 @@ async def test_dead_letters_go_back_where_they_came_from(sqs: Caller) -> None:
     assert (await refused(sqs, "CancelMessageMoveTask", TaskHandle=handle))[:2] == (404, "ResourceNotFoundException")
 
 
-async def test_a_task_with_a_rate_and_a_destination_is_cancelled(sqs: Caller) -> None:
+async def test_move_task_with_rate_and_destination_can_be_cancelled(sqs: Caller) -> None:
     await with_dead_letters(sqs, *"abcde")
-    asked = {"DestinationArn": ARN + "jobs", "MaxNumberOfMessagesPerSecond": 20}
-    handle = (await sqs("StartMessageMoveTask", SourceArn=DEAD, **asked))["TaskHandle"]
-    said = "There is already a task running. Only one active task is allowed for a source queue arn at a given time."
-    assert await refused(sqs, "StartMessageMoveTask", SourceArn=DEAD) == (400, "InvalidParameterValue", said)
+    arguments = {"DestinationArn": ARN + "jobs", "MaxNumberOfMessagesPerSecond": 20}
+    handle = (await sqs("StartMessageMoveTask", SourceArn=DEAD, **arguments))["TaskHandle"]
+    error_text = (
+        "There is already a task running. Only one active task is allowed for a source queue arn at a given time."
+    )
+    assert await refused(sqs, "StartMessageMoveTask", SourceArn=DEAD) == (400, "InvalidParameterValue", error_text)
     sqs.gateway.client.pass_time(0)
     cancelled = await sqs("CancelMessageMoveTask", TaskHandle=handle)
     assert cancelled["ApproximateNumberOfMessagesMoved"] == 2
-    (told,) = await tasks(sqs, MaxResults=10)
-    assert (told["Status"], told["DestinationArn"], told["MaxNumberOfMessagesPerSecond"]) == (
+    (result,) = await tasks(sqs, MaxResults=10)
+    assert (result["Status"], result["DestinationArn"], result["MaxNumberOfMessagesPerSecond"]) == (
         "CANCELLED",
         ARN + "jobs",
         20,
@@ -87,17 +89,17 @@ async def test_a_task_with_a_rate_and_a_destination_is_cancelled(sqs: Caller) ->
     assert [(task["state"], task["moved"]) for task in native["tasks"]] == [("cancelled", 2)]
 
 
-async def test_a_task_that_fails_says_why(sqs: Caller) -> None:
+async def test_failed_move_task_reports_its_reason(sqs: Caller) -> None:
     await with_dead_letters(sqs, "a")
     await sqs("StartMessageMoveTask", SourceArn=DEAD)
     await sqs("DeleteQueue", QueueUrl="trips")
     sqs.gateway.client.lead()
-    (told,) = await tasks(sqs)
-    assert (told["Status"], told["FailureReason"]) == ("FAILED", "AWS.SimpleQueueService.NonExistentQueue")
+    (result,) = await tasks(sqs)
+    assert (result["Status"], result["FailureReason"]) == ("FAILED", "AWS.SimpleQueueService.NonExistentQueue")
     assert await depth(sqs, "dead") == 1
 
 
-async def test_the_newest_come_first_and_undoing_is_no_task_of_sqs(sqs: Caller) -> None:
+async def test_move_tasks_are_listed_newest_first_without_undo_tasks(sqs: Caller) -> None:
     await with_dead_letters(sqs, "a")
     for _ in range(3):
         await sqs("StartMessageMoveTask", SourceArn=DEAD)
@@ -158,12 +160,12 @@ async def test_the_newest_come_first_and_undoing_is_no_task_of_sqs(sqs: Caller) 
         ),
     ],
 )
-async def test_what_is_refused(
-    sqs: Caller, action: str, asked: dict[str, Any], status: int, code: str, said: str
+async def test_invalid_move_task_requests_are_rejected(
+    sqs: Caller, action: str, arguments: dict[str, Any], status: int, code: str, error_text: str
 ) -> None:
     await with_dead_letters(sqs, "a")
     await sqs("CreateQueue", QueueName="q.fifo", Attributes={"FifoQueue": "true"})
-    told = await refused(sqs, action, **asked)
-    assert told[:2] == (status, code)
-    assert told[2].startswith(said)
+    result = await refused(sqs, action, **arguments)
+    assert result[:2] == (status, code)
+    assert result[2].startswith(error_text)
     assert await tasks(sqs) == []

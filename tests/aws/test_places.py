@@ -9,9 +9,9 @@ import pytest
 
 from tests.api.fake_client import gateway
 from tests.aws.asking import Caller
-from trimaran.api.aws.names import HOME, Place, place_of
+from trimaran.api.aws.names import DEFAULT_LOCATION, Location, location_of
 
-MINE = Place("eu-west-1", "123456789012")
+MINE = Location("eu-west-1", "123456789012")
 CREDENTIAL = "Credential=123456789012/20260101/eu-west-1/sqs/aws4_request"
 SIGNED = {"Authorization": f"AWS4-HMAC-SHA256 {CREDENTIAL}, SignedHeaders=host, Signature=00"}
 
@@ -19,14 +19,14 @@ SIGNED = {"Authorization": f"AWS4-HMAC-SHA256 {CREDENTIAL}, SignedHeaders=host, 
 @pytest.mark.parametrize(
     ("signature", "place"),
     [
-        ("", HOME),
-        ("Bearer x", HOME),
+        ("", DEFAULT_LOCATION),
+        ("Bearer x", DEFAULT_LOCATION),
         (SIGNED["Authorization"], MINE),
-        (CREDENTIAL.replace("123456789012", "AKIATEST"), Place("eu-west-1")),
+        (CREDENTIAL.replace("123456789012", "AKIATEST"), Location("eu-west-1")),
     ],
 )
-def test_a_signature_says_where_its_client_is(signature: str, place: Place) -> None:
-    assert place_of(signature) == place
+def test_region_and_account_come_from_the_signature(signature: str, place: Location) -> None:
+    assert location_of(signature) == place
 
 
 @pytest.mark.parametrize(
@@ -34,31 +34,31 @@ def test_a_signature_says_where_its_client_is(signature: str, place: Place) -> N
     [
         (None, MINE),
         ("jobs", MINE),
-        ("http://localhost:7700/000000000000/jobs", Place("eu-west-1", "000000000000")),
-        ("/000000000000/jobs/", Place("eu-west-1", "000000000000")),
+        ("http://localhost:7700/000000000000/jobs", Location("eu-west-1", "000000000000")),
+        ("/000000000000/jobs/", Location("eu-west-1", "000000000000")),
         ("http://localhost:7700/queue/jobs", MINE),
-        ("arn:aws:sns:us-east-2:000000000001:news:1-2", Place("us-east-2", "000000000001")),
+        ("arn:aws:sns:us-east-2:000000000001:news:1-2", Location("us-east-2", "000000000001")),
         ("arn:aws:sns:::news", MINE),
         ("arn:", MINE),
     ],
 )
-def test_what_is_named_says_where_it_is(named: str | None, place: Place) -> None:
+def test_region_and_account_come_from_a_url_or_arn(named: str | None, place: Location) -> None:
     assert MINE.at(named) == place
 
 
-def test_regions_of_other_partitions_have_their_arns() -> None:
-    assert Place("cn-north-1").queue_arn("a") == "arn:aws-cn:sqs:cn-north-1:000000000000:a"
-    assert Place("us-gov-west-1").topic_arn("a") == "arn:aws-us-gov:sns:us-gov-west-1:000000000000:a"
+def test_arn_partition_follows_the_region() -> None:
+    assert Location("cn-north-1").queue_arn("a") == "arn:aws-cn:sqs:cn-north-1:000000000000:a"
+    assert Location("us-gov-west-1").topic_arn("a") == "arn:aws-us-gov:sns:us-gov-west-1:000000000000:a"
 
 
-async def test_a_client_is_told_of_everything_in_its_own_region_and_account() -> None:
+async def test_responses_use_the_client_region_and_account() -> None:
     """Infrastructure tools need this, because they compare responses with their configuration."""
     answers: list[dict[str, Any]] = []
     async with gateway() as opened:
         sqs, sns = Caller(opened, in_json=True), Caller(opened, in_json=False, service="sns")
 
-        async def ask(caller: Caller, action: str, /, **asked: Any) -> dict[str, Any]:
-            answers.append(await caller(action, SIGNED, **asked))
+        async def ask(caller: Caller, action: str, /, **arguments: Any) -> dict[str, Any]:
+            answers.append(await caller(action, SIGNED, **arguments))
             return answers[-1]
 
         jobs, dead = MINE.queue_arn("jobs"), MINE.queue_arn("dead")
@@ -82,10 +82,10 @@ async def test_a_client_is_told_of_everything_in_its_own_region_and_account() ->
 
         topic = (await ask(sns, "CreateTopic", Name="news"))["TopicArn"]
         assert topic == MINE.topic_arn("news")
-        asked = {"RedrivePolicy": json.dumps({"deadLetterTargetArn": dead})}
+        arguments = {"RedrivePolicy": json.dumps({"deadLetterTargetArn": dead})}
         for _ in range(2):
-            told = await ask(sns, "Subscribe", TopicArn=topic, Protocol="sqs", Endpoint=jobs, Attributes=asked)
-        arn = told["SubscriptionArn"]
+            result = await ask(sns, "Subscribe", TopicArn=topic, Protocol="sqs", Endpoint=jobs, Attributes=arguments)
+        arn = result["SubscriptionArn"]
         shown = (await ask(sns, "GetSubscriptionAttributes", SubscriptionArn=arn))["Attributes"]
         assert shown["RedrivePolicy"] == json.dumps({"deadLetterTargetArn": dead}, separators=(",", ":"))
         for action in ("GetTopicAttributes", "ListSubscriptionsByTopic"):
@@ -100,8 +100,8 @@ async def test_a_client_is_told_of_everything_in_its_own_region_and_account() ->
         await ask(sqs, "ReceiveMessage", QueueUrl="dead", AttributeNames=["All"])
         await ask(sqs, "StartMessageMoveTask", SourceArn=dead, DestinationArn=jobs)
         await ask(sqs, "ListMessageMoveTasks", SourceArn=dead)
-    said = json.dumps(answers, default=str)
-    assert said.count("DeadLetterQueueSourceArn") >= 1
-    assert said.count("eu-west-1:123456789012") > 20
-    assert HOME.region not in said
-    assert HOME.account not in said
+    error_text = json.dumps(answers, default=str)
+    assert error_text.count("DeadLetterQueueSourceArn") >= 1
+    assert error_text.count("eu-west-1:123456789012") > 20
+    assert DEFAULT_LOCATION.region not in error_text
+    assert DEFAULT_LOCATION.account not in error_text

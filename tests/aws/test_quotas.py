@@ -7,26 +7,26 @@ from tests.api.validated_requests import ask
 from tests.aws.asking import URL, Caller, RefusedError, refused
 
 
-async def test_a_quota_that_is_used_up_is_over_limit(sqs: Caller) -> None:
+async def test_exhausted_quota_returns_over_limit(sqs: Caller) -> None:
     await ask(sqs.gateway, "PUT", "/v1/quotas/job*", {"queues": 1, "stored_bytes": 4})
-    told = await refused(sqs, "SendMessage", QueueUrl=URL, MessageBody="12345")
-    assert told[1:] == ("OverLimit", "job* has 0 stored bytes, and its quota is 4.")
-    told = await refused(sqs, "CreateQueue", QueueName="jobs-2")
-    assert told[1:] == ("OverLimit", "job* has 1 queues, and its quota is 1.")
+    result = await refused(sqs, "SendMessage", QueueUrl=URL, MessageBody="12345")
+    assert result[1:] == ("OverLimit", "job* has 0 stored bytes, and its quota is 4.")
+    result = await refused(sqs, "CreateQueue", QueueName="jobs-2")
+    assert result[1:] == ("OverLimit", "job* has 1 queues, and its quota is 1.")
 
 
-async def test_requests_that_come_too_soon_are_throttled(sqs: Caller) -> None:
+async def test_request_rate_quota_throttles(sqs: Caller) -> None:
     await ask(sqs.gateway, "PUT", "/v1/quotas/jobs", {"requests_per_s": 1})
-    told = set()
+    result = set()
     for _ in range(3):
         try:
             await sqs("SendMessage", QueueUrl=URL, MessageBody="a")
         except RefusedError as error:
-            told.add(error.told[1])
-    assert told == {"RequestThrottled"}
+            result.add(error.details[1])
+    assert result == {"RequestThrottled"}
 
 
-async def test_sns_has_words_of_its_own() -> None:
+async def test_quota_errors_use_sns_codes() -> None:
     async with gateway() as opened:
         sns = Caller(opened, in_json=False, service="sns")
         await ask(opened, "PUT", "/v1/quotas/news*", {"topics": 1})

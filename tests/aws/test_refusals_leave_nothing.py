@@ -10,7 +10,7 @@ from types import FrameType
 from tests.aws.asking import URL, Caller, refused
 
 
-async def test_a_refusal_leaves_no_circle_that_holds_the_body(sqs: Caller) -> None:
+async def test_error_response_leaves_no_reference_cycle_to_the_body(sqs: Caller) -> None:
     gc.collect()
     gc.disable()
     try:

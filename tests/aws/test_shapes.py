@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 from tests.aws import models
 from trimaran.api.aws import errors, query, shapes
 from trimaran.api.aws.errors import AwsError
-from trimaran.api.aws.protocols import NO_SUCH_QUEUE, SNS_QUERY, SQS_JSON, SQS_QUERY, Dialect, targeted
+from trimaran.api.aws.protocols import NO_SUCH_QUEUE, SNS_QUERY, SQS_JSON, SQS_QUERY, Dialect, action_of_target
 from trimaran.api.aws.protocols import dialect as dialect_of
 from trimaran.api.aws.sqs import shapes as sqs_shapes
 
@@ -55,35 +55,35 @@ def operation(name: str, dialect: Dialect, action: str) -> OperationModel:
 
 
 @pytest.mark.parametrize(("name", "dialect"), [("sqs", SQS_JSON), ("sns", SNS_QUERY)])
-def test_every_action_is_known(name: str, dialect: Dialect) -> None:
+def test_actions_match_the_model(name: str, dialect: Dialect) -> None:
     assert set(dialect.service.shapes) == set(models.service(name).operation_names) - NOT_TAKEN[name]
 
 
 # --- structure --------------------------------------------------------------------------------------------------------
 
 
-def agree(shape: Shape, kind: Any, told: str, *, answers: bool) -> None:
+def assert_matches_model(shape: Shape, kind: Any, result: str, *, answers: bool) -> None:
     """Assert that `kind` has exactly the members of the model's shape, with the same types and required flags."""
-    kind, _ = bare(kind)
+    kind, _ = unwrap(kind)
     if isinstance(shape, ListShape):
-        assert get_origin(kind) is list, told
-        agree(shape.member, get_args(kind)[0], f"{told}[]", answers=answers)
+        assert get_origin(kind) is list, result
+        assert_matches_model(shape.member, get_args(kind)[0], f"{result}[]", answers=answers)
     elif isinstance(shape, MapShape):
-        assert get_origin(kind) is dict, told
-        agree(shape.value, get_args(kind)[1], f"{told}[]", answers=answers)
+        assert get_origin(kind) is dict, result
+        assert_matches_model(shape.value, get_args(kind)[1], f"{result}[]", answers=answers)
     elif isinstance(shape, StructureShape):
         fields = {field.encode_name: field for field in msgspec.structs.fields(kind)}
-        assert set(fields) == set(shape.members), told
+        assert set(fields) == set(shape.members), result
         for name, member in shape.members.items():
-            agree(member, fields[name].type, f"{told}.{name}", answers=answers)
+            assert_matches_model(member, fields[name].type, f"{result}.{name}", answers=answers)
             must = name in shape.required_members
             if answers:
-                assert fields[name].required or not must or name in LEFT_OUT_WHEN_EMPTY, f"{told}.{name}"
+                assert fields[name].required or not must or name in LEFT_OUT_WHEN_EMPTY, f"{result}.{name}"
             else:
-                assert fields[name].required == must, f"{told}.{name}"
+                assert fields[name].required == must, f"{result}.{name}"
     else:
         expected = {"string": str, "integer": int, "long": int, "boolean": bool, "blob": bytes}[shape.type_name]
-        assert kind is expected, told
+        assert kind is expected, result
 
 
 @pytest.mark.parametrize(
@@ -91,12 +91,12 @@ def agree(shape: Shape, kind: Any, told: str, *, answers: bool) -> None:
 )
 def test_shapes_have_the_members_of_the_model(name: str, action: str) -> None:
     found = models.service(name).operation_model(action)
-    asked, answered = (SQS_JSON if name == "sqs" else SNS_QUERY).service.shapes[action]
-    agree(found.input_shape, asked, action, answers=False)
+    arguments, answered = (SQS_JSON if name == "sqs" else SNS_QUERY).service.shapes[action]
+    assert_matches_model(found.input_shape, arguments, action, answers=False)
     if answered is None:
         assert found.output_shape is None or not found.output_shape.members
     else:
-        agree(found.output_shape, answered, action, answers=True)
+        assert_matches_model(found.output_shape, answered, action, answers=True)
 
 
 # --- requests ---------------------------------------------------------------------------------------------------------
@@ -105,46 +105,44 @@ def test_shapes_have_the_members_of_the_model(name: str, action: str) -> None:
 @spoken
 @few
 @given(data=st.data())
-def test_what_botocore_sends_is_read_without_loss(
-    name: str, dialect: Dialect, action: str, data: st.DataObject
-) -> None:
+def test_botocore_requests_decode_without_loss(name: str, dialect: Dialect, action: str, data: st.DataObject) -> None:
     model = operation(name, dialect, action)
-    asked = data.draw(models.values(model.input_shape))
-    sent = models.serialize(model, asked)
+    arguments = data.draw(models.values(model.input_shape))
+    sent = models.serialize(model, arguments)
     if dialect.is_json:
         assert sent["headers"]["X-Amz-Target"] == f"AmazonSQS.{action}"
         content: Any = sent["body"]
     else:
         content = query.parameters(urlencode(sent["body"]).encode())
         assert (content["Action"], content["Version"]) == (action, dialect.service.version)
-    assert models.without_empty(members(dialect.read(action, content))) == models.without_empty(asked)
+    assert models.without_empty(members(dialect.read(action, content))) == models.without_empty(arguments)
 
 
 def members(shape: shapes.Shape) -> dict[str, Any]:
     """Convert a request to the form that botocore takes."""
-    told = msgspec.to_builtins(shape, builtin_types=(bytes,))
-    assert isinstance(told, dict)
-    return told
+    result = msgspec.to_builtins(shape, builtin_types=(bytes,))
+    assert isinstance(result, dict)
+    return result
 
 
 # --- responses --------------------------------------------------------------------------------------------------------
 
 
-def made(kind: Any) -> st.SearchStrategy[Any]:
+def values_of(kind: Any) -> st.SearchStrategy[Any]:
     """Return a strategy for all values of one of our types."""
-    kind, options = bare(kind)
+    kind, options = unwrap(kind)
     if get_origin(kind) is list:
-        found = st.lists(made(get_args(kind)[0]), max_size=3)
+        found = st.lists(values_of(get_args(kind)[0]), max_size=3)
     elif get_origin(kind) is dict:
-        found = st.dictionaries(models.TEXT.filter(bool), made(get_args(kind)[1]), max_size=3)
+        found = st.dictionaries(models.TEXT.filter(bool), values_of(get_args(kind)[1]), max_size=3)
     elif issubclass(kind, shapes.Shape):
-        found = st.builds(kind, **{field.name: made(field.type) for field in msgspec.structs.fields(kind)})
+        found = st.builds(kind, **{field.name: values_of(field.type) for field in msgspec.structs.fields(kind)})
     else:
         found = {str: models.TEXT, int: st.integers(0, 2**53), bool: st.booleans(), bytes: st.binary(max_size=9)}[kind]
     return st.none() | found if options else found
 
 
-def bare(kind: Any) -> tuple[Any, bool]:
+def unwrap(kind: Any) -> tuple[Any, bool]:
     """Return a type without its annotations, and whether it is optional."""
     if hasattr(kind, "__metadata__"):
         kind = kind.__origin__
@@ -155,22 +153,20 @@ def bare(kind: Any) -> tuple[Any, bool]:
 @spoken
 @few
 @given(data=st.data())
-def test_what_is_answered_is_what_callers_of_botocore_get(
-    name: str, dialect: Dialect, action: str, data: st.DataObject
-) -> None:
+def test_responses_round_trip_through_botocore(name: str, dialect: Dialect, action: str, data: st.DataObject) -> None:
     model = operation(name, dialect, action)
     kind = dialect.service.shapes[action][1]
-    answer = None if kind is None else data.draw(made(kind))
-    rendered = dialect.answer(action, answer, "17")
+    answer = None if kind is None else data.draw(values_of(kind))
+    rendered = dialect.render_response(action, answer, "17")
     assert rendered.headers["x-amzn-RequestId"] == "17"
 
     parsed = models.parse(model, rendered.status, rendered.headers, rendered.body)
-    told = parsed.pop("ResponseMetadata")
-    assert (told["HTTPStatusCode"], told["RequestId"]) == (200, "17")
+    result = parsed.pop("ResponseMetadata")
+    assert (result["HTTPStatusCode"], result["RequestId"]) == (200, "17")
     assert models.without_empty(parsed) == models.without_empty({} if answer is None else members(answer))
     if answer is not None:
         left_out = LEFT_OUT_WHEN_EMPTY if dialect.is_json else LEFT_OUT_WHEN_EMPTY | {"queueUrls"}  # flat: no element
-        assert models.complaints(model, parsed) <= {
+        assert models.validation_errors(model, parsed) <= {
             f'Missing required parameter in input: "{each}"' for each in left_out
         }
 
@@ -186,11 +182,11 @@ REFUSALS = [
 
 
 @pytest.mark.parametrize(("dialect", "make", "shape"), REFUSALS)
-def test_refusals_have_both_names_status_and_words(
+def test_errors_have_both_names_a_status_and_a_message(
     dialect: Dialect, make: Callable[[str, str], AwsError], shape: str
 ) -> None:
     refusal = make(shape, 'Much < "ado" & more\r\n.')
-    rendered = dialect.refuse(refusal, "17")
+    rendered = dialect.render_error(refusal, "17")
     model = operation(dialect.service.name, dialect, next(iter(dialect.service.shapes)))
     parsed = models.parse(model, rendered.status, rendered.headers, rendered.body)
     assert rendered.status == refusal.status == parsed["ResponseMetadata"]["HTTPStatusCode"]
@@ -203,20 +199,20 @@ def test_refusals_have_both_names_status_and_words(
 
 
 @pytest.mark.parametrize(("name", "make", "table"), [("sqs", errors.sqs, errors.SQS), ("sns", errors.sns, errors.SNS)])
-def test_refusals_are_of_the_model(name: str, make: Callable[[str, str], AwsError], table: dict[str, Any]) -> None:
+def test_errors_match_the_model(name: str, make: Callable[[str, str], AwsError], table: dict[str, Any]) -> None:
     modelled = {shape.name: shape for shape in models.service(name).error_shapes}
     unmodelled = {"InvalidParameterValueException", "MissingRequiredParameterException", "ValidationError"}
     assert set(table) - set(modelled) <= unmodelled
     for shape in set(table) & set(modelled):
-        said = modelled[shape].metadata.get("error")
-        if said is not None:
-            assert (make(shape, "").code, make(shape, "").status) == (said["code"], said["httpStatusCode"])
+        error_text = modelled[shape].metadata.get("error")
+        if error_text is not None:
+            assert (make(shape, "").code, make(shape, "").status) == (error_text["code"], error_text["httpStatusCode"])
 
 
-def test_a_missing_queue_is_told_in_the_words_of_each_protocol() -> None:
+def test_missing_queue_message_differs_by_protocol() -> None:
     refusal = errors.sqs("QueueDoesNotExist", NO_SUCH_QUEUE)
-    assert b'does not exist."' in SQS_JSON.refuse(refusal, "17").body
-    assert b"does not exist for this wsdl version.<" in SQS_QUERY.refuse(refusal, "17").body
+    assert b'does not exist."' in SQS_JSON.render_error(refusal, "17").body
+    assert b"does not exist for this wsdl version.<" in SQS_QUERY.render_error(refusal, "17").body
 
 
 # --- invalid input ----------------------------------------------------------------------------------------------------
@@ -224,7 +220,7 @@ def test_a_missing_queue_is_told_in_the_words_of_each_protocol() -> None:
 
 def refused(dialect: Dialect, action: str, content: bytes | dict[str, str]) -> tuple[str, str]:
     with pytest.raises(AwsError) as raised:
-        dialect.read(dialect.known(action), content)
+        dialect.read(dialect.check_action(action), content)
     return raised.value.code, raised.value.message
 
 
@@ -246,10 +242,10 @@ def refused(dialect: Dialect, action: str, content: bytes | dict[str, str]) -> t
         ),
     ],
 )
-def test_json_that_is_none_or_of_other_types_is_refused(content: bytes, code: str, said: str) -> None:
+def test_invalid_or_mistyped_json_is_rejected(content: bytes, code: str, error_text: str) -> None:
     found = refused(SQS_JSON, "SendMessage", content)
     assert found[0] == code
-    assert said in found[1]
+    assert error_text in found[1]
 
 
 @pytest.mark.parametrize(
@@ -276,13 +272,13 @@ def test_json_that_is_none_or_of_other_types_is_refused(content: bytes, code: st
         ),
     ],
 )
-def test_parameters_of_other_types_are_refused(parameters: dict[str, str], code: str, said: str) -> None:
+def test_mistyped_parameters_are_rejected(parameters: dict[str, str], code: str, error_text: str) -> None:
     found = refused(SQS_QUERY, "SendMessage", parameters)
     assert found[0] == code
-    assert said in found[1]
+    assert error_text in found[1]
 
 
-def test_numbers_put_parameters_in_order_and_what_is_not_known_is_ignored() -> None:
+def test_parameters_are_ordered_by_number_and_unknown_ones_ignored() -> None:
     given = {
         "QueueUrl": "q",
         "AttributeName.10": "c",
@@ -297,7 +293,7 @@ def test_numbers_put_parameters_in_order_and_what_is_not_known_is_ignored() -> N
     assert found == sqs_shapes.GetQueueAttributes(queue_url="q", attribute_names=["a", "b", "c", "d"])
 
 
-def test_the_last_of_two_equal_parameters_counts_and_too_many_are_refused() -> None:
+def test_repeated_parameter_uses_the_last_value_and_too_many_are_rejected() -> None:
     assert query.parameters(b"Action=a&x=1&x=%C3%BC+%2B", b"x=", b"y") == {"Action": "a", "x": "", "y": ""}
     for encoded in (b"a&" * (query.PARAMETERS_MAX + 1), b"a=\xff", b"a=%FF"):
         with pytest.raises(AwsError):
@@ -313,29 +309,29 @@ def test_the_last_of_two_equal_parameters_counts_and_too_many_are_refused() -> N
         (SNS_QUERY, "SendMessage", "InvalidAction"),
     ],
 )
-def test_what_is_no_action_of_the_service_is_refused(dialect: Dialect, action: str, code: str) -> None:
+def test_unknown_action_is_rejected(dialect: Dialect, action: str, code: str) -> None:
     assert refused(dialect, action, {})[0] == code
 
 
-def test_nothing_at_all_is_taken_for_an_empty_request() -> None:
+def test_empty_body_is_an_empty_request() -> None:
     assert SQS_JSON.read("ListQueues", b"") == SQS_QUERY.read("ListQueues", {}) == sqs_shapes.ListQueues()
 
 
-def test_a_target_names_an_action_of_sqs() -> None:
-    assert targeted("AmazonSQS.SendMessage") == "SendMessage"
+def test_target_header_names_an_sqs_action() -> None:
+    assert action_of_target("AmazonSQS.SendMessage") == "SendMessage"
     for target in ("SendMessage.AmazonSQS", "AmazonSNS.Publish", "AmazonSQS.", "AmazonSQS.AmazonSQS.SendMessage", ""):
         with pytest.raises(AwsError):
-            targeted(target)
+            action_of_target(target)
 
 
-def test_sns_has_its_own_words_for_what_is_missing() -> None:
+def test_missing_parameter_error_differs_in_sns() -> None:
     assert refused(SNS_QUERY, "CreateTopic", {}) == (
         "ValidationError",
         "1 validation error detected: Value null at 'name' failed to satisfy constraint: Member must not be null",
     )
 
 
-def test_the_version_tells_the_services_apart() -> None:
+def test_version_selects_the_service() -> None:
     assert dialect_of({"Version": "2010-03-31"}) is SNS_QUERY
     assert dialect_of({"Version": "2012-11-05"}) is SQS_QUERY
     assert dialect_of({}) is SQS_QUERY

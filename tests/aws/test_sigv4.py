@@ -96,7 +96,9 @@ UNRESERVED = "-._~0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz
         ),
     ],
 )
-def test_the_published_examples(method: str, target: str, headers: list[tuple[str, str]], signature: str) -> None:
+def test_published_aws_examples_verify(
+    method: str, target: str, headers: list[tuple[str, str]], signature: str
+) -> None:
     signed = ";".join(sorted({"host", "x-amz-date", *(name.lower() for name, _ in headers)}))
     request = suite_request(method, target, *headers, signed=signed, signature=signature)
     claim = read(request)
@@ -106,7 +108,7 @@ def test_the_published_examples(method: str, target: str, headers: list[tuple[st
         verify(claim, request._replace(method="PUT"), SECRET, "service", SUITE_AT)
 
 
-def test_a_session_token_is_signed_along_and_otherwise_ignored() -> None:
+def test_session_token_is_signed_and_otherwise_ignored() -> None:
     token = ("X-Amz-Security-Token", "6e86291e8372ff2a2260956d9b8aae1d763fbf315fa00fa31553b73ebf194267")
     request = suite_request(
         "GET",
@@ -144,10 +146,10 @@ def on_the_wire(signed: AWSRequest) -> HttpRequest:
     prepared = signed.prepare()
     url = urlsplit(prepared.url)
     target = url.path + (f"?{url.query}" if url.query else "")
-    came = list(signed.headers.items())  # a prepared request keeps only the last header of each name
-    if not any(name.lower() == "host" for name, _ in came):
-        came.append(("Host", url.netloc))
-    text = [(name, value.decode() if isinstance(value, bytes) else str(value)) for name, value in came]
+    received = list(signed.headers.items())  # a prepared request keeps only the last header of each name
+    if not any(name.lower() == "host" for name, _ in received):
+        received.append(("Host", url.netloc))
+    text = [(name, value.decode() if isinstance(value, bytes) else str(value)) for name, value in received]
     body = prepared.body or b""
     return HttpRequest(prepared.method, target, text, body.encode() if isinstance(body, str) else body)
 
@@ -170,7 +172,7 @@ def sign(signer: auth.SigV4Auth, request: AWSRequest, at: datetime = NOW) -> Htt
     wrong=st.sampled_from(["secret", "body", "path", "query", "date"]),
 )
 @example("POST", "/%2F..%2e/a%20b//c/", {"a": "b+c d", "A": "%"}, [], b"", "us-east-1", "sqs", None, "query")
-def test_what_botocore_signs_in_a_header_is_believed_and_nothing_else(
+def test_botocore_header_signature_verifies_unless_altered(
     method: str,
     path: str,
     query: dict[str, str],
@@ -185,32 +187,32 @@ def test_what_botocore_signs_in_a_header_is_believed_and_nothing_else(
     request = AWSRequest(method, "http://127.0.0.1:7700" + path + (f"?{encoded}" if encoded else ""), data=body)
     for name, value in more:
         request.headers.add_header(name, value)
-    came = sign(auth.SigV4Auth(Credentials(KEY_ID, SECRET, token), service, region), request)
-    claim = read(came)
+    received = sign(auth.SigV4Auth(Credentials(KEY_ID, SECRET, token), service, region), request)
+    claim = read(received)
     assert claim is not None
     assert (claim.access_key_id, claim.region, claim.service) == (KEY_ID, region, service)
-    verify(claim, came, SECRET, service, NOW)
+    verify(claim, received, SECRET, service, NOW)
 
-    changed, secret = came, SECRET
-    target, _, asked = came.target.partition("?")
+    changed, secret = received, SECRET
+    target, _, arguments = received.target.partition("?")
     match wrong:
         case "secret":
             secret += "x"
         case "body":
-            changed = came._replace(body=body + b"x")
+            changed = received._replace(body=body + b"x")
         case "path":
-            changed = came._replace(target=f"{target}x?{asked}")
+            changed = received._replace(target=f"{target}x?{arguments}")
         case "query":
-            changed = came._replace(target=f"{target}?{asked}&x=y")
+            changed = received._replace(target=f"{target}?{arguments}&x=y")
         case "date":
             later = (claim.at + timedelta(seconds=1)).strftime("%Y%m%dT%H%M%SZ")
-            changed = came._replace(headers=[(n, later if n == "X-Amz-Date" else v) for n, v in came.headers])
+            changed = received._replace(headers=[(n, later if n == "X-Amz-Date" else v) for n, v in received.headers])
     claim = read(changed)
     assert claim is not None
     with pytest.raises(SignatureError, match="does not match") as refused:
         verify(claim, changed, secret, service, NOW)
-    told = of_signature(refused.value)
-    assert (told.code, told.status) == ("SignatureDoesNotMatch", 403)
+    result = of_signature(refused.value)
+    assert (result.code, result.status) == ("SignatureDoesNotMatch", 403)
 
 
 @given(
@@ -220,20 +222,20 @@ def test_what_botocore_signs_in_a_header_is_believed_and_nothing_else(
     token=st.none() | st.just("FwoGZXIvYXdzE+/="),
     expires=st.integers(1, sigv4.EXPIRES_S_MAX),
 )
-def test_what_botocore_presigns_is_believed_until_it_expires(
+def test_botocore_presigned_url_verifies_until_it_expires(
     path: str, query: dict[str, str], region: str, token: str | None, expires: int
 ) -> None:
     signer = auth.SigV4QueryAuth(Credentials(KEY_ID, SECRET, token), "sqs", region, expires=expires)
-    came = sign(signer, AWSRequest("GET", "http://broker.example" + path, params=query))
-    claim = read(came)
+    received = sign(signer, AWSRequest("GET", "http://broker.example" + path, params=query))
+    claim = read(received)
     assert claim is not None
     for later_s in (0, expires):
-        verify(claim, came, SECRET, "sqs", NOW + timedelta(seconds=later_s))
+        verify(claim, received, SECRET, "sqs", NOW + timedelta(seconds=later_s))
     with pytest.raises(SignatureError, match="Request has expired") as refused:
-        verify(claim, came, SECRET, "sqs", NOW + timedelta(seconds=expires + 1))
-    told = of_signature(refused.value)
-    assert (told.code, told.status) == ("RequestExpired", 400)
-    changed = came._replace(target=came.target.replace("X-Amz-Expires=", "x=1&X-Amz-Expires="))
+        verify(claim, received, SECRET, "sqs", NOW + timedelta(seconds=expires + 1))
+    result = of_signature(refused.value)
+    assert (result.code, result.status) == ("RequestExpired", 400)
+    changed = received._replace(target=received.target.replace("X-Amz-Expires=", "x=1&X-Amz-Expires="))
     with pytest.raises(SignatureError, match="does not match"):
         verify(claim, changed, SECRET, "sqs", NOW)
 
@@ -245,13 +247,13 @@ def signed(**changes: str) -> HttpRequest:
     """A signed SQS request, with headers replaced."""
     request = AWSRequest("POST", "http://127.0.0.1:7700/", data=b"{}")
     request.headers["X-Amz-Target"] = "AmazonSQS.ListQueues"
-    came = sign(auth.SigV4Auth(Credentials(KEY_ID, SECRET), "sqs", "eu-west-1"), request)
+    received = sign(auth.SigV4Auth(Credentials(KEY_ID, SECRET), "sqs", "eu-west-1"), request)
     replaced = {name.replace("_", "-"): value for name, value in changes.items()}
-    kept = [(name, value) for name, value in came.headers if name not in replaced]
-    return came._replace(headers=[*kept, *replaced.items()])
+    kept = [(name, value) for name, value in received.headers if name not in replaced]
+    return received._replace(headers=[*kept, *replaced.items()])
 
 
-def judge(request: HttpRequest, at: datetime, service: str) -> None:
+def verify(request: HttpRequest, at: datetime, service: str) -> None:
     claim = read(request)
     assert claim is not None
     verify(claim, request, SECRET, service, at)
@@ -259,12 +261,12 @@ def judge(request: HttpRequest, at: datetime, service: str) -> None:
 
 def refusal(request: HttpRequest, at: datetime = NOW, service: str = "sqs") -> tuple[str, int, str]:
     with pytest.raises(SignatureError) as refused:
-        judge(request, at, service)
-    told = of_signature(refused.value)
-    return told.code, told.status, told.message
+        verify(request, at, service)
+    result = of_signature(refused.value)
+    return result.code, result.status, result.message
 
 
-def test_the_clock_may_be_off_by_fifteen_minutes_and_not_more() -> None:
+def test_clock_skew_is_limited_to_fifteen_minutes() -> None:
     request = signed()
     claim = read(request)
     assert claim is not None
@@ -282,16 +284,16 @@ def test_the_clock_may_be_off_by_fifteen_minutes_and_not_more() -> None:
     )
 
 
-def test_the_date_may_come_in_the_older_header() -> None:
+def test_date_header_can_replace_x_amz_date() -> None:
     request = AWSRequest("POST", "http://127.0.0.1/", data=b"{}", headers={"Date": "will be set"})
-    came = sign(auth.SigV4Auth(Credentials(KEY_ID, SECRET), "sqs", "eu-west-1"), request)
-    assert "x-amz-date" not in came.named()
-    claim = read(came)
+    received = sign(auth.SigV4Auth(Credentials(KEY_ID, SECRET), "sqs", "eu-west-1"), request)
+    assert "x-amz-date" not in received.named()
+    claim = read(received)
     assert claim is not None
-    verify(claim, came, SECRET, "sqs", NOW)
+    verify(claim, received, SECRET, "sqs", NOW)
 
 
-def test_a_signature_for_another_service_is_not_one_for_this() -> None:
+def test_signature_for_another_service_is_rejected() -> None:
     assert refusal(signed(), service="sns") == (
         "SignatureDoesNotMatch",
         403,
@@ -300,28 +302,28 @@ def test_a_signature_for_another_service_is_not_one_for_this() -> None:
 
 
 @pytest.mark.parametrize("header", ["host", "x-amz-target"])
-def test_what_says_where_and_what_must_be_signed(header: str) -> None:
+def test_host_and_target_headers_must_be_signed(header: str) -> None:
     request = signed()
-    told = dict(request.headers)["Authorization"]
-    without = re.sub(f"{header};|;{header}(?=,)", "", told)
-    assert without != told
+    result = dict(request.headers)["Authorization"]
+    without = re.sub(f"{header};|;{header}(?=,)", "", result)
+    assert without != result
     assert refusal(signed(Authorization=without))[:2] == ("SignatureDoesNotMatch", 403)
     assert f"'{header}' must be a 'SignedHeader'" in refusal(signed(Authorization=without))[2]
 
 
-def test_an_unsigned_payload_never_passes() -> None:
+def test_unsigned_payload_is_rejected() -> None:
     request = AWSRequest("POST", "https://127.0.0.1/", data=b"{}", headers={"X-Amz-Content-SHA256": "UNSIGNED-PAYLOAD"})
-    came = sign(auth.SigV4Auth(Credentials(KEY_ID, SECRET), "sqs", "eu-west-1"), request)
-    assert refusal(came)[:2] == ("SignatureDoesNotMatch", 403)
+    received = sign(auth.SigV4Auth(Credentials(KEY_ID, SECRET), "sqs", "eu-west-1"), request)
+    assert refusal(received)[:2] == ("SignatureDoesNotMatch", 403)
 
 
-def test_a_declared_digest_of_the_body_is_fine_when_it_is_true() -> None:
+def test_declared_payload_hash_is_accepted_if_correct() -> None:
     digest = "44136fa355b3678a1146ad16f7e8649e94fb4fc21fe77e8310c060f61caaff8a"
     request = AWSRequest("POST", "https://127.0.0.1/", data=b"{}", headers={"X-Amz-Content-SHA256": digest})
-    came = sign(auth.SigV4Auth(Credentials(KEY_ID, SECRET), "sqs", "eu-west-1"), request)
-    claim = read(came)
+    received = sign(auth.SigV4Auth(Credentials(KEY_ID, SECRET), "sqs", "eu-west-1"), request)
+    claim = read(received)
     assert claim is not None
-    verify(claim, came, SECRET, "sqs", NOW)
+    verify(claim, received, SECRET, "sqs", NOW)
 
 
 SCOPE = "AKID/20261124/eu-west-1/sqs/aws4_request"
@@ -358,13 +360,13 @@ SCOPE = "AKID/20261124/eu-west-1/sqs/aws4_request"
         ),
     ],
 )
-def test_what_is_no_claim_is_refused_in_words_that_help(authorization: str, code: str, said: str) -> None:
+def test_malformed_authorization_gets_a_helpful_error(authorization: str, code: str, error_text: str) -> None:
     found = refusal(signed(Authorization=authorization))
-    assert (found[0], found[2]) == (code, said)
+    assert (found[0], found[2]) == (code, error_text)
 
 
 @pytest.mark.parametrize("date", ["", "yesterday", "2026-11-24T08:15:30Z", "20261324T081530Z", "99999999999999999999"])
-def test_a_date_that_is_none_is_refused(date: str) -> None:
+def test_malformed_date_is_rejected(date: str) -> None:
     assert refusal(signed(X_Amz_Date=date))[:2] == ("IncompleteSignature", 400)
 
 
@@ -385,24 +387,24 @@ def test_a_date_that_is_none_is_refused(date: str) -> None:
         ),
     ],
 )
-def test_a_presigned_url_that_is_not_whole_is_refused(query: str, said: str) -> None:
+def test_incomplete_presigned_url_is_rejected(query: str, error_text: str) -> None:
     code, status, message = refusal(HttpRequest("GET", f"/?Action=ListQueues&{query}", [HOST], b""))
     assert (code, status) == ("IncompleteSignature", 400)
-    assert said in message
+    assert error_text in message
 
 
 @given(st.text(max_size=60), st.text(max_size=30), st.text(max_size=60))
-def test_any_rubbish_is_a_refusal_and_never_a_failure(authorization: str, date: str, query: str) -> None:
-    for told in (authorization, f"AWS4-HMAC-SHA256 Credential={SCOPE}, SignedHeaders={date}, Signature={query}"):
-        headers = [HOST, ("Authorization", told), ("X-Amz-Date", date)]
+def test_arbitrary_input_raises_only_signature_errors(authorization: str, date: str, query: str) -> None:
+    for result in (authorization, f"AWS4-HMAC-SHA256 Credential={SCOPE}, SignedHeaders={date}, Signature={query}"):
+        headers = [HOST, ("Authorization", result), ("X-Amz-Date", date)]
         with pytest.raises(SignatureError):
-            judge(HttpRequest("GET", "/?" + query, headers, b""), NOW, "sqs")
+            verify(HttpRequest("GET", "/?" + query, headers, b""), NOW, "sqs")
 
 
-def test_a_target_with_scheme_and_host_is_the_same_target() -> None:
+def test_absolute_form_target_verifies_like_origin_form() -> None:
     request = suite_request("GET", "http://example.amazonaws.com/", signed="host;x-amz-date", signature=VANILLA)
-    judge(request, SUITE_AT, "service")
+    verify(request, SUITE_AT, "service")
 
 
-def test_what_is_not_signed_claims_nothing() -> None:
+def test_unsigned_request_has_no_claim() -> None:
     assert read(HttpRequest("GET", "/?Action=ListQueues", [HOST], b"")) is None

@@ -36,7 +36,7 @@ def text(value: str, kind: str = "String") -> dict[str, str]:
 # --- topics -----------------------------------------------------------------------------------------------------------
 
 
-async def test_a_topic_is_created_found_shown_and_deleted(aws: Aws) -> None:
+async def test_topic_is_created_found_described_and_deleted(aws: Aws) -> None:
     tags = [{"Key": "ManagedBy", "Value": "Celery/Kombu"}, {"Key": "empty", "Value": ""}]
     asked = {"Name": "a", "Attributes": {"DisplayName": "A", "FifoTopic": "false"}, "Tags": tags}
     assert await aws.sns("CreateTopic", **asked) == {"TopicArn": ARN + "a"}
@@ -44,13 +44,13 @@ async def test_a_topic_is_created_found_shown_and_deleted(aws: Aws) -> None:
     assert await aws.sns("CreateTopic", Name="a") == {"TopicArn": ARN + "a"}
     assert await aws.sns("CreateTopic", Name="a", Tags=tags[:1]) == {"TopicArn": ARN + "a"}
     more_tags = [*tags, {"Key": "b", "Value": ""}]
-    for other, said in (
+    for other, error_text in (
         ({"Attributes": {"DisplayName": "B"}}, "Attributes Reason: Topic already exists with different attributes"),
         ({"Tags": more_tags}, "Tags Reason: Topic already exists with different tags"),
         ({"Tags": [{"Key": "empty", "Value": "x"}]}, "Tags Reason: Topic already exists with different tags"),
     ):
-        told = await refused(aws.sns, "CreateTopic", Name="a", **other)
-        assert told == (400, "InvalidParameter", f"Invalid parameter: {said}")
+        result = await refused(aws.sns, "CreateTopic", Name="a", **other)
+        assert result == (400, "InvalidParameter", f"Invalid parameter: {error_text}")
     assert (await aws.sns("GetTopicAttributes", TopicArn=ARN + "a"))["Attributes"] == {
         "Policy": ANY,  # see test_sns_attributes.py
         "EffectiveDeliveryPolicy": ANY,
@@ -77,7 +77,7 @@ async def test_a_topic_is_created_found_shown_and_deleted(aws: Aws) -> None:
     assert (await aws.sns("ListTopics"))["Topics"] == [{"TopicArn": NEWS}], "nothing has made it again"
 
 
-async def test_attributes_and_tags_of_a_topic_are_changed_one_by_one(aws: Aws) -> None:
+async def test_topic_attributes_and_tags_change_individually(aws: Aws) -> None:
     await aws.sns("CreateTopic", Name="a.fifo", Attributes={"FifoTopic": "true"})
     arn = ARN + "a.fifo"
     for name, value in (("DisplayName", "x"), ("ContentBasedDeduplication", "true")):
@@ -86,8 +86,10 @@ async def test_attributes_and_tags_of_a_topic_are_changed_one_by_one(aws: Aws) -
     assert (shown["DisplayName"], shown["FifoTopic"], shown["ContentBasedDeduplication"]) == ("x", "true", "true")
     await aws.sns("SetTopicAttributes", TopicArn=arn, AttributeName="DisplayName", AttributeValue="")
     assert (await aws.sns("GetTopicAttributes", TopicArn=arn))["Attributes"]["DisplayName"] == ""
-    told = await refused(aws.sns, "SetTopicAttributes", TopicArn=arn, AttributeName="FifoTopic", AttributeValue="true")
-    assert told == (400, "InvalidParameter", "Invalid parameter: AttributeName")
+    result = await refused(
+        aws.sns, "SetTopicAttributes", TopicArn=arn, AttributeName="FifoTopic", AttributeValue="true"
+    )
+    assert result == (400, "InvalidParameter", "Invalid parameter: AttributeName")
 
     await aws.sns("TagResource", ResourceArn=arn, Tags=[{"Key": "b", "Value": "1"}, {"Key": "a", "Value": ""}])
     await aws.sns("TagResource", ResourceArn=arn, Tags=[{"Key": "b", "Value": "2"}])
@@ -100,7 +102,7 @@ async def test_attributes_and_tags_of_a_topic_are_changed_one_by_one(aws: Aws) -
     assert (await refused(aws.sns, "ListTagsForResource", ResourceArn=ARN + "z"))[:2] == (404, "ResourceNotFound")
 
 
-async def test_a_topic_may_have_a_long_name_in_every_api(aws: Aws) -> None:
+async def test_long_topic_name_works_in_every_api(aws: Aws) -> None:
     long = "a" * 256
     await aws.sns("CreateTopic", Name=long)
     await aws.subscribe("jobs", long, RawMessageDelivery="true")
@@ -115,15 +117,15 @@ async def test_a_topic_may_have_a_long_name_in_every_api(aws: Aws) -> None:
 # --- subscriptions ----------------------------------------------------------------------------------------------------
 
 
-async def test_a_subscription_is_made_once_shown_changed_and_taken_off(aws: Aws) -> None:
+async def test_subscription_is_created_once_described_changed_and_deleted(aws: Aws) -> None:
     policy = '{"kind": ["order"]}'
     arn = await aws.subscribe(FilterPolicy=policy)
     assert await aws.subscribe(FilterPolicy=policy) == await aws.subscribe() == arn
     assert arn.startswith(NEWS + ":")
     for differs in ({"RawMessageDelivery": "true"}, {"FilterPolicyScope": "MessageBody"}, {"FilterPolicy": ""}):
-        said = "Invalid parameter: Attributes Reason: Subscription already exists with different attributes"
+        error_text = "Invalid parameter: Attributes Reason: Subscription already exists with different attributes"
         asked = {"TopicArn": NEWS, "Protocol": "sqs", "Endpoint": JOBS, "Attributes": differs}
-        assert await refused(aws.sns, "Subscribe", **asked) == (400, "InvalidParameter", said)
+        assert await refused(aws.sns, "Subscribe", **asked) == (400, "InvalidParameter", error_text)
     shown = {
         "SubscriptionArn": arn,
         "TopicArn": NEWS,
@@ -142,8 +144,8 @@ async def test_a_subscription_is_made_once_shown_changed_and_taken_off(aws: Aws)
 
     async def change(name: str, value: str) -> dict[str, str]:
         await aws.sns("SetSubscriptionAttributes", SubscriptionArn=arn, AttributeName=name, AttributeValue=value)
-        told: dict[str, str] = (await aws.sns("GetSubscriptionAttributes", SubscriptionArn=arn))["Attributes"]
-        return told
+        result: dict[str, str] = (await aws.sns("GetSubscriptionAttributes", SubscriptionArn=arn))["Attributes"]
+        return result
 
     assert await change("RawMessageDelivery", "true") == shown | {"RawMessageDelivery": "true"}
     assert await change("FilterPolicyScope", "MessageBody") == shown | {
@@ -152,39 +154,39 @@ async def test_a_subscription_is_made_once_shown_changed_and_taken_off(aws: Aws)
     }
     nested = '{"a": {"b": ["c"]}}'
     assert (await change("FilterPolicy", nested))["FilterPolicy"] == nested
-    told = await refused(
+    result = await refused(
         aws.sns,
         "SetSubscriptionAttributes",
         SubscriptionArn=arn,
         AttributeName="FilterPolicyScope",
         AttributeValue="MessageAttributes",
     )
-    assert told[1] == "InvalidParameter", "attributes have no fields"
+    assert result[1] == "InvalidParameter", "attributes have no fields"
     assert "FilterPolicy" not in await change("FilterPolicy", "{}")
     for _ in range(2):
         assert await aws.sns("Unsubscribe", SubscriptionArn=arn) == {}
     missing = 404, "NotFound", "Subscription does not exist"
     assert await refused(aws.sns, "GetSubscriptionAttributes", SubscriptionArn=arn) == missing
     for topic in (NEWS, ARN + "none"):  # no token is ever issued
-        for token, said in (("randomtoken", "Invalid token"), ("51b2ff3e" * 36, "Invalid parameter: Token")):
-            told = await refused(aws.sns, "ConfirmSubscription", TopicArn=topic, Token=token)
-            assert told == (400, "InvalidParameter", said)
+        for token, error_text in (("randomtoken", "Invalid token"), ("51b2ff3e" * 36, "Invalid parameter: Token")):
+            result = await refused(aws.sns, "ConfirmSubscription", TopicArn=topic, Token=token)
+            assert result == (400, "InvalidParameter", error_text)
 
 
-async def test_a_fifo_queue_cannot_be_subscribed_to_a_standard_topic(aws: Aws) -> None:
+async def test_fifo_queue_cannot_subscribe_to_a_standard_topic(aws: Aws) -> None:
     await aws.sqs("CreateQueue", QueueName="jobs.fifo", Attributes={"FifoQueue": "true"})
     asked = {"TopicArn": NEWS, "Protocol": "sqs", "Endpoint": QUEUE + "jobs.fifo"}
-    said = "Invalid parameter: Endpoint Reason: FIFO SQS Queues can not be subscribed to standard SNS topics"
-    assert await refused(aws.sns, "Subscribe", **asked) == (400, "InvalidParameter", f"Invalid parameter: {said}")
+    error_text = "Invalid parameter: Endpoint Reason: FIFO SQS Queues can not be subscribed to standard SNS topics"
+    assert await refused(aws.sns, "Subscribe", **asked) == (400, "InvalidParameter", f"Invalid parameter: {error_text}")
 
 
-async def test_a_topic_that_is_not_there_is_told_whatever_else_is_wrong(aws: Aws) -> None:
+async def test_missing_topic_is_reported_before_other_errors(aws: Aws) -> None:
     for protocol, endpoint in (("sms", "+1234567890"), ("sqs", "http://a/0/jobs"), ("x", "y")):
         asked = {"TopicArn": ARN + "none", "Protocol": protocol, "Endpoint": endpoint}
         assert await refused(aws.sns, "Subscribe", **asked) == (404, "NotFound", "Topic does not exist")
 
 
-async def test_a_queue_is_subscribed_before_it_is_there(aws: Aws) -> None:
+async def test_subscription_may_precede_its_queue(aws: Aws) -> None:
     arn = await aws.subscribe("later", RawMessageDelivery="true")
     assert (await aws.sns("GetSubscriptionAttributes", SubscriptionArn=arn))["Attributes"][
         "Endpoint"
@@ -195,7 +197,7 @@ async def test_a_queue_is_subscribed_before_it_is_there(aws: Aws) -> None:
     assert await aws.bodies("later") == ["taken"]
 
 
-async def test_what_a_queue_does_not_take_goes_to_the_dead_letter_queue_of_its_subscription(aws: Aws) -> None:
+async def test_subscription_dead_letter_queue_gets_rejected_messages(aws: Aws) -> None:
     policy = json.dumps({"deadLetterTargetArn": QUEUE + "dead"})
     for queue in ("dead", "small"):
         await aws.sqs("CreateQueue", QueueName=queue, Attributes={"MaximumMessageSize": "1024"})
@@ -209,8 +211,8 @@ async def test_what_a_queue_does_not_take_goes_to_the_dead_letter_queue_of_its_s
         shown = (await aws.sns("GetSubscriptionAttributes", SubscriptionArn=arn))["Attributes"]
         assert json.loads(shown["RedrivePolicy"]) == json.loads(policy)
     entries = [{"Id": "a", "Message": "1"}, {"Id": "b", "Message": "2" * 1500}]
-    told = await aws.sns("PublishBatch", TopicArn=NEWS, PublishBatchRequestEntries=entries)
-    assert len(told["Successful"]) == 2
+    result = await aws.sns("PublishBatch", TopicArn=NEWS, PublishBatchRequestEntries=entries)
+    assert len(result["Successful"]) == 2
     assert await aws.bodies("small") == ["1"]
     documents = [body for body in await aws.bodies("dead") if body != "2" * 1500]
     assert [json.loads(body)["Message"] for body in documents] == ["1", "2" * 1500]
@@ -218,7 +220,7 @@ async def test_what_a_queue_does_not_take_goes_to_the_dead_letter_queue_of_its_s
     assert (await refused(aws.sns, "Publish", TopicArn=NEWS, Message="2" * 1500))[1] == "InvalidParameter"
 
 
-async def test_a_standard_queue_takes_what_comes_by_a_fifo_topic_and_knows_repetitions(aws: Aws) -> None:
+async def test_fifo_topic_delivers_to_a_standard_queue_and_deduplicates(aws: Aws) -> None:
     await aws.sns("CreateTopic", Name="news.fifo", Attributes={"FifoTopic": "true"})
     await aws.subscribe("jobs", "news.fifo", RawMessageDelivery="true")
     for message, dedup_id in (("1", "x"), ("2", "x"), ("3", "y")):
@@ -233,9 +235,7 @@ async def test_a_standard_queue_takes_what_comes_by_a_fifo_topic_and_knows_repet
     }
 
 
-async def test_a_subscription_that_others_change_at_the_same_time_keeps_their_change(
-    aws: Aws, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_concurrent_subscription_change_is_not_overwritten(aws: Aws, monkeypatch: pytest.MonkeyPatch) -> None:
     arn, client = await aws.subscribe(), aws.sns.gateway.client
     name, submit = arn.rpartition(":")[2], client.submit
 
@@ -262,7 +262,7 @@ def _call(aws: Aws) -> Any:
     return Plainly()
 
 
-async def test_lists_are_told_by_pages(aws: Aws, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_lists_are_paginated(aws: Aws, monkeypatch: pytest.MonkeyPatch) -> None:
     for number in range(PAGE):
         await aws.sns.gateway.client.submit(PutTopic(f"t{number:03}"), timeout_ms=1)
     first = await aws.sns("ListTopics")
@@ -278,9 +278,9 @@ async def test_lists_are_told_by_pages(aws: Aws, monkeypatch: pytest.MonkeyPatch
     async def walk(action: str, **asked: str) -> tuple[list[str], int]:
         found, pages, token = [], 0, None
         while True:
-            told = await aws.sns(action, **asked, **({} if token is None else {"NextToken": token}))
-            found += [each["SubscriptionArn"] for each in told["Subscriptions"]]
-            token, pages = told.get("NextToken"), pages + 1
+            result = await aws.sns(action, **asked, **({} if token is None else {"NextToken": token}))
+            found += [each["SubscriptionArn"] for each in result["Subscriptions"]]
+            token, pages = result.get("NextToken"), pages + 1
             if token is None:
                 return found, pages
 
@@ -291,7 +291,7 @@ async def test_lists_are_told_by_pages(aws: Aws, monkeypatch: pytest.MonkeyPatch
     assert found == every
     assert pages >= 6
     assert await walk("ListSubscriptionsByTopic", TopicArn=NEWS) == (every[:3], 2)
-    monkeypatch.setattr(subscription_actions, "LOOKS_MAX", 2)
+    monkeypatch.setattr(subscription_actions, "QUERIES_MAX", 2)
     monkeypatch.setattr(subscription_actions, "SCAN_MAX", 1)
     before = len(aws.sns.gateway.client.asked)
     found, pages = await walk("ListSubscriptions")
@@ -304,7 +304,7 @@ async def test_lists_are_told_by_pages(aws: Aws, monkeypatch: pytest.MonkeyPatch
 # --- messages ---------------------------------------------------------------------------------------------------------
 
 
-async def test_a_message_comes_as_it_is_or_in_a_document_as_each_subscription_says(aws: Aws) -> None:
+async def test_delivery_is_raw_or_a_notification_per_subscription(aws: Aws) -> None:
     await aws.sqs("CreateQueue", QueueName="raw")
     await aws.subscribe()
     await aws.subscribe("raw", RawMessageDelivery="true")
@@ -314,9 +314,9 @@ async def test_a_message_comes_as_it_is_or_in_a_document_as_each_subscription_sa
         "b": {"DataType": "Binary", "BinaryValue": b"\x00"},
     }
     published = await aws.publish("wörld\n<&>", Subject="A subject", MessageAttributes=attributes)
-    [told] = await aws.receive()
-    assert "MessageAttributes" not in told
-    document = json.loads(told["Body"])
+    [result] = await aws.receive()
+    assert "MessageAttributes" not in result
+    document = json.loads(result["Body"])
     assert document.pop("Timestamp").endswith("Z")
     signed = dict.fromkeys(("SignatureVersion", "Signature", "SigningCertURL", "UnsubscribeURL"), ANY)
     assert document == signed | {
@@ -344,7 +344,7 @@ async def test_a_message_comes_as_it_is_or_in_a_document_as_each_subscription_sa
     }
 
 
-async def test_filters_choose_by_attributes_or_body_and_see_the_message_as_it_was_published(aws: Aws) -> None:
+async def test_filters_match_attributes_or_body_of_the_raw_message(aws: Aws) -> None:
     await aws.sqs("CreateQueue", QueueName="large")
     await aws.subscribe(FilterPolicy='{"kind": ["order"]}')
     await aws.subscribe("large", FilterPolicy='{"total": [{"numeric": [">", 100]}]}', FilterPolicyScope="MessageBody")
@@ -355,14 +355,14 @@ async def test_filters_choose_by_attributes_or_body_and_see_the_message_as_it_wa
     assert [json.loads(body)["Message"] for body in await aws.bodies("large")] == ['{"total": 150}']
 
 
-async def test_a_batch_is_published_in_one_operation(aws: Aws) -> None:
+async def test_batch_is_published_in_one_operation(aws: Aws) -> None:
     await aws.subscribe(RawMessageDelivery="true")
     before = len(aws.sns.gateway.client.asked)
     entries = [{"Id": "a", "Message": "1"}, {"Id": "b", "Message": "2"}]
-    told = await aws.sns("PublishBatch", TopicArn=NEWS, PublishBatchRequestEntries=entries)
+    result = await aws.sns("PublishBatch", TopicArn=NEWS, PublishBatchRequestEntries=entries)
     assert [type(each) for each in aws.sns.gateway.client.asked[before:]] == [GetTopic, Publish]
-    assert [each["Id"] for each in told["Successful"]] == ["a", "b"]
-    assert len({each["MessageId"] for each in told["Successful"]}) == 2
+    assert [each["Id"] for each in result["Successful"]] == ["a", "b"]
+    assert len({each["MessageId"] for each in result["Successful"]}) == 2
     assert await aws.bodies() == ["1", "2"]
 
 
@@ -375,17 +375,19 @@ async def test_a_batch_is_published_in_one_operation(aws: Aws) -> None:
         ({"MessageDeduplicationId": "x"}, "InvalidParameter", "not valid for this topic type"),
     ],
 )
-async def test_one_wrong_message_refuses_its_batch(aws: Aws, wrong: dict[str, Any], code: str, said: str) -> None:
+async def test_invalid_message_fails_its_whole_batch(
+    aws: Aws, wrong: dict[str, Any], code: str, error_text: str
+) -> None:
     await aws.subscribe(RawMessageDelivery="true")
     entries = [{"Id": "a", "Message": "1"}, {"Id": "b", "Message": "2"} | wrong]
-    told = await refused(aws.sns, "PublishBatch", TopicArn=NEWS, PublishBatchRequestEntries=entries)
-    assert told[:2] == (400, code)
-    assert said in told[2]
+    result = await refused(aws.sns, "PublishBatch", TopicArn=NEWS, PublishBatchRequestEntries=entries)
+    assert result[:2] == (400, code)
+    assert error_text in result[2]
     assert await aws.bodies() == []
 
 
 @pytest.mark.parametrize("raw", ["true", "false"])
-async def test_the_trace_of_a_publish_goes_along_with_its_messages(aws: Aws, raw: str) -> None:
+async def test_trace_header_is_stored_with_published_messages(aws: Aws, raw: str) -> None:
     await aws.subscribe(RawMessageDelivery=raw)
     trace = "Root=1-3152b799-8954dae64eda91bc9a23a7e8;Parent=7fa8c0f79203be72;Sampled=1"
     await aws.sns("Publish", {"X-Amzn-Trace-Id": trace}, TopicArn=NEWS, Message="a")
@@ -396,31 +398,31 @@ async def test_the_trace_of_a_publish_goes_along_with_its_messages(aws: Aws, raw
     assert got == [trace, trace, None]
 
 
-async def test_a_message_that_a_queue_does_not_take_for_its_size_leaves_the_batch_alone(aws: Aws) -> None:
+async def test_oversized_message_fails_alone_in_a_batch(aws: Aws) -> None:
     await aws.sqs("SetQueueAttributes", QueueUrl="jobs", Attributes={"MaximumMessageSize": "1024"})
     await aws.subscribe()
     entries = [{"Id": "a", "Message": "1"}, {"Id": "b", "Message": "x" * 1000}, {"Id": "c", "Message": "3"}]
-    told = await aws.sns("PublishBatch", TopicArn=NEWS, PublishBatchRequestEntries=entries)
-    assert [each["Id"] for each in told["Successful"]] == ["a", "c"]
-    [failed] = told["Failed"]
-    said = "Invalid parameter: Message too long Reason: the queue jobs takes 1024 bytes"
-    assert (failed["Id"], failed["Message"]) == ("b", said)
+    result = await aws.sns("PublishBatch", TopicArn=NEWS, PublishBatchRequestEntries=entries)
+    assert [each["Id"] for each in result["Successful"]] == ["a", "c"]
+    [failed] = result["Failed"]
+    error_text = "Invalid parameter: Message too long Reason: the queue jobs takes 1024 bytes"
+    assert (failed["Id"], failed["Message"]) == ("b", error_text)
     assert [json.loads(body)["Message"] for body in await aws.bodies()] == ["1", "3"]
-    assert (await refused(aws.sns, "Publish", TopicArn=NEWS, Message="x" * 1000))[2] == said
+    assert (await refused(aws.sns, "Publish", TopicArn=NEWS, Message="x" * 1000))[2] == error_text
 
 
-async def test_one_queue_that_is_full_keeps_a_message_from_all(aws: Aws) -> None:
+async def test_full_queue_fails_the_publish_for_all_queues(aws: Aws) -> None:
     await validated_requests.ask(aws.sns.gateway, "PUT", "/v1/queues/full", {"messages_max": 1})
     await aws.subscribe(RawMessageDelivery="true")
     await aws.subscribe("full", RawMessageDelivery="true")
     await aws.publish("1")
-    status, code, said = await refused(aws.sns, "Publish", TopicArn=NEWS, Message="2")
+    status, code, error_text = await refused(aws.sns, "Publish", TopicArn=NEWS, Message="2")
     assert (status, code) == (429, "Throttled")
-    assert said.startswith("The queue full is full: its messages_max is 1.")
+    assert error_text.startswith("The queue full is full: its messages_max is 1.")
     assert await aws.bodies() == ["1"]
 
 
-async def test_a_fifo_topic_keeps_order_and_knows_repetitions(aws: Aws) -> None:
+async def test_fifo_topic_keeps_order_and_deduplicates(aws: Aws) -> None:
     queue = {"FifoQueue": "true"}
     await aws.sqs("CreateQueue", QueueName="jobs.fifo", Attributes=queue)
     await aws.sns("CreateTopic", Name="news.fifo", Attributes={"FifoTopic": "true"})
@@ -472,7 +474,7 @@ async def test_fifo_topics_deduplicate_independently_of_each_other_and_by_group(
     assert [json.loads(each["Body"])["MessageId"] for each in await aws.receive("audit")] == [ids[0], ids[3], ids[4]]
 
 
-async def test_the_document_of_a_fifo_topic_has_its_sequence_number(aws: Aws) -> None:
+async def test_fifo_notification_has_its_sequence_number(aws: Aws) -> None:
     await aws.sqs("CreateQueue", QueueName="jobs.fifo", Attributes={"FifoQueue": "true"})
     await aws.sns("CreateTopic", Name="news.fifo", Attributes={"FifoTopic": "true"})
     numbers = []
@@ -492,23 +494,23 @@ async def test_the_document_of_a_fifo_topic_has_its_sequence_number(aws: Aws) ->
         assert [md5_of_body(body.encode()) for _, body in got] == [digest for digest, _ in got]
 
 
-async def test_what_an_sdk_repeats_is_published_once_under_the_id_that_was_told(aws: Aws) -> None:
+async def test_sdk_retry_publishes_once_with_the_same_message_id(aws: Aws) -> None:
     await aws.subscribe()
-    told = [
+    result = [
         await aws.sns("Publish", {"amz-sdk-invocation-id": "17"}, TopicArn=NEWS, Message=message)
         for message in ("a", "a")
     ]
-    assert told[0] == told[1]
+    assert result[0] == result[1]
     [body] = await aws.bodies()
-    assert json.loads(body)["MessageId"] == told[0]["MessageId"]
+    assert json.loads(body)["MessageId"] == result[0]["MessageId"]
     other = await aws.sns("Publish", {"amz-sdk-invocation-id": "18"}, TopicArn=NEWS, Message="a")
     plain = [(await aws.publish())["MessageId"] for _ in range(2)]
-    assert len({told[0]["MessageId"], other["MessageId"], *plain}) == 4
+    assert len({result[0]["MessageId"], other["MessageId"], *plain}) == 4
     [keyed] = [each for each in aws.sns.gateway.client.asked if isinstance(each, Keyed)][:1]
     assert isinstance(keyed.operation, Publish)
 
 
-async def test_a_subscription_of_the_native_api_is_one_of_sns_and_keeps_its_pattern(aws: Aws) -> None:
+async def test_native_subscription_is_visible_in_sns_and_keeps_its_pattern(aws: Aws) -> None:
     client = aws.sns.gateway.client
     await client.submit(PutSubscription("news", "mine", "jobs", "orders.#"), timeout_ms=1)
     listed = (await aws.sns("ListSubscriptionsByTopic", TopicArn=NEWS))["Subscriptions"]
@@ -527,15 +529,15 @@ async def test_a_subscription_of_the_native_api_is_one_of_sns_and_keeps_its_patt
 
 
 @pytest.mark.parametrize("code", sorted({*refusals.CODES, STORE_FULL}))
-async def test_every_refusal_of_the_rules_has_words_of_sns(aws: Aws, code: str) -> None:
+async def test_refusals_all_map_to_sns_errors(aws: Aws, code: str) -> None:
     aws.sns.gateway.client.refuses_with = Refused(code, 5, queue="jobs")
-    status, told, said = await refused(aws.sns, "Publish", TopicArn=NEWS, Message="x")
+    status, result, error_text = await refused(aws.sns, "Publish", TopicArn=NEWS, Message="x")
     assert status in (400, 403, 404, 429, 503)
-    assert told
-    assert code in REFUSALS or code in said
+    assert result
+    assert code in REFUSALS or code in error_text
 
 
-async def test_a_cluster_that_cannot_answer_is_told_as_sdks_expect_it(aws: Aws) -> None:
+async def test_unavailable_cluster_returns_a_retryable_error(aws: Aws) -> None:
     aws.sns.gateway.client.fails_with = unknown()
     given = {
         "TopicArn": NEWS,
@@ -564,7 +566,7 @@ async def test_a_cluster_that_cannot_answer_is_told_as_sdks_expect_it(aws: Aws) 
 # --- the documentation ------------------------------------------------------------------------------------------------
 
 
-async def test_the_example_of_the_documentation_does_what_it_says(aws: Aws) -> None:
+async def test_documentation_example_works(aws: Aws) -> None:
     page = (Path(__file__).parents[2] / "docs/use/sns.md").read_text()
     code = page.partition("```python\n")[2].partition("```")[0]
     assert "http://127.0.0.1:7700" in code

@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 from tests.aws import models
 from trimaran.api.aws.digests import Attribute
 from trimaran.api.aws.errors import AwsError
-from trimaran.api.aws.names import HOME
+from trimaran.api.aws.names import DEFAULT_LOCATION
 from trimaran.api.aws.sns import checks, shapes
 from trimaran.api.aws.sns.topic_attributes import check_topic
 
@@ -33,9 +33,9 @@ def refusal(act: Callable[[], object]) -> tuple[str, str]:
 # --- names ------------------------------------------------------------------------------------------------------------
 
 
-def test_arns_mean_what_their_sixth_element_says() -> None:
-    assert checks.topic_of_arn(HOME.topic_arn("news")) == checks.topic_of_arn(TOPIC) == "news"
-    arn = HOME.subscription_arn("news.fifo", "a-b")
+def test_arn_is_identified_by_its_sixth_element() -> None:
+    assert checks.topic_of_arn(DEFAULT_LOCATION.topic_arn("news")) == checks.topic_of_arn(TOPIC) == "news"
+    arn = DEFAULT_LOCATION.subscription_arn("news.fifo", "a-b")
     assert checks.subscription_of_arn(arn) == ("news.fifo", "a-b")
     assert checks.topic_of_arn(arn) == "news.fifo"
 
@@ -51,8 +51,8 @@ def test_arns_mean_what_their_sixth_element_says() -> None:
         ("arn:aws:sns:eu-west-1:1:" + "a" * 257, "Invalid parameter: TopicArn"),
     ],
 )
-def test_what_is_no_arn_of_a_topic(arn: str, said: str) -> None:
-    assert refusal(lambda: checks.topic_of_arn(arn)) == ("InvalidParameter", said)
+def test_invalid_topic_arns_are_rejected(arn: str, error_text: str) -> None:
+    assert refusal(lambda: checks.topic_of_arn(arn)) == ("InvalidParameter", error_text)
 
 
 @pytest.mark.parametrize(
@@ -65,19 +65,19 @@ def test_what_is_no_arn_of_a_topic(arn: str, said: str) -> None:
         (TOPIC + ":a:b", "Invalid parameter: SubscriptionId"),
     ],
 )
-def test_what_is_no_arn_of_a_subscription(arn: str, said: str) -> None:
-    assert refusal(lambda: checks.subscription_of_arn(arn)) == ("InvalidParameter", said)
+def test_invalid_subscription_arns_are_rejected(arn: str, error_text: str) -> None:
+    assert refusal(lambda: checks.subscription_of_arn(arn)) == ("InvalidParameter", error_text)
 
 
 # --- topics -----------------------------------------------------------------------------------------------------------
 
 
 def topic(name: str, tags: list[tuple[str, str]] | None = None, **attributes: str) -> shapes.CreateTopic:
-    told = [shapes.Tag(key=key, value=value) for key, value in tags or []]
-    return shapes.CreateTopic(name=name, attributes=attributes or None, tags=told or None)
+    result = [shapes.Tag(key=key, value=value) for key, value in tags or []]
+    return shapes.CreateTopic(name=name, attributes=attributes or None, tags=result or None)
 
 
-def test_topics_that_may_be_created() -> None:
+def test_valid_topics_are_accepted() -> None:
     assert check_topic(topic("a" * 256)) == {}
     assert check_topic(topic("a.fifo", [("k", "v")], FifoTopic="True", ContentBasedDeduplication="false")) == {
         "FifoTopic": "true",
@@ -116,10 +116,10 @@ def test_topics_that_may_be_created() -> None:
         (topic("a", [("", "")]), "InvalidParameter", "Tags Reason"),
     ],
 )
-def test_topics_that_may_not(wish: shapes.CreateTopic, code: str, said: str) -> None:
-    found = refusal(lambda: check_topic(wish))
+def test_invalid_topics_are_rejected(params: shapes.CreateTopic, code: str, error_text: str) -> None:
+    found = refusal(lambda: check_topic(params))
     assert found[0] == code
-    assert said in found[1]
+    assert error_text in found[1]
 
 
 # --- subscriptions ----------------------------------------------------------------------------------------------------
@@ -132,7 +132,7 @@ def subscription(**changes: Any) -> shapes.Subscribe:
 attribute = partial(checks.check_subscription_attribute, topic="news", queue="jobs")
 
 
-def test_subscriptions_that_may_be_made() -> None:
+def test_valid_subscriptions_are_accepted() -> None:
     given_attributes = {
         "RawMessageDelivery": "TRUE",
         "FilterPolicyScope": "MessageBody",
@@ -203,18 +203,18 @@ def test_subscriptions_that_may_be_made() -> None:
         (subscription(attributes={"DeliveryPolicy": "x"}), "InvalidParameter", "DeliveryPolicy: failed to parse JSON."),
     ],
 )
-def test_subscriptions_that_may_not(wish: shapes.Subscribe, code: str, said: str) -> None:
-    found = refusal(lambda: checks.check_subscription(wish))
+def test_invalid_subscriptions_are_rejected(params: shapes.Subscribe, code: str, error_text: str) -> None:
+    found = refusal(lambda: checks.check_subscription(params))
     assert found[0] == code
-    assert said in found[1]
+    assert error_text in found[1]
 
 
-def test_an_attribute_that_is_set_alone_is_refused_without_the_prefix() -> None:
+def test_single_attribute_error_has_no_prefix() -> None:
     def wrong() -> str:
         return attribute("RawMessageDelivery", "", scope="MessageBody")
 
-    said = "Invalid parameter: RawMessageDelivery: Invalid value []. Must be true or false."
-    assert refusal(wrong) == ("InvalidParameter", said)
+    error_text = "Invalid parameter: RawMessageDelivery: Invalid value []. Must be true or false."
+    assert refusal(wrong) == ("InvalidParameter", error_text)
 
 
 # --- messages ---------------------------------------------------------------------------------------------------------
@@ -230,17 +230,17 @@ def publish(message: str = "hi", **more: Any) -> shapes.Publish:
     return shapes.Publish(**{"topic_arn": TOPIC, "message": message} | more)
 
 
-def test_messages_that_may_be_published() -> None:
+def test_valid_messages_are_accepted() -> None:
     attributes = {
         "a.b-C_9": value("x"),
         "n": value("1.5", "Number"),
         "b": value(b"\x00", "Binary"),
         "l": value("[]", "String.  prefixed."),
     }
-    asked = publish(message_attributes=attributes, subject="A subject", message_group_id="tenant")
-    assert checks.check_publish(asked) == (
+    arguments = publish(message_attributes=attributes, subject="A subject", message_group_id="tenant")
+    assert checks.check_publish(arguments) == (
         "news",
-        checks.Notice(
+        checks.TopicMessage(
             "hi",
             "A subject",
             {
@@ -258,14 +258,14 @@ def test_messages_that_may_be_published() -> None:
     assert checks.check_publish(largest)[0] == "news"
 
 
-def test_each_protocol_has_its_part_of_a_structured_message() -> None:
-    for told, text in (
+def test_structured_message_selects_the_sqs_variant() -> None:
+    for result, text in (
         ({"default": "d", "sqs": "s"}, "s"),
         ({"default": "d", "http": "h"}, "d"),
         ({"default": "d", "sqs": 1}, "d"),
     ):
-        asked = publish(json.dumps(told), message_structure="json")
-        assert checks.check_publish(asked)[1].text == text
+        arguments = publish(json.dumps(result), message_structure="json")
+        assert checks.check_publish(arguments)[1].text == text
 
 
 STRUCTURE = "Invalid parameter: Message Structure - "
@@ -308,8 +308,8 @@ STRUCTURE = "Invalid parameter: Message Structure - "
         ),
         (publish(topic_arn=FIFO, message_group_id="a b"), "InvalidParameter", "MessageGroupId Reason"),
         *(
-            (publish(message_attributes={name: given_value}), "ParameterValueInvalid", said)
-            for name, given_value, said in (
+            (publish(message_attributes={name: given_value}), "ParameterValueInvalid", error_text)
+            for name, given_value, error_text in (
                 (
                     "attr1",
                     value(""),
@@ -337,23 +337,23 @@ STRUCTURE = "Invalid parameter: Message Structure - "
         ),
     ],
 )
-def test_messages_that_may_not(wish: shapes.Publish, code: str, said: str) -> None:
-    found = refusal(lambda: (checks.check_publish(wish), checks.check_size(wish, 256 * 1024)))
+def test_invalid_messages_are_rejected(params: shapes.Publish, code: str, error_text: str) -> None:
+    found = refusal(lambda: (checks.check_publish(params), checks.check_size(params, 256 * 1024)))
     assert found[0] == code
-    assert said in found[1]
+    assert error_text in found[1]
 
 
 def entry(entry_id: str, message: str = "hi", **more: Any) -> shapes.PublishEntry:
     return shapes.PublishEntry(id=entry_id, message=message, **more)
 
 
-def test_a_batch_is_as_good_as_its_messages() -> None:
+def test_batch_is_valid_only_if_all_its_messages_are() -> None:
     good = entry("a", message_group_id="g")
     found = checks.check_publish_batch(shapes.PublishBatch(topic_arn=FIFO, entries=[good]))
-    assert found == ("news.fifo", {"a": checks.Notice("hi", None, {}, "g", None)})
-    said = "Invalid parameter: The MessageGroupId parameter is required for FIFO topics"
+    assert found == ("news.fifo", {"a": checks.TopicMessage("hi", None, {}, "g", None)})
+    error_text = "Invalid parameter: The MessageGroupId parameter is required for FIFO topics"
     both = shapes.PublishBatch(topic_arn=FIFO, entries=[good, entry("b")])
-    assert refusal(lambda: checks.check_publish_batch(both)) == ("InvalidParameter", said)
+    assert refusal(lambda: checks.check_publish_batch(both)) == ("InvalidParameter", error_text)
 
 
 @pytest.mark.parametrize(
@@ -392,9 +392,12 @@ def test_a_batch_is_as_good_as_its_messages() -> None:
         ),
     ],
 )
-def test_a_batch_that_is_none(entries: list[shapes.PublishEntry], code: str, said: str) -> None:
+def test_invalid_batches_are_rejected(entries: list[shapes.PublishEntry], code: str, error_text: str) -> None:
     batch = shapes.PublishBatch(topic_arn=TOPIC, entries=entries)
-    assert refusal(lambda: (checks.check_publish_batch(batch), checks.check_size(batch, 256 * 1024))) == (code, said)
+    assert refusal(lambda: (checks.check_publish_batch(batch), checks.check_size(batch, 256 * 1024))) == (
+        code,
+        error_text,
+    )
 
 
 CHECKS: dict[str, tuple[type[shapes.Shape], Callable[[Any], object]]] = {
@@ -407,11 +410,11 @@ CHECKS: dict[str, tuple[type[shapes.Shape], Callable[[Any], object]]] = {
 
 @settings(max_examples=60, deadline=None)
 @given(st.sampled_from(sorted(CHECKS)), st.data())
-def test_whatever_comes_is_taken_or_refused(action: str, data: st.DataObject) -> None:
+def test_arbitrary_requests_raise_only_aws_errors(action: str, data: st.DataObject) -> None:
     kind, check = CHECKS[action]
-    asked = data.draw(models.values(models.service("sns").operation_model(action).input_shape))
-    if "TopicArn" in asked:
-        asked["TopicArn"] = data.draw(st.sampled_from([TOPIC, FIFO, asked["TopicArn"]]))
-    wish = msgspec.convert(asked, kind)
+    arguments = data.draw(models.values(models.service("sns").operation_model(action).input_shape))
+    if "TopicArn" in arguments:
+        arguments["TopicArn"] = data.draw(st.sampled_from([TOPIC, FIFO, arguments["TopicArn"]]))
+    params = msgspec.convert(arguments, kind)
     with suppress(AwsError):
-        check(wish)
+        check(params)

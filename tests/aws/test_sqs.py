@@ -29,7 +29,7 @@ LEGAL = st.text(
 # --- round trips ------------------------------------------------------------------------------------------------------
 
 
-async def test_a_message_is_sent_received_and_deleted(sqs: Caller) -> None:
+async def test_message_is_sent_received_and_deleted(sqs: Caller) -> None:
     sent = await send(sqs, "wörld\r\n<&>")
     assert sent["MD5OfMessageBody"] == hashlib.md5("wörld\r\n<&>".encode(), usedforsecurity=False).hexdigest()
     [got] = await receive(sqs, AttributeNames=["All"])
@@ -61,9 +61,7 @@ async def test_a_message_is_sent_received_and_deleted(sqs: Caller) -> None:
         max_size=4,
     ),
 )
-async def test_bodies_and_attributes_come_as_they_were_sent(
-    sqs: Caller, body: str, attributes: dict[str, dict[str, Any]]
-) -> None:
+async def test_bodies_and_attributes_round_trip(sqs: Caller, body: str, attributes: dict[str, dict[str, Any]]) -> None:
     sent = await send(sqs, body, MessageAttributes=attributes)
     [got] = await receive(sqs, MessageAttributeNames=["All"])
     assert (got["Body"], got.get("MessageAttributes", {})) == (body, attributes)
@@ -73,7 +71,7 @@ async def test_bodies_and_attributes_come_as_they_were_sent(
     await sqs("DeleteMessage", QueueUrl=URL, ReceiptHandle=got["ReceiptHandle"])
 
 
-async def test_a_trace_and_a_tenant_go_along(sqs: Caller) -> None:
+async def test_trace_header_and_group_id_are_delivered(sqs: Caller) -> None:
     trace = {"AWSTraceHeader": {"DataType": "String", "StringValue": "Root=1"}}
     sent = await send(sqs, MessageSystemAttributes=trace, MessageGroupId="tenant-1")
     assert sent["MD5OfMessageSystemAttributes"]
@@ -117,10 +115,10 @@ async def test_messages_cross_between_sqs_and_the_native_api(sqs: Caller) -> Non
     assert [result["status"] for result in acked["results"]] == ["acked"] * 4
 
 
-async def test_what_the_native_api_sends_and_xml_cannot_carry_holds_up_no_receive(sqs: Caller) -> None:
+async def test_native_content_that_xml_forbids_does_not_block_receives(sqs: Caller) -> None:
     odd = {"body": "a\x00", "attributes": {"x": "\x01", "y": "\ufffe"}, "attribute_types": {"y": "String.z"}}
-    told = {"group": "\x02", "dedup_id": "d\x03"}
-    assert (await validated_requests.ask(sqs.gateway, "POST", "/v1/queues/jobs/messages", odd | told)).status == 201
+    result = {"group": "\x02", "dedup_id": "d\x03"}
+    assert (await validated_requests.ask(sqs.gateway, "POST", "/v1/queues/jobs/messages", odd | result)).status == 201
     [got] = await receive(sqs, AttributeNames=["All"], MessageAttributeNames=["All"])
     assert got["Body"] == base64.b64encode(b"a\x00").decode()
     attributes = got["MessageAttributes"]
@@ -133,23 +131,23 @@ async def test_what_the_native_api_sends_and_xml_cannot_carry_holds_up_no_receiv
     assert got["MD5OfMessageAttributes"] == md5_of_attributes(shown)
     assert got["Attributes"]["MessageGroupId"] == "\ufffd"
     await sqs("CreateQueue", QueueName="jobs.fifo", Attributes={"FifoQueue": "true"})
-    await validated_requests.ask(sqs.gateway, "POST", "/v1/queues/jobs.fifo/messages", {"body": "a"} | told)
+    await validated_requests.ask(sqs.gateway, "POST", "/v1/queues/jobs.fifo/messages", {"body": "a"} | result)
     [got] = (await sqs("ReceiveMessage", QueueUrl="jobs.fifo", AttributeNames=["All"]))["Messages"]
     assert got["Attributes"]["MessageDeduplicationId"] == "d\ufffd"
 
 
-async def test_a_receive_that_names_too_many_attributes_takes_no_message(sqs_json: Caller) -> None:
+async def test_receive_with_too_many_attribute_names_leases_nothing(sqs_json: Caller) -> None:
     await send(sqs_json, MessageAttributes={"a": {"DataType": "String", "StringValue": "b"}})
     names = [f"a{number}.*" for number in range(NAMES_MAX)]
-    said = await refused(sqs_json, "ReceiveMessage", QueueUrl=URL, MessageAttributeNames=[*names, "a"])
-    assert said[1] == "InvalidParameterValue"
-    assert f"[{NAMES_MAX}]" in said[2]
+    error_text = await refused(sqs_json, "ReceiveMessage", QueueUrl=URL, MessageAttributeNames=[*names, "a"])
+    assert error_text[1] == "InvalidParameterValue"
+    assert f"[{NAMES_MAX}]" in error_text[2]
     assert await counts(sqs_json) == (1, 0)
     [got] = await receive(sqs_json, MessageAttributeNames=[*names[1:], "a"])
     assert list(got["MessageAttributes"]) == ["a"]
 
 
-async def test_a_body_is_not_digested_for_an_id_that_its_message_has(
+async def test_body_is_not_hashed_if_the_message_has_a_deduplication_id(
     sqs_json: Caller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await sqs_json("CreateQueue", QueueName="q.fifo", Attributes={"FifoQueue": "true"})
@@ -255,22 +253,22 @@ async def test_a_body_is_not_digested_for_an_id_that_its_message_has(
         ),
     ],
 )
-async def test_what_sqs_refuses_is_refused_in_its_words(
-    sqs: Caller, action: str, asked: dict[str, Any], code: str, said: str
+async def test_invalid_requests_get_sqs_error_messages(
+    sqs: Caller, action: str, asked: dict[str, Any], code: str, error_text: str
 ) -> None:
     await send(sqs)
-    assert await refused(sqs, action, **{"QueueUrl": URL} | asked) == (400, code, said)
+    assert await refused(sqs, action, **{"QueueUrl": URL} | asked) == (400, code, error_text)
     assert await counts(sqs) == (1, 0)
 
 
-def test_every_action_is_there() -> None:
+def test_sqs_actions_all_have_handlers() -> None:
     assert set(actions.HANDLERS) == set(SQS.shapes)
 
 
 # --- retries ----------------------------------------------------------------------------------------------------------
 
 
-async def test_a_call_that_an_sdk_repeats_takes_effect_once(sqs: Caller) -> None:
+async def test_sdk_retry_takes_effect_once(sqs: Caller) -> None:
     again = {"amz-sdk-invocation-id": "a3f1", "amz-sdk-request": "attempt=2"}
     first, second = [await sqs("SendMessage", again, QueueUrl=URL, MessageBody="a") for _ in range(2)]
     assert first == second
@@ -283,7 +281,7 @@ async def test_a_call_that_an_sdk_repeats_takes_effect_once(sqs: Caller) -> None
     assert await counts(sqs) == (5, 0)
 
 
-async def test_attributes_count_towards_the_largest_message_of_a_queue(sqs: Caller) -> None:
+async def test_attributes_count_towards_maximum_message_size(sqs: Caller) -> None:
     await sqs("CreateQueue", QueueName="small", Attributes={"MaximumMessageSize": "1024"})
     attributes = {"k": {"DataType": "String", "StringValue": "x"}}
     room = 1024 - len("kStringx")
@@ -292,14 +290,14 @@ async def test_attributes_count_towards_the_largest_message_of_a_queue(sqs: Call
         batch = await sqs("SendMessageBatch", QueueUrl="small", Entries=[{"Id": "1"} | asked])
         assert ("Failed" in batch) == (size > room)
         if size > room:
-            said = "One or more parameters are invalid. Reason: Message must be shorter than 1024 bytes."
-            told = await refused(sqs, "SendMessage", QueueUrl="small", **asked)
-            assert told == (400, "InvalidParameterValue", said)
+            error_text = "One or more parameters are invalid. Reason: Message must be shorter than 1024 bytes."
+            result = await refused(sqs, "SendMessage", QueueUrl="small", **asked)
+            assert result == (400, "InvalidParameterValue", error_text)
         else:
             await sqs("SendMessage", QueueUrl="small", **asked)
 
 
-async def test_a_batch_of_which_some_are_too_large_is_sent_once_as_well(sqs: Caller) -> None:
+async def test_sdk_retry_of_a_partly_oversized_batch_sends_once(sqs: Caller) -> None:
     await sqs("CreateQueue", QueueName="small", Attributes={"MaximumMessageSize": "1024"})
     entries = [{"Id": str(number), "MessageBody": "x" * size} for number, size in enumerate([1025, 3, 1026, 4])]
     again = {"amz-sdk-invocation-id": "a3f1"}
@@ -310,7 +308,7 @@ async def test_a_batch_of_which_some_are_too_large_is_sent_once_as_well(sqs: Cal
 
 
 @pytest.mark.parametrize("code", [refusals.IDEMPOTENCY_WINDOW_FULL, refusals.IDEMPOTENCY_MISMATCH])
-async def test_a_call_that_cannot_be_remembered_is_done_all_the_same(sqs: Caller, code: str, monkeypatch: Any) -> None:
+async def test_call_succeeds_if_its_idempotency_key_cannot_be_stored(sqs: Caller, code: str, monkeypatch: Any) -> None:
     client, submit = sqs.gateway.client, sqs.gateway.client.submit
 
     async def forgetful(operation: Any, block: bytes = b"", *, timeout_ms: int) -> Any:

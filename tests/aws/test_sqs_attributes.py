@@ -27,22 +27,22 @@ def refusal(act: Callable[[], object]) -> tuple[str, str]:
 
 
 @pytest.mark.parametrize("name", ["a", "A-b_9", "x" * 80])
-def test_names_of_queues(name: str) -> None:
+def test_valid_queue_names_are_accepted(name: str) -> None:
     check_name(name, fifo=False)
     check_name(name[:75] + ".fifo", fifo=True)
 
 
 @pytest.mark.parametrize("name", ["", "a.b", "a b", "ü", "x" * 81, "a\n", "a/b", "q.fifo", ".fifo"])
-def test_what_is_no_name_of_a_queue(name: str) -> None:
-    said = "Can only include alphanumeric characters, hyphens, or underscores. 1 to 80 in length"
-    assert refusal(lambda: check_name(name, fifo=False)) == ("InvalidParameterValue", said)
+def test_invalid_queue_names_are_rejected(name: str) -> None:
+    error_text = "Can only include alphanumeric characters, hyphens, or underscores. 1 to 80 in length"
+    assert refusal(lambda: check_name(name, fifo=False)) == ("InvalidParameterValue", error_text)
 
 
 @pytest.mark.parametrize("name", ["", "q", "x" * 76 + ".fifo", "a b.fifo", "q.fifo.fifo", ".fifo"])
-def test_what_is_no_name_of_a_fifo_queue(name: str) -> None:
-    code, said = refusal(lambda: check_name(name, fifo=True))
+def test_invalid_fifo_queue_names_are_rejected(name: str) -> None:
+    code, error_text = refusal(lambda: check_name(name, fifo=True))
     assert code == "InvalidParameterValue"
-    assert said.startswith("The name of a FIFO queue can only include")
+    assert error_text.startswith("The name of a FIFO queue can only include")
 
 
 @pytest.mark.parametrize(
@@ -56,18 +56,18 @@ def test_what_is_no_name_of_a_fifo_queue(name: str) -> None:
         "jobs",
     ],
 )
-def test_the_last_element_of_a_url_is_the_queue(url: str) -> None:
+def test_queue_url_is_identified_by_its_last_element(url: str) -> None:
     assert names.queue_of_url(url) == "jobs"
-    assert names.queue_of_url(names.HOME.queue_url("http://a:1", "q.fifo")) == "q.fifo"
+    assert names.queue_of_url(names.DEFAULT_LOCATION.queue_url("http://a:1", "q.fifo")) == "q.fifo"
 
 
 @pytest.mark.parametrize("url", ["", "/", "http://127.0.0.1:7700/", "http://a/0/a b", "http://a/0/" + "x" * 81])
-def test_a_url_without_a_queue_is_of_none_that_exists(url: str) -> None:
+def test_queue_url_without_a_name_is_a_missing_queue(url: str) -> None:
     assert refusal(lambda: names.queue_of_url(url))[0] == "AWS.SimpleQueueService.NonExistentQueue"
 
 
-def test_arns() -> None:
-    assert names.queue_of_arn(names.HOME.queue_arn("jobs")) == "jobs"
+def test_queue_arns_are_built_and_parsed() -> None:
+    assert names.queue_of_arn(names.DEFAULT_LOCATION.queue_arn("jobs")) == "jobs"
     assert names.queue_of_arn("arn:aws-cn:sqs:cn-north-1:123456789012:q.fifo") == "q.fifo"
     for other in (
         "",
@@ -81,12 +81,12 @@ def test_arns() -> None:
 
 
 @pytest.mark.parametrize("host", ["localhost", "127.0.0.1:7700", "[::1]:7700", "queue.example.com", "a_b:1"])
-def test_hosts(host: str) -> None:
+def test_valid_hosts_are_accepted(host: str) -> None:
     assert names.is_host(host)
 
 
 @pytest.mark.parametrize("host", ["", "a b", "a/b", 'a"><', "a:b", "a:1:2", "[::1", "x" * 254, "a@b", "ü"])
-def test_what_is_no_host(host: str) -> None:
+def test_invalid_hosts_are_rejected(host: str) -> None:
     assert not names.is_host(host)
 
 
@@ -104,19 +104,19 @@ def test_what_is_no_host(host: str) -> None:
         ("KmsDataKeyReusePeriodSeconds", 60, 86400),
     ],
 )
-def test_numbers_have_their_range(name: str, lowest: int, highest: int) -> None:
+def test_integer_attributes_enforce_their_range(name: str, lowest: int, highest: int) -> None:
     for fine in (lowest, highest):
         assert check_attributes({name: str(fine)}, fifo=False) == {name: str(fine)}
     assert check_attributes({name: f"+0{highest}"}, fifo=True) == {name: str(highest)}
     for wrong in (str(lowest - 1), str(highest + 1), "", "x", "1.0", " 60", "60 ", "1e2", "٦٠", "9" * 30):
-        said = f"Invalid value for the parameter {name}."
+        error_text = f"Invalid value for the parameter {name}."
         assert refusal(lambda wrong=wrong: check_attributes({name: wrong}, fifo=False)) == (
             "InvalidAttributeValue",
-            said,
+            error_text,
         )
 
 
-def test_every_number_is_covered_above() -> None:
+def test_integer_attributes_all_have_a_range_test() -> None:
     assert len(sqs_queues.INTEGERS) == 6
 
 
@@ -220,10 +220,10 @@ def test_every_number_is_covered_above() -> None:
         ),
     ],
 )
-def test_attributes_that_are_refused(given: dict[str, str], fifo: bool, code: str, said: str) -> None:
+def test_invalid_attributes_are_rejected(given: dict[str, str], fifo: bool, code: str, error_text: str) -> None:
     found = refusal(lambda: check_attributes(given, fifo=fifo))
     assert found[0] == code
-    assert said in found[1]
+    assert error_text in found[1]
 
 
 @pytest.mark.parametrize(
@@ -259,7 +259,7 @@ def test_attributes_that_are_refused(given: dict[str, str], fifo: bool, code: st
         ),
     ],
 )
-def test_attributes_have_one_form(given: dict[str, str], checked: dict[str, str]) -> None:
+def test_attributes_are_normalised(given: dict[str, str], checked: dict[str, str]) -> None:
     assert check_attributes(given, fifo=True) == checked
 
 
@@ -267,7 +267,7 @@ def test_attributes_have_one_form(given: dict[str, str], checked: dict[str, str]
     st.dictionaries(st.sampled_from(sorted(sqs_queues.KNOWN)) | st.text(max_size=5), st.text(max_size=30), max_size=3),
     st.booleans(),
 )
-def test_any_attributes_are_refused_or_have_a_form_that_stays(given: dict[str, str], fifo: bool) -> None:
+def test_attribute_normalisation_is_idempotent(given: dict[str, str], fifo: bool) -> None:
     try:
         checked = check_attributes(given, fifo=fifo)
     except AwsError:
@@ -285,6 +285,6 @@ def test_any_attributes_are_refused_or_have_a_form_that_stays(given: dict[str, s
         ({"AWS:a": "a"}, "Tag keys beginning with 'aws:' are reserved for internal use."),
     ],
 )
-def test_tags_have_limits(tags: dict[str, str], said: str) -> None:
+def test_tags_have_limits(tags: dict[str, str], error_text: str) -> None:
     check_tags({"a" * 128: "b" * 256, **{f"k{number}": "" for number in range(49)}}, "jobs")
-    assert refusal(lambda: check_tags(tags, "jobs")) == ("InvalidParameterValue", said)
+    assert refusal(lambda: check_tags(tags, "jobs")) == ("InvalidParameterValue", error_text)

@@ -19,26 +19,26 @@ BATCHES = {
 
 
 @pytest.mark.parametrize("action", sorted(BATCHES))
-async def test_a_batch_that_is_none_is_refused_as_a_whole(sqs: Caller, action: str) -> None:
+async def test_invalid_batch_is_rejected_as_a_whole(sqs: Caller, action: str) -> None:
     entry, element = BATCHES[action]
 
-    async def said(*ids: str) -> tuple[int, str, str]:
+    async def error_text(*ids: str) -> tuple[int, str, str]:
         return await refused(sqs, action, QueueUrl=URL, Entries=[entry | {"Id": each} for each in ids])
 
     prefix = "AWS.SimpleQueueService."
-    assert await said() == (
+    assert await error_text() == (
         400,
         prefix + "EmptyBatchRequest",
         f"There should be at least one {element} in the request.",
     )
-    assert await said(*(str(number) for number in range(11))) == (
+    assert await error_text(*(str(number) for number in range(11))) == (
         400,
         prefix + "TooManyEntriesInBatchRequest",
         "Maximum number of entries per request are 10. You have sent 11.",
     )
-    assert await said("a", "b", "a") == (400, prefix + "BatchEntryIdsNotDistinct", "Id a repeated.")
+    assert await error_text("a", "b", "a") == (400, prefix + "BatchEntryIdsNotDistinct", "Id a repeated.")
     for wrong in ("", "a b", "a" * 81, "invalid:id", "ü"):
-        assert await said(wrong) == (
+        assert await error_text(wrong) == (
             400,
             prefix + "InvalidBatchEntryId",
             "A batch entry id can only contain alphanumeric characters, hyphens and underscores. "
@@ -47,7 +47,7 @@ async def test_a_batch_that_is_none_is_refused_as_a_whole(sqs: Caller, action: s
     assert await counts(sqs) == (0, 0)
 
 
-async def test_a_batch_is_sent_in_order_and_the_refused_leave_the_others_unharmed(sqs: Caller) -> None:
+async def test_batch_is_sent_in_order_and_invalid_entries_fail_alone(sqs: Caller) -> None:
     entries: list[dict[str, Any]] = [
         {"Id": "first", "MessageBody": "1", "MessageAttributes": {"a": {"DataType": "String", "StringValue": "b"}}},
         {"Id": "empty", "MessageBody": ""},
@@ -76,16 +76,16 @@ async def test_a_batch_is_sent_in_order_and_the_refused_leave_the_others_unharme
     assert "Successful" not in none
 
 
-async def test_messages_above_the_limit_of_their_queue_fail_alone(sqs: Caller) -> None:
+async def test_oversized_batch_entries_fail_alone(sqs: Caller) -> None:
     await sqs("CreateQueue", QueueName="small", Attributes={"MaximumMessageSize": "1024"})
     entries = [
         {"Id": str(number), "MessageBody": "x" * size} for number, size in enumerate([1025, 1024, 2000, 5, 1025])
     ]
     answer = await sqs("SendMessageBatch", QueueUrl="small", Entries=entries)
     assert [done["Id"] for done in answer["Successful"]] == ["1", "3"]
-    said = "One or more parameters cannot be validated. Reason: Message must be shorter than 1024 bytes."
+    error_text = "One or more parameters cannot be validated. Reason: Message must be shorter than 1024 bytes."
     assert answer["Failed"] == [
-        {"Id": number, "SenderFault": True, "Code": "InvalidParameterValue", "Message": said} for number in "024"
+        {"Id": number, "SenderFault": True, "Code": "InvalidParameterValue", "Message": error_text} for number in "024"
     ]
     assert await refused(sqs, "SendMessage", QueueUrl="small", MessageBody="x" * 1025) == (
         400,
@@ -96,7 +96,7 @@ async def test_messages_above_the_limit_of_their_queue_fail_alone(sqs: Caller) -
     assert "Successful" not in await sqs("SendMessageBatch", QueueUrl="small", Entries=all_too_large)
 
 
-async def test_a_batch_of_more_than_a_mebibyte_is_refused_as_a_whole(sqs: Caller) -> None:
+async def test_batch_over_one_mebibyte_is_rejected_as_a_whole(sqs: Caller) -> None:
     half = 512 * 1024
     entries = [
         {"Id": "a", "MessageBody": "x" * half},
@@ -116,7 +116,7 @@ async def test_a_batch_of_more_than_a_mebibyte_is_refused_as_a_whole(sqs: Caller
     assert await counts(sqs) == (2, 0)
 
 
-async def test_batches_of_handles_settle_what_is_held_and_name_what_is_none(sqs: Caller) -> None:
+async def test_handle_batches_settle_valid_handles_and_report_invalid_ones(sqs: Caller) -> None:
     for body in "abc":
         await send(sqs, body)
     handles = [message["ReceiptHandle"] for message in await receive(sqs, MaxNumberOfMessages=10)]

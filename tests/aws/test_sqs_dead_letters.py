@@ -17,7 +17,7 @@ def redrive(queue: str, count: int | str = 2) -> dict[str, str]:
     return {"RedrivePolicy": json.dumps({"deadLetterTargetArn": ARN + queue, "maxReceiveCount": count})}
 
 
-async def test_a_dead_letter_queue_is_told_shown_and_taken_back(sqs: Caller, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_redrive_policy_is_set_returned_and_removed(sqs: Caller, monkeypatch: pytest.MonkeyPatch) -> None:
     await sqs("CreateQueue", QueueName="dead")
     await sqs("CreateQueue", QueueName="new", Attributes=redrive("dead"))
     await sqs("SetQueueAttributes", QueueUrl="jobs", Attributes=redrive("dead", "1000"))
@@ -29,8 +29,8 @@ async def test_a_dead_letter_queue_is_told_shown_and_taken_back(sqs: Caller, mon
         1
     ] == "QueueAlreadyExists"
 
-    async def sources(**asked: object) -> tuple[list[str], str | None]:
-        page = await sqs("ListDeadLetterSourceQueues", QueueUrl="dead", **asked)
+    async def sources(**arguments: object) -> tuple[list[str], str | None]:
+        page = await sqs("ListDeadLetterSourceQueues", QueueUrl="dead", **arguments)
         return [url.rpartition("/")[2] for url in page.get("queueUrls", [])], page.get("NextToken")
 
     assert await sources() == (["jobs", "new"], None)
@@ -68,31 +68,31 @@ async def test_a_dead_letter_queue_is_told_shown_and_taken_back(sqs: Caller, mon
     ],
     ids=["dedup_by", "on_expiry"],
 )
-async def test_what_does_not_go_with_a_native_setting_is_refused_for_that_reason(
-    sqs: Caller, settings: dict[str, Any], attributes: dict[str, str], said: str
+async def test_conflict_with_a_native_setting_names_that_setting(
+    sqs: Caller, settings: dict[str, Any], attributes: dict[str, str], error_text: str
 ) -> None:
     assert (await validated_requests.ask(sqs.gateway, "PUT", "/v1/queues/dead.fifo", {"fifo": True})).status == 201
     assert (await validated_requests.ask(sqs.gateway, "PUT", "/v1/queues/q.fifo", settings)).status == 201
-    told = await refused(sqs, "SetQueueAttributes", QueueUrl="q.fifo", Attributes=attributes)
-    assert told == (400, "InvalidAttributeValue", f"The queue's setting {said}.")
+    result = await refused(sqs, "SetQueueAttributes", QueueUrl="q.fifo", Attributes=attributes)
+    assert result == (400, "InvalidAttributeValue", f"The queue's setting {error_text}.")
 
 
-async def test_dead_letter_queues_that_cannot_be_are_refused(sqs: Caller) -> None:
+async def test_invalid_dead_letter_queues_are_rejected(sqs: Caller) -> None:
     await sqs("CreateQueue", QueueName="q.fifo", Attributes={"FifoQueue": "true"})
-    for action, asked in (
+    for action, arguments in (
         ("CreateQueue", {"QueueName": "new"}),
         ("SetQueueAttributes", {"QueueUrl": "jobs"}),
     ):
-        for target, said in (
+        for target, error_text in (
             ("nope", "Dead letter target does not exist."),
             ("q.fifo", "Dead letter queue of a FIFO queue must also be a FIFO queue."),
         ):
-            status, code, words = await refused(sqs, action, Attributes=redrive(target), **asked)
+            status, code, words = await refused(sqs, action, Attributes=redrive(target), **arguments)
             assert (status, code) == (400, "InvalidParameterValue")
-            assert said in words
+            assert error_text in words
 
 
-async def test_a_queue_may_be_its_own_dead_letter_queue_and_keeps_its_messages(sqs: Caller) -> None:
+async def test_queue_can_be_its_own_dead_letter_queue_and_keeps_its_messages(sqs: Caller) -> None:
     await sqs("SetQueueAttributes", QueueUrl="jobs", Attributes=redrive("jobs"))
     shown = await sqs("GetQueueAttributes", QueueUrl="jobs", AttributeNames=["RedrivePolicy"])
     arn = "arn:aws:sqs:us-east-1:000000000000:jobs"

@@ -24,17 +24,17 @@ async def fifo(sqs: Caller) -> Caller:
 
 
 async def put(fifo: Caller, body: str, group: str, dedup_id: str | None = None) -> dict[str, Any]:
-    asked = {"MessageDeduplicationId": dedup_id} if dedup_id is not None else {}
-    return await fifo("SendMessage", QueueUrl="q.fifo", MessageBody=body, MessageGroupId=group, **asked)
+    arguments = {"MessageDeduplicationId": dedup_id} if dedup_id is not None else {}
+    return await fifo("SendMessage", QueueUrl="q.fifo", MessageBody=body, MessageGroupId=group, **arguments)
 
 
-async def take(fifo: Caller, **asked: Any) -> list[dict[str, Any]]:
-    got = await fifo("ReceiveMessage", QueueUrl="q.fifo", MaxNumberOfMessages=10, AttributeNames=["All"], **asked)
+async def take(fifo: Caller, **arguments: Any) -> list[dict[str, Any]]:
+    got = await fifo("ReceiveMessage", QueueUrl="q.fifo", MaxNumberOfMessages=10, AttributeNames=["All"], **arguments)
     found: list[dict[str, Any]] = got.get("Messages", [])
     return found
 
 
-async def test_a_group_is_in_order_and_waits_while_its_first_message_is_held(fifo: Caller) -> None:
+async def test_group_keeps_order_and_blocks_while_its_first_message_is_in_flight(fifo: Caller) -> None:
     sent = [await put(fifo, body, body[0], body) for body in ("a1", "a2", "b1", "a3")]
     numbers = [message["SequenceNumber"] for message in sent]
     assert [len(number) for number in numbers] == [20] * 4
@@ -53,7 +53,7 @@ async def test_a_group_is_in_order_and_waits_while_its_first_message_is_held(fif
     assert [message["Body"] for message in await take(fifo)] == ["b2"]
 
 
-async def test_what_was_sent_before_is_told_again_with_the_digests_of_what_came_now(fifo: Caller) -> None:
+async def test_duplicate_returns_the_original_id_with_the_new_digests(fifo: Caller) -> None:
     first = await put(fifo, "one", "g", "d")
     fifo.gateway.client.pass_time(299_999)
     again = await put(fifo, "two", "g", "d")
@@ -72,7 +72,7 @@ async def test_what_was_sent_before_is_told_again_with_the_digests_of_what_came_
     assert [message["Body"] for message in await take(fifo)] == ["one", "x", "one"]
 
 
-async def test_a_fifo_queue_wants_to_know_what_is_the_same(fifo: Caller) -> None:
+async def test_fifo_send_requires_a_deduplication_id(fifo: Caller) -> None:
     assert await refused(fifo, "SendMessage", QueueUrl="q.fifo", MessageBody="a", MessageGroupId="g") == NO_DEDUP_ID
     entries = [{"Id": "a", "MessageBody": "a", "MessageGroupId": "g"}]
     assert await refused(fifo, "SendMessageBatch", QueueUrl="q.fifo", Entries=entries) == NO_DEDUP_ID
@@ -84,7 +84,7 @@ async def test_a_fifo_queue_wants_to_know_what_is_the_same(fifo: Caller) -> None
     assert [message["Attributes"]["MessageDeduplicationId"] for message in got] == digests
 
 
-async def test_a_content_and_the_id_it_is_shown_with_are_the_same(fifo: Caller) -> None:
+async def test_content_deduplication_equals_the_reported_id(fifo: Caller) -> None:
     await fifo("SetQueueAttributes", QueueUrl="q.fifo", Attributes={"ContentBasedDeduplication": "true"})
     sent = [await put(fifo, "a", "g")]
     [got] = await take(fifo, VisibilityTimeout=0)
@@ -95,7 +95,7 @@ async def test_a_content_and_the_id_it_is_shown_with_are_the_same(fifo: Caller) 
     assert first["MessageId"] == again["MessageId"]
 
 
-async def test_what_is_the_same_may_be_asked_within_groups(fifo: Caller) -> None:
+async def test_deduplication_scope_can_be_the_group(fifo: Caller) -> None:
     await fifo("SetQueueAttributes", QueueUrl="q.fifo", Attributes={"DeduplicationScope": "messageGroup"})
     first, other, again = [await put(fifo, "x", group, "d") for group in ("g", "h", "g")]
     assert first["MessageId"] == again["MessageId"] != other["MessageId"]
@@ -103,9 +103,9 @@ async def test_what_is_the_same_may_be_asked_within_groups(fifo: Caller) -> None
 
 @pytest.mark.parametrize("name", ["MessageGroupId", "MessageDeduplicationId"])
 @pytest.mark.parametrize("text", ["", "a" * 129, "group 123", "ü", "a\n"])
-async def test_ids_of_fifo_queues_have_a_form(fifo: Caller, name: str, text: str) -> None:
-    asked = {"MessageGroupId": "g", "MessageDeduplicationId": "d"} | {name: text}
-    assert await refused(fifo, "SendMessage", QueueUrl="q.fifo", MessageBody="a", **asked) == (
+async def test_fifo_ids_are_validated(fifo: Caller, name: str, text: str) -> None:
+    arguments = {"MessageGroupId": "g", "MessageDeduplicationId": "d"} | {name: text}
+    assert await refused(fifo, "SendMessage", QueueUrl="q.fifo", MessageBody="a", **arguments) == (
         400,
         "InvalidParameterValue",
         f"Value {text} for parameter {name} is invalid. Reason: {name} can only include alphanumeric and punctuation "
@@ -115,17 +115,17 @@ async def test_ids_of_fifo_queues_have_a_form(fifo: Caller, name: str, text: str
         assert (await refused(fifo, "SendMessage", QueueUrl=URL, MessageBody="a", MessageGroupId=text))[0] == 400
 
 
-async def test_the_delay_of_a_fifo_queue_is_the_queues(fifo: Caller) -> None:
+async def test_fifo_delay_is_set_only_per_queue(fifo: Caller) -> None:
     await fifo("SetQueueAttributes", QueueUrl="q.fifo", Attributes={"DelaySeconds": "10"})
-    asked = {"QueueUrl": "q.fifo", "MessageBody": "a", "MessageGroupId": "g", "MessageDeduplicationId": "d"}
-    await fifo("SendMessage", DelaySeconds=0, **asked)
+    arguments = {"QueueUrl": "q.fifo", "MessageBody": "a", "MessageGroupId": "g", "MessageDeduplicationId": "d"}
+    await fifo("SendMessage", DelaySeconds=0, **arguments)
     assert await take(fifo) == []
     fifo.gateway.client.pass_time(10_000)
     assert len(await take(fifo)) == 1
-    assert (await refused(fifo, "SendMessage", DelaySeconds=2, **asked))[1] == "InvalidParameterValue"
+    assert (await refused(fifo, "SendMessage", DelaySeconds=2, **arguments))[1] == "InvalidParameterValue"
 
 
-async def test_a_receive_attempted_again_comes_to_the_same_messages(fifo: Caller) -> None:
+async def test_repeated_receive_attempt_returns_the_same_messages(fifo: Caller) -> None:
     for body in ("a", "b"):
         await put(fifo, body, "g", body)
     first = await take(fifo, ReceiveRequestAttemptId="try")
@@ -138,16 +138,16 @@ async def test_a_receive_attempted_again_comes_to_the_same_messages(fifo: Caller
     assert (await refused(fifo, "ReceiveMessage", QueueUrl="q.fifo", ReceiveRequestAttemptId="a b"))[0] == 400
 
 
-async def test_a_fifo_queue_refuses_a_handle_that_expired_and_no_other(fifo: Caller) -> None:
+async def test_fifo_delete_rejects_only_expired_handles(fifo: Caller) -> None:
     for body in ("a", "b", "c"):
         await put(fifo, body, body, body)
     handles = [message["ReceiptHandle"] for message in await take(fifo, VisibilityTimeout=5)]
     for _ in range(2):  # deleting a deleted message succeeds
         await fifo("DeleteMessage", QueueUrl="q.fifo", ReceiptHandle=handles[0])
     fifo.gateway.client.pass_time(5_000)
-    said = f"Value {handles[1]} for parameter ReceiptHandle is invalid. Reason: The receipt handle has expired."
+    error_text = f"Value {handles[1]} for parameter ReceiptHandle is invalid. Reason: The receipt handle has expired."
     expired = await refused(fifo, "DeleteMessage", QueueUrl="q.fifo", ReceiptHandle=handles[1])
-    assert expired == (400, "InvalidParameterValue", said)
+    assert expired == (400, "InvalidParameterValue", error_text)
     entries = [{"Id": str(number), "ReceiptHandle": handle} for number, handle in enumerate([*handles, "x"])]
     answer = await fifo("DeleteMessageBatch", QueueUrl="q.fifo", Entries=entries)
     assert answer["Successful"] == [{"Id": "0"}]
@@ -158,7 +158,7 @@ async def test_a_fifo_queue_refuses_a_handle_that_expired_and_no_other(fifo: Cal
     ]
 
 
-async def test_what_is_given_back_comes_again_behind_the_other_groups_and_before_its_own(fifo: Caller) -> None:
+async def test_released_message_returns_after_other_groups_and_first_in_its_own(fifo: Caller) -> None:
     """This matches responses recorded from SQS."""
     for body in ("a1", "a2", "b1"):
         await put(fifo, body, body[0], body)
@@ -173,12 +173,12 @@ async def test_what_is_given_back_comes_again_behind_the_other_groups_and_before
 async def test_spent_receive_attempt_id_starts_a_new_receive(fifo: Caller, end: str) -> None:
     for body in ("a", "b"):
         await put(fifo, body, "g", body)
-    asked = {"QueueUrl": "q.fifo", "ReceiveRequestAttemptId": "try", "VisibilityTimeout": 5}
-    (first,) = (await fifo("ReceiveMessage", **asked))["Messages"]
+    arguments = {"QueueUrl": "q.fifo", "ReceiveRequestAttemptId": "try", "VisibilityTimeout": 5}
+    (first,) = (await fifo("ReceiveMessage", **arguments))["Messages"]
     if end == "deleted":
         await fifo("DeleteMessage", QueueUrl="q.fifo", ReceiptHandle=first["ReceiptHandle"])
     fifo.gateway.client.pass_time(5_000)
-    (second,) = (await fifo("ReceiveMessage", **asked))["Messages"]
+    (second,) = (await fifo("ReceiveMessage", **arguments))["Messages"]
     assert second["Body"] == ("b" if end == "deleted" else "a")
 
 
@@ -192,8 +192,8 @@ async def test_visibility_can_be_changed_after_a_receive_with_a_timeout_of_zero(
     await fifo("SendMessage", QueueUrl="standard", MessageBody="a")
     (got,) = (await fifo("ReceiveMessage", QueueUrl=queue, VisibilityTimeout=0))["Messages"]
     fifo.gateway.client.pass_time(100)
-    asked = {"QueueUrl": queue, "ReceiptHandle": got["ReceiptHandle"], "VisibilityTimeout": visibility_s}
-    await fifo("ChangeMessageVisibility", **asked)
+    arguments = {"QueueUrl": queue, "ReceiptHandle": got["ReceiptHandle"], "VisibilityTimeout": visibility_s}
+    await fifo("ChangeMessageVisibility", **arguments)
     assert len((await fifo("ReceiveMessage", QueueUrl=queue)).get("Messages", [])) == (0 if visibility_s else 1)
 
 
@@ -207,9 +207,9 @@ async def test_late_delete_of_the_last_attempt_removes_the_dead_letter_or_is_ref
     await sqs("SendMessage", QueueUrl="slow" + suffix, MessageBody="slow", MessageGroupId="g")
     (got,) = (await sqs("ReceiveMessage", QueueUrl="slow" + suffix, VisibilityTimeout=1))["Messages"]
     sqs.gateway.client.pass_time(2500)
-    asked = {"QueueUrl": "slow" + suffix, "ReceiptHandle": got["ReceiptHandle"]}
+    arguments = {"QueueUrl": "slow" + suffix, "ReceiptHandle": got["ReceiptHandle"]}
     if suffix:  # as on earlier attempts
-        assert (await refused(sqs, "DeleteMessage", **asked))[2].endswith("The receipt handle has expired.")
+        assert (await refused(sqs, "DeleteMessage", **arguments))[2].endswith("The receipt handle has expired.")
     else:
-        await sqs("DeleteMessage", **asked)
+        await sqs("DeleteMessage", **arguments)
     assert len((await sqs("ReceiveMessage", QueueUrl="dead" + suffix)).get("Messages", [])) == (1 if suffix else 0)

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from trimaran.api.aws.digests import md5_of_body
 from trimaran.api.aws.errors import AwsError
 from trimaran.api.aws.query import render
-from trimaran.api.aws.sqs.message_format import chosen, incoming, is_legal, outgoing
+from trimaran.api.aws.sqs.message_format import encode_message, is_legal, read_selection, to_sqs_message
 from trimaran.api.aws.sqs.message_ids import MessageIds
 from trimaran.api.aws.sqs.shapes import AttributeValue, Message, ReceiveMessage, SendMessage
 from trimaran.api.aws.sqs.shapes import Received as ReceivedShape
@@ -22,7 +22,7 @@ from trimaran.storage.block import StoredMessage, encode_block, messages_in
 from trimaran.storage.properties import Properties, encode_properties
 
 
-def wish(body: str = "hi", **more: Any) -> SendMessage:
+def send_request(body: str = "hi", **more: Any) -> SendMessage:
     return SendMessage(queue_url="q", message_body=body, **more)
 
 
@@ -32,9 +32,9 @@ def value(text: str | bytes, kind: str | None = None) -> AttributeValue:
     return AttributeValue(data_type=kind or "String", string_value=text)
 
 
-def refusal(asked: SendMessage) -> tuple[str, str]:
+def refusal(arguments: SendMessage) -> tuple[str, str]:
     with pytest.raises(AwsError) as refused:
-        outgoing(asked)
+        encode_message(arguments)
     return refused.value.code, refused.value.message
 
 
@@ -48,7 +48,7 @@ def refusal(asked: SendMessage) -> tuple[str, str]:
 @example("\uffff")
 @example("\ufffd\U00010000\U0010ffff\U0001ffff")
 @example("\x7f\x85\xa0")
-def test_a_text_is_legal_if_xml_can_carry_it(text: str) -> None:
+def test_text_is_legal_if_xml_can_carry_it(text: str) -> None:
     legal = all(
         character in "\t\n\r"
         or "\x20" <= character <= "\ud7ff"
@@ -59,44 +59,44 @@ def test_a_text_is_legal_if_xml_can_carry_it(text: str) -> None:
     assert is_legal(text.encode()) == legal
     if legal:
         message = Message(message_id="", receipt_handle="", md5_of_body="", body=text)
-        told = ElementTree.fromstring(render("Receive", "n", ReceivedShape(messages=[message]), "17"))
-        assert (told.findtext(".//{n}Body") or "") == text
+        result = ElementTree.fromstring(render("Receive", "n", ReceivedShape(messages=[message]), "17"))
+        assert (result.findtext(".//{n}Body") or "") == text
 
 
-def test_a_body_is_kept_as_it_is() -> None:
-    sent = outgoing(wish("wörld"))
+def test_body_is_stored_unchanged() -> None:
+    sent = encode_message(send_request("wörld"))
     assert sent == ("wörld".encode(), b"", 6, md5_of_body("wörld".encode()), None, None)
 
 
 @pytest.mark.parametrize(
     ("asked", "code", "said"),
     [
-        (wish(""), "MissingParameter", "The request must contain the parameter MessageBody."),
+        (send_request(""), "MissingParameter", "The request must contain the parameter MessageBody."),
         (
-            wish("a\x00"),
+            send_request("a\x00"),
             "InvalidMessageContents",
             "Invalid characters found. Valid unicode characters are "
             "#x9 | #xA | #xD | #x20 to #xD7FF | #xE000 to #xFFFD | #x10000 to #x10FFFF",
         ),
         (
-            wish("ü" * (512 * 1024) + "x"),
+            send_request("ü" * (512 * 1024) + "x"),
             "InvalidParameterValue",
             "One or more parameters are invalid. Reason: Message must be shorter than 1048576 bytes.",
         ),
         (
-            wish("x" * (1024 * 1024 - 9), message_attributes={"ab": value("cd")}),
+            send_request("x" * (1024 * 1024 - 9), message_attributes={"ab": value("cd")}),
             "InvalidParameterValue",
             "One or more parameters are invalid. Reason: Message must be shorter than 1048576 bytes.",
         ),
     ],
 )
-def test_what_is_no_message_is_refused(asked: SendMessage, code: str, said: str) -> None:
-    assert refusal(asked) == (code, said)
+def test_invalid_bodies_are_rejected(arguments: SendMessage, code: str, error_text: str) -> None:
+    assert refusal(arguments) == (code, error_text)
 
 
-def test_the_largest_message_counts_names_types_and_values_of_attributes() -> None:
-    largest = wish("x" * (1024 * 1024 - 10), message_attributes={"ab": value("cd")})
-    assert outgoing(largest).size == 1024 * 1024
+def test_size_limit_counts_attribute_names_types_and_values() -> None:
+    largest = send_request("x" * (1024 * 1024 - 10), message_attributes={"ab": value("cd")})
+    assert encode_message(largest).size == 1024 * 1024
 
 
 # --- attributes -------------------------------------------------------------------------------------------------------
@@ -137,14 +137,14 @@ RESERVED = "You can't use message attribute names beginning with 'AWS.' or 'Amaz
         ({"a": AttributeValue(data_type="String", string_list_values=["a"])}, "list values in SendMessage"),
     ],
 )
-def test_what_is_no_attribute_is_refused(attributes: dict[str, AttributeValue], said: str) -> None:
+def test_invalid_attributes_are_rejected(attributes: dict[str, AttributeValue], error_text: str) -> None:
     assert (
-        refusal(wish(message_attributes=attributes))[1].startswith(said)
-        or said in refusal(wish(message_attributes=attributes))[1]
+        refusal(send_request(message_attributes=attributes))[1].startswith(error_text)
+        or error_text in refusal(send_request(message_attributes=attributes))[1]
     )
 
 
-def test_names_and_types_that_are_just_right_are_taken() -> None:
+def test_attribute_names_and_types_at_the_limit_are_accepted() -> None:
     attributes = {
         "a" * 256: value("a"),
         "awsome": value("a"),
@@ -154,7 +154,7 @@ def test_names_and_types_that_are_just_right_are_taken() -> None:
         **{f"x{number}": value("a", "String." + "y" * 249) for number in range(5)},
     }
     assert len(attributes) == 10
-    assert outgoing(wish(message_attributes=attributes)).md5_of_attributes is not None
+    assert encode_message(send_request(message_attributes=attributes)).md5_of_attributes is not None
 
 
 @pytest.mark.parametrize(
@@ -165,8 +165,8 @@ def test_names_and_types_that_are_just_right_are_taken() -> None:
         ({"AWSTraceHeader": value("")}, "must contain a non-empty value"),
     ],
 )
-def test_system_attributes_are_one(system: dict[str, AttributeValue], said: str) -> None:
-    assert said in refusal(wish(message_system_attributes=system))[1]
+def test_trace_header_is_the_only_system_attribute_to_send(system: dict[str, AttributeValue], error_text: str) -> None:
+    assert error_text in refusal(send_request(message_system_attributes=system))[1]
 
 
 # --- receiving --------------------------------------------------------------------------------------------------------
@@ -176,17 +176,21 @@ def part(sent: tuple[bytes, bytes]) -> StoredMessage:
     return next(messages_in(encode_block([sent]), 1))
 
 
-def received(asked: SendMessage | tuple[bytes, bytes], trace: str | None = None, **choice: Any) -> Message:
-    kept = outgoing(asked, trace)[:2] if isinstance(asked, SendMessage) else asked
+def received(arguments: SendMessage | tuple[bytes, bytes], trace: str | None = None, **selection: Any) -> Message:
+    kept = encode_message(arguments, trace)[:2] if isinstance(arguments, SendMessage) else arguments
     system = {"SentTimestamp": "1", "ApproximateReceiveCount": "2"}
-    return incoming(part(kept), "m", "r", system, chosen(ReceiveMessage(queue_url="q", **choice)))
+    return to_sqs_message(part(kept), "m", "r", system, read_selection(ReceiveMessage(queue_url="q", **selection)))
 
 
-def test_nothing_is_shown_that_was_not_asked_for() -> None:
-    asked = wish(message_attributes={"a": value("b")}, message_system_attributes={"AWSTraceHeader": value("Root=1")})
-    shown = received(asked)
+def test_attributes_are_omitted_unless_requested() -> None:
+    arguments = send_request(
+        message_attributes={"a": value("b")}, message_system_attributes={"AWSTraceHeader": value("Root=1")}
+    )
+    shown = received(arguments)
     assert shown == Message(message_id="m", receipt_handle="r", md5_of_body=md5_of_body(b"hi"), body="hi")
-    assert received(asked, message_attribute_names=["b", "AWS.", "..a", "A"], attribute_names=["Policy", ""]) == shown
+    assert (
+        received(arguments, message_attribute_names=["b", "AWS.", "..a", "A"], attribute_names=["Policy", ""]) == shown
+    )
 
 
 @pytest.mark.parametrize(
@@ -201,45 +205,47 @@ def test_nothing_is_shown_that_was_not_asked_for() -> None:
         (["Hel.*"], {"Hello", "Help.Me"}, "83fee93c1bcd8b9a5a923ffacdc636c7"),
     ],
 )
-def test_attributes_are_chosen_and_their_digest_is_of_the_chosen(
+def test_attribute_digest_covers_only_the_selected_attributes(
     names: list[str], expected: set[str], digest: str
 ) -> None:
     attributes = {"General": value("Kenobi"), "Hello": value("There"), "Help.Me": value("Me")}
-    shown = received(wish(message_attributes=attributes), message_attribute_names=names)
+    shown = received(send_request(message_attributes=attributes), message_attribute_names=names)
     assert shown.message_attributes is not None
     assert set(shown.message_attributes) == expected
     assert shown.md5_of_attributes == digest
 
 
 @pytest.mark.parametrize("member", ["attribute_names", "message_system_attribute_names"])
-def test_system_attributes_are_chosen_by_either_list(member: str) -> None:
-    asked = wish(message_system_attributes={"AWSTraceHeader": value("Root=1")})
+def test_system_attributes_are_selected_by_either_list(member: str) -> None:
+    arguments = send_request(message_system_attributes={"AWSTraceHeader": value("Root=1")})
     everything = {
         "SentTimestamp": "1",
         "ApproximateReceiveCount": "2",
         "AWSTraceHeader": "Root=1",
     }
-    assert received(asked, **{member: ["All"]}).attributes == everything
-    assert received(asked, **{member: ["ALL"]}).attributes == everything
-    assert received(asked, **{member: ["SentTimestamp", "AWSTraceHeader"]}).attributes == {
+    assert received(arguments, **{member: ["All"]}).attributes == everything
+    assert received(arguments, **{member: ["ALL"]}).attributes == everything
+    assert received(arguments, **{member: ["SentTimestamp", "AWSTraceHeader"]}).attributes == {
         "SentTimestamp": "1",
         "AWSTraceHeader": "Root=1",
     }
 
 
-def test_the_trace_of_a_request_is_the_messages_unless_it_has_its_own() -> None:
-    own = wish(message_system_attributes={"AWSTraceHeader": value("Root=1")})
-    assert received(wish(), "Root=2", attribute_names=["AWSTraceHeader"]).attributes == {"AWSTraceHeader": "Root=2"}
+def test_request_trace_header_is_the_default_for_messages() -> None:
+    own = send_request(message_system_attributes={"AWSTraceHeader": value("Root=1")})
+    assert received(send_request(), "Root=2", attribute_names=["AWSTraceHeader"]).attributes == {
+        "AWSTraceHeader": "Root=2"
+    }
     assert received(own, "Root=2", attribute_names=["AWSTraceHeader"]).attributes == {"AWSTraceHeader": "Root=1"}
-    assert outgoing(wish(), "Root=2").md5_of_system_attributes is None
-    assert outgoing(own).md5_of_system_attributes is not None
+    assert encode_message(send_request(), "Root=2").md5_of_system_attributes is None
+    assert encode_message(own).md5_of_system_attributes is not None
 
 
 @pytest.mark.parametrize(
     ("body", "binary"),
     [(b"\xff\x00", True), (b"text", True), (b"", True), (b"a\x00b", False), ("\ufffe".encode(), False)],
 )
-def test_what_sqs_cannot_carry_comes_as_base64_and_says_so(body: bytes, binary: bool) -> None:
+def test_unsupported_body_is_base64_encoded_and_marked(body: bytes, binary: bool) -> None:
     kept = (body, encode_properties(Properties(binary, {"a": 1})))
     shown = received(kept, message_attribute_names=["All"])
     assert base64.b64decode(shown.body) == body
@@ -249,7 +255,7 @@ def test_what_sqs_cannot_carry_comes_as_base64_and_says_so(body: bytes, binary: 
     assert received(own, message_attribute_names=["All"]).message_attributes == {"body_encoding": value("mine")}
 
 
-def test_a_message_of_another_api_is_shown_with_types() -> None:
+def test_native_message_gets_attribute_types() -> None:
     kept = (b"hi", encode_properties(Properties(False, {"s": "a", "n": 1.5, "b": True, "empty": "", "odd name": 1})))
     shown = received(kept, message_attribute_names=["All"])
     assert shown.message_attributes == {
@@ -262,7 +268,7 @@ def test_a_message_of_another_api_is_shown_with_types() -> None:
 
 
 @given(st.integers(1, 2**62 - 1), st.integers(0, 2**48 - 1))
-def test_ids_are_uuids_that_tell_messages_apart(message_id: int, sent_ms: int) -> None:
+def test_message_ids_are_distinct_uuids(message_id: int, sent_ms: int) -> None:
     message_uuid = MessageIds(0).of
     first = message_uuid("a", message_id, sent_ms)
     assert str(uuid.UUID(first)) == first

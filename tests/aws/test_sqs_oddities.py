@@ -19,17 +19,17 @@ from trimaran.storage.operations import refusals
 from trimaran.storage.operations.refusals import Refused
 
 
-def test_every_refusal_of_the_rules_has_words() -> None:
+def test_refusals_all_map_to_sqs_errors() -> None:
     assert set(calls.REFUSALS) == refusals.CODES | {STORE_FULL}
 
 
 @pytest.mark.parametrize("code", sorted(refusals.CODES | {STORE_FULL}))
-async def test_refusals_of_the_rules_are_told(sqs: Caller, code: str) -> None:
+async def test_refusals_are_returned_as_sqs_errors(sqs: Caller, code: str) -> None:
     sqs.gateway.client.refuses_with = Refused(code, 7)
-    status, told, words = await refused(sqs, "SendMessage", QueueUrl=URL, MessageBody="a")
+    status, result, words = await refused(sqs, "SendMessage", QueueUrl=URL, MessageBody="a")
     assert 400 <= status <= 503
     assert status != 500
-    assert told
+    assert result
     assert words
 
 
@@ -37,14 +37,14 @@ async def test_refusals_of_the_rules_are_told(sqs: Caller, code: str) -> None:
     max_examples=150, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow]
 )
 @given(data=st.data())
-async def test_no_request_however_odd_is_a_mistake_of_the_node(sqs: Caller, data: st.DataObject) -> None:
+async def test_fuzzed_requests_cause_no_internal_error(sqs: Caller, data: st.DataObject) -> None:
     model = models.service("sqs") if sqs.in_json else models.in_query("sqs")
     action = data.draw(st.sampled_from(model.operation_names))
-    asked = data.draw(models.values(model.operation_model(action).input_shape))
-    if "QueueUrl" in asked:
-        asked["QueueUrl"] = data.draw(st.sampled_from([URL, asked["QueueUrl"]]))
-    asked.pop("WaitTimeSeconds", None)
-    status, _, _ = await sqs.raw(action, **asked)
+    arguments = data.draw(models.values(model.operation_model(action).input_shape))
+    if "QueueUrl" in arguments:
+        arguments["QueueUrl"] = data.draw(st.sampled_from([URL, arguments["QueueUrl"]]))
+    arguments.pop("WaitTimeSeconds", None)
+    status, _, _ = await sqs.raw(action, **arguments)
     assert status in (200, 400, 403, 404)
 
 
@@ -69,7 +69,7 @@ names_of_parameters = st.lists(
     action=st.sampled_from(sorted(SQS.shapes)),
     given_for=st.dictionaries(names_of_parameters, st.sampled_from(["", "jobs", "0", "true", "x", "\x00"]), max_size=8),
 )
-async def test_parameters_of_any_name_are_no_mistake_of_the_node(
+async def test_fuzzed_parameter_names_cause_no_internal_error(
     sqs_json: Caller, action: str, given_for: dict[str, str]
 ) -> None:
     form = {"QueueUrl": "jobs"} | given_for | {"Action": action}
@@ -96,7 +96,7 @@ async def test_parameters_of_any_name_are_no_mistake_of_the_node(
         max_leaves=8,
     ),
 )
-async def test_json_of_any_shape_is_no_mistake_of_the_node(sqs_json: Caller, action: str, document: Any) -> None:
+async def test_fuzzed_json_causes_no_internal_error(sqs_json: Caller, action: str, document: Any) -> None:
     headers = {"X-Amz-Target": f"AmazonSQS.{action}"}
     async with sqs_json.gateway.http.post("/", data=msgspec.json.encode(document), headers=headers) as answer:
         assert answer.status in (200, 400)

@@ -13,7 +13,7 @@ from tests.aws.asking import Caller, refused
 # --- tags -------------------------------------------------------------------------------------------------------------
 
 
-async def test_tags_are_put_on_and_taken_off(sqs: Caller) -> None:
+async def test_tags_are_added_and_removed(sqs: Caller) -> None:
     await sqs("CreateQueue", QueueName="new", tags={"team": "sails", "colour": ""})
     await sqs("TagQueue", QueueUrl="new", Tags={"team": "oars", "größe": "ü"})
     assert (await sqs("ListQueueTags", QueueUrl="new"))["Tags"] == {"team": "oars", "colour": "", "größe": "ü"}
@@ -25,28 +25,28 @@ async def test_tags_are_put_on_and_taken_off(sqs: Caller) -> None:
     assert "Tags" not in await sqs("ListQueueTags", QueueUrl="jobs")
 
 
-async def test_tags_that_cannot_be(sqs: Caller) -> None:
+async def test_invalid_tags_are_rejected(sqs: Caller) -> None:
     await sqs("TagQueue", QueueUrl="jobs", Tags={str(number): "x" for number in range(49)})
     invalid = "InvalidParameterValue"
-    for tags, said in (
+    for tags, error_text in (
         ({"a": "b", "c": "d"}, "Too many tags added for queue jobs."),
         ({"aws:a": "b"}, "Tag keys beginning with 'aws:' are reserved for internal use."),
         ({"x" * 129: "b"}, "Tag keys must be between 1 and 128 characters in length."),
         ({"a": "x" * 257}, "Tag values must be between 0 and 256 characters in length."),
     ):
-        assert await refused(sqs, "TagQueue", QueueUrl="jobs", Tags=tags) == (400, invalid, said)
+        assert await refused(sqs, "TagQueue", QueueUrl="jobs", Tags=tags) == (400, invalid, error_text)
     assert len((await sqs("ListQueueTags", QueueUrl="jobs"))["Tags"]) == 49
-    for action, asked in (("TagQueue", {"Tags": {}}), ("UntagQueue", {"TagKeys": []})):
-        assert (await refused(sqs, action, QueueUrl="jobs", **asked))[1] == "MissingParameter"
-    for action, asked in (
+    for action, arguments in (("TagQueue", {"Tags": {}}), ("UntagQueue", {"TagKeys": []})):
+        assert (await refused(sqs, action, QueueUrl="jobs", **arguments))[1] == "MissingParameter"
+    for action, arguments in (
         ("TagQueue", {"Tags": {"a": "b"}}),
         ("UntagQueue", {"TagKeys": ["a"]}),
         ("ListQueueTags", {}),
         ("AddPermission", {"Label": "l", "AWSAccountIds": ["1" * 12], "Actions": ["*"]}),
         ("RemovePermission", {"Label": "l"}),
     ):
-        told = await refused(sqs, action, QueueUrl="nope", **asked)
-        assert told[1] == "AWS.SimpleQueueService.NonExistentQueue"
+        result = await refused(sqs, action, QueueUrl="nope", **arguments)
+        assert result[1] == "AWS.SimpleQueueService.NonExistentQueue"
     huge = {f"{number:02d}" + "ü" * 100: "ü" * 256 for number in range(40)}
     assert (await refused(sqs, "CreateQueue", QueueName="new", tags=huge))[1] == "OverLimit"
 
@@ -109,16 +109,18 @@ async def test_permissions_become_statements_of_the_policy(sqs: Caller) -> None:
         ({"Actions": ["*"] * 8}, "OverLimit", "8 Actions were found, maximum allowed is 7."),
     ],
 )
-async def test_permissions_that_cannot_be(sqs: Caller, change: dict[str, Any], code: str, said: str) -> None:
-    asked = {"Label": "l", "AWSAccountIds": ["1" * 12], "Actions": ["*"]} | change
-    told = await refused(sqs, "AddPermission", QueueUrl="jobs", **asked)
-    assert told[1] == code
-    assert told[2].startswith(said)
+async def test_invalid_permissions_are_rejected(
+    sqs: Caller, change: dict[str, Any], code: str, error_text: str
+) -> None:
+    arguments = {"Label": "l", "AWSAccountIds": ["1" * 12], "Actions": ["*"]} | change
+    result = await refused(sqs, "AddPermission", QueueUrl="jobs", **arguments)
+    assert result[1] == code
+    assert result[2].startswith(error_text)
 
 
-async def test_a_policy_of_any_form_is_added_to(sqs_json: Caller) -> None:
+async def test_permission_is_added_to_a_policy_of_any_form(sqs_json: Caller) -> None:
     for policy in ('{"Statement": {"Sid": "x"}}', '{"Statement": ["odd", {"Sid": 7}]}', '{"Statement": null}'):
         await sqs_json("SetQueueAttributes", QueueUrl="jobs", Attributes={"Policy": policy})
-        asked = {"QueueUrl": "jobs", "Label": "l", "AWSAccountIds": ["1" * 12], "Actions": ["*"]}
-        await sqs_json("AddPermission", **asked)
+        arguments = {"QueueUrl": "jobs", "Label": "l", "AWSAccountIds": ["1" * 12], "Actions": ["*"]}
+        await sqs_json("AddPermission", **arguments)
         await sqs_json("RemovePermission", QueueUrl="jobs", Label="l")

@@ -25,10 +25,10 @@ ARN = "arn:aws:sqs:eu-west-1:123456789012:"
 # --- attributes -------------------------------------------------------------------------------------------------------
 
 
-def test_a_queue_of_the_native_api_is_shown_with_whole_seconds() -> None:
+def test_native_queue_attributes_are_reported_in_whole_seconds() -> None:
     settings = QueueSettings(lease_ms=1999, body_bytes_max=7, retention_ms=60_999, delay_ms=1500, dead_letter_queue="d")
     info = QueueInfo("q", settings, 1_700_000_000_999, 1, 2, 3, 4, dead=5, changed_ms=1_700_000_001_999)
-    shown = sqs_queues.shown(info)
+    shown = sqs_queues.attributes_of(info)
     assert shown == {
         "QueueArn": "arn:aws:sqs:us-east-1:000000000000:q",
         "ApproximateNumberOfMessages": "1",
@@ -45,7 +45,7 @@ def test_a_queue_of_the_native_api_is_shown_with_whole_seconds() -> None:
     }
 
 
-async def test_a_new_queue_has_the_attributes_of_sqs(sqs: Caller) -> None:
+async def test_new_queue_has_the_sqs_defaults(sqs: Caller) -> None:
     url = (await sqs("GetQueueUrl", QueueName="jobs"))["QueueUrl"]
     assert url == f"http://127.0.0.1:{sqs.gateway.port}/000000000000/jobs"
     shown = (await sqs("GetQueueAttributes", QueueUrl=url, AttributeNames=["All"]))["Attributes"]
@@ -63,7 +63,7 @@ async def test_a_new_queue_has_the_attributes_of_sqs(sqs: Caller) -> None:
     )
 
 
-async def test_a_queue_is_created_once_and_found_again_if_it_is_as_asked(sqs: Caller) -> None:
+async def test_create_queue_is_idempotent_for_equal_attributes(sqs: Caller) -> None:
     given = {"VisibilityTimeout": "60", "MessageRetentionPeriod": "3600", "DelaySeconds": "0", "Policy": ""}
     url = (await sqs("CreateQueue", QueueName="new", Attributes=given))["QueueUrl"]
     assert (await sqs("CreateQueue", QueueName="new", Attributes={"VisibilityTimeout": "060"}))["QueueUrl"] == url
@@ -77,7 +77,7 @@ async def test_a_queue_is_created_once_and_found_again_if_it_is_as_asked(sqs: Ca
     assert (shown["VisibilityTimeout"], shown["MessageRetentionPeriod"]) == ("60", "3600")
 
 
-async def test_a_queue_is_not_created_when_it_is_not_known_whether_it_is_there(sqs: Caller) -> None:
+async def test_create_queue_stops_if_the_lookup_fails(sqs: Caller) -> None:
     sqs.gateway.client.refuses_with = Refused(refusals.STALE_OPERATION)
     assert (await refused(sqs, "CreateQueue", QueueName="new"))[:2] == (503, "ServiceUnavailable")
     assert sqs.gateway.client.asked[-1] == GetQueue("new")
@@ -102,7 +102,7 @@ async def test_a_queue_is_not_created_when_it_is_not_known_whether_it_is_there(s
         ),
     ],
 )
-async def test_what_a_queue_is_told_it_shows_and_is_found_by(
+async def test_queue_attributes_read_back_and_match_on_create(
     sqs: Caller, given: dict[str, str], more: dict[str, str]
 ) -> None:
     before = (await sqs("GetQueueAttributes", QueueUrl="jobs", AttributeNames=["All"]))["Attributes"]
@@ -117,24 +117,24 @@ async def test_what_a_queue_is_told_it_shows_and_is_found_by(
         assert (await refused(sqs, "CreateQueue", **differs))[1] == "QueueAlreadyExists"
 
 
-async def test_attributes_that_are_only_kept_can_be_taken_back(sqs: Caller) -> None:
+async def test_stored_only_attributes_can_be_reset(sqs: Caller) -> None:
     kms = {"KmsMasterKeyId": "alias/a", "KmsDataKeyReusePeriodSeconds": "60", "Policy": "{}"}
     await sqs("SetQueueAttributes", QueueUrl="jobs", Attributes=kms)
     await sqs("SetQueueAttributes", QueueUrl="jobs", Attributes={"SqsManagedSseEnabled": "true", "Policy": ""})
     shown = (await sqs("GetQueueAttributes", QueueUrl="jobs", AttributeNames=["All"]))["Attributes"]
     assert (shown["SqsManagedSseEnabled"], "KmsMasterKeyId" in shown, "Policy" in shown) == ("true", False, False)
     both = {"KmsMasterKeyId": "alias/a", "SqsManagedSseEnabled": "true"}
-    told = await refused(sqs, "SetQueueAttributes", QueueUrl="jobs", Attributes=both)
-    assert told[1:] == (
+    result = await refused(sqs, "SetQueueAttributes", QueueUrl="jobs", Attributes=both)
+    assert result[1:] == (
         "InvalidAttributeName",
         "You can use one type of server-side encryption (SSE) at one time. You can either enable KMS SSE or SQS SSE.",
     )
     policy = '{"a":"' + "x" * 8200 + '"}'
-    told = await refused(sqs, "SetQueueAttributes", QueueUrl="jobs", Attributes={"Policy": policy})
-    assert told[1:] == ("InvalidAttributeValue", "Invalid value for the parameter Policy.")
+    result = await refused(sqs, "SetQueueAttributes", QueueUrl="jobs", Attributes={"Policy": policy})
+    assert result[1:] == ("InvalidAttributeValue", "Invalid value for the parameter Policy.")
 
 
-async def test_a_dead_letter_queue_chooses_its_sources(sqs: Caller) -> None:
+async def test_redrive_allow_policy_restricts_source_queues(sqs: Caller) -> None:
     dead = "arn:aws:sqs:us-east-1:000000000000:dead"
     policy = json.dumps({"deadLetterTargetArn": dead, "maxReceiveCount": 3})
     allow = json.dumps({"redrivePermission": "byQueue", "sourceQueueArns": [ARN + "friend"]})
@@ -155,22 +155,22 @@ async def test_a_dead_letter_queue_chooses_its_sources(sqs: Caller) -> None:
     await sqs("SetQueueAttributes", QueueUrl="jobs", Attributes={"RedrivePolicy": policy})
 
 
-async def test_throughput_by_group_needs_the_scope_of_a_group(sqs: Caller) -> None:
+async def test_per_group_throughput_needs_group_deduplication_scope(sqs: Caller) -> None:
     high = {"FifoThroughputLimit": "perMessageGroupId", "DeduplicationScope": "messageGroup"}
     await sqs("CreateQueue", QueueName="q.fifo", Attributes={"FifoQueue": "true", **high})
     shown = await sqs("GetQueueAttributes", QueueUrl="q.fifo", AttributeNames=[*high])
     assert shown["Attributes"] == high
     for attributes in ({"DeduplicationScope": "queue"}, high | {"DeduplicationScope": "queue"}):
-        told = await refused(sqs, "SetQueueAttributes", QueueUrl="q.fifo", Attributes=attributes)
-        assert told[1] == "InvalidAttributeValue"
-        assert told[2].startswith("The FifoThroughputLimit attribute can be set to perMessageGroupId only")
+        result = await refused(sqs, "SetQueueAttributes", QueueUrl="q.fifo", Attributes=attributes)
+        assert result[1] == "InvalidAttributeValue"
+        assert result[2].startswith("The FifoThroughputLimit attribute can be set to perMessageGroupId only")
     low = {"FifoThroughputLimit": "perQueue", "DeduplicationScope": "queue"}
     await sqs("SetQueueAttributes", QueueUrl="q.fifo", Attributes=low)
     shown = await sqs("GetQueueAttributes", QueueUrl="q.fifo", AttributeNames=[*high])
     assert shown["Attributes"] == low
 
 
-async def test_a_receive_that_does_not_say_waits_as_long_as_the_queue(sqs: Caller) -> None:
+async def test_receive_wait_time_defaults_to_the_queue_attribute(sqs: Caller) -> None:
     await sqs("SetQueueAttributes", QueueUrl="jobs", Attributes={"ReceiveMessageWaitTimeSeconds": "20"})
     client = sqs.gateway.client
     waiting = asyncio.create_task(sqs("ReceiveMessage", QueueUrl="jobs"))
@@ -180,7 +180,7 @@ async def test_a_receive_that_does_not_say_waits_as_long_as_the_queue(sqs: Calle
     assert [message["Body"] for message in (await waiting)["Messages"]] == ["a"]
 
 
-async def test_with_no_visibility_timeout_a_message_is_there_again_at_once(sqs: Caller) -> None:
+async def test_zero_visibility_timeout_makes_a_message_visible_immediately(sqs: Caller) -> None:
     await sqs("SetQueueAttributes", QueueUrl="jobs", Attributes={"VisibilityTimeout": "0"})
     await sqs("SendMessage", QueueUrl="jobs", MessageBody="a")
     for count in ("1", "2"):
@@ -192,7 +192,7 @@ async def test_with_no_visibility_timeout_a_message_is_there_again_at_once(sqs: 
 # --- queue types ------------------------------------------------------------------------------------------------------
 
 
-async def test_a_fifo_queue_shows_what_it_was_told(sqs: Caller) -> None:
+async def test_fifo_attributes_read_back(sqs: Caller) -> None:
     given = {"FifoQueue": "true", "ContentBasedDeduplication": "true", "DeduplicationScope": "messageGroup"}
     await sqs("CreateQueue", QueueName="q.fifo", Attributes=given)
     asked = [*given, "FifoThroughputLimit"]
@@ -222,7 +222,7 @@ async def test_a_fifo_queue_shows_what_it_was_told(sqs: Caller) -> None:
 # --- changing ---------------------------------------------------------------------------------------------------------
 
 
-async def test_attributes_are_changed_and_the_others_stay(sqs: Caller) -> None:
+async def test_set_queue_attributes_keeps_other_attributes(sqs: Caller) -> None:
     await sqs("SetQueueAttributes", QueueUrl="jobs", Attributes={"VisibilityTimeout": "7", "DelaySeconds": "900"})
     await sqs("SetQueueAttributes", QueueUrl="jobs", Attributes={"MessageRetentionPeriod": "60"})
     names = ["VisibilityTimeout", "DelaySeconds", "MessageRetentionPeriod", "MaximumMessageSize"]
@@ -238,7 +238,7 @@ async def test_attributes_are_changed_and_the_others_stay(sqs: Caller) -> None:
     assert (await refused(sqs, "SetQueueAttributes", QueueUrl="nope", Attributes={"DelaySeconds": "1"}))[0] == 400
 
 
-async def test_what_the_native_api_has_set_stays_as_well(sqs_json: Caller) -> None:
+async def test_set_queue_attributes_keeps_native_settings(sqs_json: Caller) -> None:
     settings = {"lease_ms": 5000, "history_ms": 60_000, "attempts_max": 3}
     await validated_requests.ask(sqs_json.gateway, "PUT", "/v1/queues/jobs", settings)
     await sqs_json("SetQueueAttributes", QueueUrl="jobs", Attributes={"DelaySeconds": "2"})
@@ -248,9 +248,7 @@ async def test_what_the_native_api_has_set_stays_as_well(sqs_json: Caller) -> No
     assert found.settings == QueueSettings(lease_ms=5000, history_ms=60_000, attempts_max=3, delay_ms=2000)
 
 
-async def test_two_that_change_a_queue_at_once_lose_nothing_of_each_other(
-    sqs: Caller, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_concurrent_queue_changes_are_both_kept(sqs: Caller, monkeypatch: pytest.MonkeyPatch) -> None:
     client, submit = sqs.gateway.client, sqs.gateway.client.submit
     others = iter([{"lease_ms": 9000}, {"lease_ms": 8000}])
 
@@ -274,9 +272,7 @@ async def test_two_that_change_a_queue_at_once_lose_nothing_of_each_other(
     )
 
 
-async def test_of_two_that_create_a_queue_at_once_the_second_hears_of_the_first(
-    sqs: Caller, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_concurrent_create_queue_compares_with_the_winner(sqs: Caller, monkeypatch: pytest.MonkeyPatch) -> None:
     client, submit = sqs.gateway.client, sqs.gateway.client.submit
 
     async def faster(operation: Any, block: bytes = b"", *, timeout_ms: int) -> Any:
@@ -297,7 +293,7 @@ async def test_of_two_that_create_a_queue_at_once_the_second_hears_of_the_first(
 # --- listing, purging and deleting ------------------------------------------------------------------------------------
 
 
-async def test_queues_are_listed_by_the_beginning_of_their_name_page_by_page(sqs: Caller) -> None:
+async def test_list_queues_filters_by_prefix_and_paginates(sqs: Caller) -> None:
     for name in ("a", "ab", "ab-1", "ab_2", "abz", "b", "aa", "AB"):
         await sqs("CreateQueue", QueueName=name)
 
@@ -325,7 +321,7 @@ async def test_queues_are_listed_by_the_beginning_of_their_name_page_by_page(sqs
     assert (await refused(sqs, "ListQueues", NextToken="é"))[1] == "InvalidParameterValue"
 
 
-async def test_a_queue_that_is_not_there_is_told_by_every_action(sqs: Caller) -> None:
+async def test_missing_queue_is_reported_by_every_action(sqs: Caller) -> None:
     words = "The specified queue does not exist" + ("." if sqs.in_json else " for this wsdl version.")
     missing = (400, "AWS.SimpleQueueService.NonExistentQueue", words)
     handle = "bad"  # the missing queue is reported first
@@ -349,27 +345,27 @@ async def test_a_queue_that_is_not_there_is_told_by_every_action(sqs: Caller) ->
         assert await refused(sqs, "GetQueueUrl", QueueName=name) == missing
 
 
-async def test_queues_are_purged_and_created_anew_once_in_a_minute(sqs: Caller) -> None:
+async def test_purge_and_recreate_need_a_minute_between_them(sqs: Caller) -> None:
     for _ in range(2):
         await sqs("SendMessage", QueueUrl="jobs", MessageBody="a")
         await sqs("PurgeQueue", {"amz-sdk-invocation-id": "17"}, QueueUrl="jobs")  # an SDK's retry takes effect once
     assert len((await sqs("ReceiveMessage", QueueUrl="jobs"))["Messages"]) == 1
-    said = "Only one PurgeQueue operation on jobs is allowed every 60 seconds."
-    told = await refused(sqs, "PurgeQueue", QueueUrl="jobs")
-    assert told == (403, "AWS.SimpleQueueService.PurgeQueueInProgress", said)
+    error_text = "Only one PurgeQueue operation on jobs is allowed every 60 seconds."
+    result = await refused(sqs, "PurgeQueue", QueueUrl="jobs")
+    assert result == (403, "AWS.SimpleQueueService.PurgeQueueInProgress", error_text)
     sqs.gateway.client.pass_time(QUEUE_PAUSE_MS)
     await sqs("PurgeQueue", QueueUrl="jobs")
 
     await sqs("DeleteQueue", QueueUrl="jobs")
     assert (await refused(sqs, "GetQueueUrl", QueueName="jobs"))[0] == 400
-    said = "You must wait 60 seconds after deleting a queue before you can create another with the same name."
-    told = await refused(sqs, "CreateQueue", QueueName="jobs")
-    assert told == (400, "AWS.SimpleQueueService.QueueDeletedRecently", said)
+    error_text = "You must wait 60 seconds after deleting a queue before you can create another with the same name."
+    result = await refused(sqs, "CreateQueue", QueueName="jobs")
+    assert result == (400, "AWS.SimpleQueueService.QueueDeletedRecently", error_text)
     sqs.gateway.client.pass_time(QUEUE_PAUSE_MS)
     await sqs("CreateQueue", QueueName="jobs")
 
 
-async def test_a_node_may_be_told_to_want_no_pauses() -> None:
+async def test_sqs_without_pauses_removes_the_waits() -> None:
     async with gateway(sqs_without_pauses=True) as opened:
         sqs = Caller(opened, in_json=True)
         for _ in range(2):

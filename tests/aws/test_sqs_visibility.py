@@ -12,7 +12,7 @@ from trimaran.storage.operations.settle import Nack
 # --- visibility -------------------------------------------------------------------------------------------------------
 
 
-async def test_a_message_comes_back_when_its_visibility_timeout_ends(sqs: Caller) -> None:
+async def test_message_reappears_when_its_visibility_timeout_expires(sqs: Caller) -> None:
     await send(sqs)
     [first] = await receive(sqs, VisibilityTimeout=5)
     sqs.gateway.client.pass_time(4_999)
@@ -32,14 +32,14 @@ async def test_a_message_comes_back_when_its_visibility_timeout_ends(sqs: Caller
     assert await counts(sqs) == (1, 0)
 
 
-async def test_a_message_received_with_no_visibility_timeout_is_there_for_the_next(sqs: Caller) -> None:
+async def test_receive_with_zero_visibility_timeout_leaves_the_message_visible(sqs: Caller) -> None:
     await send(sqs)
     assert len(await receive(sqs, VisibilityTimeout=0)) == 1
     sqs.gateway.client.pass_time(1)
     assert len(await receive(sqs)) == 1
 
 
-async def test_visibility_is_changed_and_given_up(sqs: Caller) -> None:
+async def test_visibility_is_extended_and_released(sqs: Caller) -> None:
     await send(sqs)
     [got] = await receive(sqs, VisibilityTimeout=5)
     change = {"QueueUrl": URL, "ReceiptHandle": got["ReceiptHandle"]}
@@ -64,7 +64,7 @@ async def test_visibility_is_changed_and_given_up(sqs: Caller) -> None:
         )
 
 
-async def test_a_finished_message_is_deleted_after_its_visibility_timeout(sqs: Caller) -> None:
+async def test_late_delete_removes_the_message(sqs: Caller) -> None:
     """The message is not redelivered, provided that it has not been received again."""
     await send(sqs)
     [got] = await receive(sqs, VisibilityTimeout=5)
@@ -74,7 +74,7 @@ async def test_a_finished_message_is_deleted_after_its_visibility_timeout(sqs: C
     assert await counts(sqs) == (0, 0)
 
 
-async def test_a_receive_waits_for_the_first_message(sqs: Caller) -> None:
+async def test_long_poll_waits_for_the_first_message(sqs: Caller) -> None:
     waiting = asyncio.create_task(receive(sqs, WaitTimeSeconds=20))
     await sqs.gateway.client.waiting.wait()
     assert sqs.gateway.client.asked[-1].wait_ms == 20_000  # type: ignore[union-attr]
@@ -82,14 +82,14 @@ async def test_a_receive_waits_for_the_first_message(sqs: Caller) -> None:
     assert [message["Body"] for message in await waiting] == ["at last"]
 
 
-async def test_a_gateway_that_stops_answers_waiting_receives_with_nothing(sqs: Caller) -> None:
+async def test_long_poll_returns_empty_when_the_gateway_stops(sqs: Caller) -> None:
     waiting = asyncio.create_task(receive(sqs, WaitTimeSeconds=20))
     await sqs.gateway.client.waiting.wait()
     await sqs.gateway.stop()
     assert await asyncio.wait_for(waiting, 5) == []
 
 
-async def test_the_lease_of_a_receive_is_the_queues_unless_it_says_otherwise(sqs: Caller) -> None:
+async def test_visibility_timeout_defaults_to_the_queue_attribute(sqs: Caller) -> None:
     for asked, lease_ms in (({}, 0), ({"VisibilityTimeout": 7}, 7_000), ({"VisibilityTimeout": 0}, 1)):
         await receive(sqs, **asked)
         operation = sqs.gateway.client.asked[-1]
@@ -100,7 +100,7 @@ async def test_the_lease_of_a_receive_is_the_queues_unless_it_says_otherwise(sqs
 # --- delay ------------------------------------------------------------------------------------------------------------
 
 
-async def test_a_delay_is_the_messages_or_the_queues(sqs: Caller) -> None:
+async def test_delay_defaults_to_the_queue_attribute(sqs: Caller) -> None:
     await sqs("SetQueueAttributes", QueueUrl=URL, Attributes={"DelaySeconds": "10"})
     entries: list[dict[str, Any]] = [
         {"Id": "queue", "MessageBody": "queue"},
@@ -111,18 +111,18 @@ async def test_a_delay_is_the_messages_or_the_queues(sqs: Caller) -> None:
     await send(sqs, "single", DelaySeconds=5)
     shown = await sqs("GetQueueAttributes", QueueUrl=URL, AttributeNames=["ApproximateNumberOfMessagesDelayed"])
     assert shown["Attributes"] == {"ApproximateNumberOfMessagesDelayed": "3"}
-    told = []
+    result = []
     for pause_ms in (0, 4_999, 1, 5_000, 889_999, 1):
         sqs.gateway.client.pass_time(pause_ms)
         got = await receive(sqs, MaxNumberOfMessages=10, VisibilityTimeout=43_200)
-        told.append([message["Body"] for message in got])
-    assert told == [["now"], [], ["single"], ["queue"], [], ["late"]]
+        result.append([message["Body"] for message in got])
+    assert result == [["now"], [], ["single"], ["queue"], [], ["late"]]
 
 
 # --- dead letters -----------------------------------------------------------------------------------------------------
 
 
-async def test_a_dead_letter_keeps_its_id_its_times_and_its_count(sqs: Caller) -> None:
+async def test_dead_letter_keeps_its_id_timestamps_and_receive_count(sqs: Caller) -> None:
     await sqs("CreateQueue", QueueName="dead")
     policy = '{"deadLetterTargetArn": "arn:aws:sqs:us-east-1:000000000000:dead", "maxReceiveCount": "2"}'
     await sqs("SetQueueAttributes", QueueUrl=URL, Attributes={"RedrivePolicy": policy})
@@ -146,7 +146,7 @@ async def test_a_dead_letter_keeps_its_id_its_times_and_its_count(sqs: Caller) -
     }
 
 
-async def test_dead_letters_that_were_sent_together_keep_their_ids_as_well(sqs: Caller) -> None:
+async def test_dead_letters_from_one_batch_keep_their_ids(sqs: Caller) -> None:
     await sqs("CreateQueue", QueueName="dead")
     policy = '{"deadLetterTargetArn": "arn:aws:sqs:us-east-1:000000000000:dead", "maxReceiveCount": 1}'
     await sqs("SetQueueAttributes", QueueUrl=URL, Attributes={"RedrivePolicy": policy})

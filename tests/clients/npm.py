@@ -18,7 +18,7 @@ NODE_MIN = 20
 INSTALL_S = 300
 
 
-def obstacle() -> str | None:
+def skip_reason() -> str | None:
     """Return a one-line reason why the clients cannot run here, or None."""
     if shutil.which("node") is None or shutil.which("npm") is None:
         return "clients in JavaScript need node and npm"

@@ -42,17 +42,17 @@ def worker(
     broker: str, queues: str, directory: Path, module: str = "tests.clients.tasks", processes: int = 4
 ) -> Iterator[Path]:
     """Start a worker with the standard command, and yield the file in which its tasks record their runs."""
-    notes, said = directory / "notes", (directory / "worker.log").open("wb")
+    notes, output = directory / "notes", (directory / "worker.log").open("wb")
     notes.touch()
     argv = [sys.executable, "-m", "celery", "-A", module, "worker", "-c", str(processes), "-Q", queues]
     process = subprocess.Popen(
         [*argv, "--without-gossip", "--without-mingle", "--without-heartbeat", "-l", "INFO"],
         env=os.environ | {"TASKS_LOG": str(notes), "TASKS_BROKER": broker},
-        stdout=said,
-        stderr=said,
+        stdout=output,
+        stderr=output,
         start_new_session=True,
     )
-    said.close()
+    output.close()
     try:
         yield notes
         process.terminate()
@@ -63,7 +63,7 @@ def worker(
             process.wait()
 
 
-async def test_a_celery_worker_runs_every_task_though_the_leader_is_killed(
+async def test_celery_worker_runs_every_task_when_the_leader_is_killed(
     cluster: Cluster, admin: Key, tmp_path: Path
 ) -> None:
     leader = await admin.leader()
@@ -125,7 +125,7 @@ async def test_a_celery_worker_runs_every_task_though_the_leader_is_killed(
     await cluster.ready(leader)
 
 
-async def test_kombu_alone_publishes_receives_acks_and_requeues(cluster: Cluster, admin: Key) -> None:
+async def test_kombu_publishes_receives_acks_and_requeues(cluster: Cluster, admin: Key) -> None:
     key = await admin.make("n1", "manager", queues="kombu-*")
     sent = [f"message {number}" for number in range(25)]
 

@@ -22,7 +22,7 @@ pytestmark = [pytest.mark.processes, pytest.mark.asyncio(loop_scope="package")]
 SENT = 30
 
 
-async def test_every_worker_hears_every_broadcast_once_though_the_leader_is_killed(
+async def test_broadcast_reaches_every_worker_once_when_the_leader_is_killed(
     cluster: Cluster, admin: Key, tmp_path: Path
 ) -> None:
     leader = await admin.leader()

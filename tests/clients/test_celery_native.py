@@ -62,7 +62,7 @@ def use(shop: ModuleType, samples: list[str]) -> None:
     assert shop.stumble.delay().get(timeout=PATIENCE_S) == 2
 
 
-async def test_a_worker_does_what_the_page_says_though_a_node_dies(
+async def test_celery_documentation_examples_work_when_a_node_is_killed(
     cluster: Cluster, admin: Key, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     leader = await admin.leader()

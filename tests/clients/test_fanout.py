@@ -50,7 +50,7 @@ def broadcast(port: int) -> list[tuple[str, Any]]:
     return got
 
 
-async def test_what_is_broadcast_reaches_every_queue_that_is_bound(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_fanout_reaches_every_bound_queue(monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"):
         monkeypatch.setenv(name, "any")
     async with gateway() as node:

@@ -12,9 +12,7 @@ from tests.processes.nodes import Cluster, eventually
 pytestmark = [pytest.mark.processes, pytest.mark.asyncio(loop_scope="package")]
 
 
-async def test_a_key_is_known_to_all_nodes_at_once_and_refused_by_all_when_revoked(
-    cluster: Cluster, admin: Key
-) -> None:
+async def test_access_key_creation_and_revocation_apply_on_all_nodes(cluster: Cluster, admin: Key) -> None:
     assert [(await cluster.call(node, "GET", "/v1/queues"))[0] for node in cluster.nodes] == [401] * 3
     for maker in cluster.nodes:
         key = await admin.make(maker, "manager", queues="mine")
@@ -30,7 +28,7 @@ async def test_a_key_is_known_to_all_nodes_at_once_and_refused_by_all_when_revok
         await eventually(is_refused, "every node refuses it")
 
 
-async def test_keys_outlive_the_leader(cluster: Cluster, admin: Key) -> None:
+async def test_access_keys_survive_a_leader_failure(cluster: Cluster, admin: Key) -> None:
     key, leader = await admin.make("n1", "consumer"), await admin.leader()
     cluster.nodes[leader].kill()
     others = [node for node in cluster.nodes if node != leader]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 from collections.abc import Callable
 
-from trimaran.api.aws.calls import Call, Once
+from trimaran.api.aws.calls import Call, IdempotencyKey
 from trimaran.api.aws.errors import AwsError, common, sns
 from trimaran.api.aws.sns.checks import invalid
 from trimaran.api.http.problem import quota_detail, upgrade_detail
@@ -98,13 +98,15 @@ REFUSALS: dict[str, Callable[[Refused], AwsError]] = {
 
 def refused(refusal: Refused) -> AwsError:
     """Translate a refusal from the cluster into an SNS error."""
-    told = REFUSALS.get(refusal.code)
-    return invalid(f"the cluster rejected the request: {refusal.code}") if told is None else told(refusal)
+    translate = REFUSALS.get(refusal.code)
+    return invalid(f"the cluster rejected the request: {refusal.code}") if translate is None else translate(refusal)
 
 
-async def do(call: Call, operation: Returns[OutcomeT], block: bytes = b"", once: Once | None = None) -> OutcomeT:
+async def do(
+    call: Call, operation: Returns[OutcomeT], block: bytes = b"", idempotency_key: IdempotencyKey | None = None
+) -> OutcomeT:
     """Submit an operation. Raises `AwsError` if it is refused, and `ClusterError`."""
-    outcome = (await call.submit(operation, block, once)).outcome
+    outcome = (await call.submit(operation, block, idempotency_key)).outcome
     if isinstance(outcome, Refused):
         raise refused(outcome)
     return outcome
@@ -118,9 +120,9 @@ async def find_topic(call: Call, name: str) -> TopicInfo:
 # --- pagination -------------------------------------------------------------------------------------------------------
 
 
-def token(*where: str) -> str:
+def token(*names: str) -> str:
     """Encode the names after which a listing continues as a `NextToken`."""
-    return base64.urlsafe_b64encode(":".join(where).encode()).decode()
+    return base64.urlsafe_b64encode(":".join(names).encode()).decode()
 
 
 def read_token(text: str | None, count: int) -> list[str]:
@@ -128,9 +130,9 @@ def read_token(text: str | None, count: int) -> list[str]:
     if not text:
         return [""] * count
     try:
-        where = base64.b64decode(text, altchars=b"-_", validate=True).decode("ascii").split(":")
+        names = base64.b64decode(text, altchars=b"-_", validate=True).decode("ascii").split(":")
     except ValueError:
-        where = []
-    if len(where) != count:
+        names = []
+    if len(names) != count:
         raise invalid("NextToken")
-    return where
+    return names

@@ -11,10 +11,10 @@ import msgspec
 from trimaran.api.aws.attributes import is_number
 from trimaran.api.aws.digests import Attribute
 from trimaran.api.aws.errors import AwsError, sns
-from trimaran.api.aws.names import HOME, Place, is_fifo, queue_of_arn
+from trimaran.api.aws.names import DEFAULT_LOCATION, Location, is_fifo, queue_of_arn
 from trimaran.api.aws.sns import shapes
 from trimaran.api.aws.sns.filter_words import NESTED, check_policy
-from trimaran.api.aws.sns.gaps import SNS_GAPS, sns_gap
+from trimaran.api.aws.sns.gaps import UNSUPPORTED_ATTRIBUTES, unsupported_attribute
 from trimaran.storage.settings import TOPIC_NAME
 
 NAME_MAX = 256
@@ -42,9 +42,9 @@ SCOPES = {"MessageAttributes": "attributes", "MessageBody": "body"}
 """The native name of each `FilterPolicyScope`."""
 
 
-def invalid(what: str) -> AwsError:
+def invalid(detail: str) -> AwsError:
     """Return the error for an invalid parameter."""
-    return sns("InvalidParameterException", f"Invalid parameter: {what}")
+    return sns("InvalidParameterException", f"Invalid parameter: {detail}")
 
 
 def _invalid_value(message: str) -> AwsError:
@@ -105,60 +105,64 @@ def check_tags(tags: Sequence[shapes.Tag]) -> None:
 # --- subscriptions ----------------------------------------------------------------------------------------------------
 
 
-def check_subscription(wish: shapes.Subscribe) -> tuple[str, str, dict[str, str]]:
+def check_subscription(request: shapes.Subscribe) -> tuple[str, str, dict[str, str]]:
     """Validate a `Subscribe` request, and return its topic, queue and attributes. Raises `AwsError`."""
-    topic = topic_of_arn(wish.topic_arn)
-    if wish.protocol not in _PROTOCOLS:
-        raise invalid(f"Amazon SNS does not support this protocol string: {wish.protocol[:100]}")
-    if wish.protocol != "sqs":
-        raise invalid(f"Protocol Reason: {wish.protocol} is not supported here, only sqs is")
-    if not wish.endpoint:
+    topic = topic_of_arn(request.topic_arn)
+    if request.protocol not in _PROTOCOLS:
+        raise invalid(f"Amazon SNS does not support this protocol string: {request.protocol[:100]}")
+    if request.protocol != "sqs":
+        raise invalid(f"Protocol Reason: {request.protocol} is not supported here, only sqs is")
+    if not request.endpoint:
         raise sns("NotFoundException", "Endpoint not specified in subscription")
-    queue = queue_of_arn(wish.endpoint)
+    queue = queue_of_arn(request.endpoint)
     if queue is None:
         raise invalid("SQS endpoint ARN")
     if is_fifo(queue) and not is_fifo(topic):
         raise invalid(
             "Invalid parameter: Endpoint Reason: FIFO SQS Queues can not be subscribed to standard SNS topics"
         )
-    given = wish.attributes or {}
+    given = request.attributes or {}
     scope = given.get("FilterPolicyScope") or "MessageAttributes"
-    before = "Attributes Reason: "
-    return topic, queue, {name: _checked(name, text, scope, topic, queue, before) for name, text in given.items()}
+    prefix = "Attributes Reason: "
+    return (
+        topic,
+        queue,
+        {name: _check_attribute(name, text, scope, topic, queue, prefix) for name, text in given.items()},
+    )
 
 
 def check_subscription_attribute(name: str, text: str | None, *, topic: str, queue: str, scope: str) -> str:
     """Validate one subscription attribute. `scope` is the current `FilterPolicyScope`. Raises `AwsError`."""
-    return _checked(name, text or "", scope, topic, queue, "")
+    return _check_attribute(name, text or "", scope, topic, queue, "")
 
 
-def _checked(name: str, text: str, scope: str, topic: str, queue: str, before: str) -> str:
+def _check_attribute(name: str, text: str, scope: str, topic: str, queue: str, prefix: str) -> str:
     if name not in SUBSCRIPTION_ATTRIBUTES:
         raise invalid("AttributeName")
     match name:
         case "RawMessageDelivery":
             if text.lower() not in ("true", "false"):
-                raise invalid(f"{before}{name}: Invalid value [{text[:100]}]. Must be true or false.")
+                raise invalid(f"{prefix}{name}: Invalid value [{text[:100]}]. Must be true or false.")
             return text.lower()
         case "FilterPolicyScope":
             if text not in SCOPES:
                 raise invalid(
-                    f"{before}{name}: Invalid value [{text[:100]}]. Please use either MessageBody or MessageAttributes"
+                    f"{prefix}{name}: Invalid value [{text[:100]}]. Please use either MessageBody or MessageAttributes"
                 )
         case "FilterPolicy" if json_object(text) == {}:
             return ""  # as in SNS, an empty object removes the filter
         case "FilterPolicy" if text:
-            wrong = check_policy(text, SCOPES.get(scope, "attributes"))
-            if wrong:
-                raise invalid(wrong if wrong == NESTED else f"{before}{name}: {wrong}")
+            problem = check_policy(text, SCOPES.get(scope, "attributes"))
+            if problem:
+                raise invalid(problem if problem == NESTED else f"{prefix}{name}: {problem}")
             if _keys(json_object(text)) > FILTER_KEYS_MAX:
-                raise invalid(f"{before}{name}: Filter policy can not have more than {FILTER_KEYS_MAX} keys")
+                raise invalid(f"{prefix}{name}: Filter policy can not have more than {FILTER_KEYS_MAX} keys")
         case "RedrivePolicy" if text:
-            return _redrive_policy(text, topic, queue, before)
+            return _redrive_policy(text, topic, queue, prefix)
         case "DeliveryPolicy" | "ReplayPolicy" if text and json_object(text) is None:
-            raise invalid(f"{before}{name}: failed to parse JSON.")
-    if name in SNS_GAPS and text not in ("", "{}"):
-        raise sns_gap(name)
+            raise invalid(f"{prefix}{name}: failed to parse JSON.")
+    if name in UNSUPPORTED_ATTRIBUTES and text not in ("", "{}"):
+        raise unsupported_attribute(name)
     return text
 
 
@@ -169,25 +173,25 @@ def _keys(policy: Any) -> int:
     return sum(map(_keys, policy)) if isinstance(policy, list) else 1
 
 
-def _redrive_policy(text: str, topic: str, queue: str, before: str) -> str:
+def _redrive_policy(text: str, topic: str, queue: str, prefix: str) -> str:
     policy = json_object(text)
     if policy is None:
-        raise invalid(f"{before}RedrivePolicy: failed to parse JSON.")
+        raise invalid(f"{prefix}RedrivePolicy: failed to parse JSON.")
     if not policy:
         return ""
     target = queue_of_arn(str(policy.get("deadLetterTargetArn")))
     if target is None:
-        raise invalid(f"{before}RedrivePolicy: deadLetterTargetArn is an invalid arn")
+        raise invalid(f"{prefix}RedrivePolicy: deadLetterTargetArn is an invalid arn")
     if is_fifo(queue) and not is_fifo(target):
-        raise invalid(f"{before}RedrivePolicy: must use a FIFO queue as DLQ for a FIFO Subscription to a FIFO Topic.")
+        raise invalid(f"{prefix}RedrivePolicy: must use a FIFO queue as DLQ for a FIFO Subscription to a FIFO Topic.")
     if is_fifo(target) and not is_fifo(topic):
-        raise invalid(f"{before}RedrivePolicy: must use a standard queue as DLQ for a standard Topic.")
+        raise invalid(f"{prefix}RedrivePolicy: must use a standard queue as DLQ for a standard Topic.")
     return redrive_policy(target)
 
 
-def redrive_policy(queue: str, place: Place = HOME) -> str:
+def redrive_policy(queue: str, location: Location = DEFAULT_LOCATION) -> str:
     """Build the `RedrivePolicy` for a dead-letter queue."""
-    return msgspec.json.encode({"deadLetterTargetArn": place.queue_arn(queue)}).decode()
+    return msgspec.json.encode({"deadLetterTargetArn": location.queue_arn(queue)}).decode()
 
 
 def dead_letter_target(policy: str) -> str:
@@ -206,7 +210,7 @@ def json_object(text: str) -> dict[str, Any] | None:
 # --- messages ---------------------------------------------------------------------------------------------------------
 
 
-class Notice(NamedTuple):
+class TopicMessage(NamedTuple):
     """A validated message to publish. `text` is the variant for SQS subscribers."""
 
     text: str
@@ -216,37 +220,37 @@ class Notice(NamedTuple):
     dedup_id: str | None
 
 
-def check_publish(wish: shapes.Publish) -> tuple[str, Notice]:
+def check_publish(request: shapes.Publish) -> tuple[str, TopicMessage]:
     """Validate a `Publish` request except for its size, and return its topic and message. Raises `AwsError`."""
-    if wish.phone_number is not None:
+    if request.phone_number is not None:
         raise invalid("PhoneNumber Reason: text messages are not supported here")
-    if not (wish.topic_arn or wish.target_arn):
+    if not (request.topic_arn or request.target_arn):
         raise invalid("TopicArn or TargetArn Reason: no value for required parameter")
-    parameter = "TopicArn" if wish.topic_arn else "TargetArn"
-    topic = topic_of_arn(wish.topic_arn or wish.target_arn or "", parameter)
-    return topic, _notice(topic, wish)
+    parameter = "TopicArn" if request.topic_arn else "TargetArn"
+    topic = topic_of_arn(request.topic_arn or request.target_arn or "", parameter)
+    return topic, _topic_message(topic, request)
 
 
-def check_publish_batch(wish: shapes.PublishBatch) -> tuple[str, dict[str, Notice]]:
+def check_publish_batch(request: shapes.PublishBatch) -> tuple[str, dict[str, TopicMessage]]:
     """Validate a `PublishBatch` request except for its size, and return its topic and its messages by entry id.
 
     As in SNS, one invalid message fails the whole batch. Raises `AwsError`.
     """
-    topic = topic_of_arn(wish.topic_arn)
-    if not wish.entries:
+    topic = topic_of_arn(request.topic_arn)
+    if not request.entries:
         raise sns("EmptyBatchRequestException", "The batch request doesn't contain any entries.")
-    if len(wish.entries) > ENTRIES_MAX:
+    if len(request.entries) > ENTRIES_MAX:
         raise sns("TooManyEntriesInBatchRequestException", "The batch request contains more entries than permissible.")
-    if len({entry.id for entry in wish.entries}) != len(wish.entries):
+    if len({entry.id for entry in request.entries}) != len(request.entries):
         raise sns("BatchEntryIdsNotDistinctException", "Two or more batch entries in the request have the same Id.")
-    for entry in wish.entries:
+    for entry in request.entries:
         if len(entry.id) > _ID_MAX:
-            said = f"The Id of a batch entry in the batch request is too long: {entry.id[:200]}"
-            raise sns("InvalidBatchEntryIdException", said)
+            detail = f"The Id of a batch entry in the batch request is too long: {entry.id[:200]}"
+            raise sns("InvalidBatchEntryIdException", detail)
         if not _ID.fullmatch(entry.id):
-            said = f"The Id of a batch entry in the batch request contains an impermissible character: {entry.id}"
-            raise sns("InvalidBatchEntryIdException", said)
-    return topic, {entry.id: _notice(topic, entry) for entry in wish.entries}
+            detail = f"The Id of a batch entry in the batch request contains an impermissible character: {entry.id}"
+            raise sns("InvalidBatchEntryIdException", detail)
+    return topic, {entry.id: _topic_message(topic, entry) for entry in request.entries}
 
 
 def check_size(request: shapes.Publish | shapes.PublishBatch, limit: int) -> None:
@@ -258,52 +262,54 @@ def check_size(request: shapes.Publish | shapes.PublishBatch, limit: int) -> Non
         raise sns("BatchRequestTooLongException", "The length of all the messages put together is more than the limit.")
 
 
-def _notice(topic: str, wish: shapes.Publishable) -> Notice:
-    if not wish.message:
+def _topic_message(topic: str, request: shapes.Publishable) -> TopicMessage:
+    if not request.message:
         raise invalid("Empty message")
-    if wish.subject is not None and (not _SUBJECT.fullmatch(wish.subject) or len(wish.subject) > SUBJECT_MAX):
+    if request.subject is not None and (not _SUBJECT.fullmatch(request.subject) or len(request.subject) > SUBJECT_MAX):
         raise invalid("Subject")
-    attributes = {name: _attribute(name, value) for name, value in (wish.message_attributes or {}).items()}
-    _check_order(topic, wish)
-    return Notice(_text(wish), wish.subject, attributes, wish.message_group_id, wish.message_deduplication_id)
+    attributes = {name: _attribute(name, value) for name, value in (request.message_attributes or {}).items()}
+    _check_fifo_ids(topic, request)
+    return TopicMessage(
+        _text(request), request.subject, attributes, request.message_group_id, request.message_deduplication_id
+    )
 
 
-def _text(wish: shapes.Publishable) -> str:
+def _text(request: shapes.Publishable) -> str:
     """Return the text for SQS subscribers: the whole message, or their variant of a structured message."""
-    if wish.message_structure is None:
-        return wish.message
-    if wish.message_structure != "json":
+    if request.message_structure is None:
+        return request.message
+    if request.message_structure != "json":
         raise invalid("MessageStructure")
-    told = json_object(wish.message)
-    if told is None:
+    variants = json_object(request.message)
+    if variants is None:
         raise invalid("Message Structure - JSON message body failed to parse")
-    if not isinstance(told.get("default"), str):
+    if not isinstance(variants.get("default"), str):
         raise invalid("Message Structure - No default entry in JSON message body")
-    own = told.get("sqs")
-    return own if isinstance(own, str) else str(told["default"])
+    sqs_variant = variants.get("sqs")
+    return sqs_variant if isinstance(sqs_variant, str) else str(variants["default"])
 
 
-def _check_order(topic: str, wish: shapes.Publishable) -> None:
+def _check_fifo_ids(topic: str, request: shapes.Publishable) -> None:
     for name, text in (
-        ("MessageGroupId", wish.message_group_id),
-        ("MessageDeduplicationId", wish.message_deduplication_id),
+        ("MessageGroupId", request.message_group_id),
+        ("MessageDeduplicationId", request.message_deduplication_id),
     ):
         if text is not None and not _FIFO_ID.fullmatch(text):
             raise invalid(f"{name} Reason: it must have 1 to 128 alphanumeric and punctuation characters")
-    if is_fifo(topic) and wish.message_group_id is None:
+    if is_fifo(topic) and request.message_group_id is None:
         raise invalid("The MessageGroupId parameter is required for FIFO topics")
-    if not is_fifo(topic) and wish.message_deduplication_id is not None:
+    if not is_fifo(topic) and request.message_deduplication_id is not None:
         raise invalid(
             "MessageDeduplicationId Reason: The request includes MessageDeduplicationId parameter that is not valid "
             "for this topic type"
         )
 
 
-def _size(wish: shapes.Publishable) -> int:
+def _size(request: shapes.Publishable) -> int:
     """Return the size of a message as SNS counts it. The message need not be valid."""
-    texts = [wish.message]
+    texts = [request.message]
     binary_bytes = 0
-    for name, value in (wish.message_attributes or {}).items():
+    for name, value in (request.message_attributes or {}).items():
         texts += (name, value.data_type, value.string_value or "")
         binary_bytes += len(value.binary_value or b"")
     return binary_bytes + sum(len(text.encode()) for text in texts)
@@ -335,11 +341,11 @@ def _attribute(name: str, given: shapes.AttributeValue) -> Attribute:
 def _check_name(name: str) -> None:
     if not 0 < len(name) < NAME_MAX:
         raise _invalid_value("Length of message attribute name must be less than 256 bytes.")
-    wrong = next((character for character in name if not _ATTRIBUTE_NAME.fullmatch(character)), None)
-    if wrong is not None:
+    illegal = next((character for character in name if not _ATTRIBUTE_NAME.fullmatch(character)), None)
+    if illegal is not None:
         raise _invalid_value(
-            f"Invalid non-alphanumeric character '#x{ord(wrong):X}' was found in the message attribute name. Can only "
-            "include alphanumeric characters, hyphens, underscores, or dots."
+            f"Invalid non-alphanumeric character '#x{ord(illegal):X}' was found in the message attribute name. Can "
+            "only include alphanumeric characters, hyphens, underscores, or dots."
         )
     for end, where in ((name[0], "starting"), (name[-1], "ending")):
         if end == ".":

@@ -5,7 +5,7 @@ from __future__ import annotations
 from trimaran.storage.filters.compiler import compile_filter
 from trimaran.storage.filters.conditions import OPERATORS, FilterError
 
-_WORDS = {
+_MESSAGES = {
     "empty_array": "Empty arrays are not allowed",
     "empty_range": "Bottom must be less than top",
     "not_a_list": '"{key}" must be an object or an array',
@@ -27,21 +27,21 @@ def check_policy(policy: str, scope: str) -> str:
     except FilterError as error:
         if error.code == "nested":  # SNS reports any other error first
             return check_policy(policy, "body") or NESTED
-        return _told(error)
+        return _describe(error)
     return ""
 
 
-def _told(error: FilterError) -> str:
+def _describe(error: FilterError) -> str:
     if error.code == "too_complex":
         return "Filter policy is too complex"
     keys = [key for key in error.position.split("/") if not key.isdecimal()]
     code = error.code
     if code == "not_text" and keys[-1] not in OPERATORS:
         code = "unknown_operator"
-    words = _WORDS.get(code)
+    template = _MESSAGES.get(code)
     if code == "unknown_operator" and "anything-but" in keys[:-1]:
-        words = "Unsupported anything-but pattern: {key}"
-    if words is None:
+        template = "Unsupported anything-but pattern: {key}"
+    if template is None:
         return str(error)
     key = keys[-1].replace("~1", "/").replace("~0", "~") if keys else ""
-    return f"{words.replace('{key}', key)}\n at {error}"
+    return f"{template.replace('{key}', key)}\n at {error}"

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from trimaran.api.aws.errors import AwsError, sns
 
-SNS_GAPS: dict[str, str] = {
+UNSUPPORTED_ATTRIBUTES: dict[str, str] = {
     # Topic attributes.
     "ArchivePolicy": "message archives",
     # Subscription attributes.
@@ -18,7 +18,7 @@ SNS_GAPS: dict[str, str] = {
 """The missing feature for each unsupported attribute."""
 
 
-def sns_gap(asked: str) -> AwsError:
+def unsupported_attribute(name: str) -> AwsError:
     """Return the error for an unsupported attribute."""
-    said = f"Invalid parameter: {asked} Reason: not supported, because it needs {SNS_GAPS[asked]}"
-    return sns("InvalidParameterException", said)
+    detail = f"Invalid parameter: {name} Reason: not supported, because it needs {UNSUPPORTED_ATTRIBUTES[name]}"
+    return sns("InvalidParameterException", detail)

@@ -15,13 +15,13 @@ from typing import Any
 
 import msgspec
 
-from trimaran.api.aws.attributes import keep
+from trimaran.api.aws.attributes import to_native
 from trimaran.api.aws.calls import Call
 from trimaran.api.aws.errors import AwsError
-from trimaran.api.aws.names import Place, is_fifo
+from trimaran.api.aws.names import Location, is_fifo
 from trimaran.api.aws.sns import shapes
 from trimaran.api.aws.sns.calls import no_dedup_id, refused
-from trimaran.api.aws.sns.checks import Notice, check_publish, check_publish_batch, check_size
+from trimaran.api.aws.sns.checks import TopicMessage, check_publish, check_publish_batch, check_size
 from trimaran.api.aws.sns.topic_attributes import CONTENT_DEDUP, message_bytes_max, signature_version
 from trimaran.api.aws.sqs.message_format import TRACE, UNNUMBERED
 from trimaran.storage.block import encode_block
@@ -36,26 +36,26 @@ from trimaran.storage.properties import Properties, encode_properties
 _PLAIN = Options()
 
 
-async def publish(call: Call, wish: shapes.Publish) -> shapes.Published:
+async def publish(call: Call, request: shapes.Publish) -> shapes.Published:
     """Publish one message."""
-    topic, notice = check_publish(wish)
-    place = call.place.at(wish.topic_arn or wish.target_arn)
-    done, failures = await _publish_all(call, await _checked_topic(call, topic, wish), {"": notice}, place)
+    topic, message = check_publish(request)
+    location = call.location.at(request.topic_arn or request.target_arn)
+    published, failures = await _publish_all(call, await _checked_topic(call, topic, request), {"": message}, location)
     if failures:
         raise failures[""]
-    message_id, sequence = done[""]
+    message_id, sequence = published[""]
     return shapes.Published(message_id=message_id, sequence_number=sequence)
 
 
-async def publish_batch(call: Call, wish: shapes.PublishBatch) -> shapes.PublishedBatch:
+async def publish_batch(call: Call, request: shapes.PublishBatch) -> shapes.PublishedBatch:
     """Publish up to ten messages. An entry fails individually only if it is too large for a queue."""
-    topic, notices = check_publish_batch(wish)
-    place = call.place.at(wish.topic_arn)
-    done, failures = await _publish_all(call, await _checked_topic(call, topic, wish), notices, place)
+    topic, messages = check_publish_batch(request)
+    location = call.location.at(request.topic_arn)
+    published, failures = await _publish_all(call, await _checked_topic(call, topic, request), messages, location)
     return shapes.PublishedBatch(
         successful=[
             shapes.PublishedEntry(id=each, message_id=message_id, sequence_number=sequence)
-            for each, (message_id, sequence) in done.items()
+            for each, (message_id, sequence) in published.items()
         ],
         failed=[
             shapes.FailedEntry(id=each, code=error.code, message=error.message, sender_fault=error.is_senders_fault)
@@ -74,7 +74,7 @@ async def _checked_topic(call: Call, name: str, request: shapes.Publish | shapes
 
 
 async def _publish_all(
-    call: Call, info: TopicInfo, notices: dict[str, Notice], place: Place
+    call: Call, info: TopicInfo, messages: dict[str, TopicMessage], location: Location
 ) -> tuple[dict[str, tuple[str, str | None]], dict[str, AwsError]]:
     """Publish messages in one operation. If one is too large for a queue, retry without it.
 
@@ -83,30 +83,32 @@ async def _publish_all(
     failures: dict[str, AwsError] = {}
     topic = info.topic
     if is_fifo(topic):
-        notices = _with_dedup_ids(info, notices)
+        messages = _with_dedup_ids(info, messages)
     version = signature_version(info.labels) if call.shared.level >= 8 else 0  # level 7 cannot store a signing key
-    ids = dict(zip(notices, _message_ids(call, topic, notices), strict=True))
-    waiting, arn = list(notices), place.topic_arn(topic)
-    while waiting:
-        operation, block = _operation(topic, arn, {ids[each]: notices[each] for each in waiting}, call.trace, version)
-        message_ids = [ids[each] for each in waiting]
+    ids = dict(zip(messages, _message_ids(call, topic, messages), strict=True))
+    pending, arn = list(messages), location.topic_arn(topic)
+    while pending:
+        operation, block = _operation(topic, arn, {ids[each]: messages[each] for each in pending}, call.trace, version)
+        message_ids = [ids[each] for each in pending]
         outcome = await _submit(call, operation, block, message_ids)
         if isinstance(outcome, Published):
-            return dict(zip(waiting, _identities(topic, outcome, message_ids), strict=True)), failures
+            return dict(zip(pending, _identities(topic, outcome, message_ids), strict=True)), failures
         if outcome.code != refusals.BODY_TOO_LARGE:
             raise refused(outcome)
-        failures[waiting.pop(outcome.position)] = refused(outcome)
+        failures[pending.pop(outcome.position)] = refused(outcome)
     return {}, failures
 
 
 async def _submit(call: Call, operation: PublishAll, block: bytes, message_ids: list[str]) -> Published | Refused:
     """Submit a publish. From level 8 on, a FIFO topic stores the message ids, and returns them for duplicates."""
-    once = call.once(f"{operation.topic} {operation.count}")
+    idempotency_key = call.idempotency_key(f"{operation.topic} {operation.count}")
     if is_fifo(operation.topic):
-        outcome = (await call.submit(msgspec.structs.replace(operation, external_ids=message_ids), block, once)).outcome
+        outcome = (
+            await call.submit(msgspec.structs.replace(operation, external_ids=message_ids), block, idempotency_key)
+        ).outcome
         if not (isinstance(outcome, Refused) and outcome.code == refusals.UPGRADE_NOT_FINISHED):
             return outcome
-    return (await call.submit(operation, block, once)).outcome
+    return (await call.submit(operation, block, idempotency_key)).outcome
 
 
 def _identities(topic: str, outcome: Published, message_ids: list[str]) -> Iterable[tuple[str, str | None]]:
@@ -120,15 +122,15 @@ def _identities(topic: str, outcome: Published, message_ids: list[str]) -> Itera
             yield original.external_id or message_id, f"{original.message_id:020d}"
 
 
-def _with_dedup_ids(topic: TopicInfo, notices: dict[str, Notice]) -> dict[str, Notice]:
+def _with_dedup_ids(topic: TopicInfo, messages: dict[str, TopicMessage]) -> dict[str, TopicMessage]:
     """Fill in missing deduplication ids from the content, if the topic enables that. Raises `AwsError` otherwise."""
-    if all(notice.dedup_id is not None for notice in notices.values()):
-        return notices
+    if all(message.dedup_id is not None for message in messages.values()):
+        return messages
     if topic.labels.get(CONTENT_DEDUP) != "true":
         raise no_dedup_id()
     return {
-        each: notice._replace(dedup_id=notice.dedup_id or hashlib.sha256(notice.text.encode()).hexdigest())
-        for each, notice in notices.items()
+        each: message._replace(dedup_id=message.dedup_id or hashlib.sha256(message.text.encode()).hexdigest())
+        for each, message in messages.items()
     }
 
 
@@ -140,43 +142,45 @@ def _message_ids(call: Call, topic: str, entries: Iterable[str]) -> Iterable[str
         if call.invocation is None:
             yield str(uuid.uuid4())
         else:
-            digest = hashlib.blake2b(f"{topic}\n{call.invocation}\n{entry}".encode(), digest_size=16, key=call.whole)
+            digest = hashlib.blake2b(
+                f"{topic}\n{call.invocation}\n{entry}".encode(), digest_size=16, key=call.fingerprint
+            )
             yield str(uuid.UUID(bytes=digest.digest(), version=4))
 
 
 def _operation(
-    topic: str, arn: str, notices: dict[str, Notice], trace: str | None, version: int
+    topic: str, arn: str, messages: dict[str, TopicMessage], trace: str | None, version: int
 ) -> tuple[PublishAll, bytes]:
     """Build the publish operation, and its block with both forms of each message. Both carry the trace header."""
-    runs = [Run(1, Options(group=each.group or "", dedup_id=each.dedup_id or "")) for each in notices.values()]
+    runs = [Run(1, Options(group=each.group or "", dedup_id=each.dedup_id or "")) for each in messages.values()]
     plain = all(run.options == _PLAIN for run in runs)
     system = {} if trace is None else {TRACE: trace}
-    raw = [_raw(notice, system) for notice in notices.values()]
+    raw = [_encode_raw(message, system) for message in messages.values()]
     properties = encode_properties(Properties(system=system, signature_version=version))
-    enveloped = [(_document(arn, *each), properties) for each in notices.items()]
+    enveloped = [(_encode_notification(arn, *each), properties) for each in messages.items()]
     block = encode_block(raw + enveloped)
-    return PublishAll(topic, len(notices), runs=[] if plain else runs, enveloped=True), block
+    return PublishAll(topic, len(messages), runs=[] if plain else runs, enveloped=True), block
 
 
-def _raw(notice: Notice, system: dict[str, str]) -> tuple[bytes, bytes]:
+def _encode_raw(message: TopicMessage, system: dict[str, str]) -> tuple[bytes, bytes]:
     """Encode the raw form of a message."""
-    values, types = keep(notice.attributes)
-    return notice.text.encode(), encode_properties(Properties(False, values, types, system))
+    values, types = to_native(message.attributes)
+    return message.text.encode(), encode_properties(Properties(False, values, types, system))
 
 
-def _document(arn: str, message_id: str, notice: Notice) -> bytes:
+def _encode_notification(arn: str, message_id: str, message: TopicMessage) -> bytes:
     """Encode a notification as it is stored. `api.aws.sns.notifications` adds its signature and URLs on delivery."""
     now = datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
     document: dict[str, Any] = {"Type": "Notification", "MessageId": message_id}
     if is_fifo(arn):
         document["SequenceNumber"] = UNNUMBERED
     document["TopicArn"] = arn
-    if notice.subject is not None:
-        document["Subject"] = notice.subject
-    document |= {"Message": notice.text, "Timestamp": now}
-    if notice.attributes:
+    if message.subject is not None:
+        document["Subject"] = message.subject
+    document |= {"Message": message.text, "Timestamp": now}
+    if message.attributes:
         document["MessageAttributes"] = {
             name: {"Type": kind, "Value": base64.b64encode(value).decode() if isinstance(value, bytes) else value}
-            for name, (kind, value) in notice.attributes.items()
+            for name, (kind, value) in message.attributes.items()
         }
     return msgspec.json.encode(document)

@@ -11,7 +11,7 @@ import msgspec
 
 from trimaran.api.aws.calls import Call
 from trimaran.api.aws.errors import AwsError, sns
-from trimaran.api.aws.names import HOME, Place, subscription_name
+from trimaran.api.aws.names import DEFAULT_LOCATION, Location, subscription_name
 from trimaran.api.aws.sns import shapes
 from trimaran.api.aws.sns.calls import PAGE, do, find_topic, no_subscription, read_token, refused, token
 from trimaran.api.aws.sns.checks import (
@@ -38,30 +38,30 @@ from trimaran.storage.operations.topics import (
 
 _SCOPE_NAMES = {on: scope for scope, on in SCOPES.items()}
 _ATTRIBUTES, _BODY = SCOPES
-LOOKS_MAX = 20
+QUERIES_MAX = 20
 """Maximum number of queries for one page of `ListSubscriptions`. If they do not fill the page, it is returned short."""
 SCAN_MAX = 1000
 """Maximum number of topics that one query scans."""
 
 
-async def subscribe(call: Call, wish: shapes.Subscribe) -> shapes.SubscriptionArn:
+async def subscribe(call: Call, request: shapes.Subscribe) -> shapes.SubscriptionArn:
     """Subscribe a queue to a topic, or return the existing subscription if it has the given attributes."""
     try:
-        topic, queue, attributes = check_subscription(wish)
+        topic, queue, attributes = check_subscription(request)
     except AwsError:
-        await find_topic(call, topic_of_arn(wish.topic_arn))  # a missing topic is reported before other errors
+        await find_topic(call, topic_of_arn(request.topic_arn))  # a missing topic is reported before other errors
         raise
     name = subscription_name(topic, queue)
     await _check_count(call, topic, name)
-    new = _changed(PutSubscription(topic, name, queue, enveloped=True, instead_of=0, early=True), attributes)
+    new = _with_attributes(PutSubscription(topic, name, queue, enveloped=True, instead_of=0, early=True), attributes)
     outcome = (await call.submit(new)).outcome
     if isinstance(outcome, Refused):
         if outcome.code != refusals.SUBSCRIPTION_CHANGED:
             raise refused(outcome)
-        shown = _UNSET | _shown(await _find(call, topic, name))
-        if any(shown.get(each, "") != text for each, text in attributes.items()):
+        existing_attributes = _UNSET | _attributes_of(await _find(call, topic, name))
+        if any(existing_attributes.get(each, "") != text for each, text in attributes.items()):
             raise invalid("Attributes Reason: Subscription already exists with different attributes")
-    return shapes.SubscriptionArn(subscription_arn=call.place.at(wish.topic_arn).subscription_arn(topic, name))
+    return shapes.SubscriptionArn(subscription_arn=call.location.at(request.topic_arn).subscription_arn(topic, name))
 
 
 async def _check_count(call: Call, topic: str, name: str) -> None:
@@ -81,7 +81,7 @@ _UNSET = {"FilterPolicyScope": _ATTRIBUTES}
 """The implicit scope of a subscription without a filter. `GetSubscriptionAttributes` omits it."""
 
 
-def _changed(put: PutSubscription, attributes: dict[str, str]) -> PutSubscription:
+def _with_attributes(put: PutSubscription, attributes: dict[str, str]) -> PutSubscription:
     """Return the operation with validated attributes applied."""
     filter_ = attributes.get("FilterPolicy", put.filter)
     scope = attributes.get("FilterPolicyScope", _SCOPE_NAMES[put.filter_on])
@@ -94,9 +94,9 @@ def _changed(put: PutSubscription, attributes: dict[str, str]) -> PutSubscriptio
     )
 
 
-async def unsubscribe(call: Call, wish: shapes.Unsubscribe) -> None:
+async def unsubscribe(call: Call, request: shapes.Unsubscribe) -> None:
     """Delete a subscription. Succeeds if it does not exist."""
-    topic, name = subscription_of_arn(wish.subscription_arn)
+    topic, name = subscription_of_arn(request.subscription_arn)
     try:
         await do(call, DeleteSubscription(topic, name))
     except AwsError as error:
@@ -104,10 +104,10 @@ async def unsubscribe(call: Call, wish: shapes.Unsubscribe) -> None:
             raise
 
 
-async def confirm_subscription(call: Call, wish: shapes.ConfirmSubscription) -> None:
+async def confirm_subscription(call: Call, request: shapes.ConfirmSubscription) -> None:
     """Reject every token. Queue subscriptions need no confirmation, so no token is ever issued."""
-    topic_of_arn(wish.topic_arn)
-    if is_token(wish.token):
+    topic_of_arn(request.topic_arn)
+    if is_token(request.token):
         raise invalid("Token")
     raise sns("InvalidParameterException", "Invalid token")
 
@@ -115,41 +115,41 @@ async def confirm_subscription(call: Call, wish: shapes.ConfirmSubscription) -> 
 # --- attributes -------------------------------------------------------------------------------------------------------
 
 
-async def get_subscription_attributes(call: Call, wish: shapes.GetSubscriptionAttributes) -> shapes.Attributes:
+async def get_subscription_attributes(call: Call, request: shapes.GetSubscriptionAttributes) -> shapes.Attributes:
     """Return a subscription's attributes."""
-    found = await _find(call, *subscription_of_arn(wish.subscription_arn))
-    return shapes.Attributes(attributes=_shown(found, call.place.at(wish.subscription_arn)))
+    found = await _find(call, *subscription_of_arn(request.subscription_arn))
+    return shapes.Attributes(attributes=_attributes_of(found, call.location.at(request.subscription_arn)))
 
 
-def _shown(found: SubscriptionInfo, place: Place = HOME) -> dict[str, str]:
+def _attributes_of(found: SubscriptionInfo, location: Location = DEFAULT_LOCATION) -> dict[str, str]:
     attributes = {
-        "SubscriptionArn": place.subscription_arn(found.topic, found.name),
-        "TopicArn": place.topic_arn(found.topic),
-        "Owner": place.account,
+        "SubscriptionArn": location.subscription_arn(found.topic, found.name),
+        "TopicArn": location.topic_arn(found.topic),
+        "Owner": location.account,
         "Protocol": "sqs",
-        "Endpoint": place.queue_arn(found.queue),
+        "Endpoint": location.queue_arn(found.queue),
         "PendingConfirmation": "false",
         "ConfirmationWasAuthenticated": "true",
-        "SubscriptionPrincipal": f"arn:aws:iam::{place.account}:user/trimaran",
+        "SubscriptionPrincipal": f"arn:aws:iam::{location.account}:user/trimaran",
         "RawMessageDelivery": "false" if found.enveloped else "true",
     }
     if found.filter:
         attributes |= {"FilterPolicy": found.filter, "FilterPolicyScope": _SCOPE_NAMES[found.filter_on]}
     if found.dead_letter_queue:
-        attributes["RedrivePolicy"] = redrive_policy(found.dead_letter_queue, place)
+        attributes["RedrivePolicy"] = redrive_policy(found.dead_letter_queue, location)
     return attributes
 
 
-async def set_subscription_attributes(call: Call, wish: shapes.SetSubscriptionAttributes) -> None:
+async def set_subscription_attributes(call: Call, request: shapes.SetSubscriptionAttributes) -> None:
     """Set one attribute of a subscription, and keep the others."""
-    topic, name = subscription_of_arn(wish.subscription_arn)
+    topic, name = subscription_of_arn(request.subscription_arn)
     found = await _find(call, topic, name)
     scope, policy = _SCOPE_NAMES[found.filter_on], found.filter
     check = partial(check_subscription_attribute, topic=topic, queue=found.queue)
-    text = check(wish.attribute_name, wish.attribute_value, scope=scope)
-    if wish.attribute_name == "FilterPolicyScope" and policy:
+    text = check(request.attribute_name, request.attribute_value, scope=scope)
+    if request.attribute_name == "FilterPolicyScope" and policy:
         check("FilterPolicy", policy, scope=text)
-    now = PutSubscription(
+    current = PutSubscription(
         topic,
         name,
         found.queue,
@@ -161,7 +161,7 @@ async def set_subscription_attributes(call: Call, wish: shapes.SetSubscriptionAt
         dead_letter_queue=found.dead_letter_queue,
         early=True,
     )
-    await do(call, _changed(now, {wish.attribute_name: text}))
+    await do(call, _with_attributes(current, {request.attribute_name: text}))
 
 
 async def _find(call: Call, topic: str, name: str) -> SubscriptionInfo:
@@ -174,29 +174,29 @@ async def _find(call: Call, topic: str, name: str) -> SubscriptionInfo:
 # --- lists ------------------------------------------------------------------------------------------------------------
 
 
-async def list_subscriptions_by_topic(call: Call, wish: shapes.ListSubscriptionsByTopic) -> shapes.Subscriptions:
+async def list_subscriptions_by_topic(call: Call, request: shapes.ListSubscriptionsByTopic) -> shapes.Subscriptions:
     """Return a page of a topic's subscriptions, sorted by name."""
-    topic, (after,) = topic_of_arn(wish.topic_arn), read_token(wish.next_token, 1)
+    topic, (after,) = topic_of_arn(request.topic_arn), read_token(request.next_token, 1)
     found = await _list(call, topic, after, PAGE + 1)
     more = len(found) > PAGE
-    page, place = found[:PAGE], call.place.at(wish.topic_arn)
+    page, location = found[:PAGE], call.location.at(request.topic_arn)
     return shapes.Subscriptions(
-        subscriptions=[_listed(each, place) for each in page], next_token=token(page[-1].name) if more else None
+        subscriptions=[_listed(each, location) for each in page], next_token=token(page[-1].name) if more else None
     )
 
 
-async def list_subscriptions(call: Call, wish: shapes.ListSubscriptions) -> shapes.Subscriptions:
+async def list_subscriptions(call: Call, request: shapes.ListSubscriptions) -> shapes.Subscriptions:
     """Return a page of all subscriptions, sorted by topic and name."""
-    topic, after = read_token(wish.next_token, 2)
+    topic, after = read_token(request.next_token, 2)
     found: list[SubscriptionInfo] = []
-    looks = LOOKS_MAX
+    queries_left = QUERIES_MAX
     if topic:
-        looks -= 1
-        found = await _list_if_there(call, topic, after, PAGE)
+        queries_left -= 1
+        found = await _list_if_exists(call, topic, after, PAGE)
         if len(found) == PAGE:
             return _page(call, found, token(topic, found[-1].name))
     while True:
-        looks -= 1
+        queries_left -= 1
         outcome = await do(call, ListTopics(topic, SCAN_MAX))
         if not outcome.topics:
             return _page(call, found, None)
@@ -204,17 +204,17 @@ async def list_subscriptions(call: Call, wish: shapes.ListSubscriptions) -> shap
             topic = info.topic
             if not info.subscriptions:
                 continue
-            looks -= 1
-            found += await _list_if_there(call, topic, "", PAGE - len(found))
-            if len(found) >= PAGE or looks <= 0:
+            queries_left -= 1
+            found += await _list_if_exists(call, topic, "", PAGE - len(found))
+            if len(found) >= PAGE or queries_left <= 0:
                 last = found[-1].name if found and found[-1].topic == topic else ""
                 return _page(call, found, token(topic, last))
-        if looks <= 0:
+        if queries_left <= 0:
             return _page(call, found, token(topic, ""))
 
 
 def _page(call: Call, found: list[SubscriptionInfo], next_token: str | None) -> shapes.Subscriptions:
-    return shapes.Subscriptions(subscriptions=[_listed(each, call.place) for each in found], next_token=next_token)
+    return shapes.Subscriptions(subscriptions=[_listed(each, call.location) for each in found], next_token=next_token)
 
 
 async def _list(call: Call, topic: str, after: str, limit: int) -> list[SubscriptionInfo]:
@@ -222,7 +222,7 @@ async def _list(call: Call, topic: str, after: str, limit: int) -> list[Subscrip
     return outcome.subscriptions
 
 
-async def _list_if_there(call: Call, topic: str, after: str, limit: int) -> list[SubscriptionInfo]:
+async def _list_if_exists(call: Call, topic: str, after: str, limit: int) -> list[SubscriptionInfo]:
     """List a topic's subscriptions. Return an empty list if the topic has been deleted meanwhile."""
     try:
         return await _list(call, topic, after, limit)
@@ -232,11 +232,11 @@ async def _list_if_there(call: Call, topic: str, after: str, limit: int) -> list
         return []
 
 
-def _listed(found: SubscriptionInfo, place: Place) -> shapes.Subscription:
+def _listed(found: SubscriptionInfo, location: Location) -> shapes.Subscription:
     return shapes.Subscription(
-        subscription_arn=place.subscription_arn(found.topic, found.name),
-        owner=place.account,
+        subscription_arn=location.subscription_arn(found.topic, found.name),
+        owner=location.account,
         protocol="sqs",
-        endpoint=place.queue_arn(found.queue),
-        topic_arn=place.topic_arn(found.topic),
+        endpoint=location.queue_arn(found.queue),
+        topic_arn=location.topic_arn(found.topic),
     )

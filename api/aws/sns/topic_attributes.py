@@ -12,10 +12,10 @@ from typing import Any
 import msgspec
 
 from trimaran.api.aws.errors import AwsError
-from trimaran.api.aws.names import Place, is_fifo
+from trimaran.api.aws.names import Location, is_fifo
 from trimaran.api.aws.sns import shapes
 from trimaran.api.aws.sns.checks import check_tags, invalid, is_topic_name, json_object
-from trimaran.api.aws.sns.gaps import sns_gap
+from trimaran.api.aws.sns.gaps import unsupported_attribute
 from trimaran.api.aws.sns.permissions import default_policy
 from trimaran.storage.operations.topics import TopicInfo
 
@@ -99,7 +99,7 @@ def check_topic_attribute(name: str, text: str | None, *, fifo: bool) -> str:
         raise invalid(f"{name}: failed to parse JSON.")
     if name == "ArchivePolicy":
         if json_object(text):
-            raise sns_gap(name)
+            raise unsupported_attribute(name)
         return ""
     return text
 
@@ -135,15 +135,15 @@ def check_subscription_count(labels: Mapping[str, str], subscriptions: int) -> N
         )
 
 
-def shown(topic: TopicInfo, place: Place) -> dict[str, str]:
+def attributes_of(topic: TopicInfo, location: Location) -> dict[str, str]:
     """Return all attributes of a topic, with ARNs in the client's region and account."""
-    arn = place.topic_arn(topic.topic)
+    arn = location.topic_arn(topic.topic)
     delivery = _merged(_DEFAULT_DELIVERY, json_object(topic.labels.get("DeliveryPolicy", "")))
     defaults = {
         "TopicArn": arn,
-        "Owner": place.account,
+        "Owner": location.account,
         "DisplayName": "",
-        "Policy": default_policy(arn, place.account),
+        "Policy": default_policy(arn, location.account),
         "EffectiveDeliveryPolicy": msgspec.json.encode(delivery).decode(),
         "SubscriptionsConfirmed": str(topic.subscriptions),
         "SubscriptionsPending": "0",
@@ -166,7 +166,7 @@ def _merged(default: Any, given: Any) -> Any:
     return default if given is None else given
 
 
-def has_labels(topic: TopicInfo, labels: Mapping[str, str], place: Place) -> bool:
+def has_labels(topic: TopicInfo, labels: Mapping[str, str], location: Location) -> bool:
     """Whether a topic already has these checked values. An empty value matches an attribute that was never set."""
-    current = _HIDDEN_DEFAULTS | shown(topic, place) | topic.labels
+    current = _HIDDEN_DEFAULTS | attributes_of(topic, location) | topic.labels
     return all(text == current.get(name) if text else name not in topic.labels for name, text in labels.items())

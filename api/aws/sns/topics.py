@@ -18,12 +18,12 @@ from trimaran.api.aws.sns.topic_attributes import (
     DATA_PROTECTION,
     MESSAGE_SIZE,
     TAG_PREFIX,
+    attributes_of,
     check_data_protection,
     check_subscription_count,
     check_topic,
     check_topic_attribute,
     has_labels,
-    shown,
 )
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.refusals import Refused
@@ -33,51 +33,53 @@ _EDIT_ATTEMPTS = 20
 """Attempts to edit a policy. An attempt fails only if a concurrent edit succeeds."""
 
 
-async def create_topic(call: Call, wish: shapes.CreateTopic) -> shapes.TopicArn:
+async def create_topic(call: Call, request: shapes.CreateTopic) -> shapes.TopicArn:
     """Create a topic, or return the existing one if it has at least the given attributes and tags."""
-    labels = check_topic(wish)
+    labels = check_topic(request)
     labels.pop("FifoTopic", None)  # implied by the name
-    outcome = await do(call, PutTopic(wish.name, is_fifo(wish.name), labels | _labels(wish.tags or []), when="new"))
+    outcome = await do(
+        call, PutTopic(request.name, is_fifo(request.name), labels | _labels(request.tags or []), when="new")
+    )
     if not outcome.created:
-        found = await find_topic(call, wish.name)
-        if not has_labels(found, labels, call.place):
+        found = await find_topic(call, request.name)
+        if not has_labels(found, labels, call.location):
             raise invalid("Attributes Reason: Topic already exists with different attributes")
-        if not {tag.key: tag.value for tag in wish.tags or []}.items() <= _tags(found).items():
+        if not {tag.key: tag.value for tag in request.tags or []}.items() <= _tags(found).items():
             raise invalid("Tags Reason: Topic already exists with different tags")
-    return shapes.TopicArn(topic_arn=call.place.topic_arn(wish.name))
+    return shapes.TopicArn(topic_arn=call.location.topic_arn(request.name))
 
 
-async def delete_topic(call: Call, wish: shapes.DeleteTopic) -> None:
+async def delete_topic(call: Call, request: shapes.DeleteTopic) -> None:
     """Delete a topic and its subscriptions. Succeeds if it does not exist."""
     try:
-        await do(call, DeleteTopic(topic_of_arn(wish.topic_arn)))
+        await do(call, DeleteTopic(topic_of_arn(request.topic_arn)))
     except AwsError as error:
         if error.shape != "NotFoundException":
             raise
 
 
-async def list_topics(call: Call, wish: shapes.ListTopics) -> shapes.Topics:
+async def list_topics(call: Call, request: shapes.ListTopics) -> shapes.Topics:
     """Return a page of topics, sorted by name."""
-    (after,) = read_token(wish.next_token, 1)
+    (after,) = read_token(request.next_token, 1)
     outcome = await do(call, ListTopics(after, PAGE + 1))
     page = [info.topic for info in outcome.topics[:PAGE]]
     more = len(outcome.topics) > PAGE
-    topics = [shapes.Topic(topic_arn=call.place.topic_arn(name)) for name in page]
+    topics = [shapes.Topic(topic_arn=call.location.topic_arn(name)) for name in page]
     return shapes.Topics(topics=topics, next_token=token(page[-1]) if more else None)
 
 
-async def get_topic_attributes(call: Call, wish: shapes.GetTopicAttributes) -> shapes.Attributes:
+async def get_topic_attributes(call: Call, request: shapes.GetTopicAttributes) -> shapes.Attributes:
     """Return a topic's attributes."""
-    found = await find_topic(call, topic_of_arn(wish.topic_arn))
-    return shapes.Attributes(attributes=shown(found, call.place.at(wish.topic_arn)))
+    found = await find_topic(call, topic_of_arn(request.topic_arn))
+    return shapes.Attributes(attributes=attributes_of(found, call.location.at(request.topic_arn)))
 
 
-async def set_topic_attributes(call: Call, wish: shapes.SetTopicAttributes) -> None:
+async def set_topic_attributes(call: Call, request: shapes.SetTopicAttributes) -> None:
     """Change one attribute of a topic."""
-    topic, name = topic_of_arn(wish.topic_arn), wish.attribute_name
+    topic, name = topic_of_arn(request.topic_arn), request.attribute_name
     if name == "FifoTopic":
         raise invalid("AttributeName")
-    label = {name: check_topic_attribute(name, wish.attribute_value, fifo=is_fifo(topic))}
+    label = {name: check_topic_attribute(name, request.attribute_value, fifo=is_fifo(topic))}
     if name == MESSAGE_SIZE:
         check_subscription_count(label, (await find_topic(call, topic)).subscriptions)
     await _put_labels(call, topic, label)
@@ -105,7 +107,7 @@ async def _edit_policy(call: Call, arn: str, edit: Callable[[str, str], str]) ->
     name = topic_of_arn(arn)
     for _ in range(_EDIT_ATTEMPTS):
         topic = await find_topic(call, name)
-        attributes = shown(topic, call.place.at(arn))
+        attributes = attributes_of(topic, call.location.at(arn))
         labels = {"Policy": edit(attributes["Policy"], attributes["TopicArn"])}
         expected = {"Policy": topic.labels.get("Policy", "")}
         outcome = (await call.submit(PutTopic(name, topic.fifo, labels, "there", expected_labels=expected))).outcome
@@ -134,30 +136,30 @@ async def get_data_protection_policy(call: Call, request: shapes.GetDataProtecti
 # --- tags -------------------------------------------------------------------------------------------------------------
 
 
-async def tag_resource(call: Call, wish: shapes.TagResource) -> shapes.Tagged:
+async def tag_resource(call: Call, request: shapes.TagResource) -> shapes.Tagged:
     """Add tags to a topic, replacing those with the same keys."""
-    check_tags(wish.tags)
-    found = await _tagged(call, wish.resource_arn)
-    if len(_tags(found).keys() | {tag.key for tag in wish.tags}) > TAGS_MAX:
+    check_tags(request.tags)
+    found = await _find_resource(call, request.resource_arn)
+    if len(_tags(found).keys() | {tag.key for tag in request.tags}) > TAGS_MAX:
         raise sns("TagLimitExceededException", "Could not complete request: tag quota of per resource exceeded")
-    await do(call, PutTopic(found.topic, found.fifo, _labels(wish.tags), when="there"))
+    await do(call, PutTopic(found.topic, found.fifo, _labels(request.tags), when="there"))
     return shapes.Tagged()
 
 
-async def untag_resource(call: Call, wish: shapes.UntagResource) -> shapes.Tagged:
+async def untag_resource(call: Call, request: shapes.UntagResource) -> shapes.Tagged:
     """Remove tags from a topic. Unknown keys are ignored."""
-    found = await _tagged(call, wish.resource_arn)
-    await do(call, PutTopic(found.topic, found.fifo, {TAG_PREFIX + key: "" for key in wish.tag_keys}, when="there"))
+    found = await _find_resource(call, request.resource_arn)
+    await do(call, PutTopic(found.topic, found.fifo, {TAG_PREFIX + key: "" for key in request.tag_keys}, when="there"))
     return shapes.Tagged()
 
 
-async def list_tags_for_resource(call: Call, wish: shapes.ListTagsForResource) -> shapes.ResourceTags:
+async def list_tags_for_resource(call: Call, request: shapes.ListTagsForResource) -> shapes.ResourceTags:
     """Return a topic's tags."""
-    found = await _tagged(call, wish.resource_arn)
+    found = await _find_resource(call, request.resource_arn)
     return shapes.ResourceTags(tags=[shapes.Tag(key=key, value=text) for key, text in _tags(found).items()])
 
 
-async def _tagged(call: Call, arn: str) -> TopicInfo:
+async def _find_resource(call: Call, arn: str) -> TopicInfo:
     try:
         return await find_topic(call, topic_of_arn(arn, "ResourceArn"))
     except AwsError as error:

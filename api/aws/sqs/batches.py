@@ -24,8 +24,8 @@ def check_batch(entries: Sequence[Entry], element: str) -> None:
     if not entries:
         raise sqs("EmptyBatchRequest", f"There should be at least one {element} in the request.")
     if len(entries) > ENTRIES_MAX:
-        said = f"Maximum number of entries per request are {ENTRIES_MAX}. You have sent {len(entries)}."
-        raise sqs("TooManyEntriesInBatchRequest", said)
+        detail = f"Maximum number of entries per request are {ENTRIES_MAX}. You have sent {len(entries)}."
+        raise sqs("TooManyEntriesInBatchRequest", detail)
     seen: set[str] = set()
     for entry in entries:
         if not _ID.fullmatch(entry.id):

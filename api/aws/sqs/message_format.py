@@ -7,7 +7,7 @@ import re
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
-from trimaran.api.aws.attributes import is_number, keep, show
+from trimaran.api.aws.attributes import is_number, to_native, to_sqs
 from trimaran.api.aws.calls import invalid, missing, too_long
 from trimaran.api.aws.digests import Attribute, md5_of_attributes, md5_of_body
 from trimaran.api.aws.errors import sqs
@@ -57,7 +57,7 @@ def is_legal(encoded: bytes | memoryview) -> bool:
 # --- sending ----------------------------------------------------------------------------------------------------------
 
 
-class Outgoing(NamedTuple):
+class EncodedMessage(NamedTuple):
     """A message that is ready to be stored. As in SQS, `size` counts the body and attribute names, types and values."""
 
     body: bytes
@@ -68,27 +68,27 @@ class Outgoing(NamedTuple):
     md5_of_system_attributes: str | None = None
 
 
-def outgoing(wish: shapes.Sendable, trace: str | None = None) -> Outgoing:
+def encode_message(request: shapes.Sendable, trace: str | None = None) -> EncodedMessage:
     """Validate and encode a message. `trace` is the request's trace header. Raises `AwsError`."""
-    body = wish.message_body.encode()
+    body = request.message_body.encode()
     if not body:
         raise missing("MessageBody")
     if not is_legal(body):
         raise sqs("InvalidMessageContents", _ILLEGAL)
-    if not (wish.message_attributes or wish.message_system_attributes or trace):
-        return _of_size(Outgoing(body, b"", len(body), md5_of_body(body)))
+    if not (request.message_attributes or request.message_system_attributes or trace):
+        return _check_size(EncodedMessage(body, b"", len(body), md5_of_body(body)))
 
-    attributes = _attributes(wish.message_attributes or {})
-    system = _system_attributes(wish.message_system_attributes or {})
-    values, types = keep(attributes)
-    told = {name: str(attribute.value) for name, attribute in system.items()}
+    attributes = _attributes(request.message_attributes or {})
+    system = _system_attributes(request.message_system_attributes or {})
+    values, types = to_native(attributes)
+    system_values = {name: str(attribute.value) for name, attribute in system.items()}
     if trace is not None:
-        told.setdefault(TRACE, trace)
-    return _of_size(
-        Outgoing(
+        system_values.setdefault(TRACE, trace)
+    return _check_size(
+        EncodedMessage(
             body,
-            encode_properties(Properties(False, values, types, told)),
-            size_of(wish),
+            encode_properties(Properties(False, values, types, system_values)),
+            size_of(request),
             md5_of_body(body),
             md5_of_attributes(attributes),
             md5_of_attributes(system),
@@ -96,17 +96,17 @@ def outgoing(wish: shapes.Sendable, trace: str | None = None) -> Outgoing:
     )
 
 
-def size_of(wish: shapes.Sendable) -> int:
+def size_of(request: shapes.Sendable) -> int:
     """Return the size of a message as SQS counts it. The message need not be valid."""
-    texts = [wish.message_body]
+    texts = [request.message_body]
     binary_bytes = 0
-    for name, value in (wish.message_attributes or {}).items():
+    for name, value in (request.message_attributes or {}).items():
         texts += (name, value.data_type, value.string_value or "")
         binary_bytes += len(value.binary_value or b"")
     return binary_bytes + sum(len(text) if text.isascii() else len(text.encode()) for text in texts)
 
 
-def _of_size(message: Outgoing) -> Outgoing:
+def _check_size(message: EncodedMessage) -> EncodedMessage:
     if message.size > MESSAGE_BYTES_MAX:
         raise too_long(MESSAGE_BYTES_MAX)
     return message
@@ -185,7 +185,7 @@ def check_fifo_id(name: str, text: str | None) -> None:
 # --- receiving --------------------------------------------------------------------------------------------------------
 
 
-def not_of_this_kind(name: str, value: Any) -> None:
+def reject_for_queue_type(name: str, value: Any) -> None:
     """Raise `AwsError` if a parameter is set although the queue's type (FIFO or standard) does not support it."""
     if value is not None:
         raise invalid(
@@ -200,31 +200,31 @@ _MEMBER = f'"SequenceNumber":"{UNNUMBERED}"'.encode()
 _MEMBER_AT = len('{"Type":"Notification","MessageId":"00000000-0000-0000-0000-000000000000",')
 
 
-def numbered(part: StoredMessage, number: int) -> StoredMessage:
+def with_sequence_number(part: StoredMessage, number: int) -> StoredMessage:
     """Fill in the sequence number if the message is a FIFO topic's notification. Return other messages unchanged."""
     end = _MEMBER_AT + len(_MEMBER)
     if part.data[_MEMBER_AT:end] != _MEMBER:
         return part
-    told = bytearray(part.data)
-    told[end - len(UNNUMBERED) - 1 : end - 1] = b"%020d" % number
-    return StoredMessage(memoryview(told), part.body_bytes)
+    data = bytearray(part.data)
+    data[end - len(UNNUMBERED) - 1 : end - 1] = b"%020d" % number
+    return StoredMessage(memoryview(data), part.body_bytes)
 
 
-class Chosen(NamedTuple):
+class AttributeSelection(NamedTuple):
     """The attributes that a receive asks for: system attributes by name, and message attributes by name or prefix."""
 
     system: frozenset[str]
-    all_of_system: bool
+    all_system: bool
     names: frozenset[str]
     prefixes: tuple[str, ...]
 
-    def of_system(self, attributes: Mapping[str, str]) -> dict[str, str]:
+    def select_system(self, attributes: Mapping[str, str]) -> dict[str, str]:
         """Return the requested system attributes."""
-        if self.all_of_system:
+        if self.all_system:
             return dict(attributes)
         return {name: value for name, value in attributes.items() if name in self.system}
 
-    def of_sender(self, attributes: Mapping[str, Attribute]) -> dict[str, Attribute]:
+    def select_custom(self, attributes: Mapping[str, Attribute]) -> dict[str, Attribute]:
         """Return the requested message attributes."""
         return {
             name: value
@@ -233,33 +233,35 @@ class Chosen(NamedTuple):
         }
 
 
-def chosen(wish: shapes.ReceiveMessage) -> Chosen:
+def read_selection(request: shapes.ReceiveMessage) -> AttributeSelection:
     """Return the attributes that a receive asks for. As in SQS, unknown names are ignored. Raises `AwsError`."""
-    names = wish.message_attribute_names or []
+    names = request.message_attribute_names or []
     if len(names) > NAMES_MAX:
         raise invalid(f"Number of MessageAttributeNames [{len(names)}] exceeds the allowed maximum [{NAMES_MAX}].")
-    system = {*(wish.attribute_names or ()), *(wish.message_system_attribute_names or ())}
+    system = {*(request.attribute_names or ()), *(request.message_system_attribute_names or ())}
     everything = any(name.lower() in ("all", "*") for name in names)
     prefixes = [""] if everything else [name[:-2] for name in names if name.endswith(".*")]
-    return Chosen(frozenset(system), any(name.lower() == "all" for name in system), frozenset(names), tuple(prefixes))
+    return AttributeSelection(
+        frozenset(system), any(name.lower() == "all" for name in system), frozenset(names), tuple(prefixes)
+    )
 
 
-def incoming(
-    part: StoredMessage, message_id: str, receipt_handle: str, system: Mapping[str, str], choice: Chosen
+def to_sqs_message(
+    part: StoredMessage, message_id: str, receipt_handle: str, system: Mapping[str, str], selection: AttributeSelection
 ) -> shapes.Message:
     """Build a message for a receive response. `system` holds the system attributes that the cluster assigns."""
     body, properties = _body(part)
     message = shapes.Message(
         message_id=message_id, receipt_handle=receipt_handle, md5_of_body=md5_of_body(body), body=body.decode()
     )
-    if properties.attributes and (choice.names or choice.prefixes):
-        picked = choice.of_sender(show(properties.attributes, properties.types))
+    if properties.attributes and (selection.names or selection.prefixes):
+        picked = selection.select_custom(to_sqs(properties.attributes, properties.types))
         if picked:
-            picked = {name: _carried(attribute) for name, attribute in picked.items()}
+            picked = {name: _make_xml_safe(attribute) for name, attribute in picked.items()}
             message.md5_of_attributes = md5_of_attributes(picked)
             message.message_attributes = {name: _value(attribute) for name, attribute in picked.items()}
-    if choice.system:
-        message.attributes = choice.of_system({**system, **properties.system}) or None
+    if selection.system:
+        message.attributes = selection.select_system({**system, **properties.system}) or None
     return message
 
 
@@ -270,11 +272,11 @@ def _body(part: StoredMessage) -> tuple[bytes, Properties]:
     if not properties.binary and is_legal(body):
         return body, properties
     attributes = {BODY_ENCODING: "base64"} | properties.attributes
-    told = Properties(properties.binary, attributes, properties.types, properties.system)
-    return base64.b64encode(body), told
+    marked = Properties(properties.binary, attributes, properties.types, properties.system)
+    return base64.b64encode(body), marked
 
 
-def _carried(attribute: Attribute) -> Attribute:
+def _make_xml_safe(attribute: Attribute) -> Attribute:
     """Convert a string attribute to binary if it has characters that SQS forbids. Other APIs can send those."""
     kind, value = attribute
     if isinstance(value, bytes) or is_legal(encoded := value.encode()):

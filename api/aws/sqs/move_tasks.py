@@ -10,7 +10,7 @@ import msgspec
 
 from trimaran.api.aws.calls import REFUSALS, Call, check_range, invalid
 from trimaran.api.aws.errors import AwsError, sqs
-from trimaran.api.aws.names import Place, queue_of_arn
+from trimaran.api.aws.names import Location, queue_of_arn
 from trimaran.api.aws.sqs import shapes
 from trimaran.api.aws.sqs.queue_attributes import sends_dead_letters
 from trimaran.storage.operations import refusals
@@ -47,25 +47,25 @@ class _Handle(msgspec.Struct, rename="camel"):
     source_arn: str
 
 
-async def start_message_move_task(call: Call, wish: shapes.StartMessageMoveTask) -> shapes.TaskStarted:
+async def start_message_move_task(call: Call, request: shapes.StartMessageMoveTask) -> shapes.TaskStarted:
     """Start moving dead letters to their source queues, or to a given destination."""
-    source, to = _existing(wish.source_arn, "SourceArn"), ""
-    most = wish.max_number_of_messages_per_second
+    source, to = _parse_queue_arn(request.source_arn, "SourceArn"), ""
+    rate_limit = request.max_number_of_messages_per_second
     reason = f"Value must be between 1 and {RATE_MAX}, if provided."
-    check_range(most, "MaxNumberOfMessagesPerSecond", 1, RATE_MAX, reason)
-    if wish.destination_arn:
-        to = _existing(wish.destination_arn, "DestinationArn")
+    check_range(rate_limit, "MaxNumberOfMessagesPerSecond", 1, RATE_MAX, reason)
+    if request.destination_arn:
+        to = _parse_queue_arn(request.destination_arn, "DestinationArn")
     await _do(call, ListRedrives(source), "SourceArn")
     if not await _takes_dead_letters(call, source):
         raise invalid("Source queue must be configured as a Dead Letter Queue.")
-    rate = None if most is None else Rate(most, 1000, max(1, most // 10))
+    rate = None if rate_limit is None else Rate(rate_limit, 1000, max(1, rate_limit // 10))
     outcome = await _do(call, StartRedrive(source, to, rate=rate), "SourceArn")
-    return shapes.TaskStarted(task_handle=_handle(outcome, call.place.at(wish.source_arn)))
+    return shapes.TaskStarted(task_handle=_handle(outcome, call.location.at(request.source_arn)))
 
 
-async def cancel_message_move_task(call: Call, wish: shapes.CancelMessageMoveTask) -> shapes.TaskCancelled:
+async def cancel_message_move_task(call: Call, request: shapes.CancelMessageMoveTask) -> shapes.TaskCancelled:
     """Cancel a running task."""
-    queue, task = _read_handle(wish.task_handle)
+    queue, task = _read_handle(request.task_handle)
     found = await _do(call, GetRedrive(queue, task), "TaskHandle")
     if found.redrive.state != RUNNING:
         raise sqs("ResourceNotFoundException", "Task does not exist.")
@@ -73,15 +73,15 @@ async def cancel_message_move_task(call: Call, wish: shapes.CancelMessageMoveTas
     return shapes.TaskCancelled(approximate_number_of_messages_moved=outcome.redrive.moved)
 
 
-async def list_message_move_tasks(call: Call, wish: shapes.ListMessageMoveTasks) -> shapes.MoveTasks:
+async def list_message_move_tasks(call: Call, request: shapes.ListMessageMoveTasks) -> shapes.MoveTasks:
     """Return a queue's latest tasks, newest first. `MaxResults` defaults to 1."""
-    source = _existing(wish.source_arn, "SourceArn")
+    source = _parse_queue_arn(request.source_arn, "SourceArn")
     reason = f"Value must be between 1 and {LIST_MAX}, if provided."
-    check_range(wish.max_results, "MaxResults", 1, LIST_MAX, reason)
+    check_range(request.max_results, "MaxResults", 1, LIST_MAX, reason)
     outcome = await _do(call, ListRedrives(source), "SourceArn")
-    place = call.place.at(wish.source_arn)
-    tasks = [_told(task, place) for task in outcome.tasks if not task.redrive.undoes]
-    return shapes.MoveTasks(results=tasks[: wish.max_results or 1])
+    location = call.location.at(request.source_arn)
+    tasks = [_to_move_task(task, location) for task in outcome.tasks if not task.redrive.undoes]
+    return shapes.MoveTasks(results=tasks[: request.max_results or 1])
 
 
 async def _do(call: Call, operation: Returns[OutcomeT], parameter: str) -> OutcomeT:
@@ -91,23 +91,23 @@ async def _do(call: Call, operation: Returns[OutcomeT], parameter: str) -> Outco
     except AwsError as error:
         if error.shape != "QueueDoesNotExist":
             raise
-        said = f"The resource that you specified for the {parameter} parameter doesn't exist."
-        raise sqs("ResourceNotFoundException", said) from None
+        content = f"The resource that you specified for the {parameter} parameter doesn't exist."
+        raise sqs("ResourceNotFoundException", content) from None
 
 
-def _told(task: RedriveTask, place: Place) -> shapes.MoveTask:
+def _to_move_task(task: RedriveTask, location: Location) -> shapes.MoveTask:
     redrive = task.redrive
     per_second = None if redrive.rate is None else redrive.rate.messages * 1000 // redrive.rate.per_ms
     return shapes.MoveTask(
         status=_STATUS[redrive.state],
-        source_arn=place.queue_arn(task.queue),
+        source_arn=location.queue_arn(task.queue),
         started_timestamp=redrive.started_ms,
         approximate_number_of_messages_moved=redrive.moved,
         approximate_number_of_messages_to_move=redrive.messages,
-        destination_arn=place.queue_arn(redrive.to) if redrive.to else None,
+        destination_arn=location.queue_arn(redrive.to) if redrive.to else None,
         max_number_of_messages_per_second=per_second,
         failure_reason=_failure(redrive),
-        task_handle=_handle(task, place) if redrive.state == RUNNING else None,
+        task_handle=_handle(task, location) if redrive.state == RUNNING else None,
     )
 
 
@@ -132,7 +132,7 @@ async def _takes_dead_letters(call: Call, queue: str) -> bool:
         after = outcome.queues[-1].queue
 
 
-def _existing(arn: str, parameter: str) -> str:
+def _parse_queue_arn(arn: str, parameter: str) -> str:
     """Return the queue name in an ARN. Raises `AwsError`."""
     queue = queue_of_arn(arn)
     if queue is None:
@@ -141,19 +141,19 @@ def _existing(arn: str, parameter: str) -> str:
     return queue
 
 
-def _handle(task: RedriveTask, place: Place) -> str:
-    said = msgspec.json.encode(_Handle(f"{_TASK}{task.redrive.task:012x}", place.queue_arn(task.queue)))
-    return base64.b64encode(said).decode()
+def _handle(task: RedriveTask, location: Location) -> str:
+    content = msgspec.json.encode(_Handle(f"{_TASK}{task.redrive.task:012x}", location.queue_arn(task.queue)))
+    return base64.b64encode(content).decode()
 
 
 def _read_handle(handle: str) -> tuple[str, int]:
     """Return the queue and task number in a handle. The number is 0 for a foreign task id. Raises `AwsError`."""
     try:
-        said = msgspec.json.decode(base64.b64decode(handle, validate=True), type=_Handle)
+        content = msgspec.json.decode(base64.b64decode(handle, validate=True), type=_Handle)
     except (binascii.Error, ValueError):
-        said = None
-    queue = None if said is None else queue_of_arn(said.source_arn)
-    if said is None or queue is None:
+        content = None
+    queue = None if content is None else queue_of_arn(content.source_arn)
+    if content is None or queue is None:
         raise invalid("Value for parameter TaskHandle is invalid.")
-    number = _NUMBER.fullmatch(said.task_id)
+    number = _NUMBER.fullmatch(content.task_id)
     return queue, int(number[1], 16) if number is not None else 0

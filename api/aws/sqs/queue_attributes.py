@@ -14,7 +14,7 @@ import msgspec
 
 from trimaran.api.aws.calls import check_range, invalid
 from trimaran.api.aws.errors import AwsError, sqs
-from trimaran.api.aws.names import HOME, Place, is_fifo, is_queue_name, queue_of_arn
+from trimaran.api.aws.names import DEFAULT_LOCATION, Location, is_fifo, is_queue_name, queue_of_arn
 from trimaran.api.aws.sqs.message_format import MESSAGE_BYTES_MAX
 from trimaran.storage.operations.queues import QueueInfo
 from trimaran.storage.settings import (
@@ -62,7 +62,7 @@ _SETTINGS = {
     "VisibilityTimeout": ("lease_ms", SECOND_MS),
 }
 """The native setting for each integer attribute, and the factor that converts its unit."""
-_KEPT = {
+_STORED_ONLY = {
     "FifoThroughputLimit": "perQueue",
     "KmsDataKeyReusePeriodSeconds": "300",
     "KmsMasterKeyId": "",
@@ -129,7 +129,7 @@ def check_visibility(visibility_s: int | None) -> None:
 
 def check_attributes(given: Mapping[str, str], *, fifo: bool) -> dict[str, str]:
     """Validate queue attributes, and return their normalised values. Raises `AwsError`."""
-    checked = {name: _checked(name, text, fifo) for name, text in given.items()}
+    checked = {name: _normalise(name, text, fifo) for name, text in given.items()}
     if checked.get("FifoThroughputLimit") == "perMessageGroupId" and checked.get("DeduplicationScope") == "queue":
         raise _throughput_without_scope()
     return checked
@@ -142,7 +142,7 @@ def _throughput_without_scope() -> AwsError:
     )
 
 
-def _checked(name: str, text: str, fifo: bool) -> str:
+def _normalise(name: str, text: str, fifo: bool) -> str:
     if name not in KNOWN or name in READ_ONLY:
         raise sqs("InvalidAttributeName", f"Unknown Attribute {name[:100]}.")
     if not fifo and name in CHOICES:
@@ -202,20 +202,20 @@ def _redrive_policy(text: str) -> str:
     queue = queue_of_arn(policy.dead_letter_target_arn)
     if queue is None:
         raise _invalid_redrive(text, "Invalid value for deadLetterTargetArn.")
-    return msgspec.json.encode(RedrivePolicy(HOME.queue_arn(queue), int(count))).decode()
+    return msgspec.json.encode(RedrivePolicy(DEFAULT_LOCATION.queue_arn(queue), int(count))).decode()
 
 
 def _redrive_allow_policy(text: str) -> str:
     if not text:
         return ""
     policy = _read(text, RedriveAllowPolicy)
-    named = None if policy is None else policy.source_queue_arns
+    source_arns = None if policy is None else policy.source_queue_arns
     if (
         policy is None
         or policy.redrive_permission not in ("allowAll", "denyAll", "byQueue")
-        or (policy.redrive_permission == "byQueue") != bool(named)
-        or len(named or ()) > SOURCE_QUEUES_MAX
-        or None in map(queue_of_arn, named or ())
+        or (policy.redrive_permission == "byQueue") != bool(source_arns)
+        or len(source_arns or ()) > SOURCE_QUEUES_MAX
+        or None in map(queue_of_arn, source_arns or ())
     ):
         raise invalid(
             f"Value {text[:200]} for parameter RedriveAllowPolicy is invalid. Reason: Amazon SQS can't create the "
@@ -223,12 +223,12 @@ def _redrive_allow_policy(text: str) -> str:
         )
     if policy.redrive_permission == "allowAll":
         return _ALLOW_ALL
-    return _allowing([queue_of_arn(arn) or "" for arn in named or ()])
+    return _allow_policy([queue_of_arn(arn) or "" for arn in source_arns or ()])
 
 
-def _allowing(sources: list[str], place: Place = HOME) -> str:
+def _allow_policy(sources: list[str], location: Location = DEFAULT_LOCATION) -> str:
     """Build the `RedriveAllowPolicy` that allows exactly these queues."""
-    arns = [place.queue_arn(source) for source in sources]
+    arns = [location.queue_arn(source) for source in sources]
     return msgspec.json.encode(RedriveAllowPolicy("byQueue" if arns else "denyAll", arns or None)).decode()
 
 
@@ -252,12 +252,12 @@ def check_tags(tags: Mapping[str, str], queue: str) -> None:
             raise invalid("Tag keys beginning with 'aws:' are reserved for internal use.")
 
 
-def tagged(queue: str, settings: QueueSettings, tags: Mapping[str, str]) -> QueueSettings:
+def with_tags(queue: str, settings: QueueSettings, tags: Mapping[str, str]) -> QueueSettings:
     """Return the settings with their tags replaced. Raises `AwsError`."""
     check_tags(tags, queue)
-    told = msgspec.structs.replace(settings, tags=dict(tags))
-    _check_size(told)
-    return told
+    updated = msgspec.structs.replace(settings, tags=dict(tags))
+    _check_size(updated)
+    return updated
 
 
 def _check_size(settings: QueueSettings) -> None:
@@ -278,10 +278,10 @@ def _invalid_redrive(text: str, reason: str) -> AwsError:
 # --- the cluster's settings -------------------------------------------------------------------------------------------
 
 
-def changed(queue: str, settings: QueueSettings, checked: Mapping[str, str]) -> QueueSettings:
+def with_attributes(queue: str, settings: QueueSettings, checked: Mapping[str, str]) -> QueueSettings:
     """Return the settings with validated attributes applied. Raises `AwsError`."""
     changes: dict[str, Any] = {}
-    kept = dict(settings.sqs)
+    stored = dict(settings.sqs)
     for name, text in checked.items():
         match name:
             case "FifoQueue":
@@ -295,31 +295,31 @@ def changed(queue: str, settings: QueueSettings, checked: Mapping[str, str]) -> 
                 is_own = target == queue
                 changes |= {"dead_letter_queue": None, "attempts_max": 0} if is_own else {}
                 changes |= {} if is_own else {"dead_letter_queue": target, "attempts_max": count}
-                kept[_OWN_DEAD_LETTERS] = str(count) if is_own else ""
+                stored[_OWN_DEAD_LETTERS] = str(count) if is_own else ""
             case _ if name in _SETTINGS:
                 setting, unit = _SETTINGS[name]
                 changes[setting] = int(text) * unit
             case "RedriveAllowPolicy":
                 changes["dead_letters_from"] = _allowed_sources(text)
-                kept[name] = text if text == _ALLOW_ALL else ""
+                stored[name] = text if text == _ALLOW_ALL else ""
             case _:
-                kept[name] = text
-    _check_encryption(checked, kept)
+                stored[name] = text
+    _check_encryption(checked, stored)
     # The default reuse period is returned only with a key, so one that was set is always stored.
-    unstored = _KEPT | {"KmsDataKeyReusePeriodSeconds": ""}
-    changes["sqs"] = {name: text for name, text in kept.items() if text != unstored.get(name, "")}
-    told = msgspec.structs.replace(settings, **changes)
-    if told.sqs.get("FifoThroughputLimit") == "perMessageGroupId" and told.dedup_scope != "group":
+    unstored = _STORED_ONLY | {"KmsDataKeyReusePeriodSeconds": ""}
+    changes["sqs"] = {name: text for name, text in stored.items() if text != unstored.get(name, "")}
+    updated = msgspec.structs.replace(settings, **changes)
+    if updated.sqs.get("FifoThroughputLimit") == "perMessageGroupId" and updated.dedup_scope != "group":
         raise _throughput_without_scope()
-    assert out_of_range(told) is None, "the limits of SQS are the narrower ones"
-    _check_size(told)
-    at_odds = contradiction(queue, told)
-    if at_odds is not None:  # a conflict with a setting that only the native API can set
-        raise _invalid_value("The value conflicts with the queue's setting {}: {}.".format(*at_odds))
-    return told
+    assert out_of_range(updated) is None, "the limits of SQS are the narrower ones"
+    _check_size(updated)
+    conflict = contradiction(queue, updated)
+    if conflict is not None:  # a conflict with a setting that only the native API can set
+        raise _invalid_value("The value conflicts with the queue's setting {}: {}.".format(*conflict))
+    return updated
 
 
-def _check_encryption(checked: Mapping[str, str], kept: dict[str, str]) -> None:
+def _check_encryption(checked: Mapping[str, str], stored: dict[str, str]) -> None:
     """Disable the other kind of encryption when one is enabled. Raises `AwsError` if a request enables both."""
     by_kms, by_sqs = bool(checked.get("KmsMasterKeyId")), checked.get("SqsManagedSseEnabled") == "true"
     if by_kms and by_sqs:
@@ -329,9 +329,9 @@ def _check_encryption(checked: Mapping[str, str], kept: dict[str, str]) -> None:
             "You can either enable KMS SSE or SQS SSE.",
         )
     if by_kms:
-        kept["SqsManagedSseEnabled"] = "false"
+        stored["SqsManagedSseEnabled"] = "false"
     if by_sqs:
-        kept.pop("KmsMasterKeyId", None)
+        stored.pop("KmsMasterKeyId", None)
 
 
 def _allowed_sources(policy: str) -> list[str] | None:
@@ -354,43 +354,43 @@ def sends_dead_letters(info: QueueInfo, target: str) -> bool:
     return info.settings.dead_letter_queue == target and info.settings.attempts_max > 0
 
 
-def shown(info: QueueInfo, place: Place = HOME) -> dict[str, str]:
+def attributes_of(info: QueueInfo, location: Location = DEFAULT_LOCATION) -> dict[str, str]:
     """Return all attributes of a queue, with ARNs in the client's region and account."""
     settings = info.settings
     attributes = {
-        "QueueArn": place.queue_arn(info.queue),
+        "QueueArn": location.queue_arn(info.queue),
         "ApproximateNumberOfMessages": str(info.ready),
         "ApproximateNumberOfMessagesNotVisible": str(info.leased),
         "ApproximateNumberOfMessagesDelayed": str(info.delayed),
         "CreatedTimestamp": str(info.created_ms // SECOND_MS),
         "LastModifiedTimestamp": str((info.changed_ms or info.created_ms) // SECOND_MS),
-        "SqsManagedSseEnabled": _KEPT["SqsManagedSseEnabled"],
+        "SqsManagedSseEnabled": _STORED_ONLY["SqsManagedSseEnabled"],
     }
     if "KmsMasterKeyId" in settings.sqs:
-        attributes["KmsDataKeyReusePeriodSeconds"] = _KEPT["KmsDataKeyReusePeriodSeconds"]
+        attributes["KmsDataKeyReusePeriodSeconds"] = _STORED_ONLY["KmsDataKeyReusePeriodSeconds"]
     attributes |= {name: str(getattr(settings, setting) // unit) for name, (setting, unit) in _SETTINGS.items()}
     if settings.dead_letter_queue is not None and settings.attempts_max:
-        policy = RedrivePolicy(place.queue_arn(settings.dead_letter_queue), settings.attempts_max)
+        policy = RedrivePolicy(location.queue_arn(settings.dead_letter_queue), settings.attempts_max)
         attributes["RedrivePolicy"] = msgspec.json.encode(policy).decode()
-    own = settings.sqs.get(_OWN_DEAD_LETTERS, "")
-    if _INTEGER.fullmatch(own):
-        policy = RedrivePolicy(place.queue_arn(info.queue), int(own))
+    current = settings.sqs.get(_OWN_DEAD_LETTERS, "")
+    if _INTEGER.fullmatch(current):
+        policy = RedrivePolicy(location.queue_arn(info.queue), int(current))
         attributes["RedrivePolicy"] = msgspec.json.encode(policy).decode()
     if settings.fifo:
         attributes |= {
             "FifoQueue": "true",
             "ContentBasedDeduplication": "true" if settings.dedup_by == "content" else "false",
             "DeduplicationScope": "messageGroup" if settings.dedup_scope == "group" else "queue",
-            "FifoThroughputLimit": _KEPT["FifoThroughputLimit"],
+            "FifoThroughputLimit": _STORED_ONLY["FifoThroughputLimit"],
         }
     if settings.dead_letters_from is not None:
-        attributes["RedriveAllowPolicy"] = _allowing(settings.dead_letters_from, place)
+        attributes["RedriveAllowPolicy"] = _allow_policy(settings.dead_letters_from, location)
     elif settings.sqs.get("RedriveAllowPolicy") == _ALLOW_ALL:
         attributes["RedriveAllowPolicy"] = _ALLOW_ALL
-    return attributes | {name: text for name, text in settings.sqs.items() if name in _KEPT}
+    return attributes | {name: text for name, text in settings.sqs.items() if name in _STORED_ONLY}
 
 
-def chosen(names: list[str], attributes: Mapping[str, str]) -> dict[str, str]:
+def select_attributes(names: list[str], attributes: Mapping[str, str]) -> dict[str, str]:
     """Return the attributes that were asked for. Raises `AwsError` for an unknown name."""
     if "All" in names:
         return dict(attributes)
@@ -400,9 +400,9 @@ def chosen(names: list[str], attributes: Mapping[str, str]) -> dict[str, str]:
     return {name: attributes[name] for name in names if name in attributes}
 
 
-def difference(given: Mapping[str, str], info: QueueInfo) -> str | None:
+def first_difference(given: Mapping[str, str], info: QueueInfo) -> str | None:
     """Return the name of the first given attribute that differs from the queue's, or None."""
-    own = {"RedriveAllowPolicy": "", "RedrivePolicy": "", **_KEPT, **shown(info)}
+    current = {"RedriveAllowPolicy": "", "RedrivePolicy": "", **_STORED_ONLY, **attributes_of(info)}
     if info.settings.dead_letters_from is None and given.get("RedriveAllowPolicy") in ("", _ALLOW_ALL):
-        own["RedriveAllowPolicy"] = given["RedriveAllowPolicy"]  # both mean the same
-    return next((name for name, text in given.items() if own.get(name) != text), None)
+        current["RedriveAllowPolicy"] = given["RedriveAllowPolicy"]  # both mean the same
+    return next((name for name, text in given.items() if current.get(name) != text), None)

@@ -16,15 +16,15 @@ from trimaran.api.aws.sqs.permissions import with_permission, without_permission
 from trimaran.api.aws.sqs.queue_attributes import (
     FIFO,
     STANDARD,
-    changed,
+    attributes_of,
     check_attributes,
     check_name,
-    chosen,
     dead_letter_target,
-    difference,
+    first_difference,
+    select_attributes,
     sends_dead_letters,
-    shown,
-    tagged,
+    with_attributes,
+    with_tags,
 )
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.queues import (
@@ -42,18 +42,18 @@ LIST_MAX = 1000
 """Maximum number of queues in a response."""
 SCAN_MAX = 1000
 """Maximum number of queues that one query scans."""
-_TRIES = 5
+_UPDATE_ATTEMPTS = 5
 """Attempts to change a queue's settings while other requests change them too."""
 _PREFIX = re.compile(r"[A-Za-z0-9_.-]*", re.ASCII)
 
 
-async def create_queue(call: Call, wish: shapes.CreateQueue) -> shapes.QueueUrl:
+async def create_queue(call: Call, request: shapes.CreateQueue) -> shapes.QueueUrl:
     """Create a queue, or return the existing one if it has the given attributes."""
-    given, name = wish.attributes or {}, wish.queue_name
+    given, name = request.attributes or {}, request.queue_name
     fifo = given.get("FifoQueue", "").lower() == "true"
     check_name(name, fifo=fifo)
     checked = check_attributes(given, fifo=fifo)
-    settings = tagged(name, changed(name, FIFO if fifo else STANDARD, checked), wish.tags or {})
+    settings = with_tags(name, with_attributes(name, FIFO if fifo else STANDARD, checked), request.tags or {})
     found = await _find(call, name)
     if found is None:
         await _check_target(call, given)
@@ -63,11 +63,11 @@ async def create_queue(call: Call, wish: shapes.CreateQueue) -> shapes.QueueUrl:
             if error.shape != "QueueNameExists":
                 raise
             found = await _find(call, name)  # a concurrent request created it first
-    differs = None if found is None else difference(checked, found)
+    differs = None if found is None else first_difference(checked, found)
     if differs is not None:
-        said = f"A queue already exists with the same name and a different value for attribute {differs}"
-        raise sqs("QueueNameExists", said)
-    return shapes.QueueUrl(queue_url=call.place.queue_url(call.base(), name))
+        detail = f"A queue already exists with the same name and a different value for attribute {differs}"
+        raise sqs("QueueNameExists", detail)
+    return shapes.QueueUrl(queue_url=call.location.queue_url(call.base(), name))
 
 
 async def _find(call: Call, name: str) -> QueueInfo | None:
@@ -93,26 +93,26 @@ async def _check_target(call: Call, attributes: Mapping[str, str]) -> None:
         )
 
 
-async def set_queue_attributes(call: Call, wish: shapes.SetQueueAttributes) -> None:
+async def set_queue_attributes(call: Call, request: shapes.SetQueueAttributes) -> None:
     """Set the given attributes of a queue, and keep the others."""
-    name, attributes = queue_of_url(wish.queue_url), wish.attributes
+    name, attributes = queue_of_url(request.queue_url), request.attributes
     if not attributes:
         raise missing("Attribute.Name")
 
-    async def make(settings: QueueSettings) -> QueueSettings:
+    async def update(settings: QueueSettings) -> QueueSettings:
         checked = check_attributes(attributes, fifo=settings.fifo)
-        told = changed(name, settings, checked)
+        updated = with_attributes(name, settings, checked)
         await _check_target(call, attributes)
-        return told
+        return updated
 
-    await _change(call, name, make)
+    await _update_settings(call, name, update)
 
 
-async def _change(call: Call, name: str, make: Callable[[QueueSettings], Awaitable[QueueSettings]]) -> None:
+async def _update_settings(call: Call, name: str, update: Callable[[QueueSettings], Awaitable[QueueSettings]]) -> None:
     """Update a queue's settings with compare-and-swap, retrying after a concurrent change. Raises `AwsError`."""
-    for left in reversed(range(_TRIES)):
+    for left in reversed(range(_UPDATE_ATTEMPTS)):
         found = await _get(call, name)
-        settings = await make(found.settings)
+        settings = await update(found.settings)
         reply = await call.submit(PutQueue(name, settings, instead_of=found.settings))
         if not isinstance(reply.outcome, Refused):
             return
@@ -120,97 +120,103 @@ async def _change(call: Call, name: str, make: Callable[[QueueSettings], Awaitab
             raise refused(reply.outcome)
 
 
-async def tag_queue(call: Call, wish: shapes.TagQueue) -> None:
+async def tag_queue(call: Call, request: shapes.TagQueue) -> None:
     """Add tags to a queue, replacing those with the same keys."""
-    name, tags = queue_of_url(wish.queue_url), wish.tags
+    name, tags = queue_of_url(request.queue_url), request.tags
     if not tags:
         raise missing("Tags")
 
-    async def make(settings: QueueSettings) -> QueueSettings:
-        return tagged(name, settings, settings.tags | tags)
+    async def update(settings: QueueSettings) -> QueueSettings:
+        return with_tags(name, settings, settings.tags | tags)
 
-    await _change(call, name, make)
+    await _update_settings(call, name, update)
 
 
-async def untag_queue(call: Call, wish: shapes.UntagQueue) -> None:
+async def untag_queue(call: Call, request: shapes.UntagQueue) -> None:
     """Remove tags from a queue. Unknown keys are ignored."""
-    if not wish.tag_keys:
+    if not request.tag_keys:
         raise missing("TagKeys")
 
-    async def make(settings: QueueSettings) -> QueueSettings:
-        left = {key: value for key, value in settings.tags.items() if key not in wish.tag_keys}
+    async def update(settings: QueueSettings) -> QueueSettings:
+        left = {key: value for key, value in settings.tags.items() if key not in request.tag_keys}
         return msgspec.structs.replace(settings, tags=left)
 
-    await _change(call, queue_of_url(wish.queue_url), make)
+    await _update_settings(call, queue_of_url(request.queue_url), update)
 
 
-async def list_queue_tags(call: Call, wish: shapes.ListQueueTags) -> shapes.QueueTags:
+async def list_queue_tags(call: Call, request: shapes.ListQueueTags) -> shapes.QueueTags:
     """Return a queue's tags."""
-    found = await _get(call, queue_of_url(wish.queue_url))
+    found = await _get(call, queue_of_url(request.queue_url))
     return shapes.QueueTags(tags=found.settings.tags or None)
 
 
-async def add_permission(call: Call, wish: shapes.AddPermission) -> None:
+async def add_permission(call: Call, request: shapes.AddPermission) -> None:
     """Add a statement to the queue's policy."""
-    name = queue_of_url(wish.queue_url)
-    arn = call.place.at(wish.queue_url).queue_arn(name)
+    name = queue_of_url(request.queue_url)
+    arn = call.location.at(request.queue_url).queue_arn(name)
 
-    async def make(settings: QueueSettings) -> QueueSettings:
+    async def update(settings: QueueSettings) -> QueueSettings:
         policy = settings.sqs.get("Policy", "")
-        told = with_permission(policy, arn, wish.label, wish.account_ids, wish.actions)
-        return changed(name, settings, check_attributes({"Policy": told}, fifo=settings.fifo))
+        updated = with_permission(policy, arn, request.label, request.account_ids, request.actions)
+        return with_attributes(name, settings, check_attributes({"Policy": updated}, fifo=settings.fifo))
 
-    await _change(call, name, make)
+    await _update_settings(call, name, update)
 
 
-async def remove_permission(call: Call, wish: shapes.RemovePermission) -> None:
+async def remove_permission(call: Call, request: shapes.RemovePermission) -> None:
     """Remove a statement from the queue's policy."""
-    name = queue_of_url(wish.queue_url)
-    arn = call.place.at(wish.queue_url).queue_arn(name)
+    name = queue_of_url(request.queue_url)
+    arn = call.location.at(request.queue_url).queue_arn(name)
 
-    async def make(settings: QueueSettings) -> QueueSettings:
-        told = without_permission(settings.sqs.get("Policy", ""), arn, wish.label)
-        return changed(name, settings, {"Policy": told})
+    async def update(settings: QueueSettings) -> QueueSettings:
+        updated = without_permission(settings.sqs.get("Policy", ""), arn, request.label)
+        return with_attributes(name, settings, {"Policy": updated})
 
-    await _change(call, name, make)
+    await _update_settings(call, name, update)
 
 
-async def get_queue_url(call: Call, wish: shapes.GetQueueUrl) -> shapes.QueueUrl:
+async def get_queue_url(call: Call, request: shapes.GetQueueUrl) -> shapes.QueueUrl:
     """Return a queue's URL."""
-    if not is_queue_name(wish.queue_name):
+    if not is_queue_name(request.queue_name):
         raise no_such_queue()
-    await _get(call, wish.queue_name)
-    place = call.place.at(f"/{wish.queue_owner_account_id}/{wish.queue_name}")
-    return shapes.QueueUrl(queue_url=place.queue_url(call.base(), wish.queue_name))
+    await _get(call, request.queue_name)
+    location = call.location.at(f"/{request.queue_owner_account_id}/{request.queue_name}")
+    return shapes.QueueUrl(queue_url=location.queue_url(call.base(), request.queue_name))
 
 
-async def list_queues(call: Call, wish: shapes.ListQueues) -> shapes.QueueUrls:
+async def list_queues(call: Call, request: shapes.ListQueues) -> shapes.QueueUrls:
     """List the queues with a name prefix, sorted by name. The list is paginated if `MaxResults` is set."""
-    prefix, most = wish.queue_name_prefix or "", _most(wish.max_results)
+    prefix, page_size = request.queue_name_prefix or "", _page_size(request.max_results)
     names: list[str] = []
     if _PREFIX.fullmatch(prefix):  # otherwise no queue name can match
-        after = _read_token(wish.next_token) if wish.next_token else _just_before(prefix)
-        infos = await _list(call, after, most + 1)
+        after = _read_token(request.next_token) if request.next_token else _just_before(prefix)
+        infos = await _list(call, after, page_size + 1)
         names = [info.queue for info in infos if info.queue.startswith(prefix)]
-    (page, token), base = _page(names, most, wish.max_results), call.base()
-    return shapes.QueueUrls(queue_urls=[call.place.queue_url(base, name) for name in page] or None, next_token=token)
+    (page, token), base = _page(names, page_size, request.max_results), call.base()
+    return shapes.QueueUrls(queue_urls=[call.location.queue_url(base, name) for name in page] or None, next_token=token)
 
 
-async def list_dead_letter_source_queues(call: Call, wish: shapes.ListDeadLetterSourceQueues) -> shapes.SourceQueueUrls:
+async def list_dead_letter_source_queues(
+    call: Call, request: shapes.ListDeadLetterSourceQueues
+) -> shapes.SourceQueueUrls:
     """List the source queues of a dead-letter queue, sorted by name. The list is paginated if `MaxResults` is set."""
-    name, most = queue_of_url(wish.queue_url), _most(wish.max_results)
+    name, page_size = queue_of_url(request.queue_url), _page_size(request.max_results)
     await _get(call, name)
     names: list[str] = []
-    after: str | None = _read_token(wish.next_token) if wish.next_token else ""
-    while after is not None and len(names) <= most:
+    after: str | None = _read_token(request.next_token) if request.next_token else ""
+    while after is not None and len(names) <= page_size:
         infos = await _list(call, after, SCAN_MAX)
         names += [info.queue for info in infos if sends_dead_letters(info, name)]
         after = infos[-1].queue if len(infos) == SCAN_MAX else None
-    (page, token), base, place = _page(names, most, wish.max_results), call.base(), call.place.at(wish.queue_url)
-    return shapes.SourceQueueUrls(queue_urls=[place.queue_url(base, each) for each in page], next_token=token)
+    (page, token), base, location = (
+        _page(names, page_size, request.max_results),
+        call.base(),
+        call.location.at(request.queue_url),
+    )
+    return shapes.SourceQueueUrls(queue_urls=[location.queue_url(base, each) for each in page], next_token=token)
 
 
-def _most(max_results: int | None) -> int:
+def _page_size(max_results: int | None) -> int:
     reason = f"MaxResults must be an integer between 1 and {LIST_MAX}."
     check_range(max_results, "MaxResults", 1, LIST_MAX, reason)
     return max_results or LIST_MAX
@@ -228,10 +234,10 @@ async def _list(call: Call, after: str, limit: int) -> list[QueueInfo]:
     return queues
 
 
-def _page(names: list[str], most: int, max_results: int | None) -> tuple[list[str], str | None]:
+def _page(names: list[str], page_size: int, max_results: int | None) -> tuple[list[str], str | None]:
     """Return a page of names and its `NextToken`. As in SQS, there is a token only if `MaxResults` is set."""
-    page = names[:most]
-    more = max_results is not None and len(names) > most
+    page = names[:page_size]
+    more = max_results is not None and len(names) > page_size
     return page, base64.urlsafe_b64encode(page[-1].encode()).decode() if more else None
 
 
@@ -247,24 +253,24 @@ def _read_token(token: str) -> str:
         raise invalid("Invalid or expired next token.") from None
 
 
-async def get_queue_attributes(call: Call, wish: shapes.GetQueueAttributes) -> shapes.QueueAttributes:
+async def get_queue_attributes(call: Call, request: shapes.GetQueueAttributes) -> shapes.QueueAttributes:
     """Return the requested attributes of a queue."""
-    found = await _get(call, queue_of_url(wish.queue_url))
-    attributes = shown(found, call.place.at(wish.queue_url))
-    return shapes.QueueAttributes(attributes=chosen(wish.attribute_names or [], attributes) or None)
+    found = await _get(call, queue_of_url(request.queue_url))
+    attributes = attributes_of(found, call.location.at(request.queue_url))
+    return shapes.QueueAttributes(attributes=select_attributes(request.attribute_names or [], attributes) or None)
 
 
-async def purge_queue(call: Call, wish: shapes.PurgeQueue) -> None:
+async def purge_queue(call: Call, request: shapes.PurgeQueue) -> None:
     """Delete all messages of a queue immediately. SQS allows this once per minute."""
-    name = queue_of_url(wish.queue_url)
-    outcome = (await call.submit(PurgeQueue(name, call.pauses), once=call.once(name))).outcome
+    name = queue_of_url(request.queue_url)
+    outcome = (await call.submit(PurgeQueue(name, call.pauses), idempotency_key=call.idempotency_key(name))).outcome
     if isinstance(outcome, Refused):
         if outcome.code != refusals.QUEUE_PURGED_RECENTLY:
             raise refused(outcome)
         raise sqs("PurgeQueueInProgress", f"Only one PurgeQueue operation on {name} is allowed every 60 seconds.")
 
 
-async def delete_queue(call: Call, wish: shapes.DeleteQueue) -> None:
+async def delete_queue(call: Call, request: shapes.DeleteQueue) -> None:
     """Delete a queue. SQS blocks its name for a minute afterwards."""
-    name = queue_of_url(wish.queue_url)
-    await call.do(DeleteQueue(name, call.pauses), once=call.once(name))
+    name = queue_of_url(request.queue_url)
+    await call.do(DeleteQueue(name, call.pauses), idempotency_key=call.idempotency_key(name))

@@ -7,19 +7,19 @@ import hashlib
 import time
 from collections.abc import Iterator
 
-from trimaran.api.aws.calls import Call, Once, check_range
-from trimaran.api.aws.errors import sayable
-from trimaran.api.aws.names import Place, is_fifo, queue_of_url
+from trimaran.api.aws.calls import Call, IdempotencyKey, check_range
+from trimaran.api.aws.errors import xml_safe
+from trimaran.api.aws.names import Location, is_fifo, queue_of_url
 from trimaran.api.aws.sns.notifications import Notification, complete
 from trimaran.api.aws.sqs import shapes
 from trimaran.api.aws.sqs.message_format import (
-    Chosen,
+    AttributeSelection,
     check_fifo_id,
-    chosen,
-    incoming,
-    not_of_this_kind,
-    numbered,
+    read_selection,
+    reject_for_queue_type,
     sequence_number,
+    to_sqs_message,
+    with_sequence_number,
 )
 from trimaran.api.aws.sqs.message_ids import MessageIds
 from trimaran.api.aws.sqs.queue_attributes import INTEGERS, check_visibility
@@ -32,32 +32,38 @@ from trimaran.storage.properties import decode_properties
 _, WAIT_S_MAX = INTEGERS["ReceiveMessageWaitTimeSeconds"]
 RECEIVE_MAX = 10
 _MS = 1000
-_NOTHING = MessageMetadata()
+_DEFAULT_OPTIONS = MessageMetadata()
 
 
-async def receive_message(call: Call, wish: shapes.ReceiveMessage) -> shapes.Received:
+async def receive_message(call: Call, request: shapes.ReceiveMessage) -> shapes.Received:
     """Receive up to ten messages. A long poll waits for the first one."""
-    queue = queue_of_url(wish.queue_url)
-    most, wait_s, visibility_s = wish.max_number_of_messages, wish.wait_time_seconds, wish.visibility_timeout
-    check_range(most, "MaxNumberOfMessages", 1, RECEIVE_MAX, f"Must be between 1 and {RECEIVE_MAX}, if provided.")
+    queue = queue_of_url(request.queue_url)
+    max_messages, wait_s, visibility_s = (
+        request.max_number_of_messages,
+        request.wait_time_seconds,
+        request.visibility_timeout,
+    )
+    check_range(
+        max_messages, "MaxNumberOfMessages", 1, RECEIVE_MAX, f"Must be between 1 and {RECEIVE_MAX}, if provided."
+    )
     check_range(wait_s, "WaitTimeSeconds", 0, WAIT_S_MAX, f"Must be >= 0 and <= {WAIT_S_MAX}, if provided.")
     check_visibility(visibility_s)
-    choice = chosen(wish)
-    once: Once | None = None
-    if wish.receive_request_attempt_id is not None:
-        check_fifo_id("ReceiveRequestAttemptId", wish.receive_request_attempt_id)
+    selection = read_selection(request)
+    idempotency_key: IdempotencyKey | None = None
+    if request.receive_request_attempt_id is not None:
+        check_fifo_id("ReceiveRequestAttemptId", request.receive_request_attempt_id)
         if not is_fifo(queue):
-            not_of_this_kind("ReceiveRequestAttemptId", wish.receive_request_attempt_id)
-        once = Once(f"{queue}\n{wish.receive_request_attempt_id}")
+            reject_for_queue_type("ReceiveRequestAttemptId", request.receive_request_attempt_id)
+        idempotency_key = IdempotencyKey(f"{queue}\n{request.receive_request_attempt_id}")
     lease_ms = 0 if visibility_s is None else max(1, visibility_s * _MS)  # 0 selects the queue's default
-    operation = Receive(queue, most or 1, lease_ms, new_token(), -1 if wait_s is None else wait_s * _MS)
+    operation = Receive(queue, max_messages or 1, lease_ms, new_token(), -1 if wait_s is None else wait_s * _MS)
     ids = await call.shared.message_ids()
-    outcome, block = await call.do(operation, once=once)
-    if once is not None and outcome.until_ms and not outcome.deliveries:
+    outcome, block = await call.do(operation, idempotency_key=idempotency_key)
+    if idempotency_key is not None and outcome.until_ms and not outcome.deliveries:
         # The attempt leased messages earlier, but all those leases have ended. An empty receive has no `until_ms`.
-        outcome, block = await call.do(operation, once=call.once(f"{queue} receive"))
+        outcome, block = await call.do(operation, idempotency_key=call.idempotency_key(f"{queue} receive"))
     parts = await _stored_messages(call, queue, outcome, block)
-    messages = await _delivered(queue, outcome, iter(parts), choice, call.place.at(wish.queue_url), ids)
+    messages = await _to_sqs_messages(queue, outcome, iter(parts), selection, call.location.at(request.queue_url), ids)
     return shapes.Received(messages=messages or None)
 
 
@@ -67,12 +73,12 @@ async def _stored_messages(call: Call, queue: str, outcome: Received, block: mem
     notifications: dict[int, Notification] = {}
     end = 0
     for delivery in outcome.deliveries:
-        about, start, end = delivery.about or _NOTHING, end, end + delivery.count
+        about, start, end = delivery.about or _DEFAULT_OPTIONS, end, end + delivery.count
         if not about.topic:
             continue
         for index in range(start, end):
             if is_fifo(about.topic):
-                parts[index] = numbered(parts[index], about.publish_id + index - start)
+                parts[index] = with_sequence_number(parts[index], about.publish_id + index - start)
             if version := decode_properties(parts[index].properties).signature_version:
                 subscribed = queue if about.dead is None else about.dead.queue
                 notifications[index] = Notification(parts[index], version, about.topic, subscribed)
@@ -82,12 +88,17 @@ async def _stored_messages(call: Call, queue: str, outcome: Received, block: mem
     return parts
 
 
-async def _delivered(
-    queue: str, outcome: Received, found: Iterator[StoredMessage], choice: Chosen, place: Place, ids: MessageIds
+async def _to_sqs_messages(
+    queue: str,
+    outcome: Received,
+    found: Iterator[StoredMessage],
+    selection: AttributeSelection,
+    location: Location,
+    ids: MessageIds,
 ) -> list[shapes.Message]:
     messages: list[shapes.Message] = []
     for delivery in outcome.deliveries:
-        shared = _system(queue, delivery, place) if choice.system else {}
+        shared = _system(queue, delivery, location) if selection.system else {}
         for position in range(delivery.count):
             part, message_id = next(found), delivery.message_id + position
             if len(part.data) > INLINE_BYTES:
@@ -97,12 +108,12 @@ async def _delivered(
                 system = shared | {"SequenceNumber": str(sequence_number(queue, message_id))}
                 if "MessageDeduplicationId" not in shared:  # content-based deduplication
                     system["MessageDeduplicationId"] = hashlib.sha256(part.body).hexdigest()
-            identity = _identity(ids, queue, message_id, delivery, position)
-            messages.append(incoming(part, identity, receipt(message_id, outcome.token), system, choice))
+            sqs_id = _sqs_message_id(ids, queue, message_id, delivery, position)
+            messages.append(to_sqs_message(part, sqs_id, receipt(message_id, outcome.token), system, selection))
     return messages
 
 
-def _identity(ids: MessageIds, queue: str, message_id: int, delivery: Delivery, position: int) -> str:
+def _sqs_message_id(ids: MessageIds, queue: str, message_id: int, delivery: Delivery, position: int) -> str:
     """Return a message's `MessageId`, which does not change when it is dead-lettered."""
     dead = None if delivery.about is None else delivery.about.dead
     if dead is None:
@@ -110,18 +121,18 @@ def _identity(ids: MessageIds, queue: str, message_id: int, delivery: Delivery, 
     return ids.of(dead.queue, dead.message_id + position, dead.sent_ms)
 
 
-def _system(queue: str, delivery: Delivery, place: Place) -> dict[str, str]:
+def _system(queue: str, delivery: Delivery, location: Location) -> dict[str, str]:
     """Return the system attributes of a delivery. Receive counts and timestamps carry over to a dead-letter queue."""
-    about = delivery.about or _NOTHING
+    about = delivery.about or _DEFAULT_OPTIONS
     dead = about.dead
     first_ms = about.first_ms or int(time.time() * _MS)
-    system = {"SenderId": place.account}
+    system = {"SenderId": location.account}
     if about.group:
-        system["MessageGroupId"] = sayable(about.group)
+        system["MessageGroupId"] = xml_safe(about.group)
     if about.dedup_id and is_fifo(queue):
-        system["MessageDeduplicationId"] = sayable(about.dedup_id)
+        system["MessageDeduplicationId"] = xml_safe(about.dedup_id)
     if dead is not None:
-        system["DeadLetterQueueSourceArn"] = place.queue_arn(dead.queue)
+        system["DeadLetterQueueSourceArn"] = location.queue_arn(dead.queue)
     attempts, sent_ms = (dead.attempts, dead.sent_ms) if dead is not None else (0, delivery.sent_ms)
     return system | {
         "ApproximateReceiveCount": str(attempts + delivery.attempt),

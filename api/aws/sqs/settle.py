@@ -20,23 +20,23 @@ from trimaran.storage.operations.settle import Ack, Claim, Extend, Nack, Settled
 _MS = 1000
 
 
-async def delete_message(call: Call, wish: shapes.DeleteMessage) -> None:
+async def delete_message(call: Call, request: shapes.DeleteMessage) -> None:
     """Delete a message."""
-    queue = queue_of_url(wish.queue_url)
-    handle = await _held_in(call, queue, wish.receipt_handle)
+    queue = queue_of_url(request.queue_url)
+    handle = await _check_queue_and_handle(call, queue, request.receipt_handle)
     expired = await _delete(call, queue, [handle])
     if expired:
         raise _expired(handle)
 
 
-async def delete_message_batch(call: Call, wish: shapes.DeleteMessageBatch) -> shapes.DeletedBatch:
+async def delete_message_batch(call: Call, request: shapes.DeleteMessageBatch) -> shapes.DeletedBatch:
     """Delete up to ten messages."""
-    queue = queue_of_url(wish.queue_url)
-    check_batch(wish.entries, "DeleteMessageBatchRequestEntry")
-    held, failures = _sort(wish.entries)
-    expired = await _delete(call, queue, list(held.values()))
-    failures += [failed(entry_id, _expired(handle)) for entry_id, handle in held.items() if handle in expired]
-    done = [shapes.DoneEntry(id=entry_id) for entry_id, handle in held.items() if handle not in expired]
+    queue = queue_of_url(request.queue_url)
+    check_batch(request.entries, "DeleteMessageBatchRequestEntry")
+    valid, failures = _split_valid(request.entries)
+    expired = await _delete(call, queue, list(valid.values()))
+    failures += [failed(entry_id, _expired(handle)) for entry_id, handle in valid.items() if handle in expired]
+    done = [shapes.DoneEntry(id=entry_id) for entry_id, handle in valid.items() if handle not in expired]
     return shapes.DeletedBatch(successful=done or None, failed=failures or None)
 
 
@@ -51,10 +51,10 @@ async def _delete(call: Call, queue: str, handles: list[str]) -> set[str]:
         await call.do(GetQueue(queue))
         return set()
     stale = await _settle(call, handles, lambda claims: Ack(queue, claims, late=not is_fifo(queue)))
-    return {handle for handle in stale if await _is_there(call, queue, handle)} if is_fifo(queue) else set()
+    return {handle for handle in stale if await _message_exists(call, queue, handle)} if is_fifo(queue) else set()
 
 
-async def _is_there(call: Call, queue: str, handle: str) -> bool:
+async def _message_exists(call: Call, queue: str, handle: str) -> bool:
     """Whether a message still exists, in its queue or in a dead-letter queue."""
     known = read_receipt(handle)
     assert known is not None, "what was settled was read before"
@@ -64,46 +64,52 @@ async def _is_there(call: Call, queue: str, handle: str) -> bool:
     return isinstance(outcome.fate, FinalState) and outcome.fate.state in ("ready", "leased", "delayed", "dead")
 
 
-async def change_message_visibility(call: Call, wish: shapes.ChangeMessageVisibility) -> None:
+async def change_message_visibility(call: Call, request: shapes.ChangeMessageVisibility) -> None:
     """Restart a message's visibility timeout with a new value. A value of 0 releases the message."""
-    queue = queue_of_url(wish.queue_url)
-    check_visibility(wish.visibility_timeout)
-    handle = await _held_in(call, queue, wish.receipt_handle)
-    if await _settle(call, [handle], _change(queue, wish.visibility_timeout)):
-        raise _no_longer_held(handle)
+    queue = queue_of_url(request.queue_url)
+    check_visibility(request.visibility_timeout)
+    handle = await _check_queue_and_handle(call, queue, request.receipt_handle)
+    if await _settle(call, [handle], _visibility_operation(queue, request.visibility_timeout)):
+        raise _not_in_flight(handle)
 
 
-async def change_message_visibility_batch(call: Call, wish: shapes.ChangeMessageVisibilityBatch) -> shapes.ChangedBatch:
+async def change_message_visibility_batch(
+    call: Call, request: shapes.ChangeMessageVisibilityBatch
+) -> shapes.ChangedBatch:
     """Change the visibility timeout of up to ten messages."""
-    queue = queue_of_url(wish.queue_url)
-    check_batch(wish.entries, "ChangeMessageVisibilityBatchRequestEntry")
-    held, failures = _sort(wish.entries)
+    queue = queue_of_url(request.queue_url)
+    check_batch(request.entries, "ChangeMessageVisibilityBatchRequestEntry")
+    valid, failures = _split_valid(request.entries)
     by_timeout: dict[int, list[str]] = {}
-    for entry in wish.entries:
+    for entry in request.entries:
         try:
             if entry.visibility_timeout is None:
                 raise missing("VisibilityTimeout")
             check_visibility(entry.visibility_timeout)
         except AwsError as error:
-            if held.pop(entry.id, None) is not None:
+            if valid.pop(entry.id, None) is not None:
                 failures.append(failed(entry.id, error))
         else:
             by_timeout.setdefault(entry.visibility_timeout, []).append(entry.id)
-    if not held:
+    if not valid:
         await call.do(GetQueue(queue))
     done: list[shapes.DoneEntry] = []
     for visibility_s, ids in by_timeout.items():
-        handles = {entry_id: held[entry_id] for entry_id in ids if entry_id in held}
-        stale = await _settle(call, list(handles.values()), _change(queue, visibility_s)) if handles else set()
+        handles = {entry_id: valid[entry_id] for entry_id in ids if entry_id in valid}
+        stale = (
+            await _settle(call, list(handles.values()), _visibility_operation(queue, visibility_s))
+            if handles
+            else set()
+        )
         for entry_id, handle in handles.items():
             if handle in stale:
-                failures.append(failed(entry_id, _no_longer_held(handle)))
+                failures.append(failed(entry_id, _not_in_flight(handle)))
             else:
                 done.append(shapes.DoneEntry(id=entry_id))
     return shapes.ChangedBatch(successful=done or None, failed=failures or None)
 
 
-def _change(queue: str, visibility_s: int) -> Callable[[list[Claim]], Returns[Settled]]:
+def _visibility_operation(queue: str, visibility_s: int) -> Callable[[list[Claim]], Returns[Settled]]:
     """Return a factory for the operation. It is `late`, because a handle stays valid until the next receive, even after
     a visibility timeout of 0.
     """
@@ -112,20 +118,20 @@ def _change(queue: str, visibility_s: int) -> Callable[[list[Claim]], Returns[Se
     return lambda claims: Extend(queue, claims, visibility_s * _MS, late=True)
 
 
-async def _held_in(call: Call, queue: str, handle: str) -> str:
+async def _check_queue_and_handle(call: Call, queue: str, handle: str) -> str:
     """Check a receipt handle; a queue that does not exist is reported first. Raises `AwsError`."""
     try:
-        return _held(handle)
+        return _check_handle(handle)
     except AwsError:
         await call.do(GetQueue(queue))
         raise
 
 
-def _held(handle: str) -> str:
+def _check_handle(handle: str) -> str:
     """Check a receipt handle. Raises `AwsError`."""
     if read_receipt(handle) is None:
-        said = f'The input receipt handle "{handle[:100]}" is not a valid receipt handle.'
-        raise sqs("ReceiptHandleIsInvalid", said)
+        detail = f'The input receipt handle "{handle[:100]}" is not a valid receipt handle.'
+        raise sqs("ReceiptHandleIsInvalid", detail)
     return handle
 
 
@@ -133,25 +139,25 @@ def _expired(handle: str) -> AwsError:
     return invalid(f"Value {handle} for parameter ReceiptHandle is invalid. Reason: The receipt handle has expired.")
 
 
-def _no_longer_held(handle: str) -> AwsError:
+def _not_in_flight(handle: str) -> AwsError:
     return invalid(
         f"Value {handle} for parameter ReceiptHandle is invalid. Reason: Message does not exist or is not available "
         "for visibility timeout change."
     )
 
 
-def _sort(
+def _split_valid(
     entries: Sequence[shapes.DeleteEntry | shapes.ChangeEntry],
 ) -> tuple[dict[str, str], list[shapes.FailedEntry]]:
     """Return the valid receipt handles by entry id, and the failures of the other entries."""
-    held: dict[str, str] = {}
+    valid: dict[str, str] = {}
     failures: list[shapes.FailedEntry] = []
     for entry in entries:
         try:
-            held[entry.id] = _held(entry.receipt_handle)
+            valid[entry.id] = _check_handle(entry.receipt_handle)
         except AwsError as error:
             failures.append(failed(entry.id, error))
-    return held, failures
+    return valid, failures
 
 
 async def _settle(call: Call, handles: list[str], operation: Callable[[list[Claim]], Returns[Settled]]) -> set[str]:

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from trimaran.api.aws.attributes import keep
+from trimaran.api.aws.attributes import to_native
 from trimaran.api.aws.digests import Attribute
 from trimaran.storage.filters.compiler import compile_filter
 from trimaran.storage.filters.fields import (
@@ -25,7 +25,7 @@ from trimaran.storage.properties import Properties, encode_properties
 
 def sqs_fields(**attributes: tuple[str, str | bytes]) -> Fields:
     """Return the fields of attributes sent through SQS or SNS, as the gateway stores them."""
-    values, types = keep({name: Attribute(*attribute) for name, attribute in attributes.items()})
+    values, types = to_native({name: Attribute(*attribute) for name, attribute in attributes.items()})
     return attribute_fields(encode_properties(Properties(attributes=values, types=types)))
 
 
