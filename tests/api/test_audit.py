@@ -10,7 +10,7 @@ import pytest
 from tests.api.fake_client import Gateway, gateway
 from tests.api.keys import basic, keyed_gateway, make_key
 from tests.api.validated_requests import ask, send
-from tests.aws.asking import Caller
+from tests.aws.callers import Caller
 from tests.console.visitor import Visitor
 from trimaran.api.access.audit import NAME_CHARACTERS_MAX, REFUSED_MAX
 from trimaran.cli.main import run

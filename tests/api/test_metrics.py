@@ -11,7 +11,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from tests.api.fake_client import START_MS, Gateway, gateway, unknown
 from tests.api.validated_requests import ask
-from tests.aws.asking import Caller
+from tests.aws.callers import Caller
 from trimaran.api.admin import metrics
 from trimaran.cluster.metrics import LATENCY_S, GatewayMetrics, Histogram
 

@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator
 import pytest
 
 from tests.api.fake_client import gateway
-from tests.aws.asking import Aws, Caller
+from tests.aws.callers import Aws, Caller
 
 
 @pytest.fixture(params=["json", "query"])

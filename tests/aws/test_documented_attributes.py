@@ -12,10 +12,10 @@ import re
 import pytest
 
 from tests.aws import models
-from tests.aws.asking import ARN, JOBS, NEWS, QUEUE, Aws, refused
+from tests.aws.callers import ARN, JOBS, NEWS, QUEUE, Aws, refused
 from trimaran.api.aws import names
 from trimaran.api.aws.sns import checks, topic_attributes
-from trimaran.api.aws.sns.gaps import UNSUPPORTED_ATTRIBUTES
+from trimaran.api.aws.sns.unsupported import UNSUPPORTED_ATTRIBUTES
 from trimaran.api.aws.sqs import message_format, move_tasks, queue_attributes, queues, receive, send
 
 NUMBER = r"(\d[\d,]*)"

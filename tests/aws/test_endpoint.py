@@ -25,7 +25,7 @@ from yarl import URL
 from tests.api.fake_client import Gateway, gateway, unknown
 from tests.api.keys import keyed_gateway, make_key
 from tests.api.validated_requests import ask
-from tests.aws.asking import KEY_ID, SECRET, Caller, RefusedError, refused
+from tests.aws.callers import KEY_ID, SECRET, Caller, RefusedError, refused
 from trimaran.api.access.checks import is_local
 from trimaran.api.aws.endpoint import FORM
 from trimaran.api.aws.protocols import SNS
@@ -309,16 +309,16 @@ async def test_roles_allow_their_actions_on_their_queues(in_json: bool, role: st
 async def test_unknown_key_wrong_signature_and_expired_request_are_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     async with keyed_node() as node:
         signed = Caller(node, in_json=True, sign=True)
-        monkeypatch.setattr("tests.aws.asking.KEY_ID", "AKIASTRANGER0000")
+        monkeypatch.setattr("tests.aws.callers.KEY_ID", "AKIASTRANGER0000")
         assert await refused(signed, "ListQueues") == (
             403,
             "InvalidClientTokenId",
             "The security token included in the request is invalid.",
         )
-        monkeypatch.setattr("tests.aws.asking.KEY_ID", KEY_ID)
-        monkeypatch.setattr("tests.aws.asking.SECRET", "forged")
+        monkeypatch.setattr("tests.aws.callers.KEY_ID", KEY_ID)
+        monkeypatch.setattr("tests.aws.callers.SECRET", "forged")
         assert (await refused(signed, "ListQueues"))[:2] == (403, "SignatureDoesNotMatch")
-        monkeypatch.setattr("tests.aws.asking.SECRET", SECRET)
+        monkeypatch.setattr("tests.aws.callers.SECRET", SECRET)
         monkeypatch.setattr("botocore.auth.get_current_datetime", lambda: datetime(2026, 1, 1, tzinfo=UTC))
         code, words = (await refused(signed, "ListQueues"))[1:]
         assert code == "SignatureDoesNotMatch"

@@ -7,7 +7,7 @@ import json
 import pytest
 
 from tests.api.fake_client import START_MS, FakeClient, gateway
-from tests.aws.asking import NEWS, Aws, Caller, send
+from tests.aws.callers import NEWS, Aws, Caller, send
 from trimaran.api.aws import shared_state
 from trimaran.api.aws.sqs.message_ids import SWITCH_DELAY_MS
 from trimaran.cluster.client.reply import Reply

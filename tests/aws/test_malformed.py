@@ -16,7 +16,7 @@ import pytest
 
 from tests.api.fake_client import Gateway, gateway
 from tests.aws import models
-from tests.aws.asking import Caller
+from tests.aws.callers import Caller
 from trimaran.api.aws.endpoint import FORM
 from trimaran.api.aws.errors import COMMON
 from trimaran.api.aws.errors import SNS as SNS_ERRORS

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from tests.api import validated_requests
-from tests.aws.asking import Caller, refused
+from tests.aws.callers import Caller, refused
 
 ARN = "arn:aws:sqs:us-east-1:000000000000:"
 DEAD = ARN + "dead"

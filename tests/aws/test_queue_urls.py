@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from tests.api.fake_client import Gateway, gateway
-from tests.aws.asking import Caller
+from tests.aws.callers import Caller
 
 HERE, JSON = "/123456789012/jobs", {"Accept": "application/json"}
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.api.fake_client import gateway
 from tests.api.validated_requests import ask
-from tests.aws.asking import URL, Caller, RefusedError, refused
+from tests.aws.callers import URL, Caller, RefusedError, refused
 
 
 async def test_exhausted_quota_returns_over_limit(sqs: Caller) -> None:

@@ -14,7 +14,7 @@ import pytest
 from tests.api import validated_requests
 from tests.api.fake_client import unknown
 from tests.aws import models
-from tests.aws.asking import ARN, JOBS, NEWS, QUEUE, Aws, refused
+from tests.aws.callers import ARN, JOBS, NEWS, QUEUE, Aws, refused
 from trimaran.api.aws.digests import md5_of_body
 from trimaran.api.aws.protocols import SNS
 from trimaran.api.aws.sns import subscriptions as subscription_actions

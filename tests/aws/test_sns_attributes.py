@@ -8,7 +8,7 @@ import json
 
 import pytest
 
-from tests.aws.asking import ARN, NEWS, Aws, refused
+from tests.aws.callers import ARN, NEWS, Aws, refused
 from trimaran.api.aws.sns import topic_attributes
 
 DEFAULT_STATEMENT = {

@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives.asymmetric.padding import PKCS1v15
 from yarl import URL
 
 from tests.api.fake_client import FakeClient, gateway
-from tests.aws.asking import NEWS, QUEUE, Aws, Caller
+from tests.aws.callers import NEWS, QUEUE, Aws, Caller
 from trimaran.api.access.sealing import make
 from trimaran.api.aws.digests import md5_of_body
 from trimaran.storage.database.memory_store import MemoryStore

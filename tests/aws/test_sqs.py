@@ -11,7 +11,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from tests.api import validated_requests
-from tests.aws.asking import URL, Caller, counts, receive, refused, send
+from tests.aws.callers import URL, Caller, counts, receive, refused, send
 from trimaran.api.aws.digests import Attribute, md5_of_attributes
 from trimaran.api.aws.protocols import SQS
 from trimaran.api.aws.sqs import actions

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.aws.asking import URL, Caller, counts, receive, refused, send
+from tests.aws.callers import URL, Caller, counts, receive, refused, send
 
 BATCHES = {
     "SendMessageBatch": ({"MessageBody": "a"}, "SendMessageBatchRequestEntry"),

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.aws.asking import URL, Caller, refused
+from tests.aws.callers import URL, Caller, refused
 
 NO_DEDUP_ID = (
     400,

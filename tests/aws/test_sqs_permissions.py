@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from tests.api import validated_requests
-from tests.aws.asking import Caller, refused
+from tests.aws.callers import Caller, refused
 
 # --- tags -------------------------------------------------------------------------------------------------------------
 

@@ -11,7 +11,7 @@ import pytest
 
 from tests.api import validated_requests
 from tests.api.fake_client import gateway
-from tests.aws.asking import Caller, refused
+from tests.aws.callers import Caller, refused
 from trimaran.api.aws.sqs import queue_attributes as sqs_queues
 from trimaran.storage.limits import QUEUE_PAUSE_MS
 from trimaran.storage.operations import refusals

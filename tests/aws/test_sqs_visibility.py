@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
-from tests.aws.asking import URL, Caller, counts, receive, refused, send
+from tests.aws.callers import URL, Caller, counts, receive, refused, send
 from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.settle import Nack
 

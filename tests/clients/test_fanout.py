@@ -9,7 +9,7 @@ import kombu
 import pytest
 
 from tests.api.fake_client import gateway
-from tests.aws.asking import Aws, Caller
+from tests.aws.callers import Aws, Caller
 
 OPTIONS = {
     "is_secure": False,

@@ -13,8 +13,8 @@ from trimaran.api.aws.digests import Attribute
 from trimaran.api.aws.errors import AwsError, sns
 from trimaran.api.aws.names import DEFAULT_LOCATION, Location, is_fifo, queue_of_arn
 from trimaran.api.aws.sns import shapes
-from trimaran.api.aws.sns.filter_words import NESTED, check_policy
-from trimaran.api.aws.sns.gaps import UNSUPPORTED_ATTRIBUTES, unsupported_attribute
+from trimaran.api.aws.sns.filter_errors import NESTED, check_policy
+from trimaran.api.aws.sns.unsupported import UNSUPPORTED_ATTRIBUTES, unsupported_attribute
 from trimaran.storage.settings import TOPIC_NAME
 
 NAME_MAX = 256

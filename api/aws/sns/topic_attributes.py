@@ -15,8 +15,8 @@ from trimaran.api.aws.errors import AwsError
 from trimaran.api.aws.names import Location, is_fifo
 from trimaran.api.aws.sns import shapes
 from trimaran.api.aws.sns.checks import check_tags, invalid, is_topic_name, json_object
-from trimaran.api.aws.sns.gaps import unsupported_attribute
 from trimaran.api.aws.sns.permissions import default_policy
+from trimaran.api.aws.sns.unsupported import unsupported_attribute
 from trimaran.storage.operations.topics import TopicInfo
 
 CONTENT_DEDUP = "ContentBasedDeduplication"

@@ -22,7 +22,7 @@ from yarl import URL
 from tests.api.fake_client import Gateway, gateway
 from tests.api.keys import basic, keyed_gateway, make_key
 from tests.api.validated_requests import ask
-from tests.aws.asking import KEY_ID, SECRET, Caller, RefusedError
+from tests.aws.callers import KEY_ID, SECRET, Caller, RefusedError
 from trimaran.api.access.rights import Right
 from trimaran.api.aws.endpoint import FORM
 from trimaran.api.aws.protocols import SNS, SQS

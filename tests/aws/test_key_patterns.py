@@ -10,7 +10,7 @@ import pytest
 from tests.api.fake_client import Gateway
 from tests.api.keys import basic, keyed_gateway, make_key
 from tests.api.validated_requests import ask
-from tests.aws.asking import KEY_ID, SECRET, Caller, RefusedError
+from tests.aws.callers import KEY_ID, SECRET, Caller, RefusedError
 
 QUEUE, TOPIC = "arn:aws:sqs:us-east-1:000000000000:", "arn:aws:sns:us-east-1:000000000000:"
 OWN, OTHERS = "mine", "theirs"

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from trimaran.api.aws.sns.filter_words import NESTED, check_policy
+from trimaran.api.aws.sns.filter_errors import NESTED, check_policy
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from tests.aws import models
-from tests.aws.asking import URL, Caller, refused
+from tests.aws.callers import URL, Caller, refused
 from trimaran.api.aws import calls
 from trimaran.api.aws.protocols import SQS
 from trimaran.cluster.leader.disk_space import STORE_FULL

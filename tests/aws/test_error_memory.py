@@ -7,7 +7,7 @@ from __future__ import annotations
 import gc
 from types import FrameType
 
-from tests.aws.asking import URL, Caller, refused
+from tests.aws.callers import URL, Caller, refused
 
 
 async def test_error_response_leaves_no_reference_cycle_to_the_body(sqs: Caller) -> None:

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from tests.api.fake_client import gateway
-from tests.aws.asking import Caller
+from tests.aws.callers import Caller
 from trimaran.api.aws.names import DEFAULT_LOCATION, Location, location_of
 
 MINE = Location("eu-west-1", "123456789012")
