@@ -78,7 +78,7 @@ def test_sqs_attributes_round_trip_unchanged(attributes: dict[str, Attribute]) -
 
 
 @pytest.mark.parametrize(
-    ("attribute", "value", "told"),
+    ("attribute", "value", "result"),
     [
         (text("a"), "a", None),
         (text("1"), "1", None),
@@ -121,13 +121,13 @@ def test_native_attributes_get_sqs_types(value: Any, attribute: Attribute) -> No
         assert is_number(str(attribute.value))
 
 
-@pytest.mark.parametrize("said", ["0", "-1", "+1", "1.", ".5", "1.5e-3", "1E10", "0" * 40])
-def test_valid_numbers_are_accepted(error_text: str) -> None:
-    assert is_number(error_text)
+@pytest.mark.parametrize("text", ["0", "-1", "+1", "1.", ".5", "1.5e-3", "1E10", "0" * 40])
+def test_valid_numbers_are_accepted(text: str) -> None:
+    assert is_number(text)
 
 
 @pytest.mark.parametrize(
-    "said", ["", "a", "1a", "0x1", "1 ", " 1", "1_000", "NaN", "Infinity", "-", ".", "1e", "١", "1\n", "1" * 257]
+    "text", ["", "a", "1a", "0x1", "1 ", " 1", "1_000", "NaN", "Infinity", "-", ".", "1e", "١", "1\n", "1" * 257]
 )
-def test_invalid_numbers_are_rejected(error_text: str) -> None:
-    assert not is_number(error_text)
+def test_invalid_numbers_are_rejected(text: str) -> None:
+    assert not is_number(text)

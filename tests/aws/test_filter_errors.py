@@ -11,7 +11,7 @@ from trimaran.api.aws.sns.filter_errors import NESTED, check_policy
 
 
 @pytest.mark.parametrize(
-    ("policy", "said"),
+    ("policy", "error_text"),
     [
         ({"key": "value"}, '"key" must be an object or an array'),
         ({"key": {"suffix": "value"}}, '"suffix" must be an object or an array'),

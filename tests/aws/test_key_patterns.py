@@ -67,7 +67,7 @@ async def owners(request: pytest.FixtureRequest) -> AsyncIterator[TwoOwners]:
 
 
 @pytest.mark.parametrize(
-    ("action", "wish"),
+    ("action", "params"),
     [
         ("CreateQueue", {"QueueName": "mine-new", "Attributes": {"RedrivePolicy": policy(OTHERS)}}),
         ("CreateQueue", {"QueueName": "theirs-new"}),
@@ -90,7 +90,7 @@ async def test_sqs_denies_queues_outside_the_key_patterns(
 
 
 @pytest.mark.parametrize(
-    ("action", "wish"),
+    ("action", "params"),
     [
         ("Subscribe", {"TopicArn": TOPIC + OWN, "Protocol": "sqs", "Endpoint": QUEUE + OTHERS}),
         ("Subscribe", {"TopicArn": TOPIC + OTHERS, "Protocol": "sqs", "Endpoint": QUEUE + OWN}),
@@ -121,7 +121,7 @@ async def test_subscription_to_a_foreign_queue_cannot_be_changed(owners: TwoOwne
 
 
 @pytest.mark.parametrize(
-    ("method", "path", "wish"),
+    ("method", "path", "params"),
     [
         ("PUT", "/v1/queues/mine", {"dead_letter_queue": OTHERS}),
         ("POST", "/v1/queues/mine-dead/redrive", {"to": OTHERS}),

@@ -114,7 +114,7 @@ async def test_move_tasks_are_listed_newest_first_without_undo_tasks(sqs: Caller
 
 
 @pytest.mark.parametrize(
-    ("action", "asked", "status", "code", "said"),
+    ("action", "arguments", "status", "code", "error_text"),
     [
         ("StartMessageMoveTask", {"SourceArn": ARN + "none"}, 404, "ResourceNotFoundException", NO_SOURCE),
         ("ListMessageMoveTasks", {"SourceArn": ARN + "none"}, 404, "ResourceNotFoundException", NO_SOURCE),
@@ -132,7 +132,7 @@ async def test_move_tasks_are_listed_newest_first_without_undo_tasks(sqs: Caller
             {"SourceArn": DEAD, "DestinationArn": ARN + "q.fifo"},
             400,
             "AWS.SimpleQueueService.UnsupportedOperation",
-            "The destination is of another type",
+            "Source and destination must be of the same queue type",
         ),
         (
             "StartMessageMoveTask",

@@ -44,7 +44,7 @@ async def test_queue_url_without_an_action_is_an_unknown_operation(node: Gateway
 
 
 @pytest.mark.parametrize(
-    ("asked", "result"),
+    ("arguments", "result"),
     [
         ("/?Action=ListQueues", {"queueUrls": ["{base}/000000000000/jobs"], "NextToken": None}),
         (

@@ -225,7 +225,7 @@ def refused(dialect: Dialect, action: str, content: bytes | dict[str, str]) -> t
 
 
 @pytest.mark.parametrize(
-    ("content", "code", "said"),
+    ("content", "code", "error_text"),
     [
         (b"{", "MalformedInput", "not JSON"),
         (b"\xff", "MalformedInput", "not JSON"),
@@ -249,7 +249,7 @@ def test_invalid_or_mistyped_json_is_rejected(content: bytes, code: str, error_t
 
 
 @pytest.mark.parametrize(
-    ("parameters", "code", "said"),
+    ("parameters", "code", "error_text"),
     [
         ({"QueueUrl": "q"}, "MissingParameter", "The request must contain the parameter MessageBody."),
         ({"QueueUrl": "q", "MessageBody": "a", "DelaySeconds": "x"}, "MalformedInput", "Must be an integer."),

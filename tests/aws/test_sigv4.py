@@ -253,7 +253,7 @@ def signed(**changes: str) -> HttpRequest:
     return received._replace(headers=[*kept, *replaced.items()])
 
 
-def verify(request: HttpRequest, at: datetime, service: str) -> None:
+def check(request: HttpRequest, at: datetime, service: str) -> None:
     claim = read(request)
     assert claim is not None
     verify(claim, request, SECRET, service, at)
@@ -261,7 +261,7 @@ def verify(request: HttpRequest, at: datetime, service: str) -> None:
 
 def refusal(request: HttpRequest, at: datetime = NOW, service: str = "sqs") -> tuple[str, int, str]:
     with pytest.raises(SignatureError) as refused:
-        verify(request, at, service)
+        check(request, at, service)
     result = of_signature(refused.value)
     return result.code, result.status, result.message
 
@@ -330,7 +330,7 @@ SCOPE = "AKID/20261124/eu-west-1/sqs/aws4_request"
 
 
 @pytest.mark.parametrize(
-    ("authorization", "code", "said"),
+    ("authorization", "code", "error_text"),
     [
         ("Basic dXNlcjpwYXNz", "IncompleteSignature", "Unsupported AWS 'algorithm': 'Basic'."),
         ("Bearer x", "IncompleteSignature", "Unsupported AWS 'algorithm': 'Bearer'."),
@@ -371,7 +371,7 @@ def test_malformed_date_is_rejected(date: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("query", "said"),
+    ("query", "error_text"),
     [
         ("X-Amz-Algorithm=AWS4-HMAC-SHA256", "must include 'X-Amz-Credential'"),
         ("X-Amz-Algorithm=MD5&X-Amz-Signature=0", "Unsupported AWS 'algorithm': 'MD5'"),
@@ -398,12 +398,12 @@ def test_arbitrary_input_raises_only_signature_errors(authorization: str, date: 
     for result in (authorization, f"AWS4-HMAC-SHA256 Credential={SCOPE}, SignedHeaders={date}, Signature={query}"):
         headers = [HOST, ("Authorization", result), ("X-Amz-Date", date)]
         with pytest.raises(SignatureError):
-            verify(HttpRequest("GET", "/?" + query, headers, b""), NOW, "sqs")
+            check(HttpRequest("GET", "/?" + query, headers, b""), NOW, "sqs")
 
 
 def test_absolute_form_target_verifies_like_origin_form() -> None:
     request = suite_request("GET", "http://example.amazonaws.com/", signed="host;x-amz-date", signature=VANILLA)
-    verify(request, SUITE_AT, "service")
+    check(request, SUITE_AT, "service")
 
 
 def test_unsigned_request_has_no_claim() -> None:

@@ -367,7 +367,7 @@ async def test_batch_is_published_in_one_operation(aws: Aws) -> None:
 
 
 @pytest.mark.parametrize(
-    ("wrong", "code", "said"),
+    ("wrong", "code", "error_text"),
     [
         ({"Message": ""}, "InvalidParameter", "Invalid parameter: Empty message"),
         ({"MessageAttributes": {"a": text("")}}, "ParameterValueInvalid", "must contain non-empty message attribute"),

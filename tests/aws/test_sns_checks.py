@@ -41,7 +41,7 @@ def test_arn_is_identified_by_its_sixth_element() -> None:
 
 
 @pytest.mark.parametrize(
-    ("arn", "said"),
+    ("arn", "error_text"),
     [
         ("randomstring", "Invalid parameter: TopicArn Reason: An ARN must have at least 6 elements, not 1"),
         ("a:b", "Invalid parameter: TopicArn Reason: An ARN must have at least 6 elements, not 2"),
@@ -56,7 +56,7 @@ def test_invalid_topic_arns_are_rejected(arn: str, error_text: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("arn", "said"),
+    ("arn", "error_text"),
     [
         ("", "Invalid parameter: SubscriptionArn Reason: no value for required parameter"),
         ("x", "Invalid parameter: SubscriptionArn Reason: An ARN must have at least 6 elements, not 1"),
@@ -94,7 +94,7 @@ def test_valid_topics_are_accepted() -> None:
 
 
 @pytest.mark.parametrize(
-    ("wish", "code", "said"),
+    ("params", "code", "error_text"),
     [
         (topic(""), "InvalidParameter", "Invalid parameter: Topic Name"),
         (topic("a" * 257), "InvalidParameter", "Invalid parameter: Topic Name"),
@@ -108,7 +108,11 @@ def test_valid_topics_are_accepted() -> None:
         (topic("a", Policy="x"), "InvalidParameter", "Policy: failed to parse JSON."),
         (topic("a", ContentBasedDeduplication="true"), "InvalidParameter", "can only be set for FIFO topics"),
         (topic("a", FifoThroughputScope="Topic"), "InvalidParameter", "of a FIFO topic"),
-        (topic("a.fifo", FifoTopic="true", FifoThroughputScope="x"), "InvalidParameter", "it is Topic or MessageGroup"),
+        (
+            topic("a.fifo", FifoTopic="true", FifoThroughputScope="x"),
+            "InvalidParameter",
+            "it must be Topic or MessageGroup",
+        ),
         (topic("a", ArchivePolicy='{"a": 1}'), "InvalidParameter", "ArchivePolicy Reason: it is not supported"),
         (topic("a", [("k", "a"), ("k", "b")]), "InvalidParameter", "Duplicated keys are not allowed."),
         (topic("a", [(str(n), "") for n in range(51)]), "TagLimitExceeded", "tag quota"),
@@ -149,7 +153,7 @@ def test_valid_subscriptions_are_accepted() -> None:
 
 
 @pytest.mark.parametrize(
-    ("wish", "code", "said"),
+    ("params", "code", "error_text"),
     [
         (subscription(protocol="test"), "InvalidParameter", "Amazon SNS does not support this protocol string: test"),
         (subscription(protocol="email"), "InvalidParameter", "email is not supported here, only sqs is"),
@@ -272,7 +276,7 @@ STRUCTURE = "Invalid parameter: Message Structure - "
 
 
 @pytest.mark.parametrize(
-    ("wish", "code", "said"),
+    ("params", "code", "error_text"),
     [
         (publish(""), "InvalidParameter", "Invalid parameter: Empty message"),
         (publish(subject=""), "InvalidParameter", "Invalid parameter: Subject"),
@@ -357,7 +361,7 @@ def test_batch_is_valid_only_if_all_its_messages_are() -> None:
 
 
 @pytest.mark.parametrize(
-    ("entries", "code", "said"),
+    ("entries", "code", "error_text"),
     [
         ([], "EmptyBatchRequest", "The batch request doesn't contain any entries."),
         (

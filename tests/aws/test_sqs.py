@@ -162,7 +162,7 @@ async def test_body_is_not_hashed_if_the_message_has_a_deduplication_id(
 
 
 @pytest.mark.parametrize(
-    ("action", "asked", "code", "said"),
+    ("action", "asked", "code", "error_text"),
     [
         ("SendMessage", {"MessageBody": ""}, "MissingParameter", "The request must contain the parameter MessageBody."),
         (

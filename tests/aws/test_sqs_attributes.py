@@ -121,7 +121,7 @@ def test_integer_attributes_all_have_a_range_test() -> None:
 
 
 @pytest.mark.parametrize(
-    ("given", "fifo", "code", "said"),
+    ("given", "fifo", "code", "error_text"),
     [
         ({"Nope": "1"}, False, "InvalidAttributeName", "Unknown Attribute Nope."),
         ({"All": "1"}, False, "InvalidAttributeName", "Unknown Attribute All."),
@@ -276,7 +276,7 @@ def test_attribute_normalisation_is_idempotent(given: dict[str, str], fifo: bool
 
 
 @pytest.mark.parametrize(
-    ("tags", "said"),
+    ("tags", "error_text"),
     [
         ({f"k{number}": "" for number in range(51)}, "Too many tags added for queue jobs."),
         ({"": "a"}, "Tag keys must be between 1 and 128 characters in length."),

@@ -53,7 +53,7 @@ async def test_redrive_policy_is_set_returned_and_removed(sqs: Caller, monkeypat
 
 
 @pytest.mark.parametrize(
-    ("settings", "attributes", "said"),
+    ("settings", "attributes", "error_text"),
     [
         (
             {"fifo": True},

@@ -69,7 +69,7 @@ def test_body_is_stored_unchanged() -> None:
 
 
 @pytest.mark.parametrize(
-    ("asked", "code", "said"),
+    ("arguments", "code", "error_text"),
     [
         (send_request(""), "MissingParameter", "The request must contain the parameter MessageBody."),
         (
@@ -105,7 +105,7 @@ RESERVED = "You can't use message attribute names beginning with 'AWS.' or 'Amaz
 
 
 @pytest.mark.parametrize(
-    ("attributes", "said"),
+    ("attributes", "error_text"),
     [
         ({"": value("a")}, "The request must contain non-empty message (user) attribute names."),
         ({"a" * 257: value("a")}, "Message (user) attribute names must be shorter than 256 Bytes"),
@@ -158,7 +158,7 @@ def test_attribute_names_and_types_at_the_limit_are_accepted() -> None:
 
 
 @pytest.mark.parametrize(
-    ("system", "said"),
+    ("system", "error_text"),
     [
         ({"SenderId": value("me")}, "Message system attribute name 'SenderId' is invalid."),
         ({"AWSTraceHeader": value(b"x")}, "The type of message system attribute 'AWSTraceHeader' must be 'String'."),

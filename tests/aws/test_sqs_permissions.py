@@ -99,7 +99,7 @@ async def test_permissions_become_statements_of_the_policy(sqs: Caller) -> None:
 
 
 @pytest.mark.parametrize(
-    ("change", "code", "said"),
+    ("change", "code", "error_text"),
     [
         ({"Label": "a b"}, "InvalidParameterValue", "Value a b for parameter Label"),
         ({"AWSAccountIds": ["1"]}, "InvalidParameterValue", "Value 1 for parameter PrincipalId is invalid"),

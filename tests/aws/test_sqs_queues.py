@@ -268,7 +268,7 @@ async def test_concurrent_queue_changes_are_both_kept(sqs: Caller, monkeypatch: 
     assert await refused(sqs, "SetQueueAttributes", QueueUrl="jobs", Attributes={"DelaySeconds": "4"}) == (
         503,
         "ServiceUnavailable",
-        "Others change the queue. Send it again.",
+        "Other requests keep changing the queue. Retry the request.",
     )
 
 
