@@ -409,7 +409,7 @@ async def test_cluster_errors_are_retryable_for_sdks(node: Gateway, in_json: boo
     assert await refused(Caller(node, in_json=in_json), "ListQueues") == (
         503,
         "ServiceUnavailable",
-        "The cluster cannot answer now: the leader fell silent.",
+        "The cluster is unavailable: the leader fell silent.",
     )
 
 

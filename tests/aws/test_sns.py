@@ -405,7 +405,7 @@ async def test_oversized_message_fails_alone_in_a_batch(aws: Aws) -> None:
     result = await aws.sns("PublishBatch", TopicArn=NEWS, PublishBatchRequestEntries=entries)
     assert [each["Id"] for each in result["Successful"]] == ["a", "c"]
     [failed] = result["Failed"]
-    error_text = "Invalid parameter: Message too long Reason: the queue jobs takes 1024 bytes"
+    error_text = "Invalid parameter: Message too long Reason: the queue jobs accepts at most 1024 bytes"
     assert (failed["Id"], failed["Message"]) == ("b", error_text)
     assert [json.loads(body)["Message"] for body in await aws.bodies()] == ["1", "3"]
     assert (await refused(aws.sns, "Publish", TopicArn=NEWS, Message="x" * 1000))[2] == error_text

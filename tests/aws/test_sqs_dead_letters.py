@@ -58,12 +58,12 @@ async def test_redrive_policy_is_set_returned_and_removed(sqs: Caller, monkeypat
         (
             {"fifo": True},
             {"ContentBasedDeduplication": "true"},
-            "dedup_by does not allow it: deduplication is off because dedup_window_ms is 0",
+            "setting dedup_by: deduplication is off because dedup_window_ms is 0",
         ),
         (
             {"fifo": True, "dead_letter_queue": "dead.fifo", "attempts_max": 3, "on_expiry": "dead_letter"},
             {"RedrivePolicy": ""},
-            "on_expiry does not allow it: there is no dead_letter_queue to move expired messages to",
+            "setting on_expiry: there is no dead_letter_queue to move expired messages to",
         ),
     ],
     ids=["dedup_by", "on_expiry"],
