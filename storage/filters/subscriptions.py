@@ -136,7 +136,7 @@ class SubscriptionTable:
             if name in self._broken:
                 why = f"this node cannot compile its pattern or filter: {self._broken[name]}"
             elif name not in routed:
-                why = f"the routing key {routing_key!r} does not match the pattern {subscription.pattern!r}"
+                why = f"the routing key {routing_key!r} does not fit the pattern {subscription.pattern!r}"
             elif filter_ is not None:
                 budget.spend(message.steps_to_parse(filter_))
                 mismatch, steps = filter_.explain_with_cost(message.fields(filter_))

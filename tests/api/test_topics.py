@@ -83,7 +83,7 @@ async def test_a_dry_run_says_who_would_get_it_and_why_others_not(node: Gateway)
         "s4": "queue all gets it by another subscription",
     }
     (why,) = (each["why"] for each in second["subscriptions"] if each["subscription"] == "s2")
-    assert why == "the routing key '' does not match the pattern 'orders.#'"
+    assert why == "the routing key '' does not fit the pattern 'orders.#'"
     assert await bodies(node, "all") == [], "nothing was sent"
 
 
