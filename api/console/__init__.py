@@ -1,5 +1,5 @@
-"""The console: pages that every node serves under /console. Each page's code lies beside its template.
+"""The web console, which every node serves under /console. Each page's module is next to its template.
 
-A page asks the API for what it shows, and has the API do what its buttons say (`visit.py`): so it can do nothing that
-the API cannot, and nothing that the access key of whoever looks may not. Pages are whole without a script.
+Pages read and change data through the HTTP API (`visit.py`), so the console can do only what the API allows the
+visitor's access key to do. Every page works without JavaScript.
 """

@@ -1,8 +1,8 @@
-"""Who looks at the console: the same access keys as for the API, and a cookie that proves that one was shown.
+"""Console authentication: the API's access keys, and a session cookie that proves that one was presented.
 
-The cookie names the key and when it ends, and is signed with the key's secret. So every node takes it, nothing is kept
-for it, and it ends when the key is revoked. Only pages of the console get it, never the API: a foreign page cannot have
-the browser use it there.
+The cookie holds the key id and an expiry time, and is signed with the key's secret. Every node therefore accepts it, no
+session state is stored, and revoking the key ends the session. Only console pages accept the cookie, so another site
+cannot make the browser use it against the API.
 """
 
 from __future__ import annotations
@@ -22,12 +22,12 @@ from trimaran.api.http.public_url import PUBLIC_URL
 
 COOKIE = "trimaran"
 SIGNED_IN_S = 12 * 60 * 60
-"""A cookie is good for a long shift."""
+"""The lifetime of a session: long enough for a working shift."""
 _COOKIE = re.compile(r"([0-9A-Z]+)\.([0-9]{1,12})\.([0-9a-f]{64})", re.ASCII)
 
 
 class SignInNeededError(Exception):
-    """It is not known who asks. `why` is a sentence, or empty."""
+    """The visitor is not authenticated. `why` is a sentence for the sign-in page, or empty."""
 
     def __init__(self, why: str = "") -> None:
         super().__init__(why)
@@ -35,7 +35,7 @@ class SignInNeededError(Exception):
 
 
 async def recognize(request: web.Request) -> Grant:
-    """Find out who looks. Raises `SignInNeededError`, `Problem` and `ClusterError`."""
+    """Authenticate the visitor. Raises `SignInNeededError`, `Problem` and `ClusterError`."""
     ring = request.app[KEYS]
     known = await ring.current(local=True)
     if not known.keys and is_on_this_machine(request):
@@ -48,12 +48,12 @@ async def recognize(request: web.Request) -> Grant:
     key_id, until_s, proof = shown.groups()
     key = await ring.find(key_id, known) if key_id in known.keys else None
     if key is None or not hmac.compare_digest(proof, _proof(key, int(until_s))) or int(until_s) < time.time():
-        raise SignInNeededError("You are signed out: sign in again.")
+        raise SignInNeededError("Your session has ended. Sign in again.")
     return Grant(key, known.error, known.throttle)
 
 
 def remember(response: web.StreamResponse, request: web.Request, key: AccessKey) -> None:
-    """Have the browser remember who this is."""
+    """Set the session cookie for `key`."""
     until_s = int(time.time()) + SIGNED_IN_S
     is_secure = (request.headers.get("X-Forwarded-Proto") or request.scheme) == "https"
     value = f"{key.id}.{until_s}.{_proof(key, until_s)}"

@@ -1,4 +1,4 @@
-"""A message's body for people: as JSON with its numbers as they were sent, as text, or as bytes."""
+"""Format a message body for display: as JSON with its numbers unchanged, as text, or as a hex dump."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ from trimaran.api.console.words import visible
 
 SHOWN_CHARACTERS = 64 * 1024
 SHOWN_BYTES = 4096
-"""So much of a body is shown; of bytes fewer, since each takes four characters."""
+"""The display limits for a body. A hex dump shows less, because each byte takes four characters."""
 DEPTH_MAX = 100
 PIECES_MAX = 10_000
-"""JSON that nests deeper, or has more pieces, is shown as text: its lines would add up to megabytes."""
+"""JSON beyond these limits of depth and size is shown as text, because indenting it could produce megabytes."""
 
 
 class Body(NamedTuple):
-    """A body as one of its forms."""
+    """A body in one display format, with the list of formats that are available for it."""
 
     form: str
     forms: list[str]
@@ -28,7 +28,7 @@ class Body(NamedTuple):
 
 
 class _Number(str):
-    """A number by its digits: those that no float can hold, too."""
+    """A JSON number kept as text, so that digits beyond a float's precision are preserved."""
 
 
 _READ: dict[str, Any] = {"object_pairs_hook": tuple} | {
@@ -37,7 +37,7 @@ _READ: dict[str, Any] = {"object_pairs_hook": tuple} | {
 
 
 def show_body(body: str | bytes, wanted: str) -> Body:
-    """The body in the form that was wanted, or else in the one that fits it best."""
+    """Format the body as `wanted` if possible, and otherwise in the most readable format."""
     raw = body.encode() if isinstance(body, str) else body
     forms, pretty = ["hex"], None
     if isinstance(body, str):
@@ -64,9 +64,9 @@ def _pretty(text: str) -> Markup | None:
 
 
 def _lines(value: Any, depth: int) -> list[str]:
-    """Markup of a value. Objects are tuples of pairs: members that stand twice are shown twice."""
+    """Return the markup of a JSON value. Objects are tuples of pairs, so duplicate members are preserved."""
     if depth > DEPTH_MAX:
-        raise ValueError("it nests too deeply")
+        raise ValueError("the JSON is nested too deeply")
     if isinstance(value, _Number):
         return [f"<i>{escape(value)}</i>"]
     if isinstance(value, str):
@@ -84,7 +84,7 @@ def _lines(value: Any, depth: int) -> list[str]:
             each = each[1]
         found += _lines(each, depth + 1)
         if len(found) > PIECES_MAX:
-            raise ValueError("there is too much in it")
+            raise ValueError("the JSON has too many elements")
     return [*found, "\n" + "  " * depth, closing]
 
 

@@ -1,4 +1,4 @@
-"""Who changed what, for admins."""
+"""The audit log page, for admins."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ SHOWN_MAX = 200
 
 
 async def show(visit: Visit) -> web.Response:
-    """The latest changes on all nodes."""
+    """Show the latest changes from all nodes."""
     found = await visit.look("/v1/audit", limit=SHOWN_MAX)
     return await visit.show("changes.html", changes=found["changes"], silent=found["silent"])
 

@@ -1,4 +1,4 @@
-"""Charts of a flow, drawn at the server: they are full when the page opens, and need no script."""
+"""Charts of queue rates, depth and age. They are rendered on the server, so they need no JavaScript."""
 
 from __future__ import annotations
 
@@ -16,17 +16,17 @@ from trimaran.api.overview.flow_history import Rates
 from trimaran.cluster.client.errors import ClusterError
 
 WIDTH, HEIGHT = 600, 100
-"""The grid that lines are drawn on; the browser stretches it."""
+"""The coordinate system of the SVG lines. The browser scales it to fit."""
 GAP_STEPS = 2
-"""Samples further apart are not joined: a line would claim to know what happened while the node was away."""
+"""Samples more than this many steps apart are not connected, because a line would suggest data for an outage."""
 _ROUND_COUNTS = [first * 10**power for power in range(18) for first in (2, 4, 6, 10)]
 _ROUND_TIMES = [1000 * seconds for seconds in (2, 10, 30, 60, 240, 600, 1800, 3600, 7200, 21_600, 43_200, 86_400)]
 _ROUND_TIMES += [86_400_000 * days for days in _ROUND_COUNTS]
-"""Tops of axes, whose halves are round as well."""
+"""Candidate axis maximums. Half of each is also a round value."""
 
 
 class Line(NamedTuple):
-    """A line and the area below it as SVG paths, and the value of each sample in words."""
+    """A line and the area below it as SVG paths, with the formatted value of each sample."""
 
     name: str
     path: str
@@ -35,7 +35,7 @@ class Line(NamedTuple):
 
 
 class Chart(NamedTuple):
-    """Lines on one axis, which has `marks` from the top down."""
+    """Lines that share a y axis. `labels` are the axis labels from top to bottom."""
 
     title: str
     lines: list[Line]
@@ -44,7 +44,7 @@ class Chart(NamedTuple):
 
 
 class Charts(NamedTuple):
-    """The charts of one span of time. `places` and `times`: where each sample is drawn, and when it was taken."""
+    """The charts of one time range. `positions` and `times` hold each sample's x coordinate and formatted time."""
 
     span: str
     charts: Sequence[Chart] = ()
@@ -53,7 +53,7 @@ class Charts(NamedTuple):
     marks: Sequence[str] = ()
     rates: Rates | None = None
     lack: str = ""
-    """Why there are none."""
+    """Why there are no charts; empty if there are."""
 
 
 _KINDS: tuple[tuple[str, dict[str, str], list[int], Callable[[float], str]], ...] = (
@@ -65,34 +65,36 @@ _KINDS: tuple[tuple[str, dict[str, str], list[int], Callable[[float], str]], ...
 
 
 async def read_charts(visit: Visit, path: str) -> Charts:
-    """Ask the API for a flow over the span that the address names, and draw it."""
+    """Fetch the samples for the time range in the URL, and draw them."""
     span = visit.request.query.get("span", next(iter(flow.SPANS)))
     try:
         return await draw(await visit.read_local(path, span=span), span, flow.now_s())
     except Problem as problem:
         if problem.status == 400:
             raise
-        return Charts(span, lack=problem.document["detail"])  # this node is behind the leader, or damaged
+        # this node is behind the leader, or its replica is damaged
+        return Charts(span, lack=problem.document["detail"])
     except ClusterError as error:
         return Charts(span, lack=words.sentence(error.detail))
 
 
 async def draw(found: dict[str, Any], span: str, now_s: int) -> Charts:
-    """Draw a flow as the API tells it."""
+    """Draw the samples of a flow response."""
     samples, span_s = found["samples"], flow.SPANS[span]
     rates = None if found["in_per_s"] is None else Rates(found["in_per_s"], found["out_per_s"])
     if not samples:
-        lack = f"Nothing was measured in this time. This view gets a point every {words.span(found['step_ms'])}."
+        lack = f"No samples in this time range yet. This view adds one every {words.span(found['step_ms'])}."
         return Charts(span, rates=rates, lack=lack)
     times_s = [words.milliseconds(sample["timestamp"]) // 1000 for sample in samples]
     places = [round(WIDTH * (1 - (now_s - at_s) / span_s)) for at_s in times_s]
     gap = math.ceil(GAP_STEPS * WIDTH * found["step_ms"] / 1000 / span_s)
     charts = []
     for title, fields, tops, say in _KINDS:
-        await asyncio.sleep(0)  # each takes a millisecond or two
+        await asyncio.sleep(0)  # each chart takes 1 to 2 ms, so let other requests run
         series = {name: [sample[field] for sample in samples] for name, field in fields.items()}
         known = sorted(value for values in series.values() for value in values if value) or [0]
-        # Where in and out are nearly equal the time to drain is huge, and would press all other values flat.
+        # The time to drain is huge where the rates are nearly equal. Scale to the 90th percentile to keep the rest
+        # readable.
         peak = known[len(known) * 9 // 10] if "drain" in fields else known[-1]
         top = next((top for top in tops if top >= peak), peak)
         lines = [
@@ -119,6 +121,6 @@ def _paths(places: list[int], values: list[float | None], top: float, gap: int) 
     line = area = ""
     for run in filter(None, runs):
         points = " ".join(f"{x},{y}" for x, y in run)
-        line += f"M{points}h0"  # so a sample that stands alone is a dot
+        line += f"M{points}h0"  # h0 makes an isolated sample visible as a dot
         area += f"M{points}V{HEIGHT}H{run[0][0]}z"
     return line, area

@@ -1,4 +1,4 @@
-"""The cluster: how each node is, whether it may be stopped, and changes of the members."""
+"""The cluster page: the health of each node, whether it is safe to stop, and membership changes."""
 
 from __future__ import annotations
 
@@ -19,11 +19,13 @@ async def show(visit: Visit) -> web.Response:
     """Show the members as this node sees them."""
     client = visit.request.app[CLIENT]
     problems = msgspec.to_builtins([problem_out(each) for each in sort_by_severity(client.problems())])
-    return await visit.show("cluster.html", problems=problems, spare=spare_nodes(client.status()))
+    return await visit.show("cluster.html", problems=problems, stoppable=spare_nodes(client.status()))
 
 
 def spare_nodes(cluster: Status) -> set[str]:
-    """Find the nodes of which any one may stop: a majority of the voters is fit and up to date without it."""
+    """Return the nodes that are safe to stop individually: a majority of the voters is healthy and current without
+    them.
+    """
     voters = [node for node in cluster.nodes if node.role == "voter"]
     fit = {node.name for node in voters if _is_fit(node, cluster.shards[0].commit_index)}
     return {node.name for node in cluster.nodes if 2 * len(fit - {node.name}) > len(voters)}
@@ -48,7 +50,7 @@ async def act(visit: Visit) -> web.Response:
         case "remove":
             await visit.act("DELETE", member)
             return visit.go("/console/cluster", "removed")
-    raise invalid("do", "there is no such button", "Go back, and use one of the page.")
+    raise invalid("do", "unknown action", "Go back and use one of the page's buttons.")
 
 
 PAGES = (Page("/console/cluster", show, act),)

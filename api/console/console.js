@@ -1,7 +1,7 @@
-// What pages do beyond being pages: parts of them stay up to date, and keys lead to them. They are whole without it.
+// Progressive enhancement: live updates, chart readouts and keyboard shortcuts. Every page works without this script.
 
-const EVERY_MS = 3000;
-const PATIENCE_MS = 10000;
+const REFRESH_MS = 3000;
+const TIMEOUT_MS = 10000;
 const CLUSTER_PAGE = new URL("cluster", document.currentScript.src); // relative, since there may be a path prefix
 const freeze = document.getElementById("freeze");
 const outdated = document.getElementById("outdated");
@@ -10,7 +10,7 @@ let rounds = 0;
 let shownRound = 0;
 let shownAt = new Date();
 
-/** Whether somebody is about to use what is in there: it must not change under their hands. */
+/** Whether the user is interacting with this part of the page, in which case it must not be replaced. */
 function isInUse(part) {
   const selection = getSelection();
   return (
@@ -19,31 +19,31 @@ function isInUse(part) {
   );
 }
 
-/** Say that the page is not up to date, and why: old numbers must never pass for new ones. */
+/** Show why the page is out of date, so that old numbers are never mistaken for current ones. An empty reason hides the banner. */
 function warn(why) {
   outdated.hidden = !why;
-  const text = why && `${why}. This page is as of ${shownAt.toISOString().slice(11, 19)} UTC.`;
+  const text = why && `${why}. This page was last updated at ${shownAt.toISOString().slice(11, 19)} UTC.`;
   if (outdated.textContent !== text) outdated.textContent = text;
 }
 
-/** Put the newest version of each living part in its place, and leave the focus where it was. */
+/** Replace each live part of the page with its current version, and preserve the focus. */
 async function refresh() {
   if (document.hidden || isFrozen || !document.querySelector("header nav a")) return;
-  const isLive = document.querySelector("#page [data-live]"); // else only the frame is, which any page has
+  const isLive = document.querySelector("#page [data-live]"); // otherwise only the frame is live, and any page can supply it
   const round = ++rounds;
-  let answer, text;
+  let response, text;
   try {
-    answer = await fetch(isLive ? location.href : CLUSTER_PAGE, { signal: AbortSignal.timeout(PATIENCE_MS) });
-    text = await answer.text();
+    response = await fetch(isLive ? location.href : CLUSTER_PAGE, { signal: AbortSignal.timeout(TIMEOUT_MS) });
+    text = await response.text();
   } catch {
     document.body.dataset.lost = "true"; // the next round tries again
-    return warn("This node does not answer; any other has the console too");
+    return warn("This node is not responding; every other node also serves the console");
   }
   delete document.body.dataset.lost;
   const fresh = new DOMParser().parseFromString(text, "text/html");
-  if (answer.redirected) return warn("You are signed out: reload to sign in");
-  if (!answer.ok) return warn(fresh.querySelector("h1")?.textContent ?? `The answer was ${answer.status}`);
-  if (isFrozen || round < shownRound) return; // an answer may overtake an earlier one
+  if (response.redirected) return warn("You are signed out: reload to sign in");
+  if (!response.ok) return warn(fresh.querySelector("h1")?.textContent ?? `The node responded with status ${response.status}`);
+  if (isFrozen || round < shownRound) return; // a response may overtake an earlier one
   shownRound = round;
   shownAt = new Date();
   warn("");
@@ -59,25 +59,25 @@ async function refresh() {
   }
 }
 
-/** Refresh again and again, as long as the page is seen; less often if the node takes long for it. */
+/** Refresh periodically while the page is visible, and less often if the node responds slowly. */
 async function keepFresh() {
   const begun = performance.now();
   await refresh();
-  setTimeout(keepFresh, Math.min(PATIENCE_MS, Math.max(EVERY_MS, 20 * (performance.now() - begun))));
+  setTimeout(keepFresh, Math.min(TIMEOUT_MS, Math.max(REFRESH_MS, 20 * (performance.now() - begun))));
 }
 
-setTimeout(keepFresh, EVERY_MS);
+setTimeout(keepFresh, REFRESH_MS);
 document.addEventListener("visibilitychange", refresh);
 
 freeze.hidden = false;
 freeze.addEventListener("click", () => {
   isFrozen = !isFrozen;
-  freeze.textContent = isFrozen ? "Frozen: go live" : "Freeze page";
+  freeze.textContent = isFrozen ? "Resume updates" : "Pause updates";
   freeze.classList.toggle("warn", isFrozen);
   refresh();
 });
 
-/** Have all charts tell their values at one sample; without one, at the last. */
+/** Show the values of one sample in all charts. `null` selects the latest sample. */
 let pointed = null;
 function point(sample) {
   const charts = document.querySelector(".charts");
@@ -88,22 +88,22 @@ function point(sample) {
   for (const when of charts.querySelectorAll(".when")) when.textContent = `at ${pick(charts.dataset.times)}`;
   for (const cursor of charts.querySelectorAll(".cursor")) {
     if (sample === null) cursor.removeAttribute("d");
-    else cursor.setAttribute("d", `M${pick(charts.dataset.places)},0V100`);
+    else cursor.setAttribute("d", `M${pick(charts.dataset.positions)},0V100`);
   }
 }
 
-const placesOf = (chart) => chart.closest(".charts").dataset.places.split("|");
+const positionsOf = (chart) => chart.closest(".charts").dataset.positions.split("|");
 document.addEventListener("pointermove", (event) => {
   const chart = event.target.closest?.(".charts svg");
   if (!chart) return point(null);
   const { x } = new DOMPoint(event.clientX, 0).matrixTransform(chart.getScreenCTM().inverse());
-  const distances = placesOf(chart).map((place) => Math.abs(place - x));
+  const distances = positionsOf(chart).map((position) => Math.abs(position - x));
   point(distances.indexOf(Math.min(...distances)));
 });
 document.addEventListener("focusout", () => point(null));
 
-/** Search with "/", freeze with "p", walk along a chart with the arrows, go to a page with "g" and its letter. */
-let isGoing = false;
+/** Shortcuts: "/" searches, "p" pauses updates, the arrow keys move along a chart, and "g" plus a letter opens a page. */
+let isAfterG = false;
 document.addEventListener("keydown", (event) => {
   if (event.ctrlKey || event.metaKey || event.altKey || event.target.closest("input, textarea, select")) return;
   if (event.key === "/") {
@@ -113,18 +113,18 @@ document.addEventListener("keydown", (event) => {
       field.focus();
       field.select();
     }
-  } else if (isGoing) {
+  } else if (isAfterG) {
     document.querySelector(`[data-letter="${CSS.escape(event.key)}"]`)?.click();
   } else if (event.key === "p") {
     freeze.click();
   } else if (event.target.matches(".charts svg") && ["ArrowLeft", "ArrowRight"].includes(event.key)) {
-    const last = placesOf(event.target).length - 1;
+    const last = positionsOf(event.target).length - 1;
     point(Math.max(0, Math.min(last, (pointed ?? last) + (event.key === "ArrowLeft" ? -1 : 1))));
   }
-  isGoing = event.key === "g";
+  isAfterG = event.key === "g";
 });
 
-/** Lists are chosen anew as soon as something else is wanted. */
+/** Submit a filter form as soon as its selection changes. */
 for (const field of document.querySelectorAll("select[data-auto]")) {
   field.addEventListener("change", () => field.form.requestSubmit());
 }

@@ -1,4 +1,4 @@
-"""Dead letters of all queues, by the reason why they were given up."""
+"""The page that lists the dead letters of all queues, grouped by reason."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ from trimaran.api.overview.problems import dead_letters
 from trimaran.api.overview.queue_table import visible_queues
 
 QUEUES_MAX = 20
-"""Queues whose reasons are looked for: each costs a look through its dead letters."""
+"""The number of queues whose reasons are shown. Each needs a scan of its dead letters."""
 GROUPS_MAX = 5
 SHOWN_MAX = 100
-"""Queues on the page."""
+"""The maximum number of queues on the page."""
 
 
 async def show(visit: Visit) -> web.Response:
-    """The queues with most of them first."""
+    """List the queues with dead letters, largest count first."""
     held = sorted((await dead_letters(await visible_queues(visit.request))).items(), key=lambda each: -each[1])
     told = []
     for number, (name, count) in enumerate(held[:SHOWN_MAX]):
@@ -26,7 +26,7 @@ async def show(visit: Visit) -> web.Response:
             try:
                 groups = (await visit.look(path_of(name, "dead-letters")))["groups"][:GROUPS_MAX]
             except Problem as problem:
-                if problem.status not in (403, 404):  # the latter: it was deleted a moment ago
+                if problem.status not in (403, 404):  # 404 means that the queue was just deleted
                     raise
         told.append({"name": name, "count": count, "groups": groups})
     return await visit.show("dead_letters.html", queues=told, more=max(0, len(held) - SHOWN_MAX))

@@ -1,4 +1,4 @@
-"""First steps: four commands for this very node, each ticked off as soon as the queue shows that it was run."""
+"""The tutorial page: four commands for this node, each ticked off once the queue's counters show that it ran."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from trimaran.api.http.request import SETTINGS
 
 
 async def show(visit: Visit) -> web.Response:
-    """Show the steps, for a queue that the key is for."""
+    """Show the steps, using a queue name that the visitor's key covers."""
     request, patterns = visit.request, ("*",) if visit.key is None else visit.key.queues
     name = next((each.replace("*", "hello") for each in patterns if "*" in each), "hello")
     try:
         queue = await visit.look(path_of(name))
-    except Problem:  # there is none yet, or none for this key
+    except Problem:  # the queue does not exist yet, or the key does not cover it
         queue = None
     counts = [queue is not None and queue["counts"][each] > 0 for each in ("sent", "delivered", "acked")]
     url = request.app[SETTINGS].public_url or f"{request.scheme}://{request.host}"

@@ -1,4 +1,4 @@
-"""Forms as browsers send them."""
+"""Parse submitted HTML forms."""
 
 from __future__ import annotations
 
@@ -12,30 +12,30 @@ from trimaran.api.http.request import read_bytes
 from trimaran.storage.limits import OPERATION_BYTES_MAX
 
 FIELDS_MAX = 100
-"""Fields of a form: the largest, of a queue's settings, has some sixty."""
+"""The maximum number of fields in a form. The largest form, the queue settings, has about 60."""
 STRANGERS_BYTES_MAX = 16 * 1024
-"""Bytes of a form from somebody whom nobody knows yet: a key, its secret, and where to go then."""
+"""The maximum size of a form from an unauthenticated visitor. Signing in needs only a key, a secret and a path."""
 
 
 async def read_form(request: web.Request, *, is_known: bool) -> dict[str, str]:
-    """The fields of the form that a request brings. Raises `Problem` and `ClusterError`."""
+    """Read and parse the request's form. Raises `Problem` and `ClusterError`."""
     data = await read_bytes(request, OPERATION_BYTES_MAX if is_known else STRANGERS_BYTES_MAX)
-    if len(data) <= INLINE_BYTES // 4:  # each escaped character takes a microsecond
+    if len(data) <= INLINE_BYTES // 4:  # parsing takes about 1 µs per escaped character
         return fields_of(data)
     return await request.app[DECODER].read(request, dict[str, str], fields_of, data)
 
 
 def fields_of(data: bytes) -> dict[str, str]:
-    """The fields of a form by their names. Raises `Problem`."""
+    """Parse a URL-encoded form into its fields. Raises `Problem`."""
     try:
         return dict(parse_qsl(data.decode(errors="replace"), keep_blank_values=True, max_num_fields=FIELDS_MAX))
     except ValueError:
-        raise invalid("$", "this form has too many fields", "Send one of the console's pages.", FIELDS_MAX) from None
+        raise invalid("$", "this form has too many fields", "Submit a form from the console.", FIELDS_MAX) from None
 
 
 def read_number(form: dict[str, str], name: str) -> int:
-    """A field that holds a number. Raises `Problem`."""
+    """Return a field as a non-negative integer. Raises `Problem`."""
     text = form.get(name, "")
     if not (text.isdecimal() and len(text) < 16):
-        raise invalid(name, "a number is needed", "Go back, reload the page, and send its form again.")
+        raise invalid(name, "a number is required", "Go back, reload the page, and submit the form again.")
     return int(text)

@@ -1,4 +1,4 @@
-"""Access keys, for admins: who may do what, making a key, and revoking one."""
+"""The access keys page, for admins: list, create and revoke keys."""
 
 from __future__ import annotations
 
@@ -13,19 +13,19 @@ from trimaran.api.console.visit import Page, Visit
 from trimaran.storage.roles import ALL_QUEUES, matches
 
 SHOWN_MAX = 50
-"""Keys on the page, the newest first; the others are searched for."""
+"""The maximum number of keys on the page, newest first. Older ones are found by searching."""
 ROLES = {
     "monitor": "reads metrics, problems and counts, but no messages",
     "viewer": "also reads messages, dead letters and schedules; changes nothing",
     "producer": "sends and publishes",
     "consumer": "receives, acks, and reads messages",
-    "manager": "sends and receives; makes, changes and deletes queues, topics and schedules",
-    "admin": "does everything, in all queues; manages keys, quotas and nodes",
+    "manager": "sends and receives; creates, changes and deletes queues, topics and schedules",
+    "admin": "has full access to all queues; manages keys, quotas and nodes",
 }
 
 
 async def show(visit: Visit) -> web.Response:
-    """List keys: all, or those that have a text in their id or note, or are for a queue of that name."""
+    """List all keys, or those whose id or note contains the search text or whose patterns match it as a queue name."""
     found, text = await visit.look_at_leader("/v1/keys"), visit.request.query.get("for", "").strip()
     if found is None:
         return await visit.show("keys.html", keys=None)
@@ -39,7 +39,7 @@ def _is_for(key: dict[str, Any], text: str) -> bool:
 
 
 async def act(visit: Visit) -> web.Response:
-    """Revoke a key, or make one and show its secret."""
+    """Revoke a key, or create one and show its secret."""
     form = visit.form
     if form.get("do") == "revoke":
         await visit.act("DELETE", f"/v1/keys/{quote(form.get('id') or '-', safe='')}")
@@ -47,7 +47,7 @@ async def act(visit: Visit) -> web.Response:
     roles, queues = [role for role in ROLES if form.get(role)], form.get("queues", "").replace(",", " ").split()
     made = await visit.act("POST", "/v1/keys", {"roles": roles, "queues": queues, "note": form.get("note", "")})
     response = await visit.show("keys_made.html", made=made)
-    if visit.key is None:  # the first key would lock out whoever has made it
+    if visit.key is None:  # sign in with the first key, which would otherwise lock out its creator
         remember(response, visit.request, AccessKey(made["id"], made["secret"], tuple(roles), tuple(queues)))
     return response
 

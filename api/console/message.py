@@ -1,4 +1,4 @@
-"""A message: why it waits, its life as a line, its body, and the buttons that help."""
+"""The message page: why the message is waiting, its history, its body, and actions on it."""
 
 from __future__ import annotations
 
@@ -20,43 +20,43 @@ DELAYS = {60_000: "1 min", 600_000: "10 min", 3_600_000: "1 h", 86_400_000: "1 d
 _ABOUT = ("priority", "group", "dedup_id", "producer", "consumer", "schedule", "topic", "routing_key")
 _TIMES = ("expires", "first_delivered", "last_delivered", "occurrence")
 _EVENTS = {
-    "leased": "Taken by {who}",
-    "acked": "Done: {who} acked it",
-    "nacked": "{who} handed it back",
-    "lease_ended": "{who} held it for too long, or fell silent",
-    "dead": "Given up",
+    "leased": "Received by {who}",
+    "acked": "Acked by {who}",
+    "nacked": "Nacked by {who}",
+    "lease_ended": "The lease of {who} expired",
+    "dead": "Dead-lettered",
     "moved": "Moved to {queue}",
-    "came": "Given up in {queue}, and moved to {here}",
+    "came": "Dead-lettered in {queue} and moved to {here}",
     "changed": "Changed",
-    "cancelled": "Cancelled",
-    "expired": "Its time was over",
-    "dropped": "Gave way to newer ones",
-    "redriven": "Given another chance: moved from {queue} to {here}",
-    "undone": "That was undone: moved from {queue} back to {here}",
+    "cancelled": "Deleted",
+    "expired": "Expired",
+    "dropped": "Dropped because the queue was full",
+    "redriven": "Redriven from {queue} to {here}",
+    "undone": "Redrive undone: moved from {queue} back to {here}",
 }
 ARRIVED = frozenset({"came", "redriven", "undone"})
-"""Events with which a message's life in another queue goes on here."""
+"""The events with which a message arrives from another queue, where its earlier history is."""
 LIVES_MAX = 8
-"""Queues through which a life is followed back."""
+"""The maximum number of queues through which a history is traced back."""
 _GOOD, _BAD = frozenset({"acked"}), frozenset({"nacked", "lease_ended", "dead", "came", "expired", "dropped"})
 _REASONS = {
-    "leased": "{detail} works on it, until {until} at the latest",
-    "dead": "It was given up: {detail}",
-    "delayed": "It is held back until {until}",
-    "unindexed": "Its turn comes when all filters have seen it: {detail}",
-    "queue_concurrency": "As many are being worked on as the queue allows: {detail}",
-    "queue_rate": "The queue's rate is used up until {until}",
-    "single_active": "{detail} alone receives from this queue, as it is set",
-    "group_in_flight": "Others of its group are being worked on, and its order is strict: {detail}",
-    "behind_in_group": "It is not its turn in its group: {detail}",
-    "group_concurrency": "As many of its group are being worked on as the queue allows: {detail}",
-    "group_rate": "The rate of its group, {detail}, is used up until {until}",
+    "leased": "It is leased by {detail} until {until}",
+    "dead": "It was dead-lettered: {detail}",
+    "delayed": "It is delayed until {until}",
+    "unindexed": "It is waiting to be matched against the consumer filters: {detail}",
+    "queue_concurrency": "The queue's concurrency limit is reached: {detail}",
+    "queue_rate": "The queue is rate-limited until {until}",
+    "single_active": "Only the single active consumer, {detail}, can receive from this queue",
+    "group_in_flight": "Earlier messages of its FIFO group are in flight: {detail}",
+    "behind_in_group": "It is behind another message in its FIFO group: {detail}",
+    "group_concurrency": "Its group's concurrency limit is reached: {detail}",
+    "group_rate": "Its group, {detail}, is rate-limited until {until}",
 }
-"""Why a message waits, by the codes of `GET …/why`."""
+"""A sentence for each reason code of `GET …/why`."""
 
 
 async def show(visit: Visit) -> web.Response:
-    """The message, or what became of it."""
+    """Show the message, or its final state if it has left the queue."""
     queue, message_id = visit.named["queue"], visit.named["message_id"]
     path = path_of(queue, "messages", message_id)
     history = await visit.look(f"{path}/history")
@@ -78,11 +78,11 @@ async def show(visit: Visit) -> web.Response:
         message=message,
         why=why or [_fate(fate)],
         moved_to=fate if fate is not None and "message_id" in fate else None,
-        life=_life(await _lives(visit, queue, history), message),
+        timeline=_timeline(await _lives(visit, queue, history), message),
         forgotten=history["forgotten"],
         delays=DELAYS,
         body=None if message is None else show_body(message["body"], visit.request.query.get("as", "")),
-        about=[] if message is None else _about(message),
+        properties=[] if message is None else _about(message),
     )
 
 
@@ -90,16 +90,19 @@ def _why(found: dict[str, Any]) -> list[str]:
     told = []
     for reason in current_reasons(found["reasons"]):
         until = reason.get("until")
-        when = "then" if until is None else f"{clock(until)} UTC, in {span(_left(until))}" if _left(until) else "now"
+        when = "later" if until is None else f"{clock(until)} UTC, in {span(_left(until))}" if _left(until) else "now"
         words = _REASONS.get(reason["code"], reason["code"].replace("_", " "))
-        said = words.format(detail=reason.get("detail") or "somebody", until=when)
+        said = words.format(
+            detail=reason.get("detail") or ("an unnamed consumer" if reason["code"] == "leased" else "no details"),
+            until=when,
+        )
         told.append(sentence(said))
-    return told or ["Nothing holds it back: a consumer that asks gets it, in its turn."]
+    return told or ["Nothing blocks this message. It is delivered when its turn comes and a consumer receives."]
 
 
 def _given_up(dead: dict[str, Any]) -> str:
     times = "attempt" if dead["attempts"] == 1 else "attempts"
-    told = f"It was given up by the consumers of {dead['queue']} after {dead['attempts']} {times}"
+    told = f"It was dead-lettered in {dead['queue']} after {dead['attempts']} {times}"
     return sentence(f"{told}: {dead['reason']}" if dead["reason"] else told)
 
 
@@ -109,17 +112,19 @@ def _left(until: str) -> int:
 
 def _fate(fate: dict[str, Any] | None) -> str:
     if fate is None:
-        return "It is not in the queue any more."
+        return "The message is no longer in the queue."
     if fate["event"] == "forgotten":
-        return "It is not in the queue any more: it was acked, or ended so long ago that it is not remembered."
+        return "The message is no longer in the queue. It was acked, or its history has expired."
     when = f", {clock(fate['timestamp'])} UTC" if "timestamp" in fate else ""
     to = fate.get("queue", "another queue")
     said = _EVENTS.get(fate["event"], fate["event"]).format(who="its consumer", queue=to, here="")
-    return sentence(f"It is gone. {said}{': ' + fate['reason'] if fate.get('reason') else ''}{when}")
+    return sentence(
+        f"The message is no longer in the queue. {said}{': ' + fate['reason'] if fate.get('reason') else ''}{when}"
+    )
 
 
 async def _lives(visit: Visit, queue: str, history: dict[str, Any]) -> list[tuple[str, dict[str, Any]]]:
-    """The histories of a message in all queues through which it came, the first one first."""
+    """Return the message's history in each queue that it passed through, earliest first."""
     lives = [(queue, history)]
     while len(lives) < LIVES_MAX:
         came: dict[str, Any] = next((event for event in lives[0][1]["events"] if event["event"] in ARRIVED), {})
@@ -127,30 +132,33 @@ async def _lives(visit: Visit, queue: str, history: dict[str, Any]) -> list[tupl
             break
         try:
             before = await visit.look(path_of(came["queue"], "messages", came["message_id"], "history"))
-        except Problem:  # that queue is gone, or may not be seen
+        except Problem:  # that queue was deleted, or the key does not cover it
             break
         lives.insert(0, (came["queue"], before))
     return lives
 
 
 def _life(lives: list[tuple[str, dict[str, Any]]], message: dict[str, Any] | None) -> list[dict[str, Any]]:
-    """List the events in order, each with the time until the next."""
+    """Merge the histories into one list of events, each with the time until the next."""
     by = f" by {message['producer']}" if message is not None and "producer" in message else ""
     life = [{"at": lives[0][1]["timestamp"], "text": f"Sent{by} to {lives[0][0]}", "kind": "", "link": None}]
     for here, history in lives:
         for event in history["events"]:
             what, is_last = event["event"], history is lives[-1][1]
             if what == "moved" and not is_last:
-                continue  # how it arrived there says the same
-            names = {"who": event.get("consumer") or "A consumer", "queue": event.get("queue") or "another queue"}
+                continue  # the arrival event in the next queue describes the same move
+            names = {
+                "who": event.get("consumer") or "an unnamed consumer",
+                "queue": event.get("queue") or "another queue",
+            }
             reason = f": {event['reason']}" if event.get("reason") and what != "redriven" else ""
             text = _EVENTS.get(what, what).format(**names, here=here) + reason
             kind = "good" if what in _GOOD else "bad" if what in _BAD else ""
             link = event if what == "moved" and "message_id" in event else None
             life.append({"at": event["timestamp"], "text": text, "kind": kind, "link": link})
     if message is not None and message["state"] == "leased":
-        who = message.get("consumer") or "A consumer"
-        life.append({"at": message["last_delivered"], "text": f"Taken by {who}", "kind": "now", "link": None})
+        who = message.get("consumer") or "an unnamed consumer"
+        life.append({"at": message["last_delivered"], "text": f"Received by {who}", "kind": "now", "link": None})
     for before, after in pairwise(life):
         before["gap"] = milliseconds(after["at"]) - milliseconds(before["at"])
     return [{"gap": 0} | event for event in life]
@@ -164,7 +172,7 @@ def _about(message: dict[str, Any]) -> list[tuple[str, object]]:
 
 
 async def act(visit: Visit) -> web.Response:
-    """Do what a button says."""
+    """Perform the action of the button that was pressed."""
     queue, message_id, form = visit.named["queue"], visit.named["message_id"], visit.form
     path, here = path_of(queue, "messages", message_id), visit.request.path
     match form.get("do"):
@@ -185,7 +193,7 @@ async def act(visit: Visit) -> web.Response:
         case "cancel":
             await visit.act("DELETE", path)
             return visit.go(f"/console/queues/{quote(queue, safe='')}", "cancelled")
-    raise invalid("do", "there is no such button", "Go back, and use one of the page.")
+    raise invalid("do", "unknown action", "Go back and use one of the page's buttons.")
 
 
 PAGES = (Page("/console/queues/{queue}/messages/{message_id}", show, act),)

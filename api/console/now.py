@@ -1,4 +1,4 @@
-"""The first page: what is wrong, worst first, and what to do; then how many messages there are, and who serves."""
+"""The overview page: problems with their remedies, most severe first, followed by message counts and nodes."""
 
 from __future__ import annotations
 
@@ -11,25 +11,25 @@ from trimaran.api.overview.queue_table import Queues, visible_queues
 from trimaran.cluster.client.errors import ClusterError
 
 ALIKE = {
-    "queue-waits": ("queues whose messages wait", "/console/queues?only=busy&sort=oldest&down=1"),
+    "queue-waits": ("queues with a backlog", "/console/queues?only=busy&sort=oldest&down=1"),
     "dead-letters": ("queues with dead letters", "/console/dead-letters"),
-    "queue-full": ("queues that are full", "/console/queues?only=busy&sort=ready&down=1"),
+    "queue-full": ("full queues", "/console/queues?only=busy&sort=ready&down=1"),
 }
-"""Where to see those of a kind that are not told, by its code."""
+"""By problem code: a description of the problems that are not listed, and the page that shows them all."""
 
 
 async def show(visit: Visit) -> web.Response:
-    """Show what is wrong, and the flow of all queues to admins."""
+    """Show the problems. Admins also get charts of all queues."""
     found = await visit.read_local("/v1/problems")
     try:
         queues = await visible_queues(visit.request)
     except ClusterError:
-        queues = Queues()  # a problem says so
+        queues = Queues()  # the list of problems reports this failure
     return await visit.show(
         "now.html",
         problems=found["problems"],
         more=found["more"],
-        alike=ALIKE,
+        more_links=ALIKE,
         queues=len(queues.all),
         total=queues.total,
         busiest=[queue for queue in queues.busiest if queue.ready],
@@ -38,7 +38,7 @@ async def show(visit: Visit) -> web.Response:
 
 
 async def lead_here(visit: Visit) -> web.Response:
-    """For those who add a slash."""
+    """Redirect /console/ to /console."""
     return visit.go("/console")
 
 

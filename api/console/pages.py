@@ -1,4 +1,4 @@
-"""All pages of the console, and the files that they load."""
+"""Register the console's pages and static files."""
 
 from __future__ import annotations
 
@@ -45,15 +45,15 @@ PAGES: tuple[Page, ...] = (
     *sign_in.PAGES,
 )
 OPEN = {(method, page.path): Right.OPEN for page in PAGES for method in ("GET", "HEAD", "POST")}
-"""Pages find out for themselves who looks, and ask for a sign-in; they call the API with the visitor's rights."""
+"""The router requires no right for pages: they authenticate the visitor themselves, and call the API with that key."""
 FILES = {"console.css": "text/css", "console.js": "text/javascript"}
 OPEN |= {(method, f"/console/{name}"): Right.OPEN for name in FILES for method in ("GET", "HEAD")}
 _FOR_EVER = HEADERS | {"Cache-Control": "public, max-age=31536000, immutable"}
-"""Pages name a file by what is in it."""
+"""Static files can be cached forever, because their URLs contain a digest of their content."""
 
 
 def add_console(app: web.Application, routes: tuple[Route, ...]) -> None:
-    """Serve the console. `routes`: the API, which it asks."""
+    """Add the console to `app`. `routes` are the API routes that its pages may call."""
     app[RIGHTS] = {(route.method, route.path): route.right for route in routes}
     for page in PAGES:
         page.add_to(app)

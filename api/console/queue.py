@@ -1,4 +1,4 @@
-"""A queue: its messages, its flow, and who works on it."""
+"""The pages of one queue: messages, charts and consumers."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ from trimaran.api.overview.stuck import StuckWork, find_stuck_messages
 from trimaran.cluster.client.errors import ClusterError
 
 PAGE = 50
-"""Messages on a page: their bodies are read for it."""
+"""The number of messages on a page. Their bodies are read to render it."""
 
 
 async def show(visit: Visit) -> web.Response:
-    """List its messages, or those that contain a text."""
+    """List the queue's messages, or those that contain the search text."""
     name, asked = visit.named["queue"], visit.request.query
     summary = await _summary(visit)
     contains, wanted = (
@@ -38,18 +38,18 @@ async def show(visit: Visit) -> web.Response:
 
 
 async def show_flow(visit: Visit) -> web.Response:
-    """Draw its rates, depth and age."""
+    """Show charts of the queue's rates, depth and age."""
     return await visit.show("queue_flow.html", **await _summary(visit))
 
 
 async def show_consumers(visit: Visit) -> web.Response:
-    """List who holds its messages, and the filters that they ask with."""
+    """List the consumers that hold leases, and their filters."""
     found = await visit.look(path_of(visit.named["queue"], "holders"))
     return await visit.show("queue_consumers.html", **await _summary(visit), **found)
 
 
 async def _summary(visit: Visit) -> dict[str, Any]:
-    """Gather what stands on top of each of these pages."""
+    """Return the template context for the summary at the top of each of these pages."""
     name = visit.named["queue"]
     queue = await visit.look(path_of(name))
     now_ms = time.time_ns() // 1_000_000
@@ -59,8 +59,8 @@ async def _summary(visit: Visit) -> dict[str, Any]:
             visit.request, [queues.by_name[name]] if name in queues.by_name else [], now_ms
         )
     except ClusterError:
-        queues, stuck = Queues(), StuckWork()  # the leader has answered for the rest
-    # Not by GET /v1/problems, which tells of ten queues with the same problem, and perhaps not of this one.
+        queues, stuck = Queues(), StuckWork()  # the leader has supplied the rest of the page
+    # GET /v1/problems lists only ten queues per kind of problem, so it might omit this one.
     found = problems_of(queues, name, now_ms, stuck)
     problems = msgspec.to_builtins([problem_out(each) for each in found])
     return {"queue": queue, "problems": problems, "flow": await read_charts(visit, path_of(name, "flow"))}

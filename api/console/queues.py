@@ -1,4 +1,4 @@
-"""All queues: sorted, filtered and cut into pages here, so that ten thousand of them are as quick as ten."""
+"""The queue list. Sorting, filtering and paging happen on the server, so the page stays fast with 10,000 queues."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from trimaran.storage.operations.queues import QueueInfo
 
 PAGE = 100
 SPARK_EVERY = 3
-"""One sample in so many is drawn beside a queue: thirty points are enough for a line as long as a word."""
+"""A sparkline uses every third sample: 30 points are enough for its width."""
 SPARK_HEIGHT = 90
 SORTS: dict[str, Callable[[QueueInfo], Any]] = {
     "ready": lambda queue: queue.ready,
@@ -36,13 +36,13 @@ RATE_SORTS: dict[str, Direction] = {"in": "came", "out": "went"}
 KINDS: dict[str, tuple[str, Callable[[QueueInfo], object]]] = {
     "": ("all", lambda queue: True),
     "busy": ("with messages", lambda queue: queue.ready or queue.leased or queue.delayed or queue.dead),
-    "idle": ("ready, and nobody takes any", lambda queue: queue.ready and not queue.leased),
-    "dead": ("with dead messages", lambda queue: queue.dead),
+    "idle": ("ready, but none leased", lambda queue: queue.ready and not queue.leased),
+    "dead": ("with dead letters", lambda queue: queue.dead),
 }
 
 
 async def show(visit: Visit) -> web.Response:
-    """A page of them; all that was chosen is in the address."""
+    """Show one page of queues. The filter, order and page number are in the URL."""
     asked, queues = visit.request.query, await visible_queues(visit.request)
     name, only = asked.get("name", ""), asked.get("only", "")
     sort, is_down = asked.get("sort", "queue"), asked.get("down") == "1"
@@ -56,7 +56,7 @@ async def show(visit: Visit) -> web.Response:
     page = min(max(int(number) if number.isdecimal() and len(number) < 7 else 1, 1), max(1, -(-len(found) // PAGE)))
     shown = {queues.series[place]: queues.all[place] for place in found[(page - 1) * PAGE : page * PAGE]}
     rates = None
-    with suppress(ClusterError):  # the queues are shown without their flow then
+    with suppress(ClusterError):  # without the history, show the queues without rates
         rates = await history.rates(flow.now_s(), list(shown))
 
     def query(**changed: object) -> str:
@@ -85,7 +85,7 @@ async def show(visit: Visit) -> web.Response:
 async def _sorted(
     queues: Queues, places: Sequence[int], sort: str, is_down: bool, history: FlowHistory
 ) -> Sequence[int]:
-    """Sort places in the list of all queues, which is in order of name."""
+    """Sort indexes into `queues.all`, which is ordered by name."""
     if sort in RATE_SORTS:
         try:
             sums = await history.sums(flow.now_s(), RATE_SORTS[sort])
@@ -101,7 +101,7 @@ async def _sorted(
 
 
 async def _sparks(history: FlowHistory, queues: dict[int, QueueInfo]) -> dict[str, str]:
-    """Draw how many messages were ready lately, as points of a line, for each queue (by its series) that had any."""
+    """Return the sparkline points for each queue that recently had ready messages. `queues` is keyed by series."""
     since_s = flow.now_s() - TIERS[STEP_S]
     found: dict[int, list[Sample]] = defaultdict(list)
     with suppress(ClusterError):
@@ -113,12 +113,12 @@ async def _sparks(history: FlowHistory, queues: dict[int, QueueInfo]) -> dict[st
             sparks[queues[series].queue] = " ".join(
                 f"{(each.at_s - since_s) // STEP_S},{SPARK_HEIGHT * (top - each.ready) // top}" for each in samples
             )
-            await asyncio.sleep(0)  # a hundred of them take some milliseconds
+            await asyncio.sleep(0)  # 100 sparklines take several milliseconds, so let other requests run
     return sparks
 
 
 async def act(visit: Visit) -> web.Response:
-    """Make a queue."""
+    """Create a queue."""
     name = visit.form.get("queue", "").strip()
     await visit.act("PUT", path_of(name or "-"), {}, **{"If-None-Match": "*"})
     return visit.go(f"/console/queues/{quote(name, safe='')}", "created")

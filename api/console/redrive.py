@@ -1,4 +1,4 @@
-"""The dead letters of a queue: why they were given up, what moving them back would do, and doing it."""
+"""The dead letters of one queue: their reasons, a redrive preview, and the redrive tasks."""
 
 from __future__ import annotations
 
@@ -15,18 +15,18 @@ from trimaran.api.http.problem import invalid
 from trimaran.cluster.client.errors import ClusterError
 
 GROUPS_MAX = 50
-"""Reasons that are shown, the most frequent first: where each names its message there are a thousand."""
+"""The maximum number of reasons shown, most frequent first. Reasons that contain an id can number in the thousands."""
 
 
 async def show(visit: Visit) -> web.Response:
-    """Reasons, tasks, and a preview of what was chosen."""
+    """Show the reasons, the tasks, and a preview for the selected reason."""
     queue, asked = visit.named["queue"], visit.request.query
     reason, source = asked.get("reason"), asked.get("from", "")
     found = await visit.look(path_of(queue, "dead-letters"))
     tasks = (await visit.look(path_of(queue, "redrive")))["tasks"]
-    preview, may_move = None, visit.may(Right.MANAGE)  # a preview that is refused would be in the audit log
+    preview, may_move = None, visit.may(Right.MANAGE)  # a refused preview would appear in the audit log
     if found["groups"] and may_move and not visit.is_stale:
-        with suppress(ClusterError):  # without a leader nothing can be moved; the page says so
+        with suppress(ClusterError):  # without a leader nothing can be moved, as the page's banner explains
             preview = await visit.act("POST", path_of(queue, "redrive"), {"dry_run": True, **_chosen(reason, source)})
     return await visit.show(
         "redrive.html",
@@ -51,7 +51,7 @@ def _reason(form: dict[str, str]) -> str | None:
 
 
 async def act(visit: Visit) -> web.Response:
-    """Start to move what was previewed, stop that, or take it back."""
+    """Start the previewed redrive, or stop or undo a task."""
     queue, form = visit.named["queue"], visit.form
     path, here, task = path_of(queue, "redrive"), visit.request.path, form.get("task", "")
     if form.get("do") == "start":
@@ -62,7 +62,7 @@ async def act(visit: Visit) -> web.Response:
         await visit.act("POST", path, _chosen(_reason(form), form.get("from", "")) | limit)
         return visit.go(here, "redriving")
     if not task.isdecimal():
-        raise invalid("task", "this is no task", "Go back, and use a button of the page.")
+        raise invalid("task", "this is not a task number", "Go back and use one of the page's buttons.")
     if form.get("do") == "stop":
         await visit.act("DELETE", f"{path}/{task}")
         return visit.go(here, "stopped")

@@ -1,4 +1,4 @@
-"""Schedules: when they send next, what came of the last time, and a button that pauses them."""
+"""The schedules page: next runs, the result of the last run, and pausing and resuming."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ SHOWN_MAX = 50
 
 
 async def show(visit: Visit) -> web.Response:
-    """All of them, by name."""
+    """List one page of schedules by name."""
     found = (await visit.look("/v1/schedules", limit=SHOWN_MAX, after=visit.request.query.get("after", "")))[
         "schedules"
     ]
@@ -20,10 +20,10 @@ async def show(visit: Visit) -> web.Response:
 
 
 async def act(visit: Visit) -> web.Response:
-    """Pause a schedule, or let it go on."""
+    """Pause or resume a schedule."""
     paused = visit.form.get("do") == "pause"
     await visit.act("PATCH", f"/v1/schedules/{quote(visit.form.get('schedule') or '-', safe='')}", {"paused": paused})
-    return visit.go("/console/schedules", "paused" if paused else "going")
+    return visit.go("/console/schedules", "paused" if paused else "resumed")
 
 
 PAGES = (Page("/console/schedules", show, act),)

@@ -1,4 +1,4 @@
-"""Searching from anywhere: who finds one thing only is led to it."""
+"""The global search. A single result redirects to its page."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ _PLACE = re.compile(r"([A-Za-z0-9_.-]+)\s*/\s*([0-9]{1,16})", re.ASCII)
 
 
 async def show(visit: Visit) -> web.Response:
-    """The results of a search."""
+    """Show the search results."""
     text = visit.request.query.get("text", "").strip()
     place = _PLACE.fullmatch(text)
-    if place is not None:  # its page tells what became of it, also when it has gone
+    if place is not None:  # the message page also works for a message that has left its queue
         return visit.go(f"/console/queues/{place[1]}/messages/{place[2]}")
     found = await visit.read_local("/v1/search", text=text) if text else {}
     messages, queues = found.get("messages", []), found.get("queues", [])

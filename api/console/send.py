@@ -1,4 +1,4 @@
-"""Sending a message: a first one, or one like another, with whatever should be different."""
+"""The form that sends a new message, or an edited copy of an existing one."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ from trimaran.api.console.visit import Page, Visit, path_of
 from trimaran.api.http.problem import Problem, invalid
 
 NOT_AGAIN = frozenset({"traceparent", "tracestate"})
-"""Attributes that belong to the first one alone: with them, the new one would seem to be part of its trace."""
+"""Attributes that are not copied, because they would make the copy part of the original's trace."""
 _UNTYPED = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f]")
-"""Characters that a field of a form does not give back as they were."""
+"""Control characters that a form field does not preserve."""
 
 
 async def show(visit: Visit) -> web.Response:
-    """The form, filled in like the message that it begins from."""
+    """Show the form, prefilled from the original message if there is one."""
     queue, like = visit.named["queue"], visit.request.query.get("like", "")
     message = await _original(visit, queue, like)
     attributes = {name: value for name, value in message["attributes"].items() if not isinstance(value, bytes)}
@@ -40,7 +40,7 @@ async def show(visit: Visit) -> web.Response:
 
 
 async def act(visit: Visit) -> web.Response:
-    """Send it."""
+    """Send the message, and delete the original if requested."""
     queue, form = visit.named["queue"], visit.form
     original = await _original(visit, queue, form.get("like", ""))
     message: dict[str, Any] = {"body": original["body"], "attributes": read_attributes(form.get("attributes", ""))}
@@ -62,7 +62,7 @@ async def act(visit: Visit) -> web.Response:
         try:
             await visit.act("DELETE", path_of(queue, "messages", form["like"]))
         except Problem as problem:
-            if problem.status != 404:  # somebody was done with it meanwhile
+            if problem.status != 404:  # the original was acked or deleted in the meantime
                 raise
     return visit.go(f"/console/queues/{quote(target, safe='')}/messages/{sent['messages'][0]['message_id']}", "sent")
 
@@ -89,13 +89,15 @@ def _is_editable(body: str | bytes) -> bool:
 
 
 def read_attributes(text: str) -> dict[str, Any]:
-    """Attributes as somebody has typed them. Raises `Problem`."""
+    """Parse the attributes that were typed into a form. Raises `Problem`."""
     try:
         attributes = json.loads(text) if text.strip() else {}
     except (ValueError, RecursionError):
         attributes = None
     if not isinstance(attributes, dict):
-        raise invalid("attributes", "this is no JSON object", 'Write them as {"colour": "red"}, or leave it empty.')
+        raise invalid(
+            "attributes", "this is not a JSON object", 'Write them as {"colour": "red"}, or leave the field empty.'
+        )
     return attributes
 
 

@@ -1,7 +1,7 @@
-"""A queue's settings with what they mean, changed after a look at the difference; purging and deleting it.
+"""The queue settings page: edit settings after reviewing a diff, and purge or delete the queue.
 
-A form has each setting twice: as it is wanted, and under `was.` as it was shown. So only what was edited is saved, and
-it is noticed when somebody else has changed that meanwhile.
+The form submits each setting twice: the new value, and under `was.` the value that was displayed. This allows saving
+only the edited settings, and detecting that another user changed one of them in the meantime.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ _UNITS = {"d": 86_400_000, "h": 3_600_000, "min": 60_000, "s": 1000, "ms": 1}
 
 
 class Difference(NamedTuple):
-    """A setting before and after a change, as a form has it."""
+    """A setting's old and new value, in their form representation."""
 
     name: str
     old: str
@@ -68,7 +68,7 @@ async def _show_form(visit: Visit, queue: dict[str, Any], problem: Problem | Non
 
 
 async def act(visit: Visit) -> web.Response:
-    """Show what would change, go back to the form, save, purge or delete."""
+    """Review the changes, return to the form, save, purge or delete."""
     name, do = visit.named["queue"], visit.form.get("do")
     if do in ("purge", "delete"):
         return await _destroy(visit, name)
@@ -82,7 +82,7 @@ async def act(visit: Visit) -> web.Response:
         saved = await _save(visit, name, differences) if do == "save" else None
     except Problem as problem:
         if problem.slug == _CHANGED:
-            queue = await visit.look(path_of(name))  # the next review starts from what is set now
+            queue = await visit.look(path_of(name))  # base the next review on the current settings
         return await _show_form(visit, queue, problem)
     meanings = {each: meaning for names, meaning in words.meanings() for each in names}
     return await visit.show(
@@ -91,14 +91,14 @@ async def act(visit: Visit) -> web.Response:
 
 
 async def _save(visit: Visit, name: str, differences: list[Difference]) -> Any:
-    """Set the new values if the old ones still hold: the cluster does both in one step. Raises `Problem`."""
+    """Set the new values if the old ones are still current, in one atomic step. Raises `Problem`."""
     old = {each.name: _value(each.name, each.old) for each in differences}
     new = {each.name: _value(each.name, each.new) for each in differences}
     try:
         return await visit.act("PATCH", path_of(name), new | {"instead_of": old})
     except Problem as problem:
         if problem.slug == _CHANGED:
-            raise _changed(f"Somebody has changed {' or '.join(old) or 'them'} meanwhile.") from None
+            raise _changed(f"Another user changed {' or '.join(old) or 'the settings'} in the meantime.") from None
         raise
 
 
@@ -112,15 +112,15 @@ def _edited(form: dict[str, str]) -> dict[str, str]:
 
 
 def _differences(queue: dict[str, Any], form: dict[str, str]) -> list[Difference]:
-    """Find what a form changes. Raises `Problem` if that cannot be set, or somebody else has changed it."""
+    """Return the form's changes. Raises `Problem` if a value is invalid, or another user has changed it."""
     wanted = {name: _value(name, text) for name, text in _edited(form).items()}
     settings = parse(json.dumps(queue["settings"] | wanted).encode(), QueueSettings)
     check_settings(queue["queue"], settings)
     current, new = _texts(queue["settings"]), _texts(msgspec.to_builtins(msgspec.structs.asdict(settings)))
     differences = [Difference(name, form.get(f"was.{name}", ""), new[name]) for name in wanted]
     for each in differences:
-        if current[each.name] not in (each.old, each.new):  # the new one: the form was sent twice
-            raise _changed(f"Somebody has set {each.name} to {current[each.name] or 'nothing'} meanwhile.")
+        if current[each.name] not in (each.old, each.new):  # it equals the new value if the form was submitted twice
+            raise _changed(f"Another user set {each.name} to {current[each.name] or 'none'} in the meantime.")
     return [each for each in differences if each.old != each.new]
 
 
@@ -129,7 +129,7 @@ def _texts(settings: dict[str, Any]) -> dict[str, str]:
 
 
 def _text(name: str, value: Any) -> str:
-    """Write a value so that `_value` reads exactly it."""
+    """Format a value so that `_value` parses it back exactly."""
     if value is None or value == {} == _DEFAULTS[name]:
         return ""
     if name.endswith("_ms") and value:
@@ -141,7 +141,7 @@ def _value(name: str, text: str) -> Any:
     text = text.strip()
     if not text:
         return _DEFAULTS[name]
-    if name == "dead_letter_queue":  # a form has no quotes, so even null is a name
+    if name == "dead_letter_queue":  # form values are unquoted, so even null is a queue name
         return text
     try:
         return parse_queue_setting(name, text)
@@ -152,7 +152,7 @@ def _value(name: str, text: str) -> Any:
 async def _destroy(visit: Visit, name: str) -> web.Response:
     form = visit.form
     if form.get("name", "").strip() != name:
-        raise invalid("name", "this is not the queue's name", f"Nothing was done. Type {name} to say that you mean it.")
+        raise invalid("name", "this is not the queue's name", f"Nothing was changed. Type {name} to confirm.")
     bound = "" if form.get("newer") else f"?{urlencode({'last_id': form.get('last_id', '')})}"
     if form["do"] == "delete":
         await visit.act("DELETE", path_of(name) + bound)

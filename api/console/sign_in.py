@@ -1,4 +1,4 @@
-"""Signing in with an access key, and out."""
+"""Sign in with an access key, and sign out."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ _OWN = re.compile(r"/console(?:[/?][!-~]*)?", re.ASCII)
 
 
 async def show(visit: Visit) -> web.Response:
-    """Ask who it is."""
-    why = "You were signed out: sign in again." if visit.request.query.get("why") else ""
+    """Show the sign-in form."""
+    why = "Your session has ended. Sign in again." if visit.request.query.get("why") else ""
     return await visit.show("sign_in.html", to=_next(visit.request.query.get("to", "")), why=why)
 
 
 async def act(visit: Visit) -> web.Response:
-    """Take a key, if its secret is right."""
+    """Check the key and its secret, and start a session."""
     to, key_id, secret = _next(visit.form.get("to", "")), visit.form.get("id", ""), visit.form.get("secret", "")
     try:
         key = await authentication.sign_in(visit.request, key_id.strip(), secret.strip())
@@ -33,14 +33,14 @@ async def act(visit: Visit) -> web.Response:
 
 
 async def sign_out(visit: Visit) -> web.Response:
-    """Forget who it was."""
+    """Delete the session cookie."""
     response = visit.go("/console/sign-in")
     response.del_cookie(COOKIE, path=cookie_path(visit.request))
     return response
 
 
 def _next(path: str) -> str:
-    """Where to go then: nowhere but to a page of this console."""
+    """Return the path to open after signing in. Only console paths are allowed, to prevent open redirects."""
     return path if _OWN.fullmatch(path) else "/console"
 
 

@@ -1,4 +1,4 @@
-"""Topics: who gets their messages, and who would get one that was not sent."""
+"""The topic pages: subscriptions, and a dry run that shows which of them match a message."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ SHOWN_MAX = 500
 
 
 async def show_all(visit: Visit) -> web.Response:
-    """All of them, by name."""
+    """List the topics by name."""
     found = (await visit.look("/v1/topics", limit=SHOWN_MAX))["topics"]
     return await visit.show("topics.html", topics=found, more=len(found) == SHOWN_MAX)
 
 
 async def show(visit: Visit) -> web.Response:
-    """One with its subscriptions, and what these say of a message that was made up."""
+    """Show a topic's subscriptions, and whether each matches the test message."""
     topic, asked = visit.named["topic"], visit.request.query
     path = f"/v1/topics/{quote(topic, safe='')}"
     subscriptions = (await visit.look(f"{path}/subscriptions", limit=SHOWN_MAX))["subscriptions"]

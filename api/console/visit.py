@@ -1,4 +1,4 @@
-"""A visit to a page: who looks, what the API answers, and how the page is sent."""
+"""Handle a request for a console page: authenticate the visitor, call the API, and render the response."""
 
 from __future__ import annotations
 
@@ -43,65 +43,67 @@ HEADERS = {
     "Server": SERVER,
     "X-Content-Type-Options": "nosniff",
 }
-"""Headers of all pages: nothing is loaded but from this node, no text is a script, and no foreign page frames it."""
+"""Security headers for all pages: load resources only from this node, run no inline script, and forbid framing."""
 PATIENCE_S = 1.5
-"""So long a page waits for the leader, once: an election takes less, and who looks wants to know that there is none."""
+"""How long a page waits for the leader, once per page. An election is faster, and the visitor should learn of an
+outage.
+"""
 UNSERVED = ("no-majority", "no-leader")
-"""Problems with which nothing can be changed."""
+"""The problem codes that mean that the cluster cannot accept changes."""
 RIGHTS = web.AppKey("rights", dict)
-"""The right that each route of the API needs."""
+"""The right that each API route requires."""
 _LINK = re.compile(r'((?:href|src|action)=")(?=/)')
 """The start of a link to a path of this node. It cannot match users' text, in which quotes are escaped."""
 _compiled: set[str] = set()
 
 
 class Page(NamedTuple):
-    """A page of the console. `show` answers a GET, `act` what its forms send."""
+    """A console page. `show` handles GET requests, and `post` handles its forms."""
 
     path: str
     show: Callable[[Visit], Awaitable[web.Response]]
     act: Callable[[Visit], Awaitable[web.Response]] | None = None
     is_open: bool = False
-    """Whether it is for those whom nobody knows yet."""
+    """Whether the page is available without signing in."""
 
     def add_to(self, app: web.Application) -> None:
-        """Serve it."""
+        """Register the page's routes."""
         app.router.add_get(self.path, _handler(self.show, self.is_open))
         if self.act is not None:
             app.router.add_route("POST", self.path, _handler(self.act, self.is_open))
 
 
 class Visit:
-    """A request for a page, by somebody who may ask the API. Everything may raise `Problem` and `ClusterError`."""
+    """One request for a page, with access to the API as the visitor. Methods may raise `Problem` and `ClusterError`."""
 
     def __init__(self, request: web.Request) -> None:
         self.request = request
         self.form: dict[str, str] = {}
-        """The fields that a form has sent."""
+        """The submitted form fields."""
         self.is_stale = False
-        """Whether something was read from this node's own replica because nobody else could be asked."""
+        """Whether some data came from this node's own replica because no leader responded."""
 
     @property
     def named(self) -> dict[str, str]:
-        """The names in the path."""
+        """The parameters in the URL path."""
         return dict(self.request.match_info)
 
     @property
     def key(self) -> AccessKey | None:
-        """The access key of whoever looks; None as long as there are no keys."""
+        """The visitor's access key; None while the cluster has no keys."""
         return self.request[GRANT].key if GRANT in self.request else None
 
     def may(self, right: Right) -> bool:
-        """Whether whoever looks has a right: pages offer no button that would be refused."""
+        """Whether the visitor has a right. Pages use this to hide buttons that would be refused."""
         return GRANT in self.request and self.request[GRANT].allows(Need(right))
 
     async def look(self, path: str, **asked: object) -> Any:
-        """Ask the API for something, and this node's own replica if there is no leader."""
+        """Read from the API, and fall back to this node's own replica if no leader responds."""
         found = await self.look_at_leader(path, **asked)
         return await self.read_local(path, **asked) if found is None else found
 
     async def look_at_leader(self, path: str, **asked: object) -> Any:
-        """Ask the API for something; None if no leader answers."""
+        """Read from the API through the leader. Return None if no leader responds."""
         client = self.request.app[CLIENT]
         if not self.is_stale and client.status().shards[0].leader is not None and self.request[GRANT].error is None:
             with suppress(ClusterError, TimeoutError):
@@ -111,11 +113,11 @@ class Visit:
         return None
 
     async def read_local(self, path: str, **asked: object) -> Any:
-        """Ask the API for what this node itself knows."""
+        """Read from the API using this node's own replica."""
         return await self._call("GET", path, {**asked, "consistency": "local"})
 
     async def act(self, method: str, path: str, document: object = None, **headers: str) -> Any:
-        """Have the API do something, once, however often the form is sent."""
+        """Send a request to the API under the form's idempotency key, so that a resubmitted form takes effect once."""
         if once := self.form.get("once"):
             headers["Idempotency-Key"] = once
         return await self._call(method, path, {}, document, headers)
@@ -126,7 +128,9 @@ class Visit:
         try:
             body = b"" if document is None else msgspec.msgpack.encode(document)
         except (OverflowError, RecursionError, UnicodeEncodeError):
-            raise invalid("$", "a value is too large, too deep, or no text", "Go back, and write another.") from None
+            raise invalid(
+                "$", "a value is too large, too deeply nested, or not valid text", "Go back and correct it."
+            ) from None
         headers = CIMultiDict({"Accept": MSGPACK, "Content-Type": MSGPACK, **more})
         headers["Host"] = self.request.headers.get("Host", "")
         target = f"{path}?{urlencode(asked)}" if asked else path
@@ -136,33 +140,34 @@ class Visit:
         request._match_info = match
         request[GRANT] = self.request[GRANT]
         resource = match.route.resource
-        if resource is None:  # the router takes no braces in a name
-            raise invalid("name", "nothing can be called so", "Use A-Z a-z 0-9 _ and -.")
+        if resource is None:  # the router rejects names that contain braces
+            raise invalid("name", "this is not a valid name", "Use A-Z a-z 0-9 _ and -.")
         response = await authorize_and_handle(request, app[RIGHTS][method, resource.canonical], match.handler)
         assert isinstance(response, web.Response)
         return msgspec.msgpack.decode(response.body) if response.body else None  # type: ignore[arg-type]
 
     async def show(self, template: str, status: int = 200, **told: object) -> web.Response:
-        """Answer with a page."""
+        """Render a template as the response."""
         if template not in _compiled:
             await asyncio.to_thread(_compile, template)
         client = self.request.app[CLIENT]
         cluster = client.status()
-        is_alone = any(found.code in UNSERVED for found in client.problems())  # it may think for a moment that it leads
+        # an isolated node may briefly still act as leader
+        is_alone = any(found.code in UNSERVED for found in client.problems())
         pieces = (
             _templates()
             .get_template(template)
             .generate(
                 **told,
                 here=self.request.path,
-                asked=self.request.query,
+                params=self.request.query,
                 cluster=cluster,
                 leader=None if is_alone else cluster.shards[0].leader,
                 key=self.key,
                 may=self.may,
                 done=DONE.get(self.request.query.get("done", "")),
                 is_stale=self.is_stale,
-                once=secrets.token_urlsafe(12),
+                idempotency_key=secrets.token_urlsafe(12),
             )
         )
         text = "".join(["".join(some) async for some in in_turns(pieces)])
@@ -172,7 +177,7 @@ class Visit:
         return web.Response(status=status, text=text, content_type="text/html", headers=headers)
 
     def go(self, path: str, done: str = "") -> web.Response:
-        """Answer what a form has sent: with the page to look at next, which says what was done."""
+        """Redirect to `path`. `done` selects the confirmation that the next page shows."""
         assert not done or done in DONE
         path = relative_root(self.request) + path
         mark = "&" if "?" in path else "?"
@@ -180,35 +185,35 @@ class Visit:
 
 
 DONE = {
-    "now": "It is ready now: the next consumer that asks may get it.",
-    "later": "It is held back until then.",
-    "changed": "It is changed.",
-    "cancelled": "The message is cancelled: nobody will get it.",
+    "now": "The message is ready for delivery.",
+    "later": "Message delayed.",
+    "changed": "Message updated.",
+    "cancelled": "Message deleted.",
     "sent": "Sent. This is the new message.",
     "retried": "The dead letter is back in its source queue, with its attempts reset.",
-    "created": "The queue is created.",
-    "purged": "The queue is purged: all messages that were in it are gone.",
-    "deleted": "The queue is deleted.",
-    "redriving": "The messages are on their way.",
-    "stopped": "Stopped. What was moved stays where it is: undo moves it back.",
-    "undoing": "The messages are moved back.",
-    "scrubbing": "The scrub has begun. Each node says here when it is through.",
-    "added": "The node is a member. It votes once it holds everything.",
-    "removed": "The node is removed, and serves no more: stop it.",
-    "revoked": "The key is revoked.",
-    "paused": "The schedule is paused: it sends nothing until it goes on.",
-    "going": "The schedule goes on.",
+    "created": "Queue created.",
+    "purged": "Queue purged.",
+    "deleted": "Queue deleted.",
+    "redriving": "Redrive started.",
+    "stopped": "Redrive stopped. Use Undo to return the messages that were already moved.",
+    "undoing": "Undo started.",
+    "scrubbing": "Scrub started. Each node's last scrub time updates when it finishes.",
+    "added": "Node added. It becomes a voter once it has caught up.",
+    "removed": "Node removed. It no longer serves requests, so stop its process.",
+    "revoked": "Key revoked.",
+    "paused": "Schedule paused.",
+    "resumed": "Schedule resumed.",
 }
-"""Sentences about what was done. The address says which: it cannot make a page say anything else."""
+"""Confirmation messages. The URL holds only the key, so a crafted link cannot make a page show arbitrary text."""
 
 
 def path_of(queue: str, *rest: object) -> str:
-    """The API's path of a queue, or of something in it."""
+    """Return the API path of a queue, or of a resource within it."""
     return "/".join(("/v1/queues", *(quote(str(each), safe="") for each in (queue, *rest))))
 
 
 def _within(request: web.Request, method: str, target: str, headers: CIMultiDict[str], body: bytes) -> web.Request:
-    """A request to the API on behalf of a request for a page, with a body that is there already."""
+    """Build an in-process API request on behalf of a page request, with its body already read."""
     message = request._message._replace(
         method=method,
         path=target,
@@ -241,15 +246,21 @@ def _handler(
         except Problem as problem:
             return await visit.show("trouble.html", problem.status, problem=problem.document)
         except ClusterError as error:
-            remedy = "It may have happened: look." if error.outcome == "unknown" else "Nothing has happened: try again."
-            told = {"title": "The cluster cannot answer now", "detail": f"{error.detail}.", "remedy": remedy}
+            remedy = (
+                "The change may have taken effect. Check before you retry."
+                if error.outcome == "unknown"
+                else "Nothing was changed. Try again."
+            )
+            told = {"title": "The cluster is unavailable", "detail": f"{error.detail}.", "remedy": remedy}
             return await visit.show("trouble.html", 503, problem=told)
 
     return handle
 
 
 def _compile(template: str) -> None:
-    """Compile a template with those that pages share. On the loop the first visitor would hold it for 50 ms."""
+    """Compile a template and the shared ones. This runs in a thread, because it would block the event loop for 50
+    ms.
+    """
     for name in ("frame.html", "parts.html", "charts.html", "queue_frame.html", template):
         _templates().get_template(name)
     _compiled.add(template)

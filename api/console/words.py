@@ -1,4 +1,4 @@
-"""Numbers, times and texts as the console's pages show them."""
+"""Format numbers, times and text for the console's pages."""
 
 from __future__ import annotations
 
@@ -20,8 +20,9 @@ _ODD = re.compile(r"[^\x20-\x7e\t\n]")
 
 
 def visible(value: object) -> object:
-    """Show characters that nobody sees, or that turn the direction of text, as what they are."""
-    if type(value) is not str or value.isprintable():  # not Markup, which is ours
+    """Escape invisible characters and bidirectional controls, so that they show up as escape sequences."""
+    # the exact type check exempts Markup, which the console generates itself
+    if type(value) is not str or value.isprintable():
         return value
     return _ODD.sub(lambda odd: _told(odd[0]), value)
 
@@ -32,7 +33,7 @@ def _told(character: str) -> str:
 
 
 def span(milliseconds: float) -> str:
-    """A duration by its two largest units: 3 d 4 h, 12 min, 40 s."""
+    """Format a duration with at most its two largest units: 3 d 4 h, 12 min, 40 s."""
     left, told = abs(round(milliseconds)), []
     if left < 1000:
         return f"{left} ms" if left else "0"
@@ -48,17 +49,17 @@ def span(milliseconds: float) -> str:
 
 
 def milliseconds(when: str | int) -> int:
-    """A time of the API as milliseconds since 1970."""
+    """Convert an API timestamp to Unix milliseconds."""
     return when if isinstance(when, int) else round(datetime.fromisoformat(when).timestamp() * 1000)
 
 
 def age(when: str | int) -> str:
-    """For how long something has lasted, without a unit smaller than a second."""
+    """Format the time since `when`, as at least one second."""
     return span(max(1000, time.time() * 1000 - milliseconds(when)))
 
 
 def ago(when: str | int) -> Markup:
-    """A time as its distance from now; the time itself is told to whoever points at it."""
+    """Format a time relative to now, with the absolute time as a tooltip."""
     at_ms = milliseconds(when)
     distance = at_ms - time.time() * 1000
     near = abs(distance) < 1000
@@ -68,18 +69,18 @@ def ago(when: str | int) -> Markup:
 
 
 def clock(when: str | int) -> str:
-    """A time of day, with its date unless it is today; always UTC."""
+    """Format a time of day in UTC, with the date unless it is today."""
     at = datetime.fromtimestamp(milliseconds(when) / 1000, UTC)
     return at.strftime("%H:%M:%S" if at.date() == datetime.now(UTC).date() else "%Y-%m-%d %H:%M:%S")
 
 
 def number(value: int) -> str:
-    """A number with its thousands apart."""
+    """Format a number with thousands separators."""
     return f"{value:,}"
 
 
 def amount(value: float) -> str:
-    """A rate or a count, as short as an axis needs it: 0.25, 4.5, 1,200, 60k, 2.5M."""
+    """Format a rate or a count compactly for an axis: 0.25, 4.5, 1,200, 60k, 2.5M."""
     if value >= 999_500:
         return f"{round(value / 1e6, 1):g}M"
     if value >= 10_000:
@@ -88,7 +89,7 @@ def amount(value: float) -> str:
 
 
 def size(count: int) -> str:
-    """Bytes in the largest unit that leaves a whole number."""
+    """Format a byte count in the largest binary unit in which it is at least 1."""
     amount, unit = float(count), "B"
     for larger in ("KiB", "MiB", "GiB", "TiB"):
         if amount < 1024:
@@ -98,28 +99,28 @@ def size(count: int) -> str:
 
 
 def sentence(text: str) -> str:
-    """A sentence with its capital and its full stop."""
+    """Capitalize `text` and end it with a full stop."""
     return text if not text else f"{text[0].upper()}{text[1:]}{'' if text[-1] in '.!?' else '.'}"
 
 
 def one_line(text: str) -> str:
-    """The beginning of a text, as one line."""
+    """Return the start of `text` as a single line."""
     return " ".join(text[:400].split())[:160]
 
 
 def json_text(value: object) -> str:
-    """A value as JSON, its characters as they are."""
+    """Encode a value as JSON without escaping non-ASCII characters."""
     return json.dumps(value, ensure_ascii=False)
 
 
 def around(excerpt: str, text: str) -> tuple[str, str, str]:
-    """An excerpt in three parts: before a text, the text, and after it."""
+    """Split an excerpt into the part before `text`, the match, and the part after it."""
     found = re.search(re.escape(text), excerpt, re.IGNORECASE)
     return (excerpt, "", "") if found is None else (excerpt[: found.start()], found[0], excerpt[found.end() :])
 
 
 def meanings() -> list[tuple[list[str], str]]:
-    """The settings of a queue with what they mean: their description in the code is the only one there is."""
+    """Return the queue settings with their descriptions, parsed from the docstring of `QueueSettings`."""
     told = " ".join((QueueSettings.__doc__ or "").split())
     fields = "|".join(QueueSettings.__struct_fields__)
     found = re.split(rf"(?:^|(?<=[.;]) )((?:(?:{fields}), )*(?:{fields})): ", told)[1:]
@@ -128,11 +129,11 @@ def meanings() -> list[tuple[list[str], str]]:
 
 
 def version(place: Path) -> str:
-    """A name for the console's style and script as they are: browsers keep them by it."""
+    """Return a digest of the stylesheet and the script, which their URLs use for cache busting."""
     digest = hashlib.sha256(b"".join((place / name).read_bytes() for name in ("console.css", "console.js")))
     return digest.hexdigest()[:12]
 
 
 _FILTERS = (span, age, ago, clock, number, size, one_line, json_text, amount, around)
 FILTERS: dict[str, Callable[..., object]] = {each.__name__: each for each in _FILTERS}
-"""Functions for templates, by name."""
+"""The template filters, by name."""

@@ -1,1 +1,1 @@
-"""Monitoring by other tools: alerts for Prometheus, dashboards for Grafana, traces for OpenTelemetry."""
+"""Monitoring integrations: Prometheus alerts, Grafana dashboards and OpenTelemetry traces."""

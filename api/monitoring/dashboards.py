@@ -1,7 +1,7 @@
-"""The dashboards: the cluster at a glance, one queue, and the nodes.
+"""The Grafana dashboards: a cluster overview, one queue, and the nodes.
 
-Numbers of queues come from whichever node leads. Around a change of leader Prometheus has them from two, so they are
-reduced by `max` before anything else is done with them.
+The current leader exports the queue metrics. Around a leader change Prometheus has them from two nodes, so every query
+first reduces them with `max`.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ JOB = 'job="$job"'
 QUEUE = f'{JOB},queue="$queue"'
 READY = f'{JOB},state="ready"'
 OLD_S = 900
-"""Age of a ready message from which on it is shown as a warning: when the alert TrimaranQueueOld fires."""
+"""The age from which a ready message is shown as a warning. It matches the alert TrimaranQueueOld."""
 
 
 def _series(metric: str, labels: str = JOB) -> str:
@@ -28,7 +28,7 @@ def _p99(histogram: str, by: str, labels: str = JOB) -> str:
 
 
 def _events(events: str, labels: str) -> str:
-    """Query the counters of queues as one series each, whoever leads."""
+    """Return a query for the queue counters that yields one series per queue and event, whichever node is leader."""
     return f'max by (queue, event) (trimaran_queue_events_total{{{labels},event=~"{events}"}})'
 
 
@@ -41,7 +41,7 @@ def _messages(labels: str) -> str:
 
 
 def _numbers(labels: str) -> list[Panel]:
-    """Make the numbers that head both the overview and a queue."""
+    """Build the stat panels at the top of the overview and queue dashboards."""
     oldest = f"max({_series('queue_oldest_seconds', labels)})"
     return [
         Panel(
@@ -51,8 +51,8 @@ def _numbers(labels: str) -> list[Panel]:
         Panel("Sent / s", "Messages accepted per second.", "short", {"": _per_second("sent", labels)}, "stat"),
         Panel("Acked / s", "Messages finished per second.", "short", {"": _per_second("acked", labels)}, "stat"),
         Panel(
-            "Given up, 1 h",
-            "Messages that became dead letters in the last hour. `trimaran redrive reasons` says why.",
+            "Dead-lettered, 1 h",
+            "Messages that became dead letters in the last hour. `trimaran redrive reasons` shows why.",
             "short",
             {"": f"round(sum(increase({_events('given_up', labels)}[1h:1m])))"},
             "stat",
@@ -62,15 +62,20 @@ def _numbers(labels: str) -> list[Panel]:
 
 
 def _flow(labels: str) -> list[Panel]:
-    """Make the charts that both the overview and a queue have."""
+    """Build the charts that the overview and queue dashboards share."""
     return [
         Panel(
             "Messages per second",
-            "While more are sent than acked, the backlog grows.",
+            "The backlog grows while more messages are sent than acked.",
             "short",
             {"{{event}}": _per_second("sent|delivered|acked", labels)},
         ),
-        Panel("Messages by state", "Leased: a consumer works on them.", "short", {"{{state}}": _messages(labels)}),
+        Panel(
+            "Messages by state",
+            "Leased messages are being processed by a consumer.",
+            "short",
+            {"{{state}}": _messages(labels)},
+        ),
         Panel(
             "Failures per second",
             "Deliveries that failed, and messages that left without an ack.",
@@ -90,7 +95,10 @@ def _by_process(title: str, description: str, unit: str, query: str) -> Panel:
 
 _CLUSTER = {"job": "trimaran_info"}
 _ROOM = _by_node(
-    "Room left", "Messages are refused when a majority has only its reserve.", "bytes", _series("room_bytes")
+    "Free space",
+    "Sends are refused when a majority of the nodes is down to its reserve.",
+    "bytes",
+    _series("room_bytes"),
 )
 
 OVERVIEW = Dashboard(
@@ -100,7 +108,7 @@ OVERVIEW = Dashboard(
         [
             Panel(
                 "Leader",
-                "Without one, nothing is sent or received.",
+                "Without a leader, messages cannot be sent or received.",
                 "none",
                 {"{{node}}": f"{_series('info')} and on (instance) {_series('leader')} == 1"},
                 "stat",
@@ -109,7 +117,7 @@ OVERVIEW = Dashboard(
             ),
             Panel(
                 "Nodes down",
-                "Nodes that do not answer, or are not ready for work.",
+                "Nodes that are unreachable or not ready.",
                 "short",
                 {"": f"count(up{{{JOB}}}) - (sum({_series('ready')}) or vector(0))"},
                 "stat",
@@ -117,7 +125,7 @@ OVERVIEW = Dashboard(
             ),
             Panel(
                 "Problems",
-                "`trimaran doctor` says what they are, and what to do.",
+                "`trimaran doctor` lists them with remedies.",
                 "short",
                 {"": f'sum(max by (code) (trimaran_problems{{{JOB},severity!="note"}})) or 0 * max({_series("info")})'},
                 "stat",
@@ -129,21 +137,21 @@ OVERVIEW = Dashboard(
         [
             Panel(
                 "Longest queues",
-                "The ten with the most ready messages.",
+                "The ten queues with the most ready messages.",
                 "short",
                 {"{{queue}}": f"topk(10, max by (queue) ({_series('queue_messages', READY)}) > 0)"},
-                empty="nothing waits",
+                empty="no backlog",
             ),
             Panel(
                 "Longest waits",
                 "The ten queues whose oldest ready message has waited longest.",
                 "s",
                 {"{{queue}}": f"topk(10, max by (queue) ({_series('queue_oldest_seconds')}) > 0)"},
-                empty="nothing waits",
+                empty="no backlog",
             ),
             Panel(
                 "Queues",
-                "Only the first 500 by name have metrics, and count in the panels about messages.",
+                "Only the first 500 queues by name have metrics and appear in the message panels.",
                 "short",
                 {"all": f"max({_series('queues')})", "with metrics": f"max({_series('queues_told')})"},
             ),
@@ -158,7 +166,7 @@ OVERVIEW = Dashboard(
             ),
             Panel(
                 "Refused requests",
-                "By the kind of error.",
+                "By error type.",
                 "reqps",
                 {"{{problem}}": f"sum by (problem) ({_rate('http_refusals_total')})"},
                 empty="none",
@@ -179,7 +187,7 @@ ONE_QUEUE = Dashboard(
             *_numbers(QUEUE),
             Panel(
                 "Time to drain",
-                "Until nothing is ready or leased, at the pace of the last five minutes.",
+                "The time until no message is ready or leased, at the rate of the last five minutes.",
                 "s",
                 {"": f"{_BACKLOG} == 0 or {_BACKLOG} / (-deriv({_BACKLOG}[5m:15s]) > 0)"},
                 "stat",
@@ -190,7 +198,7 @@ ONE_QUEUE = Dashboard(
         [
             Panel(
                 "Age of the oldest ready message",
-                "Delays and leases do not count.",
+                "Time spent delayed or leased is not counted.",
                 "s",
                 {"age": f"max({_series('queue_oldest_seconds', QUEUE)})"},
             ),
@@ -207,27 +215,38 @@ NODES = Dashboard(
     "Trimaran: nodes",
     [
         [
-            _by_node("Who leads", "1 for the leader.", "short", _series("leader")),
-            _by_node("Raft term", "It rises with every election.", "none", _series("term")),
+            _by_node("Leadership", "1 for the leader.", "short", _series("leader")),
+            _by_node("Raft term", "The term increases with every election.", "none", _series("term")),
             Panel(
-                "Followers' lag",
-                "Entries of the log that each lacks.",
+                "Follower lag",
+                "The number of log entries that each follower is behind.",
                 "short",
                 {"{{peer}}": f"max by (peer) ({_series('peer_behind_entries')})"},
             ),
         ],
         [
-            _by_node("Disk writes, p99", "A commit with its fsync.", "s", _p99("commit_seconds", "instance")),
             _by_node(
-                "Replication, p99", "Until a majority has an entry.", "s", _p99("replication_seconds", "instance")
+                "Disk writes, p99",
+                "The duration of a commit, including fsync.",
+                "s",
+                _p99("commit_seconds", "instance"),
             ),
             _by_node(
-                "Sends and acks, p99", "From request to answer.", "s", _p99("http_request_seconds", "instance", _WRITES)
+                "Replication, p99",
+                "The time until a majority has stored an entry.",
+                "s",
+                _p99("replication_seconds", "instance"),
+            ),
+            _by_node(
+                "Sends and acks, p99",
+                "The time from request to response.",
+                "s",
+                _p99("http_request_seconds", "instance", _WRITES),
             ),
         ],
         [
             _by_process("CPU", "A process can use one core.", "percentunit", _rate("process_cpu_seconds_total")),
-            _by_process("Memory", "Resident.", "bytes", _series("process_resident_bytes")),
+            _by_process("Memory", "Resident memory.", "bytes", _series("process_resident_bytes")),
             _by_process(
                 "Event loop lag, p99", "How late timers fire.", "s", _p99("event_loop_lag_seconds", "instance, process")
             ),
@@ -235,12 +254,14 @@ NODES = Dashboard(
         [
             Panel(
                 "Requests",
-                "By status. 499: the client hung up.",
+                "By status. 499 means that the client disconnected.",
                 "reqps",
                 {"{{status}}": f"sum by (status) ({_rate('http_requests_total')})"},
             ),
-            _by_node("Connections", "Of clients.", "short", f"sum by (instance) ({_series('http_connections')})"),
-            _by_node("Waiting receives", "Long polls, at the leader.", "short", _series("waiting_receives")),
+            _by_node(
+                "Connections", "Open client connections.", "short", f"sum by (instance) ({_series('http_connections')})"
+            ),
+            _by_node("Waiting receives", "Long polls waiting at the leader.", "short", _series("waiting_receives")),
         ],
         [
             _ROOM,
@@ -248,7 +269,10 @@ NODES = Dashboard(
                 "Damage found", "Since the node started. See `trimaran scrub`.", "short", _series("scrub_damages_total")
             ),
             Panel(
-                "Releases", "Nodes that run each.", "short", {"{{version}}": f"count by (version) ({_series('info')})"}
+                "Releases",
+                "The number of nodes on each release.",
+                "short",
+                {"{{version}}": f"count by (version) ({_series('info')})"},
             ),
         ],
     ],

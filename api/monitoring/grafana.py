@@ -1,4 +1,4 @@
-"""Dashboards in Grafana's JSON, made from rows of panels."""
+"""Generate Grafana's dashboard JSON from rows of panels."""
 
 from __future__ import annotations
 
@@ -7,9 +7,11 @@ from typing import Any, Literal, NamedTuple
 GRID_WIDTH = 24
 HEIGHTS = {"stat": 4, "timeseries": 8}
 SCHEMA_VERSION = 39
-"""That of Grafana 10.4. Later releases convert it when they load it."""
+"""The schema version of Grafana 10.4. Later releases migrate it on load."""
 DATASOURCE = {"type": "prometheus", "uid": "${datasource}"}
-"""A variable, not one of Grafana's `__inputs`: those stay empty when a dashboard is provisioned from a file."""
+"""The data source is a variable, because Grafana's `__inputs` stay empty when a dashboard is provisioned from a
+file.
+"""
 
 
 class Panel(NamedTuple):
@@ -19,28 +21,28 @@ class Panel(NamedTuple):
     description: str
     unit: str
     queries: dict[str, str]
-    """PromQL by legend."""
+    """The PromQL queries, keyed by legend."""
     kind: Literal["stat", "timeseries"] = "timeseries"
     warn_from: float | None = None
-    """A number from this value on is shown in orange."""
+    """The value from which a stat is shown in orange."""
     empty: str = "no data"
-    """Shown when the queries find nothing."""
+    """The text to show when the queries return no data."""
     shows: Literal["value", "name"] = "value"
     """Whether a stat shows its number or its legend."""
 
 
 class Dashboard(NamedTuple):
-    """A page of panels. Those of a row share its width."""
+    """A dashboard. The panels of a row share its width equally."""
 
     uid: str
     title: str
     rows: list[list[Panel]]
     variables: dict[str, str]
-    """A choice for the viewer: a label, and the series that have it."""
+    """The dashboard variables: each maps a label to the series that supply its values."""
 
 
 def to_json(dashboard: Dashboard) -> dict[str, Any]:
-    """Describe a dashboard as Grafana imports it."""
+    """Convert a dashboard to the JSON that Grafana imports."""
     panels: list[dict[str, Any]] = []
     top = 0
     for row in dashboard.rows:
@@ -87,7 +89,7 @@ def _panel(panel: Panel) -> dict[str, Any]:
     else:
         defaults["custom"] = {"fillOpacity": 10, "showPoints": "never"}
         options = {"tooltip": {"mode": "multi", "sort": "desc"}}
-    # A stat asks for the present alone: the last value of a range would show a leader long after it has gone.
+    # A stat uses an instant query. The last value of a range would keep showing a leader long after it is gone.
     targets = [
         {"refId": chr(ord("A") + at), "expr": query, "legendFormat": legend, "instant": is_stat, "range": not is_stat}
         for at, (legend, query) in enumerate(panel.queries.items())

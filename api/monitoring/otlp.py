@@ -1,6 +1,6 @@
-"""Export of spans by OTLP over HTTP, with OpenTelemetry's SDK. Imported only by a gateway that traces.
+"""Export spans by OTLP over HTTP, using the OpenTelemetry SDK. Only a gateway with tracing enabled imports this.
 
-A thread sends them from a bounded queue. When the collector is slow or gone, spans are lost, and nobody waits.
+A thread sends spans from a bounded queue. If the collector is slow or down, spans are dropped and no request waits.
 """
 
 from __future__ import annotations
@@ -23,37 +23,39 @@ from trimaran.cluster.runtime.process import RateLimitedWarning
 
 PATH = "/v1/traces"
 BATCH_SPANS = 128
-"""Spans in one request to the collector. While they are encoded, the loop shares the interpreter with that thread."""
+"""The number of spans per export request. While the thread encodes them, it competes with the event loop for the
+GIL.
+"""
 FLUSH_S = 1.0
-"""How long a gateway that stops waits for its last spans to leave: less than the supervisor has to spare."""
+"""How long a stopping gateway waits to export its last spans. This must fit within the supervisor's grace period."""
 
 
 class _Complaints(logging.Handler):
-    """Passes the SDK's warnings on to the node's log, rarely: it has one for every span that is lost."""
+    """Forwards the SDK's warnings to the node's log, rate-limited, because the SDK warns for every dropped span."""
 
     def __init__(self) -> None:
         super().__init__()
         self._rarely = RateLimitedWarning("spans cannot be exported")
         self._context = structlog.contextvars.get_contextvars()
-        """The names of node and process, which the SDK's thread does not inherit."""
+        """The log context with the node and process names, which the SDK's thread does not inherit."""
 
     def emit(self, record: logging.LogRecord) -> None:
         self._rarely.warn(
-            cause=record.getMessage(), remedy="see whether --otlp-url takes OTLP over HTTP", **self._context
+            cause=record.getMessage(), remedy="check that --otlp-url accepts OTLP over HTTP", **self._context
         )
 
 
 @contextmanager
 def exporting(url: str, node: str) -> Iterator[Tracer]:
-    """Make a tracer whose spans all go to the collector at `url`."""
+    """Create a tracer that exports all its spans to the collector at `url`."""
     for library in ("opentelemetry", "urllib3"):
         logging.getLogger(library).addHandler(_Complaints())
     own = {"service.name": "trimaran", "service.instance.id": node, "service.version": __version__}
-    resource = Resource.create(own).merge(OTELResourceDetector().detect())  # the environment has the last word
+    resource = Resource.create(own).merge(OTELResourceDetector().detect())  # environment variables take precedence
     provider = TracerProvider(ALWAYS_ON, resource, shutdown_on_exit=False)
     exporter = OTLPSpanExporter(url.rstrip("/").removesuffix(PATH) + PATH)
     provider.add_span_processor(BatchSpanProcessor(exporter, max_export_batch_size=BATCH_SPANS))
     yield provider.get_tracer("trimaran", __version__)
-    flush = threading.Thread(target=provider.shutdown, daemon=True)  # by itself it would wait for 30 s
+    flush = threading.Thread(target=provider.shutdown, daemon=True)  # a direct call could block for 30 s
     flush.start()
     flush.join(FLUSH_S)

@@ -1,7 +1,7 @@
-"""A gateway's spans: one for a request, and "waited in QUEUE" for the messages that it delivers.
+"""The gateway's spans: one per request, and "waited in QUEUE" for the messages that it delivers.
 
-Tracing is a middleware and a subclass of the cluster's client, so a gateway without it runs none of this. Spans are
-made when the request has ended: only then is it known whether its sender was let in, and got the messages.
+Tracing consists of a middleware and a subclass of the cluster client, so a gateway without tracing runs none of this.
+Spans are created after the request ends, when it is known whether the client was authenticated and got its messages.
 """
 
 from __future__ import annotations
@@ -38,11 +38,13 @@ from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.properties import decode_properties
 
 SPANS_PER_S_MAX = 1000
-"""Spans of one gateway. Clients decide what is sampled, and must not be able to spend its core on that."""
+"""The span rate limit of one gateway. Clients control sampling, and must not be able to exhaust its CPU that way."""
 SPANS_AT_ONCE_MAX = 100
-"""Spans in a burst: a receive of a thousand traced messages must not hold the loop."""
+"""The burst limit, so that receiving a thousand traced messages does not block the event loop."""
 X_RAY_CHARACTERS_MAX = 256
-"""Characters of an X-Ray header that are read: its ids come first, and a message's may be of any length."""
+"""The number of characters parsed of an X-Ray header. Its ids come first, and a message's header has no length
+limit.
+"""
 
 _STATE_MEMBERS_MAX = 32
 _STATE_MEMBER = re.compile(
@@ -55,7 +57,7 @@ _X_RAY_PARENT = re.compile(r"Parent=([0-9a-f]{16})")
 
 
 class Parent(NamedTuple):
-    """A span of a client, with ids in hex."""
+    """A client's span, with its ids in hex."""
 
     trace_id: str
     span_id: str
@@ -65,7 +67,7 @@ class Parent(NamedTuple):
 
 
 def read_parent(traceparent: object, x_ray: str, tracestate: object = None) -> Parent | None:
-    """Read W3C's trace context, or else that of AWS X-Ray. What is malformed counts as absent."""
+    """Parse the W3C trace context, or else the AWS X-Ray one. A malformed context counts as absent."""
     if isinstance(traceparent, str) and TRACEPARENT_FORM.fullmatch(traceparent):
         _, trace_id, span_id, flags = traceparent.split("-")
         state = tracestate if isinstance(tracestate, str) and TRACESTATE_FORM.fullmatch(tracestate) else ""
@@ -78,7 +80,7 @@ def read_parent(traceparent: object, x_ray: str, tracestate: object = None) -> P
 
 @dataclass(slots=True)
 class _Asked:
-    """The last operation that a request asked for."""
+    """The destination and reply of a request's last operation."""
 
     destination: str = ""
     reply: Reply | None = None
@@ -88,7 +90,7 @@ _asked: ContextVar[_Asked] = ContextVar("asked")
 
 
 class TracingClient(ClusterClient):
-    """Notes for the current request's spans what it asks for, by whichever API."""
+    """A cluster client that records each request's operation for its spans, whichever API it came through."""
 
     async def submit(
         self, operation: Returns[OutcomeT], block: bytes = b"", *, timeout_ms: int
@@ -104,16 +106,16 @@ class TracingClient(ClusterClient):
 
 
 class Spans:
-    """Records what clients have sampled, and `percent` of what comes without a trace."""
+    """Records the requests that clients have sampled, and `percent` of the requests that have no trace context."""
 
     def __init__(self, tracer: Tracer, percent: float, monotonic: Callable[[], float] = time.monotonic) -> None:
         self._tracer, self._share, self._monotonic = tracer, percent / 100, monotonic
         self._allowed, self._counted_s = 0.0, -inf
-        self._left_out = RateLimitedWarning("spans are left out")
+        self._left_out = RateLimitedWarning("span rate limit reached; dropping spans")
 
     @web.middleware
     async def middleware(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        """Trace a request, however it ends."""
+        """Trace a request, whether it succeeds, fails or is cancelled."""
         began_ns, asked, response = time.time_ns(), _Asked(), None
         token = _asked.set(asked)
         try:
@@ -121,11 +123,11 @@ class Spans:
             return response
         finally:
             _asked.reset(token)
-            if GRANT in request or ACTION in request:  # strangers write nothing into anybody's traces
+            if GRANT in request or ACTION in request:  # unauthenticated clients must not add spans to any trace
                 links = self._record_request(request, response, asked.destination, began_ns)
                 if response is not None and response.status < 300 and asked.reply is not None:
                     self._record_waits(asked.destination, asked.reply, links)
-            asked.reply = None  # timers that were set meanwhile keep the context, and would keep the bodies
+            asked.reply = None  # timers created during the request keep its context, and would keep the bodies alive
 
     def _record_request(
         self, request: web.Request, response: web.StreamResponse | None, destination: str, began_ns: int
@@ -141,7 +143,7 @@ class Spans:
             name = request[ACTION]
         else:
             resource = request.match_info.route.resource
-            assert resource is not None, "it was let in for a route"
+            assert resource is not None, "an authenticated request has a route"
             name, about["http.route"] = f"{request.method} {resource.canonical}", resource.canonical
         if destination:
             about |= _about(destination)
@@ -154,7 +156,7 @@ class Spans:
         return [Link(span.get_span_context())]
 
     def _record_waits(self, queue: str, reply: Reply, links: list[Link]) -> None:
-        """Record how long delivered messages waited, each in the trace of its sender."""
+        """Record how long the delivered messages waited, each in its sender's trace."""
         if not isinstance(reply.outcome, Received):
             return
         now_ns = time.time_ns()
@@ -173,11 +175,11 @@ class Spans:
             self._tracer.start_span(name, _context(parent), SpanKind.INTERNAL, about, links, sent_ns).end(now_ns)
 
     def _is_sampled(self, parent: Parent | None) -> bool:
-        """Decide whether a span is recorded. The SDK's samplers would cost as much for those that are not."""
+        """Decide whether to record a span. The SDK's samplers would make unsampled spans just as expensive."""
         return random.random() < self._share if parent is None else parent.is_sampled
 
     def _spend(self) -> bool:
-        """Count a span, if the limits allow one more."""
+        """Take one span from the rate limit. Return False if none is left."""
         now_s = self._monotonic()
         self._allowed = min(SPANS_AT_ONCE_MAX, self._allowed + (now_s - self._counted_s) * SPANS_PER_S_MAX)
         self._counted_s = now_s

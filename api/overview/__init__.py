@@ -1,1 +1,1 @@
-"""Views over all queues: problems, and the queues themselves."""
+"""Cluster-wide views: problems, stuck work, the queue table, rate history, search and the audit log."""

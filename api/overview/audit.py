@@ -1,4 +1,4 @@
-"""`GET /v1/audit`: who changed what, when, from where, and what was refused, on all nodes that answer."""
+"""`GET /v1/audit`: the changes and refused attempts that all reachable nodes have logged."""
 
 from __future__ import annotations
 
@@ -18,24 +18,24 @@ from trimaran.cluster.audit import KEPT, ChangeRecord
 
 
 class AuditedChangeOut(msgspec.Struct):
-    """Something that was asked to be changed."""
+    """A requested change and its result."""
 
     timestamp: Time
-    key: Annotated[str, describe("The access key that asked; empty if there were none.")]
-    address: Annotated[str, describe("Where it asked from.")]
+    key: Annotated[str, describe("The access key of the request; empty if the cluster had no keys.")]
+    address: Annotated[str, describe("The client's address.")]
     what: str
-    on: Annotated[str, describe("The names of what was to be changed.")]
-    status: Annotated[Count, describe("As it was answered by HTTP; 499: nobody waited for the answer.")]
-    refusal: Annotated[str, describe("The last word of the problem's type; empty: it was done.")]
-    times: Annotated[Count, describe("How often, within a second.")]
+    on: Annotated[str, describe("The names of the affected resources.")]
+    status: Annotated[Count, describe("The HTTP status of the response; 499 if the client disconnected first.")]
+    refusal: Annotated[str, describe("The last part of the error type; empty if the change succeeded.")]
+    times: Annotated[Count, describe("The number of identical requests within a second.")]
     node: str
 
 
 class AuditOut(msgspec.Struct):
-    """The latest changes, the newest first."""
+    """The latest changes, newest first."""
 
     changes: list[AuditedChangeOut]
-    silent: Annotated[list[str], describe("Nodes that did not answer: what they were asked is missing.")]
+    silent: Annotated[list[str], describe("Nodes that did not respond. Their entries are missing.")]
 
 
 def _change(record: ChangeRecord) -> AuditedChangeOut:
@@ -44,7 +44,7 @@ def _change(record: ChangeRecord) -> AuditedChangeOut:
 
 
 async def list_changes(request: web.Request) -> web.Response:
-    """List what was asked to be changed, on all nodes."""
+    """List the latest requested changes from all nodes."""
     limit = integer(request, "limit", 100, 1, KEPT)
     await request.app[AUDIT].flush()
     records, silent = await request.app[CLIENT].audit_records(limit, timeout_ms=TIMEOUT_MS)

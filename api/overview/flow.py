@@ -1,4 +1,4 @@
-"""`GET /v1/flow` and `GET /v1/queues/{queue}/flow`: rates, depth and age over time, as this node has measured them."""
+"""`GET /v1/flow` and `GET /v1/queues/{queue}/flow`: rates, depth and age over time, as sampled by this node."""
 
 from __future__ import annotations
 
@@ -21,41 +21,43 @@ from trimaran.storage.operations.refusals import Refused
 
 HISTORY = web.AppKey("flow_history", FlowHistory)
 SPANS = {"15m": 15 * 60, "2h": 2 * 3600, "1d": 86_400, "3d": 3 * 86_400}
-"""How many seconds one can look back."""
+"""The selectable time ranges, in seconds."""
 
 
 class FlowSampleOut(msgspec.Struct):
-    """One step of time."""
+    """The measurements of one interval."""
 
     timestamp: Time
-    in_per_s: Annotated[float, describe("Sent, or moved here.")]
-    out_per_s: Annotated[float, describe("Acked, given up, moved away, expired, dropped or cancelled; not purged.")]
-    ready: Annotated[Count, describe("The most that were seen within the step.")]
-    oldest_ms: Annotated[Count, describe("The longest that a ready message was seen to have waited.")]
-    drain_ms: Annotated[Count | None, describe("Until none is ready, at these rates; null: they do not get fewer.")]
+    in_per_s: Annotated[float, describe("Messages sent or moved to the queue.")]
+    out_per_s: Annotated[
+        float, describe("Messages acked, dead-lettered, moved, expired, dropped or deleted, but not purged.")
+    ]
+    ready: Annotated[Count, describe("The peak number of ready messages in the interval.")]
+    oldest_ms: Annotated[Count, describe("The peak age of the oldest ready message in the interval.")]
+    drain_ms: Annotated[Count | None, describe("The time to drain at these rates; null if the backlog is not shrinking.")]
 
 
 class FlowOut(msgspec.Struct):
     """Rates, depth and age over time."""
 
-    in_per_s: Annotated[float | None, describe("Over the last minute; null: it was not measured.")]
+    in_per_s: Annotated[float | None, describe("The average of the last minute; null without recent samples.")]
     out_per_s: float | None
     step_ms: Count
-    samples: Annotated[list[FlowSampleOut], describe("The oldest first. None for times when this node was not fit.")]
+    samples: Annotated[list[FlowSampleOut], describe("Oldest first, with gaps where this node was not ready.")]
 
 
 def now_s() -> int:
-    """Read the clock by which samples are dated."""
+    """Return the current time of the clock that timestamps samples."""
     return int(time.time())
 
 
 async def get_flow(request: web.Request) -> web.Response:
-    """Rates, depth and age of all queues together, over time."""
+    """Get the rates, depth and age of all queues combined, over time."""
     return await _answer(request, ALL_QUEUES, choice(request, "span", *SPANS))
 
 
 async def get_queue_flow(request: web.Request) -> web.Response:
-    """Rates, depth and age of a queue, over time."""
+    """Get the rates, depth and age of a queue over time."""
     queue = (await read_local(request, GetQueue(queue_name(request)))).outcome
     if isinstance(queue, Refused):
         raise refused(queue)
@@ -78,7 +80,7 @@ def _sample_out(sample: Sample) -> FlowSampleOut:
     return FlowSampleOut(at, rates.in_per_s, rates.out_per_s, sample.ready, oldest_ms, rates.drain_ms(sample.ready))
 
 
-_SPAN = in_query("span", {"enum": list(SPANS), "default": "15m"}, "How far to look back.")
+_SPAN = in_query("span", {"enum": list(SPANS), "default": "15m"}, "The time range.")
 ROUTES = (
     Route("GET", "/v1/flow", get_flow, Right.INSPECT, None, {200: FlowOut}, [_SPAN]),
     Route("GET", "/v1/queues/{queue}/flow", get_queue_flow, Right.LOOK, None, {200: FlowOut}, [_SPAN]),

@@ -1,11 +1,11 @@
-"""The past of all queues, for charts: rates, depth and age, in one SQLite file that all gateways of a node read.
+"""The chart history of all queues: rates, depth and age, in one SQLite file that all gateways of a node read.
 
-Samples are kept in tiers: the older, the coarser, and a fixed number of each. Rows lie in order of time, so a sample of
-10,000 queues is one append, and a queue that is empty and idle has no row. The file is not replicated and never synced:
-if it is lost or damaged, charts begin anew.
+Samples are kept in tiers of fixed length, with coarser resolution for older data. Rows are ordered by time, so a sample
+of 10,000 queues is one append. An empty, idle queue has no row. The file is neither replicated nor synced: if it is
+lost or damaged, the charts start empty again.
 
-It is used from one thread beside the loop. Rows go in and out as one JSON text, since a thread that asked for the GIL
-after each row would wait for a busy loop each time.
+One worker thread accesses the file. Rows are passed in and out as a single JSON text, because a thread that reacquired
+the GIL after each row would have to wait for the busy event loop every time.
 """
 
 from __future__ import annotations
@@ -27,13 +27,13 @@ from trimaran.storage.operations.queues import QueueInfo
 
 STEP_S = 10
 TIERS = {STEP_S: 15 * 60, 60: 2 * 3600, 15 * 60: 3 * 86_400}
-"""For how many seconds samples are kept, by the seconds between two: 498 samples, which reach over a weekend."""
+"""The retention of each tier in seconds, keyed by its step. That is 498 samples, which cover a weekend."""
 RECENT_S = 60
-"""Current rates are averages over so long: over less, work that comes in batches makes them jump."""
+"""The window over which current rates are averaged. With a shorter one, batched work makes them jump."""
 PATIENCE_S = 1.0
-"""So long a reader waits for the file. Pages must open also when the disk hangs."""
+"""How long a reader waits for the file. Pages must load even when the disk hangs."""
 ALL_QUEUES = 0
-"""The series of all queues together."""
+"""The series id of all queues combined."""
 
 _SCHEMA = """
 PRAGMA synchronous = OFF;
@@ -82,11 +82,11 @@ _T = TypeVar("_T")
 
 Direction = Literal["came", "went"]
 Measured = tuple[int, int, int, int]
-"""`came`, `went`, `ready` and `oldest_s` of a `Sample`."""
+"""The `came`, `went`, `ready` and `oldest_s` fields of a `Sample`."""
 
 
 class Sample(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """Messages that came and went within `covered_ms`, the most that were ready, and the longest wait."""
+    """One interval of `covered_ms`: messages that entered (`came`) and left (`went`), and the peak depth and age."""
 
     at_s: int
     series: int
@@ -98,13 +98,13 @@ class Sample(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 class Rates(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """Messages that enter and leave in a second."""
+    """The number of messages that enter and leave a queue per second."""
 
     in_per_s: float = 0.0
     out_per_s: float = 0.0
 
     def drain_ms(self, ready: int) -> int | None:
-        """Estimate how long it takes until no message is ready; None: they do not get fewer."""
+        """Estimate the time until no message is ready. Return None if the backlog is not shrinking."""
         if not ready:
             return 0
         gain = self.out_per_s - self.in_per_s
@@ -112,13 +112,13 @@ class Rates(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 def series_of(queue: QueueInfo) -> int:
-    """Number a queue's series, alike in all gateways. A queue does not inherit the past of one that had its name."""
+    """Return a queue's series id, which is the same in all gateways. A recreated queue gets a new id."""
     digest = hashlib.blake2b(f"{queue.queue} {queue.created_ms}".encode(), digest_size=8).digest()
     return int.from_bytes(digest) >> 1
 
 
 class FlowHistory:
-    """The samples of a node; without a `path` none are kept. All methods raise `ClusterError`."""
+    """The samples of one node. Without a `path`, nothing is stored. All methods raise `ClusterError`."""
 
     def __init__(self, path: Path | None) -> None:
         self._path = path
@@ -127,7 +127,7 @@ class FlowHistory:
         self._sums_of: object = None
 
     async def add(self, now_s: int, covered_ms: int, measured: Mapping[int, Measured]) -> None:
-        """Keep what was measured, by series, and forget what is too old."""
+        """Store one measurement per series, and delete expired samples."""
         at_s, rows = now_s - now_s % STEP_S, msgspec.json.encode(measured).decode()
 
         def add(database: sqlite3.Connection) -> None:
@@ -139,7 +139,7 @@ class FlowHistory:
         await self._beside(add, None)
 
     async def read(self, series: list[int], step_s: int, since_s: int, every: int = 1) -> list[Sample]:
-        """Read the samples of one tier, the oldest first; with `every`, one in so many."""
+        """Read the samples of one tier, oldest first. With `every`, return only every nth sample."""
 
         def read(database: sqlite3.Connection) -> list[Sample]:
             (text,) = database.execute(_READ, (str(series), step_s, since_s, every * step_s)).fetchone()
@@ -148,10 +148,10 @@ class FlowHistory:
         return await self._beside(read, PATIENCE_S)
 
     async def rates(self, now_s: int, series: list[int]) -> dict[int, Rates] | None:
-        """Read the current rates of some series, of which idle ones may be missing; None: none was measured lately."""
+        """Read the current rates of `series`; idle ones may be missing. Return None if there are no recent samples."""
 
         def rates(database: sqlite3.Connection) -> dict[int, Rates] | None:
-            database.execute("BEGIN")  # both statements see the same samples
+            database.execute("BEGIN")  # so that both statements see the same samples
             _, covered_ms = database.execute(_RECENT, (STEP_S, now_s - RECENT_S)).fetchone()
             if not covered_ms:
                 return None
@@ -162,9 +162,9 @@ class FlowHistory:
         return await self._beside(rates, PATIENCE_S)
 
     async def sums(self, now_s: int, column: Direction) -> dict[int, int]:
-        """Count what lately came, or went, in all series that had any: these sort as the current rates do.
+        """Sum the recent inflow or outflow of every active series. The sums have the same order as the current rates.
 
-        They are kept until the next sample, since 10,000 take some 30 ms.
+        The result is cached until the next sample, because 10,000 series take about 30 ms.
         """
 
         def sums(database: sqlite3.Connection) -> dict[int, int]:
@@ -179,7 +179,7 @@ class FlowHistory:
         return await self._beside(sums, PATIENCE_S)
 
     async def close(self) -> None:
-        """Let the thread end."""
+        """Stop the worker thread."""
         self._thread.shutdown(wait=False, cancel_futures=True)
 
     async def _beside(self, work: Callable[[sqlite3.Connection], _T], patience_s: float | None) -> _T:
@@ -188,10 +188,12 @@ class FlowHistory:
                 return await asyncio.wrap_future(self._thread.submit(self._in_transaction, work))
         except (OSError, sqlite3.Error, msgspec.DecodeError) as error:
             cause = (error.strerror or "the disk is slow") if isinstance(error, OSError) else str(error)
-            raise ClusterError("not_done", f"this node's history of queues cannot be used: {cause}") from error
+            raise ClusterError("not_done", f"this node's chart history is unavailable: {cause}") from error
 
     def _in_transaction(self, work: Callable[[sqlite3.Connection], _T]) -> _T:
-        """Open the file each time: another gateway, or the operator, may have removed it."""
+        """Run `work` in a transaction. The file is reopened each time, as another gateway or an operator may delete
+        it.
+        """
         if self._path is not None and not self._path.exists():
             self._path.touch(0o600)
         try:
@@ -206,7 +208,7 @@ class FlowHistory:
 
 
 def _merge(database: sqlite3.Connection, at_s: int) -> None:
-    """Make a coarser sample of each stretch that has ended since the last sample, however long ago that was."""
+    """Aggregate each coarser interval that has ended since the last sample, however long ago that sample was."""
     (last_s,) = database.execute("SELECT CAST(max(at) AS INTEGER) FROM times WHERE step = ?", (STEP_S,)).fetchone()
     for fine, coarse in pairwise(TIERS):
         if last_s is not None and last_s // coarse < at_s // coarse:
@@ -215,7 +217,7 @@ def _merge(database: sqlite3.Connection, at_s: int) -> None:
 
 
 def _forget(database: sqlite3.Connection, at_s: int) -> None:
-    """Delete what is too old, and what lies ahead because the clock was set back."""
+    """Delete expired samples, and samples in the future, which exist after the clock was set back."""
     for step_s, kept_s in TIERS.items():
         for table in ("times", "samples"):
             database.execute(f"DELETE FROM {table} WHERE step = ? AND at <= ?", (step_s, at_s - kept_s))

@@ -1,6 +1,6 @@
-"""Samples of all queues from the node's own replica. One gateway of each node does it.
+"""Sample all queues from the node's own replica. One gateway per node does this.
 
-Rates are differences of counters that the queues have anyway: sending, receiving and acking do nothing for them.
+Rates are differences between counters that the queues keep anyway, so sending, receiving and acking do no extra work.
 """
 
 from __future__ import annotations
@@ -18,33 +18,33 @@ from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.operations.queues import ListQueues, QueueInfo, QueueList
 
 PAGE = 50
-"""Queues that are read at a time: a request that comes meanwhile waits for about a millisecond."""
+"""The number of queues per query. A concurrent request waits about 1 ms for such a query."""
 PAUSE_S = 0.01
-"""Between two pages, so that a request meets one of them at most. 10,000 queues are still read well within a step."""
+"""The pause between pages, so that a request waits for at most one. 10,000 queues still fit easily into one step."""
 
 _log = structlog.get_logger()
 
 
 class FlowRecorder:
-    """Compares all queues with how they were the last time, and adds that to the history."""
+    """Compares the counters of all queues with the previous sample, and adds the differences to the history."""
 
     def __init__(self, client: ClusterClient, history: FlowHistory, tables: QueueTables) -> None:
         self._client, self._history, self._tables = client, history, tables
         self._totals: dict[int, tuple[int, int]] | None = None
-        """How many messages had come and gone by the last time, by series; None: that is not known."""
+        """The total inflow and outflow of each series at the previous sample; None if there is no valid one."""
         self._last_s = 0.0
 
     async def run(self) -> None:
-        """Take a sample at each step, for ever."""
+        """Take a sample at every step, until cancelled."""
         trouble = ""
         while True:
-            await asyncio.sleep(STEP_S - time.time() % STEP_S + 0.1)  # not at the edge between two steps
+            await asyncio.sleep(STEP_S - time.time() % STEP_S + 0.1)  # avoid the boundary between two steps
             try:
                 await self.sample(int(time.time()), time.monotonic())
                 trouble = ""
             except ClusterError as error:
                 if error.detail != trouble:
-                    _log.warning("charts will have a gap", cause=error.detail)
+                    _log.warning("sampling the queues failed; charts will have a gap", cause=error.detail)
                 trouble = error.detail
 
     async def sample(self, now_s: int, monotonic_s: float) -> None:
@@ -52,7 +52,7 @@ class FlowRecorder:
         before, self._totals = self._totals, None
         shard = self._client.status().shards[0]
         if shard.trouble or shard.shortage:
-            return  # catching up would look like a burst of messages; and the last room on a disk is for the queues
+            return  # catching up would look like a burst of messages, and scarce disk space belongs to the queues
         totals: dict[int, tuple[int, int]] = {}
         measured: dict[int, Measured] = {}
         whole = (0, 0, 0, 0)
@@ -87,5 +87,7 @@ class FlowRecorder:
 
 
 def _totals(queue: QueueInfo) -> tuple[int, int]:
-    """Count the messages that ever came and went. Purged ones are left out: they say nothing of how fast it drains."""
+    """Return a queue's total inflow and outflow. Purged messages are excluded, since they do not reflect its drain
+    rate.
+    """
     return queue.last_id, queue.last_id - queue.ready - queue.leased - queue.delayed - queue.counts.purged

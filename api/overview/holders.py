@@ -17,20 +17,20 @@ from trimaran.storage.operations.search import ListHolders
 
 
 class HolderOut(msgspec.Struct):
-    """A consumer, and what it holds."""
+    """A consumer and a summary of its leases."""
 
-    consumer: Annotated[str, describe("Empty: all that do not say who they are.")]
+    consumer: Annotated[str, describe("Empty for all unnamed consumers together.")]
     leased: Count
-    message_id: Annotated[Id, describe("The message that it has held longest.")]
-    since: Annotated[Time, describe("When it received that one.")]
-    until: Annotated[Time, describe("When the first of its leases ends.")]
+    message_id: Annotated[Id, describe("The message with its oldest lease.")]
+    since: Annotated[Time, describe("When that message was received.")]
+    until: Annotated[Time, describe("When its next lease expires.")]
 
 
 class HoldersOut(msgspec.Struct):
-    """Consumers, first the one that has held a message longest."""
+    """The consumers with leases, oldest lease first."""
 
     holders: list[HolderOut]
-    more: Annotated[Count, describe("Leased messages that are not counted here: there are too many to look through.")]
+    more: Annotated[Count, describe("The number of leased messages beyond the inspection limit.")]
 
 
 async def list_holders(request: web.Request) -> web.Response:

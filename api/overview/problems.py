@@ -1,7 +1,7 @@
-"""`GET /v1/problems`: what is wrong, worst first, since when, and what to do.
+"""`GET /v1/problems`: the current problems, most severe first, each with its start time and a remedy.
 
-It is one function: the console, `trimaran doctor`, `/readyz?verbose=1` and the metric `trimaran_problems` tell it, too.
-What is wrong with the cluster `cluster.client.problems` finds, and what with the queues is found here.
+The console, `trimaran doctor` and the metric `trimaran_problems` use the same list. `cluster.client.problems` finds the
+cluster's problems, which are all that `/readyz?verbose=1` shows. This module and `stuck` find those of the queues.
 """
 
 from __future__ import annotations
@@ -34,29 +34,29 @@ from trimaran.storage.operations.queues import QueueInfo
 from trimaran.storage.settings import MINUTE_MS
 
 WAITS_MS = 15 * MINUTE_MS
-"""A message that has been ready for so long waits too long. The alert TrimaranQueueOld has the same limit."""
-_GIVEN_UP = "See why. When the cause is gone, give them another chance."
+"""How long a message may be ready before that is reported. The alert TrimaranQueueOld uses the same threshold."""
+_GIVEN_UP = "Check the reasons, fix the cause, and then redrive the messages."
 LOOK_S = 1.0
-"""How much later than it began a problem may be noticed."""
+"""The interval between background checks, and so the precision of a problem's start time."""
 ALIKE_MAX = 10
-"""Problems of one kind that are told: a thousand queues that nobody serves must not hide the one that is full."""
+"""The maximum number of listed problems per code, so that a thousand backlogs do not hide the one full queue."""
 
 
 class ProblemFoundOut(msgspec.Struct, kw_only=True):
-    """Something that is wrong, or is about to be."""
+    """A current or imminent problem."""
 
     code: str
     severity: Annotated[
         Severity,
         describe(
-            "critical: somebody is not served. warning: one more failure, or some hours, and it is critical. "
-            "note: good to know."
+            "critical: requests are failing. warning: may become critical after another failure or some hours. "
+            "note: for information."
         ),
     ]
     what: str
     remedy: str
-    command: Annotated[str, describe("It helps, or tells more.")] | UnsetType = UNSET
-    since: Annotated[Time, describe("Left out if it is not known.")] | UnsetType = UNSET
+    command: Annotated[str, describe("A command that fixes the problem or shows details.")] | UnsetType = UNSET
+    since: Annotated[Time, describe("When the problem began; omitted if unknown.")] | UnsetType = UNSET
     node: str | UnsetType = UNSET
     queue: str | UnsetType = UNSET
     message_id: Id | UnsetType = UNSET
@@ -64,14 +64,14 @@ class ProblemFoundOut(msgspec.Struct, kw_only=True):
 
 
 class ProblemsOut(msgspec.Struct):
-    """The problems, worst first; none if all is well."""
+    """The problems, most severe first. The list is empty if the cluster is healthy."""
 
     problems: list[ProblemFoundOut]
-    more: Annotated[dict[str, Count], describe("So many others of a code are not told here.")]
+    more: Annotated[dict[str, Count], describe("The number of further problems that are not listed, by code.")]
 
 
 async def dead_letters(queues: Queues) -> dict[str, int]:
-    """Count the messages that were given up, by the queue that holds them."""
+    """Count the dead letters by the queue that holds them."""
     return {
         queue.queue: count
         async for some in in_turns(await _suspects(queues))
@@ -81,7 +81,7 @@ async def dead_letters(queues: Queues) -> dict[str, int]:
 
 
 async def _suspects(queues: Queues) -> list[QueueInfo]:
-    """List the queues that may have any other problem than that their messages wait."""
+    """Return the queues that may have a problem other than a backlog."""
     both = chain(queues.at_risk, filter(None, map(queues.by_name.get, queues.sources)))
     return list({queue.queue: queue async for some in in_turns(both) for queue in some}.values())
 
@@ -91,17 +91,17 @@ def _held(queue: QueueInfo) -> int:
 
 
 def problems_of(queues: Queues, name: str, now_ms: int, stuck: StuckWork) -> list[Finding]:
-    """Find all that is wrong with one of the queues."""
+    """Return all problems of one queue. `stuck` must cover only that queue."""
     own = [queues.by_name[name]] if name in queues.by_name else []
     overdue = _overdue(queues, own, now_ms, stuck.blocking)
     return sort_by_severity([*map(_waiting, overdue), *_other_problems(queues, own), *stuck.findings()])
 
 
 async def queue_problems(queues: Queues, now_ms: int, blocked: Container[str] = ()) -> tuple[list[Finding], int]:
-    """Find queues that refuse messages, whose messages wait too long, or were given up.
+    """Find the queues that are full, have an old backlog, or hold dead letters.
 
-    When consumers fail, messages wait in all queues at once. So only the worst of these are put into words, and the
-    number of the others is returned beside.
+    When consumers fail, all queues may have a backlog at the same time. Findings are therefore built only for the
+    oldest backlogs, and the number of the remaining ones is returned as well.
     """
     worst, count = list[QueueInfo](), 0
     async for some in in_turns(queues.all):
@@ -122,32 +122,34 @@ def _overdue(queues: Queues, some: list[QueueInfo], now_ms: int, blocked: Contai
 
 
 def _other_problems(queues: Queues, some: list[QueueInfo]) -> Iterator[Finding]:
-    """Find what else is wrong with some of the queues. `_suspects` must list all for which it can find anything."""
+    """Yield the problems of `batch` other than backlogs. `_suspects` must return every queue that can match here."""
     for queue in some:
         name, held = queue.queue, _held(queue)
         if full := _full(queue, held + queue.dead):
-            what = f"{name} is full and refuses messages: it holds its {full} of {getattr(queue.settings, full):,}"
-            remedy = "Have its consumers catch up, purge it, or raise the limit."
+            what = (
+                f"{name} is full and refuses messages: it has reached its {full} of {getattr(queue.settings, full):,}"
+            )
+            remedy = "Let its consumers catch up, purge it, or raise the limit."
             command = f"trimaran queues set {name} {full}=…"
             yield Finding("queue-full", "critical", what, remedy, command, queue=name)
         if name in queues.sources and held:
-            consumers = _names(queues.sources[name])
-            what = f"{held:,} {_messages(held)} in {name}, given up by the consumers of {consumers}"
+            sources = _names(queues.sources[name])
+            what = f"{name} holds {_dead_letters(held)} from {sources}"
             yield Finding(
                 "dead-letters", "warning", what, _GIVEN_UP, _reasons(name), queue=name, since_ms=queue.oldest_ms
             )
         if queue.dead:
-            what = f"{queue.dead:,} {_messages(queue.dead)} in {name}, given up by its consumers"
+            what = f"{name} holds {_dead_letters(queue.dead)} that did not move to a dead-letter queue"
             yield Finding("dead-letters", "warning", what, _GIVEN_UP, _reasons(name), queue=name)
         target = queue.settings.dead_letter_queue
         if target is not None and target not in queues.by_name:
-            what = f"The dead-letter queue of {name} does not exist, or you may not see it: {target}"
-            remedy = "Create it: until then, what is given up stays where it is, dead."
+            what = f"The dead-letter queue of {name} does not exist, or your key cannot see it: {target}"
+            remedy = "Create it. Until then, dead letters stay in their source queue."
             yield Finding("no-dead-letter-queue", "note", what, remedy, f"trimaran queues create {target}", queue=name)
 
 
 def _full(queue: QueueInfo, held: int) -> str:
-    """The limit that the queue has come to, if it refuses messages because of it."""
+    """Return the name of the limit that makes the queue refuse messages, or an empty string."""
     settings = queue.settings
     if settings.overflow != "reject":
         return ""
@@ -181,7 +183,7 @@ def _backlog_advice(queue: QueueInfo) -> tuple[str, str, str]:
         cause = f"{_count_leased(queue)}, and its consumers do not keep up"
         return cause, "Start more consumers, or have them receive and ack in batches.", ""
     remedy = "Start its consumers. If they are running, check their filters, and run trimaran message why on a message."
-    return "no consumer is receiving them", remedy, explain
+    return "no consumer is receiving", remedy, explain
 
 
 def _count_leased(queue: QueueInfo) -> str:
@@ -190,6 +192,10 @@ def _count_leased(queue: QueueInfo) -> str:
 
 def _reasons(queue: str) -> str:
     return f"trimaran redrive reasons {queue}"
+
+
+def _dead_letters(count: int) -> str:
+    return "1 dead letter" if count == 1 else f"{count:,} dead letters"
 
 
 def _messages(count: int) -> str:
@@ -201,18 +207,18 @@ def _names(names: list[str]) -> str:
 
 
 class Problems:
-    """The worst problems of each kind, and how many there are."""
+    """The most severe problems of each code, and the total counts."""
 
     def __init__(self, found: list[Finding]) -> None:
         self.worst: list[Finding] = []
         self.counts: Counter[tuple[str, Severity]] = Counter()
-        """By code and severity."""
+        """The number of problems by code and severity."""
         self.queues, self.stuck = Queues(), StuckWork()
         """The data that the findings are based on. The metrics export parts of it."""
         self.add(found)
 
     def add(self, found: list[Finding]) -> None:
-        """Count these, and keep those that are among the worst."""
+        """Count the findings, and keep those that are among the most severe of their code."""
         self.counts.update((each.code, each.severity) for each in found)
         ranked, alike = sort_by_severity(self.worst + found), Counter[str]()
         self.worst = []
@@ -223,7 +229,7 @@ class Problems:
 
     @property
     def more(self) -> dict[str, int]:
-        """The number of those that were not kept, by code."""
+        """The number of findings that were not kept, by code."""
         alike = Counter[str]()
         for (code, _), count in self.counts.items():
             alike[code] += count
@@ -231,7 +237,7 @@ class Problems:
 
 
 async def find_problems(request: web.Request) -> Problems:
-    """Find all that is wrong and that the request's key may know. Raises `Problem`."""
+    """Find all problems that the request's key may see. Raises `Problem`."""
     now_ms = time.time_ns() // 1_000_000
     try:
         queues = await visible_queues(request)
@@ -249,21 +255,21 @@ async def find_problems(request: web.Request) -> Problems:
 
 
 def without_queues(client: ClusterClient, error: ClusterError) -> Problems:
-    """List what is wrong when the node's replica does not answer."""
-    remedy = "Ask another node, or wait: GET /readyz?verbose=1 says what this one lacks."
-    unknown = Finding("queues-unknown", "note", f"Queues cannot be looked at here: {error.detail}", remedy)
+    """Return the problems to report when the node's replica does not respond."""
+    remedy = "Query another node, or wait. GET /readyz?verbose=1 shows why this node is not ready."
+    unknown = Finding("queues-unknown", "note", f"This node cannot read its queues: {error.detail}", remedy)
     return Problems([*client.problems(), unknown])
 
 
 async def keep_dates(client: ClusterClient) -> None:
-    """Look again and again, so that it is known since when something is wrong, though nobody asked."""
+    """Check for problems periodically, so that their start times are known even if no client asks."""
     while True:
         client.problems()
         await asyncio.sleep(LOOK_S)
 
 
 def problem_out(found: Finding) -> ProblemFoundOut:
-    """A finding as HTTP tells it."""
+    """Convert a finding to its HTTP representation."""
     since = timestamp(found.since_ms) if found.since_ms else UNSET
     message_id, schedule = (found.message_id, found.schedule) if isinstance(found, StuckFinding) else (0, "")
     return ProblemFoundOut(
@@ -281,7 +287,7 @@ def problem_out(found: Finding) -> ProblemFoundOut:
 
 
 async def get_problems(request: web.Request) -> web.Response:
-    """List what is wrong, worst first, since when, and what to do."""
+    """List the current problems, most severe first, each with its start time and a remedy."""
     problems = await find_problems(request)
     return respond(request, ProblemsOut([problem_out(found) for found in problems.worst], problems.more))
 

@@ -1,4 +1,4 @@
-"""All queues with their counts, read from this node's own replica: for whoever sorts or searches them."""
+"""A cached table of all queues with their counts, read from this node's own replica, for sorting and searching."""
 
 from __future__ import annotations
 
@@ -23,48 +23,49 @@ from trimaran.storage.operations.queues import ListQueues, QueueInfo
 from trimaran.storage.operations.refusals import Refused
 
 PAGE = 100
-"""Queues that are read at a time: the replica goes on to serve between two pages."""
+"""The number of queues per query. The replica serves other requests between two pages."""
 REST = 20
-"""A table is good for so many times as long as reading it took: a replica is busy with it for a twentieth of its
-time at most, however many people look."""
+"""A cached value is reused for this many times its read duration. That limits the replica's time spent on it to 5 %,
+however many clients ask.
+"""
 TOOK_S_MAX = 1.0
-"""Reading that takes longer has waited for something else: one stall must not leave the table old for minutes."""
+"""The longest read duration that counts. A longer read was stalled, and must not keep a table stale for minutes."""
 SLOW_S = 0.05
-"""Whoever asks for what takes longer to read gets it as it was, and it is read for the next."""
+"""If a read takes longer than this, callers get the previous value while it is refreshed in the background."""
 OLD_S = 20.0
-"""But not if it was due to be read so long ago: nobody has looked since, and much may have changed."""
+"""Callers do wait for the refresh if it is overdue by this long, because much may have changed."""
 MANY = 2000
-"""Number of queues from which on a page that is some seconds old is better than one that waits for them."""
+"""The number of queues from which a table that is a few seconds old is better than waiting for a fresh one."""
 TABLES_MAX = 16
-"""Tables that are kept: one for all keys that may see the same queues."""
+"""The maximum number of cached tables. Keys with the same queue patterns share one."""
 BUSIEST = 5
-"""Queues with the most ready messages that are known as such."""
+"""The number of queues in `Queues.busiest`."""
 _T = TypeVar("_T")
 
 
 class Queues:
-    """Queues in order of name, and what pages ask about them.
+    """Queues in order of name, with indexes and totals for the pages.
 
-    That is noted as they are read, some at a time, so that no page has to go through all of them for it.
+    These are updated as each page of queues is read, so that no request has to iterate over all queues for them.
     """
 
     def __init__(self, queues: Sequence[QueueInfo] = ()) -> None:
         self.all: list[QueueInfo] = []
         self.lower_names: list[str] = []
-        """In the order of `all`."""
+        """The lowercase names, in the order of `all`."""
         self.series: list[int] = []
-        """Their numbers in the history, in the order of `all`."""
+        """The series ids in the chart history, in the order of `all`."""
         self.by_name: dict[str, QueueInfo] = {}
         self.sources: dict[str, list[str]] = {}
-        """Those that give up messages, by their dead-letter queue."""
+        """The names of the source queues of each dead-letter queue."""
         self.at_risk: list[QueueInfo] = []
-        """Those that have dead messages, a dead-letter queue or a limit."""
+        """The queues that have dead letters, a dead-letter queue or a size limit."""
         self.busiest: list[QueueInfo] = []
         self.total = dict.fromkeys(("ready", "leased", "delayed", "dead"), 0)
         self.add(queues)
 
     def add(self, queues: Sequence[QueueInfo]) -> None:
-        """Note the next ones."""
+        """Append the next page of queues."""
         self.all += queues
         self.series += map(series_of, queues)
         self.busiest = sorted([*self.busiest, *queues], key=attrgetter("ready"), reverse=True)[:BUSIEST]
@@ -80,7 +81,7 @@ class Queues:
                 self.at_risk.append(queue)
 
     def containing(self, part: str) -> Sequence[int]:
-        """Find the places in `all` of those whose names contain a text, which is in lower case."""
+        """Return the indexes in `all` of the queues whose names contain `part`, which must be lowercase."""
         return [place for place, name in enumerate(self.lower_names) if part in name] if part else range(len(self.all))
 
 
@@ -125,7 +126,7 @@ class Cached(Generic[_T]):
 
 
 async def read_own(request: web.Request, query: Returns[OutcomeT]) -> OutcomeT:
-    """Ask this node's replica what it only refuses when it is damaged. Raises `ClusterError` then."""
+    """Run a query that this node's replica refuses only when it is damaged. Raises `ClusterError` in that case."""
     found = (await continue_local_read(request, query)).outcome
     if isinstance(found, Refused):
         raise ClusterError("not_done", "this node's replica is damaged")

@@ -1,6 +1,6 @@
-"""`GET /v1/search`: queues, messages, producers and consumers by what one has in hand: a name, an id, a key.
+"""`GET /v1/search`: find queues, messages, producers and consumers by name, id or key.
 
-Within one queue, messages are found by their content.
+Within a single queue, messages can also be found by their content.
 """
 
 from __future__ import annotations
@@ -30,33 +30,33 @@ from trimaran.storage.operations.registrations import Kind, ListRegistrations
 from trimaran.storage.operations.search import FoundMessage, SearchContent, SearchMessages
 
 FOUND_MAX = 100
-"""Of each kind: who finds more searches for something else."""
+"""The maximum number of results of each kind. More than that calls for a narrower search."""
 LOOKS_MAX = 400
-"""Looks at the content of a queue for one request, which so takes about a second at most. The next one goes on."""
+"""The maximum number of content queries per request, which keeps it under about a second. The client continues."""
 _PLACE = re.compile(r"(?:(?P<queue>[A-Za-z0-9_.-]+)/)?(?P<id>[0-9]{1,16})", re.ASCII)
 
 
 class FoundMessageOut(msgspec.Struct):
-    """A message that was found."""
+    """A message that matches the search."""
 
     queue: str
     message_id: Id
     state: State
     timestamp: Time
     by: Annotated[
-        Literal["id", "key", "consumer", "content"], describe("What of it has the text; consumer: who holds it.")
+        Literal["id", "key", "consumer", "content"], describe("The part that matched; consumer means its lease holder.")
     ]
-    excerpt: Annotated[str, describe("Its content around the text.")] | UnsetType = UNSET
+    excerpt: Annotated[str, describe("The content around the match.")] | UnsetType = UNSET
 
 
 class SearchOut(msgspec.Struct):
     """The results of a search."""
 
-    queues: Annotated[list[str], describe("Whose names contain the text.")]
+    queues: Annotated[list[str], describe("Queues whose names contain the text.")]
     messages: list[FoundMessageOut]
-    producers: Annotated[list[str], describe("Registered ones whose ids contain the text.")]
-    consumers: Annotated[list[str], describe("Registered ones whose ids contain the text.")]
-    after: Annotated[Count, describe("The queue was searched up to this id: ask again with it.")] | UnsetType = UNSET
+    producers: Annotated[list[str], describe("Registrations whose id or name contains the text.")]
+    consumers: Annotated[list[str], describe("Registrations whose id or name contains the text.")]
+    after: Annotated[Count, describe("The last id that was searched. Pass it as `after` to continue.")] | UnsetType = UNSET
 
 
 async def search(request: web.Request) -> web.Response:
@@ -96,7 +96,7 @@ async def _search_content(request: web.Request, queue: str, text: str, after: in
 
 
 async def _find_queues(queues: Queues, part: str) -> list[str]:
-    """Names that contain a text: first those that are equal to it, then those that begin with it."""
+    """Return the queue names that contain `part`: exact matches first, then prefixes, then the rest."""
     equal, beginning, others = list[int](), list[int](), list[int]()
     async for some in in_turns(queues.containing(part)):
         for place in some:
@@ -106,10 +106,10 @@ async def _find_queues(queues: Queues, part: str) -> list[str]:
 
 
 async def _find_messages(request: web.Request, text: str) -> list[FoundMessage]:
-    """Messages that a consumer of this name holds, and those with this key or id."""
+    """Find the messages that are leased by a consumer of this name, or that have this key or id."""
     searches = [SearchMessages(text, "consumer"), SearchMessages(text, "key")]
     if request[GRANT].missing(searches[0]) is not None:
-        return []  # who only sends sees no messages
+        return []  # the key may not read messages
     if (place := _PLACE.fullmatch(text)) and 0 < int(place["id"]) <= MESSAGE_ID_MAX:
         searches.append(SearchMessages(text, "id", int(place["id"]), place["queue"] or ""))
     found = list[FoundMessage]()
@@ -136,11 +136,11 @@ async def _find_parties(request: web.Request, kind: Kind, part: str) -> list[str
 _TEXT = in_query(
     "text",
     {"type": "string", "minLength": 1, "maxLength": KEY_BYTES_MAX},
-    "An id of a message, QUEUE/ID, a message's key, a consumer, or part of the name of a queue.",
+    "A message id, QUEUE/ID, a message key, a consumer name, or part of a queue name.",
 )
 _QUEUE = in_query(
     "queue",
     {"type": "string"},
-    "Search the bodies, keys and attributes of this queue's messages instead. A to Z match in either case.",
+    "Search the bodies, keys and attributes of this queue's messages instead. ASCII case is ignored.",
 )
 ROUTES = (Route("GET", "/v1/search", search, Right.LOOK, None, {200: SearchOut}, [_TEXT, _QUEUE, AFTER_ID]),)

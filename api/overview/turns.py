@@ -1,4 +1,4 @@
-"""Long work in short turns, between which the gateway serves others: 10,000 queues at once would hold it for 30 ms."""
+"""Split long loops into batches, so that the gateway stays responsive. 10,000 queues would block it for 30 ms."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from typing import TypeVar
 from trimaran.cluster.runtime.time_slices import time_slice
 
 TURN_ITEMS = 200
-"""Queues, or pieces of a page, in one turn: about half a millisecond."""
+"""The number of queues or page fragments per batch: about 0.5 ms of work."""
 _T = TypeVar("_T")
 
 
 async def in_turns(items: Iterable[_T]) -> AsyncIterator[list[_T]]:
-    """Yield the items some at a time, and let the loop run in between."""
+    """Yield the items in batches, and let the event loop run between them."""
     rest = iter(items)
     while some := list(islice(rest, TURN_ITEMS)):
         yield some
