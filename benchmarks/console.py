@@ -22,10 +22,10 @@ import uvloop
 from aiohttp import ClientSession
 
 from benchmarks.local import started
+from trimaran.api.console.formatting import milliseconds
 from trimaran.api.console.pages import FILES
 from trimaran.api.console.queues import PAGE
 from trimaran.api.console.visit import PLACE
-from trimaran.api.console.words import milliseconds
 from trimaran.api.overview.flow_history import ALL_QUEUES, RECENT_S, STEP_S, TIERS, FlowHistory, series_of
 from trimaran.cli.terminal.client import Client
 from trimaran.cli.terminal.output import print_table

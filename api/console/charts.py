@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
 from typing import Any, NamedTuple
 
-from trimaran.api.console import words
+from trimaran.api.console import formatting
 from trimaran.api.console.visit import Visit
 from trimaran.api.http.problem import Problem
 from trimaran.api.overview import flow
@@ -57,10 +57,10 @@ class Charts(NamedTuple):
 
 
 _KINDS: tuple[tuple[str, dict[str, str], list[int], Callable[[float], str]], ...] = (
-    ("Per second", {"in": "in_per_s", "out": "out_per_s"}, _ROUND_COUNTS, words.amount),
-    ("Ready", {"ready": "ready"}, _ROUND_COUNTS, words.amount),
-    ("Oldest ready", {"oldest": "oldest_ms"}, _ROUND_TIMES, words.span),
-    ("Time to drain", {"drain": "drain_ms"}, _ROUND_TIMES, words.span),
+    ("Per second", {"in": "in_per_s", "out": "out_per_s"}, _ROUND_COUNTS, formatting.amount),
+    ("Ready", {"ready": "ready"}, _ROUND_COUNTS, formatting.amount),
+    ("Oldest ready", {"oldest": "oldest_ms"}, _ROUND_TIMES, formatting.span),
+    ("Time to drain", {"drain": "drain_ms"}, _ROUND_TIMES, formatting.span),
 )
 
 
@@ -75,7 +75,7 @@ async def read_charts(visit: Visit, path: str) -> Charts:
         # this node is behind the leader, or its replica is damaged
         return Charts(span, lack=problem.document["detail"])
     except ClusterError as error:
-        return Charts(span, lack=words.sentence(error.detail))
+        return Charts(span, lack=formatting.sentence(error.detail))
 
 
 async def draw(found: dict[str, Any], span: str, now_s: int) -> Charts:
@@ -83,9 +83,9 @@ async def draw(found: dict[str, Any], span: str, now_s: int) -> Charts:
     samples, span_s = found["samples"], flow.SPANS[span]
     rates = None if found["in_per_s"] is None else Rates(found["in_per_s"], found["out_per_s"])
     if not samples:
-        lack = f"No samples in this time range yet. This view adds one every {words.span(found['step_ms'])}."
+        lack = f"No samples in this time range yet. This view adds one every {formatting.span(found['step_ms'])}."
         return Charts(span, rates=rates, lack=lack)
-    times_s = [words.milliseconds(sample["timestamp"]) // 1000 for sample in samples]
+    times_s = [formatting.milliseconds(sample["timestamp"]) // 1000 for sample in samples]
     places = [round(WIDTH * (1 - (now_s - at_s) / span_s)) for at_s in times_s]
     gap = math.ceil(GAP_STEPS * WIDTH * found["step_ms"] / 1000 / span_s)
     charts = []

@@ -46,7 +46,7 @@ async def act(visit: Visit) -> web.Response:
         return visit.go("/console/access", "revoked")
     roles, queues = [role for role in ROLES if form.get(role)], form.get("queues", "").replace(",", " ").split()
     made = await visit.act("POST", "/v1/keys", {"roles": roles, "queues": queues, "note": form.get("note", "")})
-    response = await visit.show("keys_made.html", made=made)
+    response = await visit.show("key_created.html", made=made)
     if visit.key is None:  # sign in with the first key, which would otherwise lock out its creator
         remember(response, visit.request, AccessKey(made["id"], made["secret"], tuple(roles), tuple(queues)))
     return response

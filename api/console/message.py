@@ -10,9 +10,9 @@ from urllib.parse import quote
 from aiohttp import web
 
 from trimaran.api.console.bodies import show_body
+from trimaran.api.console.formatting import clock, milliseconds, sentence, span
 from trimaran.api.console.forms import read_number
 from trimaran.api.console.visit import Page, Visit, path_of
-from trimaran.api.console.words import clock, milliseconds, sentence, span
 from trimaran.api.http.legacy import current_reasons
 from trimaran.api.http.problem import Problem, invalid
 

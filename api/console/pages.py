@@ -6,13 +6,13 @@ from aiohttp import web
 
 from trimaran.api.access.rights import Right
 from trimaran.api.console import (
-    changes,
+    audit_log,
     cluster,
     dead_letters,
     first_steps,
     keys,
     message,
-    now,
+    overview,
     queue,
     queues,
     redrive,
@@ -27,7 +27,7 @@ from trimaran.api.console.visit import HEADERS, PLACE, RIGHTS, Page
 from trimaran.api.openapi.route import Handler, Route
 
 PAGES: tuple[Page, ...] = (
-    *now.PAGES,
+    *overview.PAGES,
     *queues.PAGES,
     *queue.PAGES,
     *settings.PAGES,
@@ -40,7 +40,7 @@ PAGES: tuple[Page, ...] = (
     *search.PAGES,
     *cluster.PAGES,
     *keys.PAGES,
-    *changes.PAGES,
+    *audit_log.PAGES,
     *first_steps.PAGES,
     *sign_in.PAGES,
 )

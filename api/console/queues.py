@@ -14,9 +14,9 @@ from aiohttp import web
 
 from trimaran.api.console.visit import Page, Visit, path_of
 from trimaran.api.overview import flow
+from trimaran.api.overview.batches import in_turns
 from trimaran.api.overview.flow_history import STEP_S, TIERS, Direction, FlowHistory, Rates, Sample
 from trimaran.api.overview.queue_table import Queues, visible_queues
-from trimaran.api.overview.turns import in_turns
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.operations.queues import QueueInfo
 

@@ -13,7 +13,7 @@ from urllib.parse import urlencode
 import msgspec
 from aiohttp import web
 
-from trimaran.api.console import words
+from trimaran.api.console import formatting
 from trimaran.api.console.visit import Page, Visit, path_of
 from trimaran.api.http.problem import Problem, invalid
 from trimaran.api.http.request import REQUEST_BODY_BYTES_MAX, parse, too_large
@@ -60,7 +60,7 @@ async def _show_form(visit: Visit, queue: dict[str, Any], problem: Problem | Non
         current=current,
         typed=current | _edited(visit.form),
         defaults=_texts(_DEFAULTS),
-        meanings=words.meanings(),
+        meanings=formatting.meanings(),
         choices=_CHOICES,
         examples=_EXAMPLES,
         problem=None if problem is None else problem.document,
@@ -84,9 +84,9 @@ async def act(visit: Visit) -> web.Response:
         if problem.slug == _CHANGED:
             queue = await visit.look(path_of(name))  # base the next review on the current settings
         return await _show_form(visit, queue, problem)
-    meanings = {each: meaning for names, meaning in words.meanings() for each in names}
+    meanings = {each: meaning for names, meaning in formatting.meanings() for each in names}
     return await visit.show(
-        "settings_difference.html", queue=queue, differences=differences, meanings=meanings, saved=saved
+        "settings_diff.html", queue=queue, differences=differences, meanings=meanings, saved=saved
     )
 
 

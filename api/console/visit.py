@@ -22,15 +22,15 @@ from yarl import URL
 from trimaran.api.access.authentication import GRANT, authorize_and_handle
 from trimaran.api.access.cross_site import reject_cross_site
 from trimaran.api.access.rights import AccessKey, Need, Right
-from trimaran.api.console import words
+from trimaran.api.console import formatting
 from trimaran.api.console.access import SignInNeededError, recognize
 from trimaran.api.console.forms import read_form
 from trimaran.api.http.problem import SERVER, Problem, invalid
 from trimaran.api.http.public_url import relative_root
 from trimaran.api.http.request import MSGPACK
 from trimaran.api.native.submit import CLIENT
+from trimaran.api.overview.batches import in_turns
 from trimaran.api.overview.flow import SPANS
-from trimaran.api.overview.turns import in_turns
 from trimaran.cluster.client.errors import ClusterError
 
 PLACE = Path(__file__).parent
@@ -244,7 +244,7 @@ def _handler(
             to = request.path if request.method == "POST" else request.path_qs
             return visit.go(f"/console/sign-in?{urlencode({'to': to, 'why': 'ended'} if error.why else {'to': to})}")
         except Problem as problem:
-            return await visit.show("trouble.html", problem.status, problem=problem.document)
+            return await visit.show("error.html", problem.status, problem=problem.document)
         except ClusterError as error:
             remedy = (
                 "The change may have taken effect. Check before you retry."
@@ -252,7 +252,7 @@ def _handler(
                 else "Nothing was changed. Try again."
             )
             told = {"title": "The cluster is unavailable", "detail": f"{error.detail}.", "remedy": remedy}
-            return await visit.show("trouble.html", 503, problem=told)
+            return await visit.show("error.html", 503, problem=told)
 
     return handle
 
@@ -275,8 +275,8 @@ def _templates() -> Environment:
         undefined=StrictUndefined,
         trim_blocks=True,
         lstrip_blocks=True,
-        finalize=words.visible,
+        finalize=formatting.visible,
     )
-    found.filters |= words.FILTERS
-    found.globals |= {"console": words.version(PLACE), "path_of": path_of, "spans": SPANS, "Right": Right}
+    found.filters |= formatting.FILTERS
+    found.globals |= {"console": formatting.version(PLACE), "path_of": path_of, "spans": SPANS, "Right": Right}
     return found

@@ -24,9 +24,9 @@ from trimaran.api.http.request import respond
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.submit import CLIENT
 from trimaran.api.openapi.route import Route
+from trimaran.api.overview.batches import in_turns
 from trimaran.api.overview.queue_table import Queues, visible_queues
 from trimaran.api.overview.stuck import StuckFinding, StuckWork, visible_stuck_work
-from trimaran.api.overview.turns import in_turns
 from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.problems import Finding, Severity, sort_by_severity

@@ -22,8 +22,8 @@ from trimaran.api.native.message_format import State
 from trimaran.api.native.message_options import check_text
 from trimaran.api.native.submit import continue_local_read
 from trimaran.api.openapi.route import AFTER_ID, Route, in_query
+from trimaran.api.overview.batches import in_turns
 from trimaran.api.overview.queue_table import Queues, read_own, visible_queues
-from trimaran.api.overview.turns import in_turns
 from trimaran.storage.limits import KEY_BYTES_MAX
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.registrations import Kind, ListRegistrations

@@ -18,8 +18,8 @@ from trimaran.api.access.authentication import GRANT
 from trimaran.api.http.problem import REFUSALS
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.submit import continue_local_read
+from trimaran.api.overview.batches import in_turns
 from trimaran.api.overview.queue_table import TABLES, Cached
-from trimaran.api.overview.turns import in_turns
 from trimaran.cluster.client.problems import Finding
 from trimaran.cluster.leader.disk_space import STORE_FULL
 from trimaran.storage.operations import refusals

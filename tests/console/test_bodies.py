@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from trimaran.api.console.bodies import DEPTH_MAX, PIECES_MAX, SHOWN_BYTES, SHOWN_CHARACTERS, show_body
-from trimaran.api.console.words import meanings, size, span
+from trimaran.api.console.formatting import meanings, size, span
 from trimaran.storage.settings import QueueSettings
 
 

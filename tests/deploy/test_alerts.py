@@ -8,7 +8,7 @@ from typing import Any
 import yaml
 
 from tests.deploy import promtool
-from tests.deploy.alert_stories import STORIES, Story
+from tests.deploy.alert_scenarios import STORIES, Story
 
 ROOT = Path(__file__).parents[2]
 RULES = ROOT / "api" / "monitoring" / "trimaran-alerts.yml"

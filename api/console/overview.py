@@ -26,7 +26,7 @@ async def show(visit: Visit) -> web.Response:
     except ClusterError:
         queues = Queues()  # the list of problems reports this failure
     return await visit.show(
-        "now.html",
+        "overview.html",
         problems=found["problems"],
         more=found["more"],
         more_links=ALIKE,

@@ -14,10 +14,10 @@ from tests.api.fake_client import START_MS, Gateway, gateway
 from tests.api.keys import basic, keyed_gateway, make_key
 from tests.api.validated_requests import ask, send
 from trimaran.api.overview import problems, queue_table
+from trimaran.api.overview.batches import TURN_ITEMS
 from trimaran.api.overview.problems import WAITS_MS, queue_problems
 from trimaran.api.overview.queue_table import Queues
 from trimaran.api.overview.stuck import StuckWork
-from trimaran.api.overview.turns import TURN_ITEMS
 from trimaran.cli.main import run
 from trimaran.cluster.client.problems import Finding
 from trimaran.storage.operations.queues import ListQueues, QueueInfo
