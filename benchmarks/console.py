@@ -25,7 +25,7 @@ from benchmarks.local import started
 from trimaran.api.console.formatting import milliseconds
 from trimaran.api.console.pages import FILES
 from trimaran.api.console.queues import PAGE
-from trimaran.api.console.visit import PLACE
+from trimaran.api.console.visit import DIRECTORY
 from trimaran.api.overview.flow_history import ALL_QUEUES, RECENT_S, STEP_S, TIERS, FlowHistory, series_of
 from trimaran.cli.terminal.client import Client
 from trimaran.cli.terminal.output import print_table
@@ -88,7 +88,7 @@ async def measure(http: ClientSession, rounds: int) -> None:
     """Time sends and pages, and tell. A round lasts for a step, so each has one pass of the recorder in it."""
     took_ms: dict[str, list[float]] = defaultdict(list)
     sizes: dict[str, str] = {}
-    pages, files_bytes = itertools.cycle(PAGES), sum((PLACE / name).stat().st_size for name in FILES)
+    pages, files_bytes = itertools.cycle(PAGES), sum((DIRECTORY / name).stat().st_size for name in FILES)
 
     async def send(name: str) -> None:
         began_s = time.perf_counter()

@@ -21,7 +21,7 @@ from trimaran.api.access.rights import AccessKey, Grant, Right
 from trimaran.api.http.public_url import PUBLIC_URL
 
 COOKIE = "trimaran"
-SIGNED_IN_S = 12 * 60 * 60
+SESSION_S = 12 * 60 * 60
 """The lifetime of a session: long enough for a working shift."""
 _COOKIE = re.compile(r"([0-9A-Z]+)\.([0-9]{1,12})\.([0-9a-f]{64})", re.ASCII)
 
@@ -34,7 +34,7 @@ class SignInNeededError(Exception):
         self.why = why
 
 
-async def recognize(request: web.Request) -> Grant:
+async def authenticate(request: web.Request) -> Grant:
     """Authenticate the visitor. Raises `SignInNeededError`, `Problem` and `ClusterError`."""
     ring = request.app[KEYS]
     known = await ring.current(local=True)
@@ -42,23 +42,23 @@ async def recognize(request: web.Request) -> Grant:
         return Grant(None, known.error, known.throttle)
     if "Authorization" in request.headers or not known.keys:
         return await identify(request, Right.OBSERVE)
-    shown = _COOKIE.fullmatch(request.cookies.get(COOKIE, ""))
-    if shown is None:
+    cookie = _COOKIE.fullmatch(request.cookies.get(COOKIE, ""))
+    if cookie is None:
         raise SignInNeededError
-    key_id, until_s, proof = shown.groups()
+    key_id, until_s, signature = cookie.groups()
     key = await ring.find(key_id, known) if key_id in known.keys else None
-    if key is None or not hmac.compare_digest(proof, _proof(key, int(until_s))) or int(until_s) < time.time():
+    if key is None or not hmac.compare_digest(signature, _signature(key, int(until_s))) or int(until_s) < time.time():
         raise SignInNeededError("Your session has ended. Sign in again.")
     return Grant(key, known.error, known.throttle)
 
 
-def remember(response: web.StreamResponse, request: web.Request, key: AccessKey) -> None:
+def set_session_cookie(response: web.StreamResponse, request: web.Request, key: AccessKey) -> None:
     """Set the session cookie for `key`."""
-    until_s = int(time.time()) + SIGNED_IN_S
+    until_s = int(time.time()) + SESSION_S
     is_secure = (request.headers.get("X-Forwarded-Proto") or request.scheme) == "https"
-    value = f"{key.id}.{until_s}.{_proof(key, until_s)}"
+    value = f"{key.id}.{until_s}.{_signature(key, until_s)}"
     response.set_cookie(
-        COOKIE, value, path=cookie_path(request), max_age=SIGNED_IN_S, httponly=True, samesite="Lax", secure=is_secure
+        COOKIE, value, path=cookie_path(request), max_age=SESSION_S, httponly=True, samesite="Lax", secure=is_secure
     )
 
 
@@ -67,5 +67,5 @@ def cookie_path(request: web.Request) -> str:
     return "" if request.app[PUBLIC_URL].prefix else "/console"
 
 
-def _proof(key: AccessKey, until_s: int) -> str:
+def _signature(key: AccessKey, until_s: int) -> str:
     return hmac.new(key.secret.encode(), f"trimaran console {key.id} {until_s}".encode(), hashlib.sha256).hexdigest()

@@ -11,8 +11,8 @@ SHOWN_MAX = 200
 
 async def show(visit: Visit) -> web.Response:
     """Show the latest changes from all nodes."""
-    found = await visit.look("/v1/audit", limit=SHOWN_MAX)
-    return await visit.show("audit_log.html", changes=found["changes"], silent=found["silent"])
+    found = await visit.get("/v1/audit", limit=SHOWN_MAX)
+    return await visit.render("audit_log.html", changes=found["changes"], silent=found["silent"])
 
 
 PAGES = (Page("/console/changes", show),)

@@ -20,44 +20,44 @@ PIECES_MAX = 10_000
 class Body(NamedTuple):
     """A body in one display format, with the list of formats that are available for it."""
 
-    form: str
-    forms: list[str]
+    format: str
+    formats: list[str]
     text: str
     bytes: int
-    is_cut: bool
+    is_truncated: bool
 
 
 class _Number(str):
     """A JSON number kept as text, so that digits beyond a float's precision are preserved."""
 
 
-_READ: dict[str, Any] = {"object_pairs_hook": tuple} | {
+_JSON_OPTIONS: dict[str, Any] = {"object_pairs_hook": tuple} | {
     f"parse_{kind}": _Number for kind in ("int", "float", "constant")
 }
 
 
-def show_body(body: str | bytes, wanted: str) -> Body:
+def format_body(body: str | bytes, wanted: str) -> Body:
     """Format the body as `wanted` if possible, and otherwise in the most readable format."""
     raw = body.encode() if isinstance(body, str) else body
-    forms, pretty = ["hex"], None
+    formats, pretty = ["hex"], None
     if isinstance(body, str):
-        forms, pretty = ["text", "hex"], _pretty(body)
+        formats, pretty = ["text", "hex"], _pretty(body)
     if pretty is not None:
-        forms = ["json", *forms]
-    form = wanted if wanted in forms else forms[0]
-    if form == "hex":
-        return Body(form, forms, _dump(raw[:SHOWN_BYTES]), len(raw), len(raw) > SHOWN_BYTES)
+        formats = ["json", *formats]
+    chosen = wanted if wanted in formats else formats[0]
+    if chosen == "hex":
+        return Body(chosen, formats, _hex_dump(raw[:SHOWN_BYTES]), len(raw), len(raw) > SHOWN_BYTES)
     assert isinstance(body, str)
-    is_cut = len(body) > SHOWN_CHARACTERS
-    text = pretty if form == "json" and pretty is not None else body[:SHOWN_CHARACTERS]
-    return Body(form, forms, text, len(raw), is_cut)
+    is_truncated = len(body) > SHOWN_CHARACTERS
+    text = pretty if chosen == "json" and pretty is not None else body[:SHOWN_CHARACTERS]
+    return Body(chosen, formats, text, len(raw), is_truncated)
 
 
 def _pretty(text: str) -> Markup | None:
     if len(text) > SHOWN_CHARACTERS or text.lstrip()[:1] not in ("{", "["):
         return None
     try:
-        value = json.loads(text, **_READ)
+        value = json.loads(text, **_JSON_OPTIONS)
         return Markup("".join(_lines(value, 0)))
     except (ValueError, RecursionError):
         return None
@@ -76,23 +76,23 @@ def _lines(value: Any, depth: int) -> list[str]:
     opening, closing = "{}" if isinstance(value, tuple) else "[]"
     if not value:
         return [opening, closing]
-    found, inner = [opening], "\n" + "  " * (depth + 1)
+    pieces, inner = [opening], "\n" + "  " * (depth + 1)
     for number, each in enumerate(value):
-        found.append(f",{inner}" if number else inner)
+        pieces.append(f",{inner}" if number else inner)
         if isinstance(value, tuple):
-            found.append(f"<b>{_quoted(each[0])}</b>: ")
+            pieces.append(f"<b>{_quoted(each[0])}</b>: ")
             each = each[1]
-        found += _lines(each, depth + 1)
-        if len(found) > PIECES_MAX:
+        pieces += _lines(each, depth + 1)
+        if len(pieces) > PIECES_MAX:
             raise ValueError("the JSON has too many elements")
-    return [*found, "\n" + "  " * depth, closing]
+    return [*pieces, "\n" + "  " * depth, closing]
 
 
 def _quoted(text: str) -> str:
     return str(escape(visible(json.dumps(text, ensure_ascii=False))))
 
 
-def _dump(data: bytes) -> str:
+def _hex_dump(data: bytes) -> str:
     lines = []
     for at in range(0, len(data), 16):
         part = data[at : at + 16]

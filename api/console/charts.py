@@ -39,7 +39,7 @@ class Chart(NamedTuple):
 
     title: str
     lines: list[Line]
-    marks: list[str]
+    labels: list[str]
     peak: str
 
 
@@ -48,15 +48,15 @@ class Charts(NamedTuple):
 
     span: str
     charts: Sequence[Chart] = ()
-    places: Sequence[int] = ()
+    positions: Sequence[int] = ()
     times: Sequence[str] = ()
-    marks: Sequence[str] = ()
+    labels: Sequence[str] = ()
     rates: Rates | None = None
-    lack: str = ""
+    empty_reason: str = ""
     """Why there are no charts; empty if there are."""
 
 
-_KINDS: tuple[tuple[str, dict[str, str], list[int], Callable[[float], str]], ...] = (
+_CHARTS: tuple[tuple[str, dict[str, str], list[int], Callable[[float], str]], ...] = (
     ("Per second", {"in": "in_per_s", "out": "out_per_s"}, _ROUND_COUNTS, formatting.amount),
     ("Ready", {"ready": "ready"}, _ROUND_COUNTS, formatting.amount),
     ("Oldest ready", {"oldest": "oldest_ms"}, _ROUND_TIMES, formatting.span),
@@ -73,23 +73,25 @@ async def read_charts(visit: Visit, path: str) -> Charts:
         if problem.status == 400:
             raise
         # this node is behind the leader, or its replica is damaged
-        return Charts(span, lack=problem.document["detail"])
+        return Charts(span, empty_reason=problem.document["detail"])
     except ClusterError as error:
-        return Charts(span, lack=formatting.sentence(error.detail))
+        return Charts(span, empty_reason=formatting.sentence(error.detail))
 
 
-async def draw(found: dict[str, Any], span: str, now_s: int) -> Charts:
+async def draw(response: dict[str, Any], span: str, now_s: int) -> Charts:
     """Draw the samples of a flow response."""
-    samples, span_s = found["samples"], flow.SPANS[span]
-    rates = None if found["in_per_s"] is None else Rates(found["in_per_s"], found["out_per_s"])
+    samples, span_s = response["samples"], flow.SPANS[span]
+    rates = None if response["in_per_s"] is None else Rates(response["in_per_s"], response["out_per_s"])
     if not samples:
-        lack = f"No samples in this time range yet. This view adds one every {formatting.span(found['step_ms'])}."
-        return Charts(span, rates=rates, lack=lack)
+        empty_reason = (
+            f"No samples in this time range yet. This view adds one every {formatting.span(response['step_ms'])}."
+        )
+        return Charts(span, rates=rates, empty_reason=empty_reason)
     times_s = [formatting.milliseconds(sample["timestamp"]) // 1000 for sample in samples]
-    places = [round(WIDTH * (1 - (now_s - at_s) / span_s)) for at_s in times_s]
-    gap = math.ceil(GAP_STEPS * WIDTH * found["step_ms"] / 1000 / span_s)
+    positions = [round(WIDTH * (1 - (now_s - at_s) / span_s)) for at_s in times_s]
+    gap = math.ceil(GAP_STEPS * WIDTH * response["step_ms"] / 1000 / span_s)
     charts = []
-    for title, fields, tops, say in _KINDS:
+    for title, fields, tops, format_value in _CHARTS:
         await asyncio.sleep(0)  # each chart takes 1 to 2 ms, so let other requests run
         series = {name: [sample[field] for sample in samples] for name, field in fields.items()}
         known = sorted(value for values in series.values() for value in values if value) or [0]
@@ -98,26 +100,30 @@ async def draw(found: dict[str, Any], span: str, now_s: int) -> Charts:
         peak = known[len(known) * 9 // 10] if "drain" in fields else known[-1]
         top = next((top for top in tops if top >= peak), peak)
         lines = [
-            Line(name, *_paths(places, values, top, gap), ["never" if each is None else say(each) for each in values])
+            Line(
+                name,
+                *_paths(positions, values, top, gap),
+                ["never" if each is None else format_value(each) for each in values],
+            )
             for name, values in series.items()
         ]
-        charts.append(Chart(title, lines, [say(top), say(top / 2), "0"], say(known[-1])))
+        charts.append(Chart(title, lines, [format_value(top), format_value(top / 2), "0"], format_value(known[-1])))
     exact, rough = ("%a %H:%M", "%a %H:%M") if span_s >= 86_400 else ("%H:%M:%S", "%H:%M")
-    marks = [_time(now_s - span_s, rough), _time(now_s - span_s // 2, rough), "now"]
-    return Charts(span, charts, places, [_time(at_s, exact) for at_s in times_s], marks, rates)
+    labels = [_time(now_s - span_s, rough), _time(now_s - span_s // 2, rough), "now"]
+    return Charts(span, charts, positions, [_time(at_s, exact) for at_s in times_s], labels, rates)
 
 
-def _time(at_s: int, form: str) -> str:
-    return datetime.fromtimestamp(at_s, UTC).strftime(form)
+def _time(at_s: int, pattern: str) -> str:
+    return datetime.fromtimestamp(at_s, UTC).strftime(pattern)
 
 
-def _paths(places: list[int], values: list[float | None], top: float, gap: int) -> tuple[str, str]:
+def _paths(positions: list[int], values: list[float | None], top: float, gap: int) -> tuple[str, str]:
     runs: list[list[tuple[int, int]]] = [[]]
-    for place, value in zip(places, values, strict=True):
-        if value is None or (runs[-1] and place - runs[-1][-1][0] > gap):
+    for position, value in zip(positions, values, strict=True):
+        if value is None or (runs[-1] and position - runs[-1][-1][0] > gap):
             runs.append([])
         if value is not None:
-            runs[-1].append((place, round(HEIGHT * max(0, 1 - value / top))))
+            runs[-1].append((position, round(HEIGHT * max(0, 1 - value / top))))
     line = area = ""
     for run in filter(None, runs):
         points = " ".join(f"{x},{y}" for x, y in run)

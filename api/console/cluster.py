@@ -19,38 +19,38 @@ async def show(visit: Visit) -> web.Response:
     """Show the members as this node sees them."""
     client = visit.request.app[CLIENT]
     problems = msgspec.to_builtins([problem_out(each) for each in sort_by_severity(client.problems())])
-    return await visit.show("cluster.html", problems=problems, stoppable=spare_nodes(client.status()))
+    return await visit.render("cluster.html", problems=problems, stoppable=stoppable_nodes(client.status()))
 
 
-def spare_nodes(cluster: Status) -> set[str]:
+def stoppable_nodes(cluster: Status) -> set[str]:
     """Return the nodes that are safe to stop individually: a majority of the voters is healthy and current without
     them.
     """
     voters = [node for node in cluster.nodes if node.role == "voter"]
-    fit = {node.name for node in voters if _is_fit(node, cluster.shards[0].commit_index)}
-    return {node.name for node in cluster.nodes if 2 * len(fit - {node.name}) > len(voters)}
+    healthy = {node.name for node in voters if _is_healthy(node, cluster.shards[0].commit_index)}
+    return {node.name for node in cluster.nodes if 2 * len(healthy - {node.name}) > len(voters)}
 
 
-def _is_fit(node: NodeStatus, commit_index: int) -> bool:
+def _is_healthy(node: NodeStatus, commit_index: int) -> bool:
     is_behind = node.held_index is not None and commit_index - node.held_index > BEHIND_ENTRIES
     return node.reachable and node.trouble is None and node.copy_percent is None and not is_behind
 
 
-async def act(visit: Visit) -> web.Response:
+async def post(visit: Visit) -> web.Response:
     """Start a scrub, or add or remove a member."""
     form = visit.form
     member = f"/v1/cluster/members/{quote(form.get('member', '').strip() or ' ', safe='')}"
     match form.get("do"):
         case "scrub":
-            await visit.act("POST", "/v1/cluster/scrub")
-            return visit.go("/console/cluster", "scrubbing")
+            await visit.call("POST", "/v1/cluster/scrub")
+            return visit.redirect("/console/cluster", "scrubbing")
         case "add":
-            await visit.act("PUT", member, {"address": form.get("address", "").strip()})
-            return visit.go("/console/cluster", "added")
+            await visit.call("PUT", member, {"address": form.get("address", "").strip()})
+            return visit.redirect("/console/cluster", "added")
         case "remove":
-            await visit.act("DELETE", member)
-            return visit.go("/console/cluster", "removed")
+            await visit.call("DELETE", member)
+            return visit.redirect("/console/cluster", "removed")
     raise invalid("do", "unknown action", "Go back and use one of the page's buttons.")
 
 
-PAGES = (Page("/console/cluster", show, act),)
+PAGES = (Page("/console/cluster", show, post),)

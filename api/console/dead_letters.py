@@ -18,18 +18,18 @@ SHOWN_MAX = 100
 
 async def show(visit: Visit) -> web.Response:
     """List the queues with dead letters, largest count first."""
-    held = sorted((await dead_letters(await visible_queues(visit.request))).items(), key=lambda each: -each[1])
-    told = []
-    for number, (name, count) in enumerate(held[:SHOWN_MAX]):
+    counts = sorted((await dead_letters(await visible_queues(visit.request))).items(), key=lambda each: -each[1])
+    rows = []
+    for number, (name, count) in enumerate(counts[:SHOWN_MAX]):
         groups = []
         if number < QUEUES_MAX:
             try:
-                groups = (await visit.look(path_of(name, "dead-letters")))["groups"][:GROUPS_MAX]
+                groups = (await visit.get(path_of(name, "dead-letters")))["groups"][:GROUPS_MAX]
             except Problem as problem:
                 if problem.status not in (403, 404):  # 404 means that the queue was just deleted
                     raise
-        told.append({"name": name, "count": count, "groups": groups})
-    return await visit.show("dead_letters.html", queues=told, more=max(0, len(held) - SHOWN_MAX))
+        rows.append({"name": name, "count": count, "groups": groups})
+    return await visit.render("dead_letters.html", queues=rows, more=max(0, len(counts) - SHOWN_MAX))
 
 
 PAGES = (Page("/console/dead-letters", show),)

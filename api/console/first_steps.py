@@ -14,12 +14,12 @@ async def show(visit: Visit) -> web.Response:
     request, patterns = visit.request, ("*",) if visit.key is None else visit.key.queues
     name = next((each.replace("*", "hello") for each in patterns if "*" in each), "hello")
     try:
-        queue = await visit.look(path_of(name))
+        queue = await visit.get(path_of(name))
     except Problem:  # the queue does not exist yet, or the key does not cover it
         queue = None
     counts = [queue is not None and queue["counts"][each] > 0 for each in ("sent", "delivered", "acked")]
     url = request.app[SETTINGS].public_url or f"{request.scheme}://{request.host}"
-    return await visit.show("first_steps.html", name=name, queue=queue, ticks=[queue is not None, *counts], url=url)
+    return await visit.render("first_steps.html", name=name, queue=queue, ticks=[queue is not None, *counts], url=url)
 
 
 PAGES = (Page("/console/first-steps", show),)

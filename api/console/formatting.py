@@ -16,7 +16,7 @@ from markupsafe import Markup
 from trimaran.storage.settings import QueueSettings
 
 _UNITS = ((86_400_000, "d"), (3_600_000, "h"), (60_000, "min"), (1000, "s"))
-_ODD = re.compile(r"[^\x20-\x7e\t\n]")
+_NOT_PLAIN_ASCII = re.compile(r"[^\x20-\x7e\t\n]")
 
 
 def visible(value: object) -> object:
@@ -24,28 +24,28 @@ def visible(value: object) -> object:
     # the exact type check exempts Markup, which the console generates itself
     if type(value) is not str or value.isprintable():
         return value
-    return _ODD.sub(lambda odd: _told(odd[0]), value)
+    return _NOT_PLAIN_ASCII.sub(lambda match: _escape(match[0]), value)
 
 
 @lru_cache(maxsize=1024)
-def _told(character: str) -> str:
+def _escape(character: str) -> str:
     return character if character.isprintable() else character.encode("unicode_escape").decode()
 
 
 def span(milliseconds: float) -> str:
     """Format a duration with at most its two largest units: 3 d 4 h, 12 min, 40 s."""
-    left, told = abs(round(milliseconds)), []
+    left, parts = abs(round(milliseconds)), []
     if left < 1000:
         return f"{left} ms" if left else "0"
     for size, unit in _UNITS:
         count, left = divmod(left, size)
         if count:
-            told.append(f"{count} {unit}")
-        if count >= 10 or len(told) == 2:
+            parts.append(f"{count} {unit}")
+        if count >= 10 or len(parts) == 2:
             break
-        if told and not count:
+        if parts and not count:
             break
-    return " ".join(told)
+    return " ".join(parts)
 
 
 def milliseconds(when: str | int) -> int:
@@ -121,16 +121,16 @@ def around(excerpt: str, text: str) -> tuple[str, str, str]:
 
 def meanings() -> list[tuple[list[str], str]]:
     """Return the queue settings with their descriptions, parsed from the docstring of `QueueSettings`."""
-    told = " ".join((QueueSettings.__doc__ or "").split())
+    docstring = " ".join((QueueSettings.__doc__ or "").split())
     fields = "|".join(QueueSettings.__struct_fields__)
-    found = re.split(rf"(?:^|(?<=[.;]) )((?:(?:{fields}), )*(?:{fields})): ", told)[1:]
+    found = re.split(rf"(?:^|(?<=[.;]) )((?:(?:{fields}), )*(?:{fields})): ", docstring)[1:]
     pairs = zip(found[::2], found[1::2], strict=True)
     return [(names.split(", "), sentence(meaning.strip().rstrip(";.").replace("`", ""))) for names, meaning in pairs]
 
 
-def version(place: Path) -> str:
+def version(directory: Path) -> str:
     """Return a digest of the stylesheet and the script, which their URLs use for cache busting."""
-    digest = hashlib.sha256(b"".join((place / name).read_bytes() for name in ("console.css", "console.js")))
+    digest = hashlib.sha256(b"".join((directory / name).read_bytes() for name in ("console.css", "console.js")))
     return digest.hexdigest()[:12]
 
 

@@ -13,13 +13,13 @@ from trimaran.storage.limits import OPERATION_BYTES_MAX
 
 FIELDS_MAX = 100
 """The maximum number of fields in a form. The largest form, the queue settings, has about 60."""
-STRANGERS_BYTES_MAX = 16 * 1024
+ANONYMOUS_BYTES_MAX = 16 * 1024
 """The maximum size of a form from an unauthenticated visitor. Signing in needs only a key, a secret and a path."""
 
 
-async def read_form(request: web.Request, *, is_known: bool) -> dict[str, str]:
+async def read_form(request: web.Request, *, is_authenticated: bool) -> dict[str, str]:
     """Read and parse the request's form. Raises `Problem` and `ClusterError`."""
-    data = await read_bytes(request, OPERATION_BYTES_MAX if is_known else STRANGERS_BYTES_MAX)
+    data = await read_bytes(request, OPERATION_BYTES_MAX if is_authenticated else ANONYMOUS_BYTES_MAX)
     if len(data) <= INLINE_BYTES // 4:  # parsing takes about 1 µs per escaped character
         return fields_of(data)
     return await request.app[DECODER].read(request, dict[str, str], fields_of, data)

@@ -8,7 +8,7 @@ from urllib.parse import quote
 from aiohttp import web
 
 from trimaran.api.access.rights import AccessKey
-from trimaran.api.console.access import remember
+from trimaran.api.console.access import set_session_cookie
 from trimaran.api.console.visit import Page, Visit
 from trimaran.storage.roles import ALL_QUEUES, matches
 
@@ -26,30 +26,32 @@ ROLES = {
 
 async def show(visit: Visit) -> web.Response:
     """List all keys, or those whose id or note contains the search text or whose patterns match it as a queue name."""
-    found, text = await visit.look_at_leader("/v1/keys"), visit.request.query.get("for", "").strip()
+    found, text = await visit.get_from_leader("/v1/keys"), visit.request.query.get("for", "").strip()
     if found is None:
-        return await visit.show("keys.html", keys=None)
-    keys = sorted((key for key in found["keys"] if _is_for(key, text)), key=lambda key: key["created"], reverse=True)
-    return await visit.show("keys.html", keys=keys[:SHOWN_MAX], found=len(keys), text=text, roles=ROLES)
+        return await visit.render("keys.html", keys=None)
+    keys = sorted((key for key in found["keys"] if _matches(key, text)), key=lambda key: key["created"], reverse=True)
+    return await visit.render("keys.html", keys=keys[:SHOWN_MAX], found=len(keys), text=text, roles=ROLES)
 
 
-def _is_for(key: dict[str, Any], text: str) -> bool:
+def _matches(key: dict[str, Any], text: str) -> bool:
     is_named = text.lower() in f"{key['id']}\n{key['note']}".lower()
     return is_named or any(matches(pattern, text) for pattern in key["queues"] if pattern != ALL_QUEUES)
 
 
-async def act(visit: Visit) -> web.Response:
+async def post(visit: Visit) -> web.Response:
     """Revoke a key, or create one and show its secret."""
     form = visit.form
     if form.get("do") == "revoke":
-        await visit.act("DELETE", f"/v1/keys/{quote(form.get('id') or '-', safe='')}")
-        return visit.go("/console/access", "revoked")
+        await visit.call("DELETE", f"/v1/keys/{quote(form.get('id') or '-', safe='')}")
+        return visit.redirect("/console/access", "revoked")
     roles, queues = [role for role in ROLES if form.get(role)], form.get("queues", "").replace(",", " ").split()
-    made = await visit.act("POST", "/v1/keys", {"roles": roles, "queues": queues, "note": form.get("note", "")})
-    response = await visit.show("key_created.html", made=made)
+    created = await visit.call("POST", "/v1/keys", {"roles": roles, "queues": queues, "note": form.get("note", "")})
+    response = await visit.render("key_created.html", created=created)
     if visit.key is None:  # sign in with the first key, which would otherwise lock out its creator
-        remember(response, visit.request, AccessKey(made["id"], made["secret"], tuple(roles), tuple(queues)))
+        set_session_cookie(
+            response, visit.request, AccessKey(created["id"], created["secret"], tuple(roles), tuple(queues))
+        )
     return response
 
 
-PAGES = (Page("/console/access", show, act),)
+PAGES = (Page("/console/access", show, post),)

@@ -9,7 +9,7 @@ from urllib.parse import quote
 
 from aiohttp import web
 
-from trimaran.api.console.bodies import show_body
+from trimaran.api.console.bodies import format_body
 from trimaran.api.console.formatting import clock, milliseconds, sentence, span
 from trimaran.api.console.forms import read_number
 from trimaran.api.console.visit import Page, Visit, path_of
@@ -17,7 +17,7 @@ from trimaran.api.http.legacy import current_reasons
 from trimaran.api.http.problem import Problem, invalid
 
 DELAYS = {60_000: "1 min", 600_000: "10 min", 3_600_000: "1 h", 86_400_000: "1 d", 604_800_000: "7 d"}
-_ABOUT = ("priority", "group", "dedup_id", "producer", "consumer", "schedule", "topic", "routing_key")
+_PROPERTIES = ("priority", "group", "dedup_id", "producer", "consumer", "schedule", "topic", "routing_key")
 _TIMES = ("expires", "first_delivered", "last_delivered", "occurrence")
 _EVENTS = {
     "leased": "Received by {who}",
@@ -34,9 +34,9 @@ _EVENTS = {
     "redriven": "Redriven from {queue} to {here}",
     "undone": "Redrive undone: moved from {queue} back to {here}",
 }
-ARRIVED = frozenset({"came", "redriven", "undone"})
+ARRIVAL_EVENTS = frozenset({"came", "redriven", "undone"})
 """The events with which a message arrives from another queue, where its earlier history is."""
-LIVES_MAX = 8
+HISTORIES_MAX = 8
 """The maximum number of queues through which a history is traced back."""
 _GOOD, _BAD = frozenset({"acked"}), frozenset({"nacked", "lease_ended", "dead", "came", "expired", "dropped"})
 _REASONS = {
@@ -57,94 +57,103 @@ _REASONS = {
 
 async def show(visit: Visit) -> web.Response:
     """Show the message, or its final state if it has left the queue."""
-    queue, message_id = visit.named["queue"], visit.named["message_id"]
+    queue, message_id = visit.path_params["queue"], visit.path_params["message_id"]
     path = path_of(queue, "messages", message_id)
-    history = await visit.look(f"{path}/history")
+    history = await visit.get(f"{path}/history")
     message, why, fate = None, [], history.get("fate")
     if history["here"]:
         try:
-            message = await visit.look(path)
+            message = await visit.get(path)
         except Problem as problem:
             if problem.status != 403:
                 raise
-        found = await visit.look(f"{path}/why")
-        why = _why(found)
+        found = await visit.get(f"{path}/why")
+        why = _describe_reasons(found)
         if message is not None and "dead" in message and message["state"] != "dead":
-            why = [_given_up(message["dead"]), *(why if found["reasons"] else [])]
-    return await visit.show(
+            why = [_describe_dead_letter(message["dead"]), *(why if found["reasons"] else [])]
+    return await visit.render(
         "message.html",
         queue=queue,
         id=message_id,
         message=message,
-        why=why or [_fate(fate)],
+        why=why or [_describe_final_state(fate)],
         moved_to=fate if fate is not None and "message_id" in fate else None,
-        timeline=_timeline(await _lives(visit, queue, history), message),
+        timeline=_timeline(await _histories(visit, queue, history), message),
         forgotten=history["forgotten"],
         delays=DELAYS,
-        body=None if message is None else show_body(message["body"], visit.request.query.get("as", "")),
-        properties=[] if message is None else _about(message),
+        body=None if message is None else format_body(message["body"], visit.request.query.get("as", "")),
+        properties=[] if message is None else _properties(message),
     )
 
 
-def _why(found: dict[str, Any]) -> list[str]:
-    told = []
+def _describe_reasons(found: dict[str, Any]) -> list[str]:
+    result = []
     for reason in current_reasons(found["reasons"]):
         until = reason.get("until")
-        when = "later" if until is None else f"{clock(until)} UTC, in {span(_left(until))}" if _left(until) else "now"
-        words = _REASONS.get(reason["code"], reason["code"].replace("_", " "))
-        said = words.format(
+        when = (
+            "later"
+            if until is None
+            else f"{clock(until)} UTC, in {span(_remaining_ms(until))}"
+            if _remaining_ms(until)
+            else "now"
+        )
+        template = _REASONS.get(reason["code"], reason["code"].replace("_", " "))
+        description = template.format(
             detail=reason.get("detail") or ("an unnamed consumer" if reason["code"] == "leased" else "no details"),
             until=when,
         )
-        told.append(sentence(said))
-    return told or ["Nothing blocks this message. It is delivered when its turn comes and a consumer receives."]
+        result.append(sentence(description))
+    return result or ["Nothing blocks this message. It is delivered when its turn comes and a consumer receives."]
 
 
-def _given_up(dead: dict[str, Any]) -> str:
+def _describe_dead_letter(dead: dict[str, Any]) -> str:
     times = "attempt" if dead["attempts"] == 1 else "attempts"
-    told = f"It was dead-lettered in {dead['queue']} after {dead['attempts']} {times}"
-    return sentence(f"{told}: {dead['reason']}" if dead["reason"] else told)
+    result = f"It was dead-lettered in {dead['queue']} after {dead['attempts']} {times}"
+    return sentence(f"{result}: {dead['reason']}" if dead["reason"] else result)
 
 
-def _left(until: str) -> int:
+def _remaining_ms(until: str) -> int:
     return max(0, milliseconds(until) - int(time() * 1000))
 
 
-def _fate(fate: dict[str, Any] | None) -> str:
+def _describe_final_state(fate: dict[str, Any] | None) -> str:
     if fate is None:
         return "The message is no longer in the queue."
     if fate["event"] == "forgotten":
         return "The message is no longer in the queue. It was acked, or its history has expired."
     when = f", {clock(fate['timestamp'])} UTC" if "timestamp" in fate else ""
     to = fate.get("queue", "another queue")
-    said = _EVENTS.get(fate["event"], fate["event"]).format(who="its consumer", queue=to, here="")
-    return sentence(
-        f"The message is no longer in the queue. {said}{': ' + fate['reason'] if fate.get('reason') else ''}{when}"
-    )
+    description = _EVENTS.get(fate["event"], fate["event"]).format(who="its consumer", queue=to, here="")
+    reason = f": {fate['reason']}" if fate.get("reason") else ""
+    return sentence(f"The message is no longer in the queue. {description}{reason}{when}")
 
 
-async def _lives(visit: Visit, queue: str, history: dict[str, Any]) -> list[tuple[str, dict[str, Any]]]:
+async def _histories(visit: Visit, queue: str, history: dict[str, Any]) -> list[tuple[str, dict[str, Any]]]:
     """Return the message's history in each queue that it passed through, earliest first."""
-    lives = [(queue, history)]
-    while len(lives) < LIVES_MAX:
-        came: dict[str, Any] = next((event for event in lives[0][1]["events"] if event["event"] in ARRIVED), {})
-        if "message_id" not in came:
+    histories = [(queue, history)]
+    while len(histories) < HISTORIES_MAX:
+        arrival: dict[str, Any] = next(
+            (event for event in histories[0][1]["events"] if event["event"] in ARRIVAL_EVENTS), {}
+        )
+        if "message_id" not in arrival:
             break
         try:
-            before = await visit.look(path_of(came["queue"], "messages", came["message_id"], "history"))
+            before = await visit.get(path_of(arrival["queue"], "messages", arrival["message_id"], "history"))
         except Problem:  # that queue was deleted, or the key does not cover it
             break
-        lives.insert(0, (came["queue"], before))
-    return lives
+        histories.insert(0, (arrival["queue"], before))
+    return histories
 
 
-def _life(lives: list[tuple[str, dict[str, Any]]], message: dict[str, Any] | None) -> list[dict[str, Any]]:
+def _timeline(histories: list[tuple[str, dict[str, Any]]], message: dict[str, Any] | None) -> list[dict[str, Any]]:
     """Merge the histories into one list of events, each with the time until the next."""
     by = f" by {message['producer']}" if message is not None and "producer" in message else ""
-    life = [{"at": lives[0][1]["timestamp"], "text": f"Sent{by} to {lives[0][0]}", "kind": "", "link": None}]
-    for here, history in lives:
+    timeline = [
+        {"at": histories[0][1]["timestamp"], "text": f"Sent{by} to {histories[0][0]}", "kind": "", "link": None}
+    ]
+    for here, history in histories:
         for event in history["events"]:
-            what, is_last = event["event"], history is lives[-1][1]
+            what, is_last = event["event"], history is histories[-1][1]
             if what == "moved" and not is_last:
                 continue  # the arrival event in the next queue describes the same move
             names = {
@@ -155,45 +164,45 @@ def _life(lives: list[tuple[str, dict[str, Any]]], message: dict[str, Any] | Non
             text = _EVENTS.get(what, what).format(**names, here=here) + reason
             kind = "good" if what in _GOOD else "bad" if what in _BAD else ""
             link = event if what == "moved" and "message_id" in event else None
-            life.append({"at": event["timestamp"], "text": text, "kind": kind, "link": link})
+            timeline.append({"at": event["timestamp"], "text": text, "kind": kind, "link": link})
     if message is not None and message["state"] == "leased":
         who = message.get("consumer") or "an unnamed consumer"
-        life.append({"at": message["last_delivered"], "text": f"Received by {who}", "kind": "now", "link": None})
-    for before, after in pairwise(life):
+        timeline.append({"at": message["last_delivered"], "text": f"Received by {who}", "kind": "now", "link": None})
+    for before, after in pairwise(timeline):
         before["gap"] = milliseconds(after["at"]) - milliseconds(before["at"])
-    return [{"gap": 0} | event for event in life]
+    return [{"gap": 0} | event for event in timeline]
 
 
-def _about(message: dict[str, Any]) -> list[tuple[str, object]]:
-    told: list[tuple[str, object]] = [("attempts", message["attempts"])]
-    told += [(name.replace("_", " "), message[name]) for name in _ABOUT if name in message]
-    told += [(name.replace("_", " "), f"{clock(message[name])} UTC") for name in _TIMES if name in message]
-    return told
+def _properties(message: dict[str, Any]) -> list[tuple[str, object]]:
+    result: list[tuple[str, object]] = [("attempts", message["attempts"])]
+    result += [(name.replace("_", " "), message[name]) for name in _PROPERTIES if name in message]
+    result += [(name.replace("_", " "), f"{clock(message[name])} UTC") for name in _TIMES if name in message]
+    return result
 
 
-async def act(visit: Visit) -> web.Response:
+async def post(visit: Visit) -> web.Response:
     """Perform the action of the button that was pressed."""
-    queue, message_id, form = visit.named["queue"], visit.named["message_id"], visit.form
+    queue, message_id, form = visit.path_params["queue"], visit.path_params["message_id"], visit.form
     path, here = path_of(queue, "messages", message_id), visit.request.path
     match form.get("do"):
         case "now":
-            await visit.act("PATCH", path, {"delay_ms": 0})
-            return visit.go(here, "now")
+            await visit.call("PATCH", path, {"delay_ms": 0})
+            return visit.redirect(here, "now")
         case "later":
-            await visit.act("PATCH", path, {"delay_ms": read_number(form, "delay")})
-            return visit.go(here, "later")
+            await visit.call("PATCH", path, {"delay_ms": read_number(form, "delay")})
+            return visit.redirect(here, "later")
         case "priority":
-            await visit.act("PATCH", path, {"priority": read_number(form, "priority")})
-            return visit.go(here, "changed")
+            await visit.call("PATCH", path, {"priority": read_number(form, "priority")})
+            return visit.redirect(here, "changed")
         case "retry":
-            retried = await visit.act("POST", f"{path}/retry")
-            return visit.go(
+            retried = await visit.call("POST", f"{path}/retry")
+            return visit.redirect(
                 f"/console/queues/{quote(retried['queue'], safe='')}/messages/{retried['message_id']}", "retried"
             )
         case "cancel":
-            await visit.act("DELETE", path)
-            return visit.go(f"/console/queues/{quote(queue, safe='')}", "cancelled")
+            await visit.call("DELETE", path)
+            return visit.redirect(f"/console/queues/{quote(queue, safe='')}", "cancelled")
     raise invalid("do", "unknown action", "Go back and use one of the page's buttons.")
 
 
-PAGES = (Page("/console/queues/{queue}/messages/{message_id}", show, act),)
+PAGES = (Page("/console/queues/{queue}/messages/{message_id}", show, post),)

@@ -10,7 +10,7 @@ from trimaran.api.console.visit import Page, Visit
 from trimaran.api.overview.queue_table import Queues, visible_queues
 from trimaran.cluster.client.errors import ClusterError
 
-ALIKE = {
+MORE_LINKS = {
     "queue-waits": ("queues with a backlog", "/console/queues?only=busy&sort=oldest&down=1"),
     "dead-letters": ("queues with dead letters", "/console/dead-letters"),
     "queue-full": ("full queues", "/console/queues?only=busy&sort=ready&down=1"),
@@ -25,11 +25,11 @@ async def show(visit: Visit) -> web.Response:
         queues = await visible_queues(visit.request)
     except ClusterError:
         queues = Queues()  # the list of problems reports this failure
-    return await visit.show(
+    return await visit.render(
         "overview.html",
         problems=found["problems"],
         more=found["more"],
-        more_links=ALIKE,
+        more_links=MORE_LINKS,
         queues=len(queues.all),
         total=queues.total,
         busiest=[queue for queue in queues.busiest if queue.ready],
@@ -37,9 +37,9 @@ async def show(visit: Visit) -> web.Response:
     )
 
 
-async def lead_here(visit: Visit) -> web.Response:
+async def strip_slash(visit: Visit) -> web.Response:
     """Redirect /console/ to /console."""
-    return visit.go("/console")
+    return visit.redirect("/console")
 
 
-PAGES = (Page("/console", show), Page("/console/", lead_here))
+PAGES = (Page("/console", show), Page("/console/", strip_slash))

@@ -23,7 +23,7 @@ from trimaran.api.console import (
     sign_in,
     topics,
 )
-from trimaran.api.console.visit import HEADERS, PLACE, RIGHTS, Page
+from trimaran.api.console.visit import DIRECTORY, HEADERS, RIGHTS, Page
 from trimaran.api.openapi.route import Handler, Route
 
 PAGES: tuple[Page, ...] = (
@@ -48,7 +48,7 @@ OPEN = {(method, page.path): Right.OPEN for page in PAGES for method in ("GET", 
 """The router requires no right for pages: they authenticate the visitor themselves, and call the API with that key."""
 FILES = {"console.css": "text/css", "console.js": "text/javascript"}
 OPEN |= {(method, f"/console/{name}"): Right.OPEN for name in FILES for method in ("GET", "HEAD")}
-_FOR_EVER = HEADERS | {"Cache-Control": "public, max-age=31536000, immutable"}
+_IMMUTABLE = HEADERS | {"Cache-Control": "public, max-age=31536000, immutable"}
 """Static files can be cached forever, because their URLs contain a digest of their content."""
 
 
@@ -58,11 +58,11 @@ def add_console(app: web.Application, routes: tuple[Route, ...]) -> None:
     for page in PAGES:
         page.add_to(app)
     for name, kind in FILES.items():
-        app.router.add_get(f"/console/{name}", _file((PLACE / name).read_bytes(), kind))
+        app.router.add_get(f"/console/{name}", _file((DIRECTORY / name).read_bytes(), kind))
 
 
 def _file(content: bytes, kind: str) -> Handler:
     async def answer(_: web.Request) -> web.Response:
-        return web.Response(body=content, content_type=kind, charset="utf-8", headers=_FOR_EVER)
+        return web.Response(body=content, content_type=kind, charset="utf-8", headers=_IMMUTABLE)
 
     return answer

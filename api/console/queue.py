@@ -22,36 +22,36 @@ PAGE = 50
 
 async def show(visit: Visit) -> web.Response:
     """List the queue's messages, or those that contain the search text."""
-    name, asked = visit.named["queue"], visit.request.query
+    name, params = visit.path_params["queue"], visit.request.query
     summary = await _summary(visit)
     contains, wanted = (
-        asked.get("contains", "").strip(),
-        {each: asked[each] for each in ("after", "key") if asked.get(each)},
+        params.get("contains", "").strip(),
+        {each: params[each] for each in ("after", "key") if params.get(each)},
     )
     if contains:
         found = await visit.read_local("/v1/search", queue=name, text=contains, after=wanted.get("after", 0))
-        return await visit.show("queue_search.html", **summary, contains=contains, found=found)
+        return await visit.render("queue_search.html", **summary, contains=contains, found=found)
     messages = None
     if visit.may(Right.READ):
-        messages = (await visit.look(path_of(name, "messages"), limit=PAGE, **wanted))["messages"]
-    return await visit.show("queue.html", **summary, messages=messages, message_key=wanted.get("key", ""), page=PAGE)
+        messages = (await visit.get(path_of(name, "messages"), limit=PAGE, **wanted))["messages"]
+    return await visit.render("queue.html", **summary, messages=messages, message_key=wanted.get("key", ""), page=PAGE)
 
 
 async def show_flow(visit: Visit) -> web.Response:
     """Show charts of the queue's rates, depth and age."""
-    return await visit.show("queue_flow.html", **await _summary(visit))
+    return await visit.render("queue_flow.html", **await _summary(visit))
 
 
 async def show_consumers(visit: Visit) -> web.Response:
     """List the consumers that hold leases, and their filters."""
-    found = await visit.look(path_of(visit.named["queue"], "holders"))
-    return await visit.show("queue_consumers.html", **await _summary(visit), **found)
+    found = await visit.get(path_of(visit.path_params["queue"], "holders"))
+    return await visit.render("queue_consumers.html", **await _summary(visit), **found)
 
 
 async def _summary(visit: Visit) -> dict[str, Any]:
     """Return the template context for the summary at the top of each of these pages."""
-    name = visit.named["queue"]
-    queue = await visit.look(path_of(name))
+    name = visit.path_params["queue"]
+    queue = await visit.get(path_of(name))
     now_ms = time.time_ns() // 1_000_000
     try:
         queues = await visible_queues(visit.request)

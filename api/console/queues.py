@@ -14,7 +14,7 @@ from aiohttp import web
 
 from trimaran.api.console.visit import Page, Visit, path_of
 from trimaran.api.overview import flow
-from trimaran.api.overview.batches import in_turns
+from trimaran.api.overview.batches import in_batches
 from trimaran.api.overview.flow_history import STEP_S, TIERS, Direction, FlowHistory, Rates, Sample
 from trimaran.api.overview.queue_table import Queues, visible_queues
 from trimaran.cluster.client.errors import ClusterError
@@ -43,27 +43,27 @@ KINDS: dict[str, tuple[str, Callable[[QueueInfo], object]]] = {
 
 async def show(visit: Visit) -> web.Response:
     """Show one page of queues. The filter, order and page number are in the URL."""
-    asked, queues = visit.request.query, await visible_queues(visit.request)
-    name, only = asked.get("name", ""), asked.get("only", "")
-    sort, is_down = asked.get("sort", "queue"), asked.get("down") == "1"
+    params, queues = visit.request.query, await visible_queues(visit.request)
+    name, only = params.get("name", ""), params.get("only", "")
+    sort, is_descending = params.get("sort", "queue"), params.get("down") == "1"
     sort, only = sort if sort in SORTS or sort in RATE_SORTS else "queue", only if only in KINDS else ""
     history, found = visit.request.app[flow.HISTORY], queues.containing(name.strip().lower())
     if only:
-        is_chosen = KINDS[only][1]
-        found = [place async for some in in_turns(found) for place in some if is_chosen(queues.all[place])]
-    found = await _sorted(queues, found, sort, is_down, history)
-    number = asked.get("page", "1")
+        is_selected = KINDS[only][1]
+        found = [index async for batch in in_batches(found) for index in batch if is_selected(queues.all[index])]
+    found = await _sorted(queues, found, sort, is_descending, history)
+    number = params.get("page", "1")
     page = min(max(int(number) if number.isdecimal() and len(number) < 7 else 1, 1), max(1, -(-len(found) // PAGE)))
-    shown = {queues.series[place]: queues.all[place] for place in found[(page - 1) * PAGE : page * PAGE]}
+    shown = {queues.series[index]: queues.all[index] for index in found[(page - 1) * PAGE : page * PAGE]}
     rates = None
     with suppress(ClusterError):  # without the history, show the queues without rates
         rates = await history.rates(flow.now_s(), list(shown))
 
     def query(**changed: object) -> str:
-        chosen = {"name": name, "only": only, "sort": sort, "down": int(is_down), "page": page} | changed
+        chosen = {"name": name, "only": only, "sort": sort, "down": int(is_descending), "page": page} | changed
         return urlencode({key: value for key, value in chosen.items() if value not in ("", None)})
 
-    return await visit.show(
+    return await visit.render(
         "queues.html",
         shown=shown.values(),
         rates={} if rates is None else {queue.queue: rates.get(series, Rates()) for series, queue in shown.items()},
@@ -77,27 +77,27 @@ async def show(visit: Visit) -> web.Response:
         only=only,
         kinds={value: text for value, (text, _) in KINDS.items()},
         sort=sort,
-        is_down=is_down,
+        is_descending=is_descending,
         query=query,
     )
 
 
 async def _sorted(
-    queues: Queues, places: Sequence[int], sort: str, is_down: bool, history: FlowHistory
+    queues: Queues, indexes: Sequence[int], sort: str, is_descending: bool, history: FlowHistory
 ) -> Sequence[int]:
     """Sort indexes into `queues.all`, which is ordered by name."""
     if sort in RATE_SORTS:
         try:
             sums = await history.sums(flow.now_s(), RATE_SORTS[sort])
         except ClusterError:
-            return places
+            return indexes
         values = map(sums.get, queues.series, repeat(0))
     elif sort in SORTS:
         values = map(SORTS[sort], queues.all)
     else:
-        return places[::-1] if is_down else places
-    column = [value async for some in in_turns(values) for value in some]
-    return sorted(places, key=column.__getitem__, reverse=is_down)
+        return indexes[::-1] if is_descending else indexes
+    column = [value async for batch in in_batches(values) for value in batch]
+    return sorted(indexes, key=column.__getitem__, reverse=is_descending)
 
 
 async def _sparks(history: FlowHistory, queues: dict[int, QueueInfo]) -> dict[str, str]:
@@ -117,11 +117,11 @@ async def _sparks(history: FlowHistory, queues: dict[int, QueueInfo]) -> dict[st
     return sparks
 
 
-async def act(visit: Visit) -> web.Response:
+async def post(visit: Visit) -> web.Response:
     """Create a queue."""
     name = visit.form.get("queue", "").strip()
-    await visit.act("PUT", path_of(name or "-"), {}, **{"If-None-Match": "*"})
-    return visit.go(f"/console/queues/{quote(name, safe='')}", "created")
+    await visit.call("PUT", path_of(name or "-"), {}, **{"If-None-Match": "*"})
+    return visit.redirect(f"/console/queues/{quote(name, safe='')}", "created")
 
 
-PAGES = (Page("/console/queues", show, act),)
+PAGES = (Page("/console/queues", show, post),)

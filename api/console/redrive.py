@@ -20,15 +20,17 @@ GROUPS_MAX = 50
 
 async def show(visit: Visit) -> web.Response:
     """Show the reasons, the tasks, and a preview for the selected reason."""
-    queue, asked = visit.named["queue"], visit.request.query
-    reason, source = asked.get("reason"), asked.get("from", "")
-    found = await visit.look(path_of(queue, "dead-letters"))
-    tasks = (await visit.look(path_of(queue, "redrive")))["tasks"]
+    queue, params = visit.path_params["queue"], visit.request.query
+    reason, source = params.get("reason"), params.get("from", "")
+    found = await visit.get(path_of(queue, "dead-letters"))
+    tasks = (await visit.get(path_of(queue, "redrive")))["tasks"]
     preview, may_move = None, visit.may(Right.MANAGE)  # a refused preview would appear in the audit log
     if found["groups"] and may_move and not visit.is_stale:
         with suppress(ClusterError):  # without a leader nothing can be moved, as the page's banner explains
-            preview = await visit.act("POST", path_of(queue, "redrive"), {"dry_run": True, **_chosen(reason, source)})
-    return await visit.show(
+            preview = await visit.call(
+                "POST", path_of(queue, "redrive"), {"dry_run": True, **_reason_filter(reason, source)}
+            )
+    return await visit.render(
         "redrive.html",
         queue=queue,
         groups=found["groups"][:GROUPS_MAX],
@@ -41,7 +43,7 @@ async def show(visit: Visit) -> web.Response:
     )
 
 
-def _chosen(reason: str | None, source: str) -> dict[str, Any]:
+def _reason_filter(reason: str | None, source: str) -> dict[str, Any]:
     return {} if reason is None else {"filter": {"dead": {"reason": [reason], "queue": [source]}}}
 
 
@@ -50,24 +52,24 @@ def _reason(form: dict[str, str]) -> str | None:
     return unquote(form["reason"]) if "reason" in form else None
 
 
-async def act(visit: Visit) -> web.Response:
+async def post(visit: Visit) -> web.Response:
     """Start the previewed redrive, or stop or undo a task."""
-    queue, form = visit.named["queue"], visit.form
+    queue, form = visit.path_params["queue"], visit.form
     path, here, task = path_of(queue, "redrive"), visit.request.path, form.get("task", "")
     if form.get("do") == "start":
         rate = form.get("rate", "")
         limit: dict[str, Any] = {"rate": {"messages": int(rate)}} if rate.isdecimal() and len(rate) < 8 else {}
         if not form.get("beyond"):
             limit["last_id"] = read_number(form, "last_id")
-        await visit.act("POST", path, _chosen(_reason(form), form.get("from", "")) | limit)
-        return visit.go(here, "redriving")
+        await visit.call("POST", path, _reason_filter(_reason(form), form.get("from", "")) | limit)
+        return visit.redirect(here, "redriving")
     if not task.isdecimal():
         raise invalid("task", "this is not a task number", "Go back and use one of the page's buttons.")
     if form.get("do") == "stop":
-        await visit.act("DELETE", f"{path}/{task}")
-        return visit.go(here, "stopped")
-    await visit.act("POST", f"{path}/{task}/undo", {})
-    return visit.go(here, "undoing")
+        await visit.call("DELETE", f"{path}/{task}")
+        return visit.redirect(here, "stopped")
+    await visit.call("POST", f"{path}/{task}/undo", {})
+    return visit.redirect(here, "undoing")
 
 
-PAGES = (Page("/console/dead-letters/{queue}", show, act),)
+PAGES = (Page("/console/dead-letters/{queue}", show, post),)

@@ -13,17 +13,15 @@ SHOWN_MAX = 50
 
 async def show(visit: Visit) -> web.Response:
     """List one page of schedules by name."""
-    found = (await visit.look("/v1/schedules", limit=SHOWN_MAX, after=visit.request.query.get("after", "")))[
-        "schedules"
-    ]
-    return await visit.show("schedules.html", schedules=found, more=len(found) == SHOWN_MAX)
+    found = (await visit.get("/v1/schedules", limit=SHOWN_MAX, after=visit.request.query.get("after", "")))["schedules"]
+    return await visit.render("schedules.html", schedules=found, more=len(found) == SHOWN_MAX)
 
 
-async def act(visit: Visit) -> web.Response:
+async def post(visit: Visit) -> web.Response:
     """Pause or resume a schedule."""
     paused = visit.form.get("do") == "pause"
-    await visit.act("PATCH", f"/v1/schedules/{quote(visit.form.get('schedule') or '-', safe='')}", {"paused": paused})
-    return visit.go("/console/schedules", "paused" if paused else "resumed")
+    await visit.call("PATCH", f"/v1/schedules/{quote(visit.form.get('schedule') or '-', safe='')}", {"paused": paused})
+    return visit.redirect("/console/schedules", "paused" if paused else "resumed")
 
 
-PAGES = (Page("/console/schedules", show, act),)
+PAGES = (Page("/console/schedules", show, post),)

@@ -9,24 +9,24 @@ from aiohttp import web
 
 from trimaran.api.console.visit import Page, Visit
 
-_PLACE = re.compile(r"([A-Za-z0-9_.-]+)\s*/\s*([0-9]{1,16})", re.ASCII)
+_MESSAGE_REFERENCE = re.compile(r"([A-Za-z0-9_.-]+)\s*/\s*([0-9]{1,16})", re.ASCII)
 
 
 async def show(visit: Visit) -> web.Response:
     """Show the search results."""
     text = visit.request.query.get("text", "").strip()
-    place = _PLACE.fullmatch(text)
-    if place is not None:  # the message page also works for a message that has left its queue
-        return visit.go(f"/console/queues/{place[1]}/messages/{place[2]}")
+    reference = _MESSAGE_REFERENCE.fullmatch(text)
+    if reference is not None:  # the message page also works for a message that has left its queue
+        return visit.redirect(f"/console/queues/{reference[1]}/messages/{reference[2]}")
     found = await visit.read_local("/v1/search", text=text) if text else {}
     messages, queues = found.get("messages", []), found.get("queues", [])
     others = found.get("producers", []) + found.get("consumers", [])
     if len(messages) == 1 and not (queues or others):
         (one,) = messages
-        return visit.go(f"/console/queues/{quote(one['queue'], safe='')}/messages/{one['message_id']}")
+        return visit.redirect(f"/console/queues/{quote(one['queue'], safe='')}/messages/{one['message_id']}")
     if text in queues and not (messages or others):
-        return visit.go(f"/console/queues/{quote(text, safe='')}")
-    return await visit.show("search.html", text=text, found=found)
+        return visit.redirect(f"/console/queues/{quote(text, safe='')}")
+    return await visit.render("search.html", text=text, found=found)
 
 
 PAGES = (Page("/console/search", show),)

@@ -14,18 +14,18 @@ from trimaran.api.console.message import DELAYS
 from trimaran.api.console.visit import Page, Visit, path_of
 from trimaran.api.http.problem import Problem, invalid
 
-NOT_AGAIN = frozenset({"traceparent", "tracestate"})
+TRACE_ATTRIBUTES = frozenset({"traceparent", "tracestate"})
 """Attributes that are not copied, because they would make the copy part of the original's trace."""
-_UNTYPED = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f]")
+_CONTROL_CHARACTERS = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f]")
 """Control characters that a form field does not preserve."""
 
 
 async def show(visit: Visit) -> web.Response:
     """Show the form, prefilled from the original message if there is one."""
-    queue, like = visit.named["queue"], visit.request.query.get("like", "")
+    queue, like = visit.path_params["queue"], visit.request.query.get("like", "")
     message = await _original(visit, queue, like)
     attributes = {name: value for name, value in message["attributes"].items() if not isinstance(value, bytes)}
-    return await visit.show(
+    return await visit.render(
         "send.html",
         queue=queue,
         target=_target(queue, message),
@@ -39,14 +39,14 @@ async def show(visit: Visit) -> web.Response:
     )
 
 
-async def act(visit: Visit) -> web.Response:
+async def post(visit: Visit) -> web.Response:
     """Send the message, and delete the original if requested."""
-    queue, form = visit.named["queue"], visit.form
+    queue, form = visit.path_params["queue"], visit.form
     original = await _original(visit, queue, form.get("like", ""))
     message: dict[str, Any] = {"body": original["body"], "attributes": read_attributes(form.get("attributes", ""))}
     if "body" in form and _with_lf(form["body"]) != _with_lf(original["body"]):  # browsers send line breaks as CR LF
-        kept = "\r\n" in original["body"] if isinstance(original["body"], str) else False
-        message["body"] = form["body"] if kept else form["body"].replace("\r\n", "\n")
+        has_crlf = "\r\n" in original["body"] if isinstance(original["body"], str) else False
+        message["body"] = form["body"] if has_crlf else form["body"].replace("\r\n", "\n")
     bytes_ = {name: value for name, value in original["attributes"].items() if isinstance(value, bytes)}
     message["attributes"] = bytes_ | message["attributes"]
     types = original.get("attribute_types", {})
@@ -55,23 +55,27 @@ async def act(visit: Visit) -> web.Response:
         message["attribute_types"] = kept_types
     # The form has no field for a key or group that an input element would alter, so the original is kept.
     message |= {name: value for name in ("key", "group") if (value := form.get(name, original.get(name)))}
-    message |= {name: read_number(form, name) for name in ("priority", "delay_ms") if _counts(form, name)}
+    message |= {name: read_number(form, name) for name in ("priority", "delay_ms") if _is_positive(form, name)}
     target = _target(queue, original)
-    sent = await visit.act("POST", path_of(target, "messages"), message)
+    sent = await visit.call("POST", path_of(target, "messages"), message)
     if form.get("instead") and form.get("like"):
         try:
-            await visit.act("DELETE", path_of(queue, "messages", form["like"]))
+            await visit.call("DELETE", path_of(queue, "messages", form["like"]))
         except Problem as problem:
             if problem.status != 404:  # the original was acked or deleted in the meantime
                 raise
-    return visit.go(f"/console/queues/{quote(target, safe='')}/messages/{sent['messages'][0]['message_id']}", "sent")
+    return visit.redirect(
+        f"/console/queues/{quote(target, safe='')}/messages/{sent['messages'][0]['message_id']}", "sent"
+    )
 
 
 async def _original(visit: Visit, queue: str, message_id: str) -> dict[str, Any]:
     if not message_id:
         return {"body": "", "attributes": {}}
-    message: dict[str, Any] = await visit.look(path_of(queue, "messages", message_id))
-    message["attributes"] = {name: value for name, value in message["attributes"].items() if name not in NOT_AGAIN}
+    message: dict[str, Any] = await visit.get(path_of(queue, "messages", message_id))
+    message["attributes"] = {
+        name: value for name, value in message["attributes"].items() if name not in TRACE_ATTRIBUTES
+    }
     return message
 
 
@@ -85,7 +89,7 @@ def _with_lf(body: str | bytes) -> str | bytes:
 
 
 def _is_editable(body: str | bytes) -> bool:
-    return isinstance(body, str) and not _UNTYPED.search(body)
+    return isinstance(body, str) and not _CONTROL_CHARACTERS.search(body)
 
 
 def read_attributes(text: str) -> dict[str, Any]:
@@ -101,9 +105,9 @@ def read_attributes(text: str) -> dict[str, Any]:
     return attributes
 
 
-def _counts(form: dict[str, str], name: str) -> bool:
+def _is_positive(form: dict[str, str], name: str) -> bool:
     text = form.get(name, "")
     return text.isdecimal() and int(text[:16]) > 0
 
 
-PAGES = (Page("/console/queues/{queue}/send", show, act),)
+PAGES = (Page("/console/queues/{queue}/send", show, post),)

@@ -48,12 +48,12 @@ class Difference(NamedTuple):
 
 async def show(visit: Visit) -> web.Response:
     """Show all settings as a form."""
-    return await _show_form(visit, await visit.look(path_of(visit.named["queue"])))
+    return await _show_form(visit, await visit.get(path_of(visit.path_params["queue"])))
 
 
 async def _show_form(visit: Visit, queue: dict[str, Any], problem: Problem | None = None) -> web.Response:
     current = _texts(queue["settings"])
-    return await visit.show(
+    return await visit.render(
         "settings.html",
         200 if problem is None else problem.status,
         queue=queue,
@@ -67,14 +67,14 @@ async def _show_form(visit: Visit, queue: dict[str, Any], problem: Problem | Non
     )
 
 
-async def act(visit: Visit) -> web.Response:
+async def post(visit: Visit) -> web.Response:
     """Review the changes, return to the form, save, purge or delete."""
-    name, do = visit.named["queue"], visit.form.get("do")
+    name, do = visit.path_params["queue"], visit.form.get("do")
     if do in ("purge", "delete"):
         return await _destroy(visit, name)
     if sum(map(len, visit.form.values())) > REQUEST_BODY_BYTES_MAX:
         raise too_large(REQUEST_BODY_BYTES_MAX)
-    queue = await visit.look(path_of(name))
+    queue = await visit.get(path_of(name))
     if do == "edit":
         return await _show_form(visit, queue)
     try:
@@ -82,10 +82,10 @@ async def act(visit: Visit) -> web.Response:
         saved = await _save(visit, name, differences) if do == "save" else None
     except Problem as problem:
         if problem.slug == _CHANGED:
-            queue = await visit.look(path_of(name))  # base the next review on the current settings
+            queue = await visit.get(path_of(name))  # base the next review on the current settings
         return await _show_form(visit, queue, problem)
     meanings = {each: meaning for names, meaning in formatting.meanings() for each in names}
-    return await visit.show(
+    return await visit.render(
         "settings_diff.html", queue=queue, differences=differences, meanings=meanings, saved=saved
     )
 
@@ -95,7 +95,7 @@ async def _save(visit: Visit, name: str, differences: list[Difference]) -> Any:
     old = {each.name: _value(each.name, each.old) for each in differences}
     new = {each.name: _value(each.name, each.new) for each in differences}
     try:
-        return await visit.act("PATCH", path_of(name), new | {"instead_of": old})
+        return await visit.call("PATCH", path_of(name), new | {"instead_of": old})
     except Problem as problem:
         if problem.slug == _CHANGED:
             raise _changed(f"Another user changed {' or '.join(old) or 'the settings'} in the meantime.") from None
@@ -155,10 +155,10 @@ async def _destroy(visit: Visit, name: str) -> web.Response:
         raise invalid("name", "this is not the queue's name", f"Nothing was changed. Type {name} to confirm.")
     bound = "" if form.get("newer") else f"?{urlencode({'last_id': form.get('last_id', '')})}"
     if form["do"] == "delete":
-        await visit.act("DELETE", path_of(name) + bound)
-        return visit.go("/console/queues", "deleted")
-    await visit.act("POST", path_of(name, "purge") + bound)
-    return visit.go(f"/console/queues/{name}", "purged")
+        await visit.call("DELETE", path_of(name) + bound)
+        return visit.redirect("/console/queues", "deleted")
+    await visit.call("POST", path_of(name, "purge") + bound)
+    return visit.redirect(f"/console/queues/{name}", "purged")
 
 
-PAGES = (Page("/console/queues/{queue}/settings", show, act),)
+PAGES = (Page("/console/queues/{queue}/settings", show, post),)

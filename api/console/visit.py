@@ -23,17 +23,17 @@ from trimaran.api.access.authentication import GRANT, authorize_and_handle
 from trimaran.api.access.cross_site import reject_cross_site
 from trimaran.api.access.rights import AccessKey, Need, Right
 from trimaran.api.console import formatting
-from trimaran.api.console.access import SignInNeededError, recognize
+from trimaran.api.console.access import SignInNeededError, authenticate
 from trimaran.api.console.forms import read_form
 from trimaran.api.http.problem import SERVER, Problem, invalid
 from trimaran.api.http.public_url import relative_root
 from trimaran.api.http.request import MSGPACK
 from trimaran.api.native.submit import CLIENT
-from trimaran.api.overview.batches import in_turns
+from trimaran.api.overview.batches import in_batches
 from trimaran.api.overview.flow import SPANS
 from trimaran.cluster.client.errors import ClusterError
 
-PLACE = Path(__file__).parent
+DIRECTORY = Path(__file__).parent
 HEADERS = {
     "Content-Security-Policy": "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; "
     "connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'",
@@ -44,11 +44,11 @@ HEADERS = {
     "X-Content-Type-Options": "nosniff",
 }
 """Security headers for all pages: load resources only from this node, run no inline script, and forbid framing."""
-PATIENCE_S = 1.5
+LEADER_TIMEOUT_S = 1.5
 """How long a page waits for the leader, once per page. An election is faster, and the visitor should learn of an
 outage.
 """
-UNSERVED = ("no-majority", "no-leader")
+OUTAGE_CODES = ("no-majority", "no-leader")
 """The problem codes that mean that the cluster cannot accept changes."""
 RIGHTS = web.AppKey("rights", dict)
 """The right that each API route requires."""
@@ -62,15 +62,15 @@ class Page(NamedTuple):
 
     path: str
     show: Callable[[Visit], Awaitable[web.Response]]
-    act: Callable[[Visit], Awaitable[web.Response]] | None = None
-    is_open: bool = False
+    post: Callable[[Visit], Awaitable[web.Response]] | None = None
+    is_public: bool = False
     """Whether the page is available without signing in."""
 
     def add_to(self, app: web.Application) -> None:
         """Register the page's routes."""
-        app.router.add_get(self.path, _handler(self.show, self.is_open))
-        if self.act is not None:
-            app.router.add_route("POST", self.path, _handler(self.act, self.is_open))
+        app.router.add_get(self.path, _handler(self.show, self.is_public))
+        if self.post is not None:
+            app.router.add_route("POST", self.path, _handler(self.post, self.is_public))
 
 
 class Visit:
@@ -84,7 +84,7 @@ class Visit:
         """Whether some data came from this node's own replica because no leader responded."""
 
     @property
-    def named(self) -> dict[str, str]:
+    def path_params(self) -> dict[str, str]:
         """The parameters in the URL path."""
         return dict(self.request.match_info)
 
@@ -97,33 +97,38 @@ class Visit:
         """Whether the visitor has a right. Pages use this to hide buttons that would be refused."""
         return GRANT in self.request and self.request[GRANT].allows(Need(right))
 
-    async def look(self, path: str, **asked: object) -> Any:
+    async def get(self, path: str, **params: object) -> Any:
         """Read from the API, and fall back to this node's own replica if no leader responds."""
-        found = await self.look_at_leader(path, **asked)
-        return await self.read_local(path, **asked) if found is None else found
+        found = await self.get_from_leader(path, **params)
+        return await self.read_local(path, **params) if found is None else found
 
-    async def look_at_leader(self, path: str, **asked: object) -> Any:
+    async def get_from_leader(self, path: str, **params: object) -> Any:
         """Read from the API through the leader. Return None if no leader responds."""
         client = self.request.app[CLIENT]
         if not self.is_stale and client.status().shards[0].leader is not None and self.request[GRANT].error is None:
             with suppress(ClusterError, TimeoutError):
-                async with asyncio.timeout(PATIENCE_S):
-                    return await self._call("GET", path, asked)
+                async with asyncio.timeout(LEADER_TIMEOUT_S):
+                    return await self._call("GET", path, params)
         self.is_stale = True
         return None
 
-    async def read_local(self, path: str, **asked: object) -> Any:
+    async def read_local(self, path: str, **params: object) -> Any:
         """Read from the API using this node's own replica."""
-        return await self._call("GET", path, {**asked, "consistency": "local"})
+        return await self._call("GET", path, {**params, "consistency": "local"})
 
-    async def act(self, method: str, path: str, document: object = None, **headers: str) -> Any:
+    async def call(self, method: str, path: str, document: object = None, **headers: str) -> Any:
         """Send a request to the API under the form's idempotency key, so that a resubmitted form takes effect once."""
         if once := self.form.get("once"):
             headers["Idempotency-Key"] = once
         return await self._call(method, path, {}, document, headers)
 
     async def _call(
-        self, method: str, path: str, asked: dict[str, Any], document: object = None, more: Mapping[str, str] = {}
+        self,
+        method: str,
+        path: str,
+        params: dict[str, Any],
+        document: object = None,
+        extra_headers: Mapping[str, str] = {},
     ) -> Any:
         try:
             body = b"" if document is None else msgspec.msgpack.encode(document)
@@ -131,10 +136,10 @@ class Visit:
             raise invalid(
                 "$", "a value is too large, too deeply nested, or not valid text", "Go back and correct it."
             ) from None
-        headers = CIMultiDict({"Accept": MSGPACK, "Content-Type": MSGPACK, **more})
+        headers = CIMultiDict({"Accept": MSGPACK, "Content-Type": MSGPACK, **extra_headers})
         headers["Host"] = self.request.headers.get("Host", "")
-        target = f"{path}?{urlencode(asked)}" if asked else path
-        request, app = _within(self.request, method, target, headers, body), self.request.app
+        target = f"{path}?{urlencode(params)}" if params else path
+        request, app = _api_request(self.request, method, target, headers, body), self.request.app
         match = await app.router.resolve(request)
         match.add_app(app)
         request._match_info = match
@@ -146,45 +151,45 @@ class Visit:
         assert isinstance(response, web.Response)
         return msgspec.msgpack.decode(response.body) if response.body else None  # type: ignore[arg-type]
 
-    async def show(self, template: str, status: int = 200, **told: object) -> web.Response:
+    async def render(self, template: str, status: int = 200, **context: object) -> web.Response:
         """Render a template as the response."""
         if template not in _compiled:
             await asyncio.to_thread(_compile, template)
         client = self.request.app[CLIENT]
         cluster = client.status()
         # an isolated node may briefly still act as leader
-        is_alone = any(found.code in UNSERVED for found in client.problems())
+        is_outage = any(found.code in OUTAGE_CODES for found in client.problems())
         pieces = (
             _templates()
             .get_template(template)
             .generate(
-                **told,
+                **context,
                 here=self.request.path,
                 params=self.request.query,
                 cluster=cluster,
-                leader=None if is_alone else cluster.shards[0].leader,
+                leader=None if is_outage else cluster.shards[0].leader,
                 key=self.key,
                 may=self.may,
-                done=DONE.get(self.request.query.get("done", "")),
+                done=CONFIRMATIONS.get(self.request.query.get("done", "")),
                 is_stale=self.is_stale,
                 idempotency_key=secrets.token_urlsafe(12),
             )
         )
-        text = "".join(["".join(some) async for some in in_turns(pieces)])
+        text = "".join(["".join(batch) async for batch in in_batches(pieces)])
         if root := relative_root(self.request):
             text = _LINK.sub(rf"\g<1>{root}", text)
         headers = HEADERS | {"Cache-Control": "no-store"}
         return web.Response(status=status, text=text, content_type="text/html", headers=headers)
 
-    def go(self, path: str, done: str = "") -> web.Response:
+    def redirect(self, path: str, done: str = "") -> web.Response:
         """Redirect to `path`. `done` selects the confirmation that the next page shows."""
-        assert not done or done in DONE
+        assert not done or done in CONFIRMATIONS
         path = relative_root(self.request) + path
         mark = "&" if "?" in path else "?"
         return web.Response(status=303, headers=HEADERS | {"Location": f"{path}{mark}done={done}" if done else path})
 
 
-DONE = {
+CONFIRMATIONS = {
     "now": "The message is ready for delivery.",
     "later": "Message delayed.",
     "changed": "Message updated.",
@@ -212,7 +217,7 @@ def path_of(queue: str, *rest: object) -> str:
     return "/".join(("/v1/queues", *(quote(str(each), safe="") for each in (queue, *rest))))
 
 
-def _within(request: web.Request, method: str, target: str, headers: CIMultiDict[str], body: bytes) -> web.Request:
+def _api_request(request: web.Request, method: str, target: str, headers: CIMultiDict[str], body: bytes) -> web.Request:
     """Build an in-process API request on behalf of a page request, with its body already read."""
     message = request._message._replace(
         method=method,
@@ -222,37 +227,39 @@ def _within(request: web.Request, method: str, target: str, headers: CIMultiDict
         raw_headers=tuple((name.encode(), value.encode(errors="surrogateescape")) for name, value in headers.items()),
     )
     factory: Any = request.protocol._request_factory
-    made: web.Request = factory(message, EMPTY_PAYLOAD, request.protocol, request._payload_writer, request.task)
-    made._read_bytes = body
-    return made
+    api_request: web.Request = factory(message, EMPTY_PAYLOAD, request.protocol, request._payload_writer, request.task)
+    api_request._read_bytes = body
+    return api_request
 
 
 def _handler(
-    answer: Callable[[Visit], Awaitable[web.Response]], is_open: bool
+    answer: Callable[[Visit], Awaitable[web.Response]], is_public: bool
 ) -> Callable[[web.Request], Awaitable[web.Response]]:
     async def handle(request: web.Request) -> web.Response:
         visit = Visit(request)
         try:
             if request.method == "POST":
                 reject_cross_site(request)
-            if not is_open:
-                request[GRANT] = await recognize(request)
+            if not is_public:
+                request[GRANT] = await authenticate(request)
             if request.method == "POST":
-                visit.form = await read_form(request, is_known=not is_open)
+                visit.form = await read_form(request, is_authenticated=not is_public)
             return await answer(visit)
         except SignInNeededError as error:
             to = request.path if request.method == "POST" else request.path_qs
-            return visit.go(f"/console/sign-in?{urlencode({'to': to, 'why': 'ended'} if error.why else {'to': to})}")
+            return visit.redirect(
+                f"/console/sign-in?{urlencode({'to': to, 'why': 'ended'} if error.why else {'to': to})}"
+            )
         except Problem as problem:
-            return await visit.show("error.html", problem.status, problem=problem.document)
+            return await visit.render("error.html", problem.status, problem=problem.document)
         except ClusterError as error:
             remedy = (
                 "The change may have taken effect. Check before you retry."
                 if error.outcome == "unknown"
                 else "Nothing was changed. Try again."
             )
-            told = {"title": "The cluster is unavailable", "detail": f"{error.detail}.", "remedy": remedy}
-            return await visit.show("error.html", 503, problem=told)
+            context = {"title": "The cluster is unavailable", "detail": f"{error.detail}.", "remedy": remedy}
+            return await visit.render("error.html", 503, problem=context)
 
     return handle
 
@@ -269,7 +276,7 @@ def _compile(template: str) -> None:
 @cache
 def _templates() -> Environment:
     found = Environment(
-        loader=FileSystemLoader(PLACE),
+        loader=FileSystemLoader(DIRECTORY),
         autoescape=True,
         auto_reload=False,
         undefined=StrictUndefined,
@@ -278,5 +285,5 @@ def _templates() -> Environment:
         finalize=formatting.visible,
     )
     found.filters |= formatting.FILTERS
-    found.globals |= {"console": formatting.version(PLACE), "path_of": path_of, "spans": SPANS, "Right": Right}
+    found.globals |= {"console": formatting.version(DIRECTORY), "path_of": path_of, "spans": SPANS, "Right": Right}
     return found

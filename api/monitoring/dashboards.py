@@ -40,7 +40,7 @@ def _messages(labels: str) -> str:
     return f"sum by (state) (max by (queue, state) ({_series('queue_messages', labels)}))"
 
 
-def _numbers(labels: str) -> list[Panel]:
+def _stats(labels: str) -> list[Panel]:
     """Build the stat panels at the top of the overview and queue dashboards."""
     oldest = f"max({_series('queue_oldest_seconds', labels)})"
     return [
@@ -94,7 +94,7 @@ def _by_process(title: str, description: str, unit: str, query: str) -> Panel:
 
 
 _CLUSTER = {"job": "trimaran_info"}
-_ROOM = _by_node(
+_FREE_SPACE = _by_node(
     "Free space",
     "Sends are refused when a majority of the nodes is down to its reserve.",
     "bytes",
@@ -131,7 +131,7 @@ OVERVIEW = Dashboard(
                 "stat",
                 warn_from=1,
             ),
-            *_numbers(JOB),
+            *_stats(JOB),
         ],
         _flow(JOB),
         [
@@ -171,7 +171,7 @@ OVERVIEW = Dashboard(
                 {"{{problem}}": f"sum by (problem) ({_rate('http_refusals_total')})"},
                 empty="none",
             ),
-            _ROOM,
+            _FREE_SPACE,
         ],
     ],
     _CLUSTER,
@@ -184,7 +184,7 @@ ONE_QUEUE = Dashboard(
     "Trimaran: queue",
     [
         [
-            *_numbers(QUEUE),
+            *_stats(QUEUE),
             Panel(
                 "Time to drain",
                 "The time until no message is ready or leased, at the rate of the last five minutes.",
@@ -264,7 +264,7 @@ NODES = Dashboard(
             _by_node("Waiting receives", "Long polls waiting at the leader.", "short", _series("waiting_receives")),
         ],
         [
-            _ROOM,
+            _FREE_SPACE,
             _by_node(
                 "Damage found", "Since the node started. See `trimaran scrub`.", "short", _series("scrub_damages_total")
             ),

@@ -48,8 +48,8 @@ def to_json(dashboard: Dashboard) -> dict[str, Any]:
     for row in dashboard.rows:
         width, height = GRID_WIDTH // len(row), max(HEIGHTS[panel.kind] for panel in row)
         for column, panel in enumerate(row):
-            place = {"x": column * width, "y": top, "w": width, "h": height}
-            panels.append({"id": len(panels) + 1, "gridPos": place} | _panel(panel))
+            position = {"x": column * width, "y": top, "w": width, "h": height}
+            panels.append({"id": len(panels) + 1, "gridPos": position} | _panel(panel))
         top += height
     datasource = {"name": "datasource", "label": "Data source", "type": "datasource", "query": "prometheus"}
     return {

@@ -30,17 +30,17 @@ FLUSH_S = 1.0
 """How long a stopping gateway waits to export its last spans. This must fit within the supervisor's grace period."""
 
 
-class _Complaints(logging.Handler):
+class _SdkWarnings(logging.Handler):
     """Forwards the SDK's warnings to the node's log, rate-limited, because the SDK warns for every dropped span."""
 
     def __init__(self) -> None:
         super().__init__()
-        self._rarely = RateLimitedWarning("spans cannot be exported")
+        self._warning = RateLimitedWarning("spans cannot be exported")
         self._context = structlog.contextvars.get_contextvars()
         """The log context with the node and process names, which the SDK's thread does not inherit."""
 
     def emit(self, record: logging.LogRecord) -> None:
-        self._rarely.warn(
+        self._warning.warn(
             cause=record.getMessage(), remedy="check that --otlp-url accepts OTLP over HTTP", **self._context
         )
 
@@ -49,7 +49,7 @@ class _Complaints(logging.Handler):
 def exporting(url: str, node: str) -> Iterator[Tracer]:
     """Create a tracer that exports all its spans to the collector at `url`."""
     for library in ("opentelemetry", "urllib3"):
-        logging.getLogger(library).addHandler(_Complaints())
+        logging.getLogger(library).addHandler(_SdkWarnings())
     own = {"service.name": "trimaran", "service.instance.id": node, "service.version": __version__}
     resource = Resource.create(own).merge(OTELResourceDetector().detect())  # environment variables take precedence
     provider = TracerProvider(ALWAYS_ON, resource, shutdown_on_exit=False)

@@ -39,7 +39,7 @@ from trimaran.storage.properties import decode_properties
 
 SPANS_PER_S_MAX = 1000
 """The span rate limit of one gateway. Clients control sampling, and must not be able to exhaust its CPU that way."""
-SPANS_AT_ONCE_MAX = 100
+SPANS_BURST_MAX = 100
 """The burst limit, so that receiving a thousand traced messages does not block the event loop."""
 X_RAY_CHARACTERS_MAX = 256
 """The number of characters parsed of an X-Ray header. Its ids come first, and a message's header has no length
@@ -79,14 +79,14 @@ def read_parent(traceparent: object, x_ray: str, tracestate: object = None) -> P
 
 
 @dataclass(slots=True)
-class _Asked:
+class _LastOperation:
     """The destination and reply of a request's last operation."""
 
     destination: str = ""
     reply: Reply | None = None
 
 
-_asked: ContextVar[_Asked] = ContextVar("asked")
+_last_operation: ContextVar[_LastOperation] = ContextVar("last_operation")
 
 
 class TracingClient(ClusterClient):
@@ -97,11 +97,11 @@ class TracingClient(ClusterClient):
     ) -> Reply[OutcomeT | Refused]:
         """See `ClusterClient.submit`."""
         inner = operation.operation if type(operation) is Keyed else operation
-        asked, destination = _asked.get(None), getattr(inner, "topic", "") or getattr(inner, "queue", "")
-        if asked is None or not destination:
+        last, destination = _last_operation.get(None), getattr(inner, "topic", "") or getattr(inner, "queue", "")
+        if last is None or not destination:
             return await super().submit(operation, block, timeout_ms=timeout_ms)
-        asked.destination = destination
-        asked.reply = reply = await super().submit(operation, block, timeout_ms=timeout_ms)
+        last.destination = destination
+        last.reply = reply = await super().submit(operation, block, timeout_ms=timeout_ms)
         return reply
 
 
@@ -111,23 +111,23 @@ class Spans:
     def __init__(self, tracer: Tracer, percent: float, monotonic: Callable[[], float] = time.monotonic) -> None:
         self._tracer, self._share, self._monotonic = tracer, percent / 100, monotonic
         self._allowed, self._counted_s = 0.0, -inf
-        self._left_out = RateLimitedWarning("span rate limit reached; dropping spans")
+        self._dropped = RateLimitedWarning("span rate limit reached; dropping spans")
 
     @web.middleware
     async def middleware(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         """Trace a request, whether it succeeds, fails or is cancelled."""
-        began_ns, asked, response = time.time_ns(), _Asked(), None
-        token = _asked.set(asked)
+        began_ns, last, response = time.time_ns(), _LastOperation(), None
+        token = _last_operation.set(last)
         try:
             response = await handler(request)
             return response
         finally:
-            _asked.reset(token)
+            _last_operation.reset(token)
             if GRANT in request or ACTION in request:  # unauthenticated clients must not add spans to any trace
-                links = self._record_request(request, response, asked.destination, began_ns)
-                if response is not None and response.status < 300 and asked.reply is not None:
-                    self._record_waits(asked.destination, asked.reply, links)
-            asked.reply = None  # timers created during the request keep its context, and would keep the bodies alive
+                links = self._record_request(request, response, last.destination, began_ns)
+                if response is not None and response.status < 300 and last.reply is not None:
+                    self._record_waits(last.destination, last.reply, links)
+            last.reply = None  # timers created during the request keep its context, and would keep the bodies alive
 
     def _record_request(
         self, request: web.Request, response: web.StreamResponse | None, destination: str, began_ns: int
@@ -135,21 +135,21 @@ class Spans:
         """Record a request's span if it is sampled, and return a link to it."""
         state = ",".join(request.headers.getall(TRACESTATE, []))
         parent = read_parent(request.headers.get(TRACEPARENT), request.headers.get(TRACE_HEADER, ""), state)
-        if not (self._is_sampled(parent) and self._spend()):
+        if not (self._is_sampled(parent) and self._take_token()):
             return []
         status = ABANDONED if response is None else response.status
-        about: dict[str, str | int] = {"http.request.method": request.method, "http.response.status_code": status}
+        attributes: dict[str, str | int] = {"http.request.method": request.method, "http.response.status_code": status}
         if ACTION in request:
             name = request[ACTION]
         else:
             resource = request.match_info.route.resource
             assert resource is not None, "an authenticated request has a route"
-            name, about["http.route"] = f"{request.method} {resource.canonical}", resource.canonical
+            name, attributes["http.route"] = f"{request.method} {resource.canonical}", resource.canonical
         if destination:
-            about |= _about(destination)
+            attributes |= _messaging_attributes(destination)
         if response is not None and PROBLEM in response:
-            about["error.type"] = response[PROBLEM]
-        span = self._tracer.start_span(name, _context(parent), SpanKind.SERVER, about, start_time=began_ns)
+            attributes["error.type"] = response[PROBLEM]
+        span = self._tracer.start_span(name, _context(parent), SpanKind.SERVER, attributes, start_time=began_ns)
         if status >= 500:
             span.set_status(StatusCode.ERROR)
         span.end()
@@ -163,28 +163,28 @@ class Spans:
         for parent, delivery in _by_parent(reply.outcome, reply.block):
             if not self._is_sampled(parent):
                 continue
-            if not self._spend():
+            if not self._take_token():
                 return
-            about = _about(queue) | {
+            attributes = _messaging_attributes(queue) | {
                 "messaging.message.id": str(delivery.message_id),
                 "messaging.batch.message_count": delivery.count,
                 "messaging.trimaran.attempt": delivery.attempt,
             }
             sent_ns = min(delivery.sent_ms * _NS_PER_MS, now_ns)  # the cluster's clock may be ahead of this node's
             name = f"waited in {queue}"
-            self._tracer.start_span(name, _context(parent), SpanKind.INTERNAL, about, links, sent_ns).end(now_ns)
+            self._tracer.start_span(name, _context(parent), SpanKind.INTERNAL, attributes, links, sent_ns).end(now_ns)
 
     def _is_sampled(self, parent: Parent | None) -> bool:
         """Decide whether to record a span. The SDK's samplers would make unsampled spans just as expensive."""
         return random.random() < self._share if parent is None else parent.is_sampled
 
-    def _spend(self) -> bool:
+    def _take_token(self) -> bool:
         """Take one span from the rate limit. Return False if none is left."""
         now_s = self._monotonic()
-        self._allowed = min(SPANS_AT_ONCE_MAX, self._allowed + (now_s - self._counted_s) * SPANS_PER_S_MAX)
+        self._allowed = min(SPANS_BURST_MAX, self._allowed + (now_s - self._counted_s) * SPANS_PER_S_MAX)
         self._counted_s = now_s
         if self._allowed < 1:
-            self._left_out.warn(per_s_max=SPANS_PER_S_MAX, at_once_max=SPANS_AT_ONCE_MAX, remedy="sample fewer traces")
+            self._dropped.warn(per_s_max=SPANS_PER_S_MAX, at_once_max=SPANS_BURST_MAX, remedy="sample fewer traces")
             return False
         self._allowed -= 1
         return True
@@ -207,7 +207,7 @@ def _parent_of(message: StoredMessage) -> Parent | None:
     return read_parent(attributes.get(TRACEPARENT), properties.system.get(TRACE, ""), attributes.get(TRACESTATE))
 
 
-def _about(destination: str) -> dict[str, str | int]:
+def _messaging_attributes(destination: str) -> dict[str, str | int]:
     return {"messaging.system": "trimaran", "messaging.destination.name": destination}
 
 

@@ -1,43 +1,47 @@
-# What to be told of, for Prometheus (rule_files). Some rules name the scrape job: choose it with
-# `trimaran dashboards export --job`. Numbers of queues are told by whoever leads: `max by (queue)` is right
-# whichever node that is, and over a change of leader.
+# Prometheus alerting rules for Trimaran (rule_files). Some rules name the scrape job: set it with
+# `trimaran dashboards export --job`. The current leader exports the queue metrics, so `max by (queue)` keeps one
+# series per queue across leader changes. Each `runbook` annotation names a section of Trimaran's documentation.
 groups:
 - name: trimaran
   rules:
 
-  # --- nothing, or not everybody, is served ---
+  # --- outages ---
   - alert: TrimaranNoLeader
     expr: max by (job) (trimaran_leader) == 0 or absent(trimaran_leader{job="trimaran"})
     for: 30s
     labels: {severity: critical}
     annotations:
-      summary: "Nobody leads: nothing is sent or received"
-      action: "See whether a majority of the nodes runs, and whether they reach one another: trimaran cluster"
+      summary: "The cluster has no leader: messages cannot be sent or received"
+      action: "Check that a majority of the nodes is running and connected: trimaran cluster"
+      runbook: "docs/operate/runbooks.md#trimarannoleader"
   - alert: TrimaranPublishingRefused
     expr: sum by (job) (increase(trimaran_http_refusals_total{problem="store-full"}[5m])) > 0
     labels: {severity: critical}
     annotations:
-      summary: "Messages are refused: the nodes' disks are full"
-      action: "Drain queues, or give the nodes more disk. Receiving goes on meanwhile"
+      summary: "Sends are refused because the nodes' disks are full"
+      action: "Drain or purge queues, or add disk space. Receives and acks still work"
+      runbook: "docs/operate/runbooks.md#trimaranpublishingrefused"
   - alert: TrimaranErrors
-    # A queue that is full by its own limits answers 507: that is for its owner to see.
+    # Status 507 is left out: TrimaranQueueFull and TrimaranPublishingRefused cover it.
     expr: >
       sum by (job) (rate(trimaran_http_requests_total{status=~"500|503"}[5m]))
       / sum by (job) (rate(trimaran_http_requests_total[5m])) > 0.01
     for: 5m
     labels: {severity: warning}
     annotations:
-      summary: "{{ $value | humanizePercentage }} of the requests fail"
-      action: "The nodes' logs; trimaran_http_refusals_total says of which kind they are"
+      summary: "{{ $value | humanizePercentage }} of requests fail with status 500 or 503"
+      action: "Check trimaran_http_refusals_total for the error types, and the nodes' logs"
+      runbook: "docs/operate/runbooks.md#trimaranerrors"
 
-  # --- one more failure, and it stops ---
+  # --- lost redundancy ---
   - alert: TrimaranNodeDown
     expr: up{job="trimaran"} == 0 or trimaran_replica_up == 0
     for: 1m
     labels: {severity: warning}
     annotations:
-      summary: "{{ $labels.instance }} does not answer"
-      action: "Start it again; its log says why it ended"
+      summary: "{{ $labels.instance }} is not responding"
+      action: "Check its log for the cause, and start it again"
+      runbook: "docs/operate/runbooks.md#trimarannodedown"
   - alert: TrimaranBareMajority
     expr: >
       sum by (job) (trimaran_ready) <= floor(count by (job) (up{job="trimaran"}) / 2) + 1
@@ -45,29 +49,33 @@ groups:
     for: 5m
     labels: {severity: warning}
     annotations:
-      summary: "Only {{ $value }} nodes are fit: one failure more, and nothing is served"
-      action: "Stop no node. GET /readyz?verbose=1 on those that are not ready says why"
+      summary: "Only {{ $value }} nodes are ready: there is no spare for the quorum"
+      action: "Do not stop any node. GET /readyz?verbose=1 shows why a node is not ready"
+      runbook: "docs/operate/runbooks.md#trimaranbaremajority"
   - alert: TrimaranNodesApart
     expr: min by (job) (trimaran_peer_connected) == 0 unless on (job) (up{job="trimaran"} == 0)
     for: 2m
     labels: {severity: warning}
     annotations:
-      summary: "Nodes run that do not reach one another"
-      action: "The network between them, and their certificates; their logs say which"
+      summary: "Running nodes cannot connect to each other"
+      action: "Check the network between them and their certificates. Their logs name the cause"
+      runbook: "docs/operate/runbooks.md#trimarannodesapart"
   - alert: TrimaranPeerBehind
     expr: trimaran_peer_behind_entries > 10000
     for: 5m
     labels: {severity: warning}
     annotations:
-      summary: "{{ $labels.peer }} lacks {{ $value | humanize }} entries"
-      action: "Its disk, and the network to it"
+      summary: "{{ $labels.peer }} is {{ $value | humanize }} log entries behind the leader"
+      action: "Check that it is running, its disk latency, and the network to it"
+      runbook: "docs/operate/runbooks.md#trimaranpeerbehind"
   - alert: TrimaranDamaged
     expr: trimaran_scrub_ailing_nodes > 0 or trimaran_scrub_disagreement == 1
     for: 5m
     labels: {severity: critical}
     annotations:
-      summary: "A node's store is damaged, or the nodes' states differ, and it is not repaired yet"
-      action: "trimaran scrub"
+      summary: "A node's store is damaged or the replicas differ, and repair has not finished"
+      action: "Run trimaran scrub to see the damage and the state of the repair"
+      runbook: "docs/operate/runbooks.md#trimarandamaged"
   - alert: TrimaranNotScrubbed
     expr: >
       max_over_time(trimaran_scrub_ended_seconds[3d]) < time() - 3 * 86400
@@ -75,15 +83,17 @@ groups:
     for: 1h
     labels: {severity: warning}
     annotations:
-      summary: "{{ $labels.instance }} has not read its disk again for three days"
-      action: "Its log"
+      summary: "{{ $labels.instance }} has not completed a scrub for three days"
+      action: "Check its log and its scrub settings, and run trimaran scrub"
+      runbook: "docs/operate/runbooks.md#trimarannotscrubbed"
   - alert: TrimaranCertificateEnds
     expr: max by (job) (trimaran_problems{code="certificate"}) > 0
     for: 10m
     labels: {severity: warning}
     annotations:
-      summary: "A node's certificate expires soon, has expired, or cannot be used"
+      summary: "A node's certificate expires soon, has expired, or is unusable"
       action: "trimaran doctor names the node and the file. Renew it: trimaran certs issue NODE --replace"
+      runbook: "docs/operate/runbooks.md#trimarancertificateends"
   - alert: TrimaranSealKey
     expr: max by (job) (trimaran_problems{code=~"wrong-seal-key|seal-keys-differ|seal-key-unreadable"}) > 0
     for: 5m
@@ -91,42 +101,48 @@ groups:
     annotations:
       summary: "A node's seal key is wrong or cannot be read"
       action: "trimaran doctor names the node. Copy the cluster's seal key to it; no restart is needed"
+      runbook: "docs/operate/runbooks.md#trimaransealkey"
 
-  # --- it gets slow, or full ---
+  # --- capacity and performance ---
   - alert: TrimaranLittleRoom
     expr: trimaran_room_bytes < 1073741824
     for: 1m
     labels: {severity: critical}
     annotations:
-      summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B left"
-      action: "Drain queues, or give it more disk"
+      summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B of free space"
+      action: "Drain or purge queues, or add disk space"
+      runbook: "docs/operate/runbooks.md#trimaranlittleroom"
   - alert: TrimaranRoomEndsWithinADay
     expr: predict_linear(trimaran_room_bytes[6h], 86400) < 0 and on (job, instance) trimaran_info offset 6h
     for: 1h
     labels: {severity: warning}
     annotations:
-      summary: "{{ $labels.instance }} is full within a day"
-      action: "See which queue grows: trimaran queues"
+      summary: "{{ $labels.instance }} will run out of space within a day"
+      action: "Find the queue that is growing: trimaran queues"
+      runbook: "docs/operate/runbooks.md#trimaranroomendswithinaday"
   - alert: TrimaranSlowDisk
     expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(trimaran_commit_seconds_bucket[5m]))) > 0.1
     for: 10m
     labels: {severity: warning}
     annotations:
-      summary: "Writing to the disk of {{ $labels.instance }} takes {{ $value | humanizeDuration }}"
-      action: "What else writes there; whether the disk is a network's"
+      summary: "The 99th percentile of disk commits on {{ $labels.instance }} is {{ $value | humanizeDuration }}"
+      action: "Check for other writers on that disk, and whether it is throttled or network-attached"
+      runbook: "docs/operate/runbooks.md#trimaranslowdisk"
   - alert: TrimaranLeaderWanders
     expr: sum by (job) (increase(trimaran_elections_total{step="won"}[15m])) > 3
     labels: {severity: warning}
     annotations:
-      summary: "More than three elections in 15 minutes"
-      action: "Pauses of a machine: trimaran_event_loop_lag_seconds, trimaran_commit_seconds"
+      summary: "More than three leader elections in 15 minutes"
+      action: "Look for stalls in trimaran_event_loop_lag_seconds and trimaran_commit_seconds"
+      runbook: "docs/operate/runbooks.md#trimaranleaderwanders"
   - alert: TrimaranCoreFull
     expr: rate(trimaran_process_cpu_seconds_total[5m]) > 0.9
     for: 15m
     labels: {severity: warning}
     annotations:
-      summary: "{{ $labels.process }} on {{ $labels.instance }} uses up its core"
-      action: "Send and receive in batches; of gateways a node may have several"
+      summary: "{{ $labels.process }} on {{ $labels.instance }} is saturating its CPU core"
+      action: "Send, receive and ack in batches. If it is a gateway, raise --gateways"
+      runbook: "docs/operate/runbooks.md#trimarancorefull"
   - alert: TrimaranReleasesDiffer
     expr: count by (job) (count by (job, version) (trimaran_info)) > 1
     for: 1h
@@ -134,6 +150,7 @@ groups:
     annotations:
       summary: "Nodes run different releases"
       action: "Complete the rolling upgrade or roll it back: trimaran cluster upgrade shows the next step"
+      runbook: "docs/operate/runbooks.md#trimaranreleasesdiffer"
 
   # --- queues ---
   - alert: TrimaranQueueFull
@@ -141,8 +158,9 @@ groups:
     for: 5m
     labels: {severity: critical}
     annotations:
-      summary: "Queues that are full and refuse messages: {{ $value }}"
-      action: "trimaran doctor says which. Have their consumers catch up, or raise their limits"
+      summary: "Full queues that refuse messages: {{ $value }}"
+      action: "trimaran doctor names them. Let their consumers catch up, or raise their limits"
+      runbook: "docs/operate/runbooks.md#trimaranqueuefull"
   - alert: TrimaranGivenUp
     # Adds the label `target` if the queue has a dead-letter queue. `topk` guards the join while that setting changes.
     expr: >
@@ -152,17 +170,19 @@ groups:
       or on (job, queue) increase(max by (job, queue) (trimaran_queue_events_total{event="given_up"})[1h:1m]) > 0
     labels: {severity: warning}
     annotations:
-      summary: "Consumers of {{ $labels.queue }} gave up messages in the last hour"
+      summary: "Messages of {{ $labels.queue }} were dead-lettered in the last hour"
       action: "See the reasons: trimaran redrive reasons {{ or $labels.target $labels.queue }}"
+      runbook: "docs/operate/runbooks.md#trimarangivenup"
   - alert: TrimaranGivenUpElsewhere
-    # Of more than 500 queues not all have numbers of their own.
+    # Only the first 500 queues by name have per-queue metrics.
     expr: >
       increase(max by (job) (trimaran_given_up_total)[1h:1m]) > 0
       unless on (job) increase(max by (job, queue) (trimaran_queue_events_total{event="given_up"})[1h:1m]) > 0
     labels: {severity: warning}
     annotations:
-      summary: "Consumers gave up messages in the last hour, of a queue that has no numbers of its own"
+      summary: "Messages were dead-lettered in the last hour, in a queue without per-queue metrics"
       action: "trimaran doctor lists the queues that hold dead letters"
+      runbook: "docs/operate/runbooks.md#trimarangivenupelsewhere"
   - alert: TrimaranQueueOld
     # Messages are meant to wait in a dead-letter queue, and a blocked group has its own alert.
     expr: >
@@ -171,8 +191,9 @@ groups:
     for: 5m
     labels: {severity: warning}
     annotations:
-      summary: "Messages of {{ $labels.queue }} wait for {{ $value | humanizeDuration }}"
+      summary: "The oldest ready message of {{ $labels.queue }} has waited {{ $value | humanizeDuration }}"
       action: "trimaran doctor reports whether consumers are missing, too slow, or held back by a limit of the queue"
+      runbook: "docs/operate/runbooks.md#trimaranqueueold"
   - alert: TrimaranGroupBlocked
     expr: max by (job, queue) (trimaran_queue_blocked_seconds) > 0
     for: 2m
@@ -180,6 +201,7 @@ groups:
     annotations:
       summary: "A FIFO group of {{ $labels.queue }} has been blocked for {{ $value | humanizeDuration }}"
       action: "trimaran doctor names the group and the message that blocks it. Retry or delete that message"
+      runbook: "docs/operate/runbooks.md#trimarangroupblocked"
   - alert: TrimaranMessageFailing
     expr: max by (job, queue) (trimaran_queue_message_failures) > 0
     for: 5m
@@ -187,6 +209,7 @@ groups:
     annotations:
       summary: "A message of {{ $labels.queue }} has failed {{ $value }} times"
       action: "trimaran doctor names the message. Fix the cause, delete the message, or set attempts_max on the queue"
+      runbook: "docs/operate/runbooks.md#trimaranmessagefailing"
   - alert: TrimaranScheduleFailing
     expr: max by (job, schedule) (trimaran_schedule_failing) > 0
     for: 5m
@@ -194,3 +217,4 @@ groups:
     annotations:
       summary: "Schedule {{ $labels.schedule }} fails to send its message"
       action: "See the cause: trimaran schedules show {{ $labels.schedule }}"
+      runbook: "docs/operate/runbooks.md#trimaranschedulefailing"

@@ -39,8 +39,8 @@ class AuditOut(msgspec.Struct):
 
 
 def _change(record: ChangeRecord) -> AuditedChangeOut:
-    told = (record.key, record.address, record.what, record.on, record.status, record.refusal, record.times)
-    return AuditedChangeOut(timestamp(record.at_ms), *told, record.node)
+    fields = (record.key, record.address, record.what, record.on, record.status, record.refusal, record.times)
+    return AuditedChangeOut(timestamp(record.at_ms), *fields, record.node)
 
 
 async def list_changes(request: web.Request) -> web.Response:

@@ -8,14 +8,14 @@ from typing import TypeVar
 
 from trimaran.cluster.runtime.time_slices import time_slice
 
-TURN_ITEMS = 200
+BATCH_ITEMS = 200
 """The number of queues or page fragments per batch: about 0.5 ms of work."""
 _T = TypeVar("_T")
 
 
-async def in_turns(items: Iterable[_T]) -> AsyncIterator[list[_T]]:
+async def in_batches(items: Iterable[_T]) -> AsyncIterator[list[_T]]:
     """Yield the items in batches, and let the event loop run between them."""
     rest = iter(items)
-    while some := list(islice(rest, TURN_ITEMS)):
-        yield some
+    while batch := list(islice(rest, BATCH_ITEMS)):
+        yield batch
         await time_slice.wait_for_next()

@@ -30,7 +30,7 @@ TIERS = {STEP_S: 15 * 60, 60: 2 * 3600, 15 * 60: 3 * 86_400}
 """The retention of each tier in seconds, keyed by its step. That is 498 samples, which cover a weekend."""
 RECENT_S = 60
 """The window over which current rates are averaged. With a shorter one, batched work makes them jump."""
-PATIENCE_S = 1.0
+READ_TIMEOUT_S = 1.0
 """How long a reader waits for the file. Pages must load even when the disk hangs."""
 ALL_QUEUES = 0
 """The series id of all queues combined."""
@@ -132,11 +132,11 @@ class FlowHistory:
 
         def add(database: sqlite3.Connection) -> None:
             _merge(database, at_s)
-            _forget(database, at_s)
+            _expire(database, at_s)
             database.execute("INSERT INTO times VALUES (?, ?, ?)", (STEP_S, at_s, covered_ms))
             database.execute(_INSERT, (STEP_S, at_s, rows))
 
-        await self._beside(add, None)
+        await self._in_thread(add, None)
 
     async def read(self, series: list[int], step_s: int, since_s: int, every: int = 1) -> list[Sample]:
         """Read the samples of one tier, oldest first. With `every`, return only every nth sample."""
@@ -145,7 +145,7 @@ class FlowHistory:
             (text,) = database.execute(_READ, (str(series), step_s, since_s, every * step_s)).fetchone()
             return sorted(msgspec.json.decode(text, type=list[Sample]), key=lambda sample: sample.at_s)
 
-        return await self._beside(read, PATIENCE_S)
+        return await self._in_thread(read, READ_TIMEOUT_S)
 
     async def rates(self, now_s: int, series: list[int]) -> dict[int, Rates] | None:
         """Read the current rates of `series`; idle ones may be missing. Return None if there are no recent samples."""
@@ -159,7 +159,7 @@ class FlowHistory:
             (text,) = database.execute(_RATES, wanted).fetchone()
             return msgspec.json.decode(text, type=dict[int, Rates])
 
-        return await self._beside(rates, PATIENCE_S)
+        return await self._in_thread(rates, READ_TIMEOUT_S)
 
     async def sums(self, now_s: int, column: Direction) -> dict[int, int]:
         """Sum the recent inflow or outflow of every active series. The sums have the same order as the current rates.
@@ -168,23 +168,23 @@ class FlowHistory:
         """
 
         def sums(database: sqlite3.Connection) -> dict[int, int]:
-            lately = STEP_S, now_s - RECENT_S
-            recent = column, database.execute(_RECENT, lately).fetchone()
+            window = STEP_S, now_s - RECENT_S
+            recent = column, database.execute(_RECENT, window).fetchone()
             if recent != self._sums_of:
-                texts = database.execute(_SUMS.format(column=column), lately).fetchone()
+                texts = database.execute(_SUMS.format(column=column), window).fetchone()
                 series, totals = (msgspec.json.decode(text, type=list[int]) for text in texts)
                 self._sums, self._sums_of = dict(zip(series, totals, strict=True)), recent
             return self._sums
 
-        return await self._beside(sums, PATIENCE_S)
+        return await self._in_thread(sums, READ_TIMEOUT_S)
 
     async def close(self) -> None:
         """Stop the worker thread."""
         self._thread.shutdown(wait=False, cancel_futures=True)
 
-    async def _beside(self, work: Callable[[sqlite3.Connection], _T], patience_s: float | None) -> _T:
+    async def _in_thread(self, work: Callable[[sqlite3.Connection], _T], timeout_s: float | None) -> _T:
         try:
-            async with asyncio.timeout(patience_s):
+            async with asyncio.timeout(timeout_s):
                 return await asyncio.wrap_future(self._thread.submit(self._in_transaction, work))
         except (OSError, sqlite3.Error, msgspec.DecodeError) as error:
             cause = (error.strerror or "the disk is slow") if isinstance(error, OSError) else str(error)
@@ -216,7 +216,7 @@ def _merge(database: sqlite3.Connection, at_s: int) -> None:
                 database.execute(statement, {"fine": fine, "coarse": coarse, "at": last_s - last_s % coarse})
 
 
-def _forget(database: sqlite3.Connection, at_s: int) -> None:
+def _expire(database: sqlite3.Connection, at_s: int) -> None:
     """Delete expired samples, and samples in the future, which exist after the clock was set back."""
     for step_s, kept_s in TIERS.items():
         for table in ("times", "samples"):

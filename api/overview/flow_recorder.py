@@ -36,16 +36,16 @@ class FlowRecorder:
 
     async def run(self) -> None:
         """Take a sample at every step, until cancelled."""
-        trouble = ""
+        last_error = ""
         while True:
             await asyncio.sleep(STEP_S - time.time() % STEP_S + 0.1)  # avoid the boundary between two steps
             try:
                 await self.sample(int(time.time()), time.monotonic())
-                trouble = ""
+                last_error = ""
             except ClusterError as error:
-                if error.detail != trouble:
+                if error.detail != last_error:
                     _log.warning("sampling the queues failed; charts will have a gap", cause=error.detail)
-                trouble = error.detail
+                last_error = error.detail
 
     async def sample(self, now_s: int, monotonic_s: float) -> None:
         """Take one sample. Raises `ClusterError`."""
@@ -55,30 +55,30 @@ class FlowRecorder:
             return  # catching up would look like a burst of messages, and scarce disk space belongs to the queues
         totals: dict[int, tuple[int, int]] = {}
         measured: dict[int, Measured] = {}
-        whole = (0, 0, 0, 0)
+        combined = (0, 0, 0, 0)
         async for series, queue in self._queues():
             totals[series] = came, went = _totals(queue)
-            had_come, had_gone = (before or {}).get(series, (0, 0))
+            came_before, went_before = (before or {}).get(series, (0, 0))
             oldest_s = max(0, now_s - queue.oldest_ms // 1000) if queue.oldest_ms else 0
-            row = max(0, came - had_come), max(0, went - had_gone), queue.ready, oldest_s
+            row = max(0, came - came_before), max(0, went - went_before), queue.ready, oldest_s
             if any(row):
                 measured[series] = row
-                whole = whole[0] + row[0], whole[1] + row[1], whole[2] + row[2], max(whole[3], row[3])
+                combined = combined[0] + row[0], combined[1] + row[1], combined[2] + row[2], max(combined[3], row[3])
         covered_ms = max(1, round(1000 * (monotonic_s - self._last_s)))
         self._totals, self._last_s = totals, monotonic_s
         if before is not None:
-            await self._history.add(now_s, covered_ms, measured | {ALL_QUEUES: whole})
+            await self._history.add(now_s, covered_ms, measured | {ALL_QUEUES: combined})
 
     async def _queues(self) -> AsyncIterator[tuple[int, QueueInfo]]:
         after, queues = "", Queues()
         while True:
-            look = await self._client.read_local(ListQueues(after, PAGE, oldest=True), timeout_ms=1000 * STEP_S)
-            if not isinstance(look.outcome, QueueList):
+            response = await self._client.read_local(ListQueues(after, PAGE, oldest=True), timeout_ms=1000 * STEP_S)
+            if not isinstance(response.outcome, QueueList):
                 raise ClusterError("not_done", "this node's replica cannot list its queues")
-            if not look.outcome.queues:
+            if not response.outcome.queues:
                 self._tables.offer(queues)
                 return
-            page = look.outcome.queues
+            page = response.outcome.queues
             queues.add(page)
             for each in zip(queues.series[-len(page) :], page, strict=True):
                 yield each

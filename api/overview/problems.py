@@ -24,7 +24,7 @@ from trimaran.api.http.request import respond
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.submit import CLIENT
 from trimaran.api.openapi.route import Route
-from trimaran.api.overview.batches import in_turns
+from trimaran.api.overview.batches import in_batches
 from trimaran.api.overview.queue_table import Queues, visible_queues
 from trimaran.api.overview.stuck import StuckFinding, StuckWork, visible_stuck_work
 from trimaran.cluster.client.client import ClusterClient
@@ -33,12 +33,12 @@ from trimaran.cluster.client.problems import Finding, Severity, sort_by_severity
 from trimaran.storage.operations.queues import QueueInfo
 from trimaran.storage.settings import MINUTE_MS
 
-WAITS_MS = 15 * MINUTE_MS
+BACKLOG_AGE_MS = 15 * MINUTE_MS
 """How long a message may be ready before that is reported. The alert TrimaranQueueOld uses the same threshold."""
-_GIVEN_UP = "Check the reasons, fix the cause, and then redrive the messages."
-LOOK_S = 1.0
+_DEAD_LETTER_REMEDY = "Check the reasons, fix the cause, and then redrive the messages."
+CHECK_INTERVAL_S = 1.0
 """The interval between background checks, and so the precision of a problem's start time."""
-ALIKE_MAX = 10
+PER_CODE_MAX = 10
 """The maximum number of listed problems per code, so that a thousand backlogs do not hide the one full queue."""
 
 
@@ -74,8 +74,8 @@ async def dead_letters(queues: Queues) -> dict[str, int]:
     """Count the dead letters by the queue that holds them."""
     return {
         queue.queue: count
-        async for some in in_turns(await _suspects(queues))
-        for queue in some
+        async for batch in in_batches(await _suspects(queues))
+        for queue in batch
         if (count := queue.dead + (_held(queue) if queue.queue in queues.sources else 0))
     }
 
@@ -83,7 +83,7 @@ async def dead_letters(queues: Queues) -> dict[str, int]:
 async def _suspects(queues: Queues) -> list[QueueInfo]:
     """Return the queues that may have a problem other than a backlog."""
     both = chain(queues.at_risk, filter(None, map(queues.by_name.get, queues.sources)))
-    return list({queue.queue: queue async for some in in_turns(both) for queue in some}.values())
+    return list({queue.queue: queue async for batch in in_batches(both) for queue in batch}.values())
 
 
 def _held(queue: QueueInfo) -> int:
@@ -94,7 +94,7 @@ def problems_of(queues: Queues, name: str, now_ms: int, stuck: StuckWork) -> lis
     """Return all problems of one queue. `stuck` must cover only that queue."""
     own = [queues.by_name[name]] if name in queues.by_name else []
     overdue = _overdue(queues, own, now_ms, stuck.blocking)
-    return sort_by_severity([*map(_waiting, overdue), *_other_problems(queues, own), *stuck.findings()])
+    return sort_by_severity([*map(_backlog, overdue), *_other_problems(queues, own), *stuck.findings()])
 
 
 async def queue_problems(queues: Queues, now_ms: int, blocked: Container[str] = ()) -> tuple[list[Finding], int]:
@@ -104,26 +104,26 @@ async def queue_problems(queues: Queues, now_ms: int, blocked: Container[str] = 
     oldest backlogs, and the number of the remaining ones is returned as well.
     """
     worst, count = list[QueueInfo](), 0
-    async for some in in_turns(queues.all):
-        if overdue := _overdue(queues, some, now_ms, blocked):
-            worst, count = sorted(worst + overdue, key=attrgetter("oldest_ms"))[:ALIKE_MAX], count + len(overdue)
-    others = [found async for some in in_turns(await _suspects(queues)) for found in _other_problems(queues, some)]
-    return [*map(_waiting, worst), *others], count - len(worst)
+    async for batch in in_batches(queues.all):
+        if overdue := _overdue(queues, batch, now_ms, blocked):
+            worst, count = sorted(worst + overdue, key=attrgetter("oldest_ms"))[:PER_CODE_MAX], count + len(overdue)
+    others = [found async for batch in in_batches(await _suspects(queues)) for found in _other_problems(queues, batch)]
+    return [*map(_backlog, worst), *others], count - len(worst)
 
 
-def _overdue(queues: Queues, some: list[QueueInfo], now_ms: int, blocked: Container[str]) -> list[QueueInfo]:
+def _overdue(queues: Queues, batch: list[QueueInfo], now_ms: int, blocked: Container[str]) -> list[QueueInfo]:
     """Select the queues whose messages have waited too long.
 
     Dead-letter queues are exempt, and so are the `blocked` queues, which get a more specific finding.
     """
-    before_ms = now_ms - WAITS_MS
-    old = (queue for queue in some if 0 < queue.oldest_ms < before_ms)
+    before_ms = now_ms - BACKLOG_AGE_MS
+    old = (queue for queue in batch if 0 < queue.oldest_ms < before_ms)
     return [queue for queue in old if queue.queue not in queues.sources and queue.queue not in blocked]
 
 
-def _other_problems(queues: Queues, some: list[QueueInfo]) -> Iterator[Finding]:
+def _other_problems(queues: Queues, batch: list[QueueInfo]) -> Iterator[Finding]:
     """Yield the problems of `batch` other than backlogs. `_suspects` must return every queue that can match here."""
-    for queue in some:
+    for queue in batch:
         name, held = queue.queue, _held(queue)
         if full := _full(queue, held + queue.dead):
             what = (
@@ -136,11 +136,17 @@ def _other_problems(queues: Queues, some: list[QueueInfo]) -> Iterator[Finding]:
             sources = _names(queues.sources[name])
             what = f"{name} holds {_dead_letters(held)} from {sources}"
             yield Finding(
-                "dead-letters", "warning", what, _GIVEN_UP, _reasons(name), queue=name, since_ms=queue.oldest_ms
+                "dead-letters",
+                "warning",
+                what,
+                _DEAD_LETTER_REMEDY,
+                _reasons(name),
+                queue=name,
+                since_ms=queue.oldest_ms,
             )
         if queue.dead:
             what = f"{name} holds {_dead_letters(queue.dead)} that did not move to a dead-letter queue"
-            yield Finding("dead-letters", "warning", what, _GIVEN_UP, _reasons(name), queue=name)
+            yield Finding("dead-letters", "warning", what, _DEAD_LETTER_REMEDY, _reasons(name), queue=name)
         target = queue.settings.dead_letter_queue
         if target is not None and target not in queues.by_name:
             what = f"The dead-letter queue of {name} does not exist, or your key cannot see it: {target}"
@@ -158,7 +164,7 @@ def _full(queue: QueueInfo, held: int) -> str:
     return "bytes_max" if 0 < settings.bytes_max <= queue.bytes else ""
 
 
-def _waiting(queue: QueueInfo) -> Finding:
+def _backlog(queue: QueueInfo) -> Finding:
     name = queue.queue
     cause, remedy, command = _backlog_advice(queue)
     what = f"{queue.ready:,} {_messages(queue.ready)} waiting in {name}: {cause}"
@@ -220,20 +226,20 @@ class Problems:
     def add(self, found: list[Finding]) -> None:
         """Count the findings, and keep those that are among the most severe of their code."""
         self.counts.update((each.code, each.severity) for each in found)
-        ranked, alike = sort_by_severity(self.worst + found), Counter[str]()
+        ranked, per_code = sort_by_severity(self.worst + found), Counter[str]()
         self.worst = []
         for each in ranked:
-            alike[each.code] += 1
-            if alike[each.code] <= ALIKE_MAX:
+            per_code[each.code] += 1
+            if per_code[each.code] <= PER_CODE_MAX:
                 self.worst.append(each)
 
     @property
     def more(self) -> dict[str, int]:
         """The number of findings that were not kept, by code."""
-        alike = Counter[str]()
+        per_code = Counter[str]()
         for (code, _), count in self.counts.items():
-            alike[code] += count
-        return {code: count - ALIKE_MAX for code, count in alike.items() if count > ALIKE_MAX}
+            per_code[code] += count
+        return {code: count - PER_CODE_MAX for code, count in per_code.items() if count > PER_CODE_MAX}
 
 
 async def find_problems(request: web.Request) -> Problems:
@@ -247,8 +253,8 @@ async def find_problems(request: web.Request) -> Problems:
     problems = Problems(request.config_dict[CLIENT].problems())
     problems.queues, problems.stuck = queues, stuck
     found, more_waiting = await queue_problems(queues, now_ms, stuck.blocking)
-    async for some in in_turns(chain(found, stuck.findings())):
-        problems.add(some)
+    async for batch in in_batches(chain(found, stuck.findings())):
+        problems.add(batch)
     if more_waiting:
         problems.counts["queue-waits", "warning"] += more_waiting
     return problems
@@ -261,11 +267,11 @@ def without_queues(client: ClusterClient, error: ClusterError) -> Problems:
     return Problems([*client.problems(), unknown])
 
 
-async def keep_dates(client: ClusterClient) -> None:
+async def track_start_times(client: ClusterClient) -> None:
     """Check for problems periodically, so that their start times are known even if no client asks."""
     while True:
         client.problems()
-        await asyncio.sleep(LOOK_S)
+        await asyncio.sleep(CHECK_INTERVAL_S)
 
 
 def problem_out(found: Finding) -> ProblemFoundOut:

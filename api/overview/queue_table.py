@@ -24,17 +24,17 @@ from trimaran.storage.operations.refusals import Refused
 
 PAGE = 100
 """The number of queues per query. The replica serves other requests between two pages."""
-REST = 20
+REUSE_FACTOR = 20
 """A cached value is reused for this many times its read duration. That limits the replica's time spent on it to 5 %,
 however many clients ask.
 """
-TOOK_S_MAX = 1.0
+READ_S_MAX = 1.0
 """The longest read duration that counts. A longer read was stalled, and must not keep a table stale for minutes."""
 SLOW_S = 0.05
 """If a read takes longer than this, callers get the previous value while it is refreshed in the background."""
-OLD_S = 20.0
+OVERDUE_S = 20.0
 """Callers do wait for the refresh if it is overdue by this long, because much may have changed."""
-MANY = 2000
+MANY_QUEUES = 2000
 """The number of queues from which a table that is a few seconds old is better than waiting for a fresh one."""
 TABLES_MAX = 16
 """The maximum number of cached tables. Keys with the same queue patterns share one."""
@@ -82,16 +82,16 @@ class Queues:
 
     def containing(self, part: str) -> Sequence[int]:
         """Return the indexes in `all` of the queues whose names contain `part`, which must be lowercase."""
-        return [place for place, name in enumerate(self.lower_names) if part in name] if part else range(len(self.all))
+        return [index for index, name in enumerate(self.lower_names) if part in name] if part else range(len(self.all))
 
 
 class Cached(Generic[_T]):
     """A value that is expensive to read. Concurrent callers share one read.
 
-    The value is reused for `REST` times as long as reading it took, counting at most `read_s_max`.
+    The value is reused for `REUSE_FACTOR` times as long as reading it took, counting at most `read_s_max`.
     """
 
-    def __init__(self, initial: _T, read_s_max: float = TOOK_S_MAX) -> None:
+    def __init__(self, initial: _T, read_s_max: float = READ_S_MAX) -> None:
         self._value, self._read_s_max = initial, read_s_max
         self._read_s = -math.inf
         self._took_s = 0.0
@@ -100,11 +100,11 @@ class Cached(Generic[_T]):
     async def get(self, read: Callable[[], Awaitable[_T]]) -> _T:
         """Return the value, and refresh it with `read` if that is due. Raises the errors of `read`."""
         age_s = time.monotonic() - self._read_s
-        if age_s >= REST * self._took_s:
+        if age_s >= REUSE_FACTOR * self._took_s:
             if self._reading is None:
                 self._reading = asyncio.create_task(self._refresh(read))
                 self._reading.add_done_callback(self._done)
-            if self._took_s < SLOW_S or age_s > REST * self._took_s + OLD_S:
+            if self._took_s < SLOW_S or age_s > REUSE_FACTOR * self._took_s + OVERDUE_S:
                 await asyncio.shield(self._reading)
                 await time_slice.wait_for_next()  # all waiters wake together, and each may then iterate over all queues
         return self._value
@@ -125,7 +125,7 @@ class Cached(Generic[_T]):
             task.exception()  # mark the error as retrieved; only callers that wait for the read receive it
 
 
-async def read_own(request: web.Request, query: Returns[OutcomeT]) -> OutcomeT:
+async def read_local(request: web.Request, query: Returns[OutcomeT]) -> OutcomeT:
     """Run a query that this node's replica refuses only when it is damaged. Raises `ClusterError` in that case."""
     found = (await continue_local_read(request, query)).outcome
     if isinstance(found, Refused):
@@ -137,7 +137,7 @@ async def _read_all(request: web.Request, patterns: list[str]) -> Queues:
     queues = Queues()
     while True:
         after = queues.all[-1].queue if queues.all else ""
-        found = await read_own(request, ListQueues(after, PAGE, patterns, oldest=True))
+        found = await read_local(request, ListQueues(after, PAGE, patterns, oldest=True))
         if not found.queues:
             return queues
         queues.add(found.queues)
@@ -148,7 +148,7 @@ class QueueTables(dict[tuple[str, ...], Cached[Queues]]):
 
     def offer(self, queues: Queues) -> None:
         """Reuse the queues that were read for the charts, if there are many, so that no page has to wait for them."""
-        if len(queues.all) >= MANY:
+        if len(queues.all) >= MANY_QUEUES:
             self.setdefault((), Cached(Queues())).put(queues)
 
     async def read(self, request: web.Request, patterns: tuple[str, ...]) -> Queues:

@@ -22,8 +22,8 @@ from trimaran.api.native.message_format import State
 from trimaran.api.native.message_options import check_text
 from trimaran.api.native.submit import continue_local_read
 from trimaran.api.openapi.route import AFTER_ID, Route, in_query
-from trimaran.api.overview.batches import in_turns
-from trimaran.api.overview.queue_table import Queues, read_own, visible_queues
+from trimaran.api.overview.batches import in_batches
+from trimaran.api.overview.queue_table import Queues, read_local, visible_queues
 from trimaran.storage.limits import KEY_BYTES_MAX
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.registrations import Kind, ListRegistrations
@@ -31,9 +31,9 @@ from trimaran.storage.operations.search import FoundMessage, SearchContent, Sear
 
 FOUND_MAX = 100
 """The maximum number of results of each kind. More than that calls for a narrower search."""
-LOOKS_MAX = 400
+QUERIES_MAX = 400
 """The maximum number of content queries per request, which keeps it under about a second. The client continues."""
-_PLACE = re.compile(r"(?:(?P<queue>[A-Za-z0-9_.-]+)/)?(?P<id>[0-9]{1,16})", re.ASCII)
+_MESSAGE_REFERENCE = re.compile(r"(?:(?P<queue>[A-Za-z0-9_.-]+)/)?(?P<id>[0-9]{1,16})", re.ASCII)
 
 
 class FoundMessageOut(msgspec.Struct):
@@ -69,7 +69,7 @@ async def search(request: web.Request) -> web.Response:
     part, visible = text.lower(), await visible_queues(request)
     queues = await _find_queues(visible, part)
     messages = [_message_out(each) for each in await _find_messages(request, text)]
-    producers, consumers = [await _find_parties(request, kind, part) for kind in get_args(Kind)]
+    producers, consumers = [await _find_registrations(request, kind, part) for kind in get_args(Kind)]
     return respond(request, SearchOut(queues, messages, producers, consumers))
 
 
@@ -82,27 +82,27 @@ async def _search_content(request: web.Request, queue: str, text: str, after: in
     check_queue(queue, "queue")
     wanted = authorize(request, SearchContent(queue, text, after), local=True)
     out = SearchOut([], [], [], [])
-    for _ in range(LOOKS_MAX):
-        look = (await continue_local_read(request, wanted)).outcome
-        if isinstance(look, Refused):
-            raise refused(look)
-        out.messages += map(_message_out, look.messages[: FOUND_MAX - len(out.messages)])
+    for _ in range(QUERIES_MAX):
+        page = (await continue_local_read(request, wanted)).outcome
+        if isinstance(page, Refused):
+            raise refused(page)
+        out.messages += map(_message_out, page.messages[: FOUND_MAX - len(out.messages)])
         if len(out.messages) == FOUND_MAX:
             return msgspec.structs.replace(out, after=out.messages[-1].message_id)
-        if look.is_complete:
+        if page.is_complete:
             return out
-        wanted = msgspec.structs.replace(wanted, after=look.upto)
+        wanted = msgspec.structs.replace(wanted, after=page.upto)
     return msgspec.structs.replace(out, after=wanted.after)
 
 
 async def _find_queues(queues: Queues, part: str) -> list[str]:
     """Return the queue names that contain `part`: exact matches first, then prefixes, then the rest."""
     equal, beginning, others = list[int](), list[int](), list[int]()
-    async for some in in_turns(queues.containing(part)):
-        for place in some:
-            name = queues.lower_names[place]
-            (equal if name == part else beginning if name.startswith(part) else others).append(place)
-    return [queues.all[place].queue for place in (equal + beginning + others)[:FOUND_MAX]]
+    async for batch in in_batches(queues.containing(part)):
+        for index in batch:
+            name = queues.lower_names[index]
+            (equal if name == part else beginning if name.startswith(part) else others).append(index)
+    return [queues.all[index].queue for index in (equal + beginning + others)[:FOUND_MAX]]
 
 
 async def _find_messages(request: web.Request, text: str) -> list[FoundMessage]:
@@ -110,22 +110,22 @@ async def _find_messages(request: web.Request, text: str) -> list[FoundMessage]:
     searches = [SearchMessages(text, "consumer"), SearchMessages(text, "key")]
     if request[GRANT].missing(searches[0]) is not None:
         return []  # the key may not read messages
-    if (place := _PLACE.fullmatch(text)) and 0 < int(place["id"]) <= MESSAGE_ID_MAX:
-        searches.append(SearchMessages(text, "id", int(place["id"]), place["queue"] or ""))
+    if (reference := _MESSAGE_REFERENCE.fullmatch(text)) and 0 < int(reference["id"]) <= MESSAGE_ID_MAX:
+        searches.append(SearchMessages(text, "id", int(reference["id"]), reference["queue"] or ""))
     found = list[FoundMessage]()
     for wanted in map(request[GRANT].bound, searches):
         start: int | None = wanted.start
         while start is not None and len(found) < FOUND_MAX:
-            look = await read_own(request, msgspec.structs.replace(wanted, start=start))
-            found += look.messages
-            start = look.next_start
+            page = await read_local(request, msgspec.structs.replace(wanted, start=start))
+            found += page.messages
+            start = page.next_start
     return sorted(found[:FOUND_MAX], key=lambda each: each.queue)
 
 
-async def _find_parties(request: web.Request, kind: Kind, part: str) -> list[str]:
+async def _find_registrations(request: web.Request, kind: Kind, part: str) -> list[str]:
     found, wanted = list[str](), request[GRANT].bound(ListRegistrations(kind))
     while len(found) < FOUND_MAX:
-        page = await read_own(request, wanted)
+        page = await read_local(request, wanted)
         if not page.parties:
             break
         found += [party.id for party in page.parties if part in f"{party.id}\n{party.name}".lower()]

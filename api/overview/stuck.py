@@ -18,7 +18,7 @@ from trimaran.api.access.authentication import GRANT
 from trimaran.api.http.problem import REFUSALS
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.submit import continue_local_read
-from trimaran.api.overview.batches import in_turns
+from trimaran.api.overview.batches import in_batches
 from trimaran.api.overview.queue_table import TABLES, Cached
 from trimaran.cluster.client.problems import Finding
 from trimaran.cluster.leader.disk_space import STORE_FULL
@@ -113,7 +113,7 @@ async def _read_all(request: web.Request, now_ms: int) -> StuckWork:
 
 async def find_stuck_messages(request: web.Request, queues: Sequence[QueueInfo], now_ms: int) -> StuckWork:
     """Inspect those of `queues` that may have a stuck message. Raises `ClusterError`."""
-    suspects = [queue async for some in in_turns(queues) for queue in some if _may_be_stuck(queue)]
+    suspects = [queue async for some in in_batches(queues) for queue in some if _may_be_stuck(queue)]
     stuck, done = StuckWork(), 0
     while batch := suspects[done : done + QUEUES_PER_QUERY]:
         page = (

@@ -1,4 +1,4 @@
-"""A gateway whose queues are sampled by a clock that the test steps."""
+"""A gateway whose queues are sampled on a clock that the test advances."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ from trimaran.api.overview.flow_recorder import FlowRecorder
 
 
 class Recorded:
-    """A gateway, and a recorder that shares only the file with it, as one in another gateway does."""
+    """A gateway and a recorder that share only the history file, as two gateways of a node do."""
 
     def __init__(self, node: Gateway, path: Path) -> None:
         self.node, self.path, self.history = node, path, FlowHistory(path)
         self._recorder = FlowRecorder(node.client, self.history, node.tables)
 
     async def step(self, sent: int = 0, acked: int = 0) -> None:
-        """Send and ack so many jobs, let a step of time pass, and take a sample."""
+        """Send and ack the given numbers of jobs, advance the clock by one step, and take a sample."""
         if sent:
             await send(self.node, "jobs", *["x"] * sent)
         if acked:
@@ -34,7 +34,7 @@ class Recorded:
 
 @pytest.fixture
 async def recorded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Recorded]:
-    """One with a queue called jobs, which the recorder has seen empty."""
+    """A recorded gateway with one queue, `jobs`, which has been sampled once while empty."""
     async with keyed_gateway(flow_file=tmp_path / "flow.db") as node:
         monkeypatch.setattr(flow, "now_s", lambda: node.client.now_ms // 1000)
         await ask(node, "PUT", "/v1/queues/jobs", {})

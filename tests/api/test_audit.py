@@ -64,7 +64,7 @@ async def test_it_comes_by_sqs_and_by_the_console_as_well() -> None:
         url = (await call("CreateQueue", QueueName="jobs"))["QueueUrl"]
         await call("SendMessage", QueueUrl=url, MessageBody="x")
         visitor = Visitor(node)
-        page = await visitor.look("/queues/jobs/settings")
+        page = await visitor.get("/queues/jobs/settings")
         await visitor.send("/queues/jobs/settings", page.form(do="purge") | {"name": "jobs"})
         assert await changes(node) == [("", "SQS CreateQueue", "jobs", ""), ("", "purge queue", "jobs", "")]
 
@@ -89,7 +89,7 @@ async def test_the_command_and_the_page_tell_it_and_which_nodes_are_missing(caps
         said = capsys.readouterr()
         assert "put queue" in said.out
         assert "n3 did not answer" in said.err
-        page = (await Visitor(node).look("/changes")).text
+        page = (await Visitor(node).get("/changes")).text
         assert "put queue jobs" in page
         assert "n3 did not answer" in page
 

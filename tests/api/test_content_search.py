@@ -53,7 +53,7 @@ async def test_a_search_stops_at_each_limit_and_goes_on_without_a_miss(
 ) -> None:
     for _ in range(4):
         await send(node, "jobs", "needle", "hay", "needle")
-    monkeypatch.setattr(search, "LOOKS_MAX", 1)
+    monkeypatch.setattr(search, "QUERIES_MAX", 1)
     monkeypatch.setattr(module, limit, 2)
     found, after = await find(node, "needle")
     assert after is not None
@@ -66,7 +66,7 @@ async def test_a_search_stops_at_each_limit_and_goes_on_without_a_miss(
 async def test_the_command_searches_to_the_end(
     node: Gateway, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(search, "LOOKS_MAX", 1)
+    monkeypatch.setattr(search, "QUERIES_MAX", 1)
     await send(node, "jobs", *["hay"] * 700, "a needle\x1b[2J")
     flags = ["--queue", "jobs", "--url", f"http://127.0.0.1:{node.port}"]
     assert await asyncio.to_thread(run, ["find", "needle", *flags]) == 0

@@ -1,4 +1,6 @@
-"""A node keeps the past of each queue: true to the counters, coarser with age, bounded, and never in the way."""
+"""The chart history matches the queue counters, is downsampled with age, has a bounded size, and never blocks
+requests.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +33,7 @@ def rows(path: Path) -> int:
         return int(database.execute("SELECT count(*) FROM samples").fetchone()[0])
 
 
-async def test_rates_depth_age_and_time_to_drain_are_those_of_the_queue(recorded: Recorded) -> None:
+async def test_flow_matches_the_queues_rates_depth_and_age(recorded: Recorded) -> None:
     await recorded.step(sent=100)
     assert (await ask(recorded.node, "GET", f"{JOBS}/flow"))["in_per_s"] == 10
     await recorded.step(sent=20, acked=40)
@@ -49,7 +51,7 @@ async def test_rates_depth_age_and_time_to_drain_are_those_of_the_queue(recorded
     assert (await ask(recorded.node, "GET", f"{JOBS}/flow"))["in_per_s"] is None, "old rates are not told as current"
 
 
-async def test_dead_letters_flow_on_and_a_purge_is_no_flow(recorded: Recorded, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_flow_counts_dead_letters_but_not_purges(recorded: Recorded, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(flow_recorder, "PAGE", 1)
     node = recorded.node
     await ask(node, "PUT", "/v1/queues/dead", {})
@@ -64,7 +66,7 @@ async def test_dead_letters_flow_on_and_a_purge_is_no_flow(recorded: Recorded, m
     assert (await samples(recorded))[-1] == (0,) * 5
 
 
-async def test_a_queue_does_not_inherit_the_past_of_its_name(recorded: Recorded) -> None:
+async def test_recreated_queue_has_no_old_samples(recorded: Recorded) -> None:
     await recorded.step(sent=30)
     await ask(recorded.node, "DELETE", JOBS)
     assert (await ask(recorded.node, "GET", f"{JOBS}/flow")).status == 404
@@ -74,23 +76,23 @@ async def test_a_queue_does_not_inherit_the_past_of_its_name(recorded: Recorded)
 
 
 @pytest.mark.parametrize("ailment", ["trouble", "shortage"])
-async def test_a_node_that_was_unfit_has_a_gap_and_no_burst(recorded: Recorded, ailment: str) -> None:
-    setattr(recorded.node.client, ailment, "it is not well")
+async def test_unready_node_has_a_gap_and_no_burst(recorded: Recorded, field: str) -> None:
+    setattr(recorded.node.client, field, "it is not well")
     await recorded.step()
-    setattr(recorded.node.client, ailment, None)
+    setattr(recorded.node.client, field, None)
     await recorded.step(sent=500)
     await recorded.step(sent=10)
     assert [sample[:3] for sample in await samples(recorded)] == [(1, 0, 510)]
 
 
-async def test_idle_queues_take_no_room_and_sampling_touches_nothing(recorded: Recorded) -> None:
+async def test_sampling_stores_nothing_for_idle_queues_and_writes_no_log_entry(recorded: Recorded) -> None:
     before = recorded.node.client.store.last_index
     await recorded.step()
     assert (rows(recorded.path), recorded.node.client.store.last_index) == (1, before), "the row of all together"
     assert recorded.path.stat().st_mode & 0o777 == 0o600
 
 
-async def test_coarse_samples_keep_sums_and_peaks_also_over_a_restart(recorded: Recorded) -> None:
+async def test_downsampling_keeps_sums_and_peaks_across_a_restart(recorded: Recorded) -> None:
     for step in range(90):
         await recorded.history.add(MIDNIGHT_S + 10 * step, 10_000, {7: (3, 2, 999 if step == 40 else 1, step)})
     restarted = FlowHistory(recorded.path)
@@ -100,7 +102,7 @@ async def test_coarse_samples_keep_sums_and_peaks_also_over_a_restart(recorded: 
     await restarted.close()
 
 
-async def test_the_file_stops_growing_also_when_queues_come_and_go(recorded: Recorded) -> None:
+async def test_history_file_size_is_bounded_under_queue_churn(recorded: Recorded) -> None:
     sizes = []
     for hour in range(0, 12 * 24, 4):
         measured = dict.fromkeys(range(100_000 + 100 * hour, 100_100 + 100 * hour), (1, 1, 1, 1))
@@ -110,30 +112,30 @@ async def test_the_file_stops_growing_also_when_queues_come_and_go(recorded: Rec
     assert sizes[-1] <= 1.2 * sizes[len(sizes) // 3]
 
 
-async def test_a_clock_that_is_set_back_takes_the_future_away(recorded: Recorded) -> None:
+async def test_clock_set_back_discards_future_samples(recorded: Recorded) -> None:
     for at_s in (0, 10, 20, 30, 10):
         await recorded.history.add(MIDNIGHT_S + at_s, 10_000, {7: (1, 1, 1, 1)})
     assert [each.at_s - MIDNIGHT_S for each in await recorded.history.read([7], 10, 0)] == [0, 10]
 
 
-async def test_a_damaged_file_is_begun_anew(recorded: Recorded) -> None:
+async def test_damaged_history_file_is_recreated(recorded: Recorded) -> None:
     await recorded.step(sent=10)
     recorded.path.write_bytes(b"rubbish" * 1000)
-    with pytest.raises(ClusterError, match="cannot be used"):
+    with pytest.raises(ClusterError, match="is unavailable"):
         await recorded.step(sent=10)
     await recorded.step(sent=20)
     assert [sample[:3] for sample in await samples(recorded)] == [(2, 0, 40)]
 
 
-async def test_a_file_that_hangs_is_not_waited_for(recorded: Recorded, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(flow_history, "PATIENCE_S", 0.01)
+async def test_locked_history_file_times_out(recorded: Recorded, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(flow_history, "READ_TIMEOUT_S", 0.01)
     with closing(sqlite3.connect(recorded.path)) as other:
         other.execute("BEGIN EXCLUSIVE")
         found = await ask(recorded.node, "GET", "/v1/flow")
     assert (found.status, "slow" in found["detail"]) == (503, True)
 
 
-async def test_a_key_sees_the_flow_of_its_queues_alone(recorded: Recorded) -> None:
+async def test_flow_is_limited_to_the_keys_queues(recorded: Recorded) -> None:
     admin, own = "TRI" + "A" * 17, "TRI" + "J" * 17
     await ask(recorded.node, "PUT", "/v1/queues/other", {})
     make_key(recorded.node, admin, "secret", "admin")
@@ -142,11 +144,11 @@ async def test_a_key_sees_the_flow_of_its_queues_alone(recorded: Recorded) -> No
         assert (await ask(recorded.node, "GET", f"{path}/flow", Authorization=basic(own, "secret"))).status == status
 
 
-async def test_pages_use_the_queues_of_the_last_sample_if_there_are_many(
+async def test_queue_table_reuses_the_last_sample_with_many_queues(
     recorded: Recorded, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(queue_table, "MANY", 1)
-    monkeypatch.setattr(queue_table, "REST", 1_000_000)
+    monkeypatch.setattr(queue_table, "MANY_QUEUES", 1)
+    monkeypatch.setattr(queue_table, "REUSE_FACTOR", 1_000_000)
     await recorded.step()
     await ask(recorded.node, "PUT", "/v1/queues/jobs-2", {})
     assert (await ask(recorded.node, "GET", "/v1/search?text=jobs"))["queues"] == ["jobs"]

@@ -1,4 +1,4 @@
-"""What is wrong is one list, told alike by `/v1/problems`, `trimaran doctor`, `/readyz` and a metric."""
+"""`/v1/problems`, `trimaran doctor`, `/readyz`, the metrics and the console report the same problems."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from tests.api.fake_client import START_MS, Gateway, gateway
 from tests.api.keys import basic, keyed_gateway, make_key
 from tests.api.validated_requests import ask, send
 from trimaran.api.overview import problems, queue_table
-from trimaran.api.overview.batches import TURN_ITEMS
-from trimaran.api.overview.problems import WAITS_MS, queue_problems
+from trimaran.api.overview.batches import BATCH_ITEMS
+from trimaran.api.overview.problems import BACKLOG_AGE_MS, queue_problems
 from trimaran.api.overview.queue_table import Queues
 from trimaran.api.overview.stuck import StuckWork
 from trimaran.cli.main import run
@@ -23,12 +23,12 @@ from trimaran.cluster.client.problems import Finding
 from trimaran.storage.operations.queues import ListQueues, QueueInfo
 from trimaran.storage.settings import QueueSettings, Rate
 
-NOW_MS = START_MS + WAITS_MS
+NOW_MS = START_MS + BACKLOG_AGE_MS
 
 
 def queue(name: str, settings: QueueSettings | None = None, **counts: int) -> QueueInfo:
-    told = dict.fromkeys(("ready", "leased", "delayed", "bytes", "dead", "oldest_ms"), 0) | counts
-    return QueueInfo(name, settings or QueueSettings(), START_MS, **told)
+    value = dict.fromkeys(("ready", "leased", "delayed", "bytes", "dead", "oldest_ms"), 0) | counts
+    return QueueInfo(name, settings or QueueSettings(), START_MS, **value)
 
 
 @pytest.mark.parametrize(
@@ -51,10 +51,10 @@ def queue(name: str, settings: QueueSettings | None = None, **counts: int) -> Qu
             [("queue-waits", "limit deliveries (single_active)")],
         ),
         ([queue("a", ready=3, leased=2, oldest_ms=START_MS - 1)], [("queue-waits", "do not keep up")]),
-        ([queue("a", dead=1)], [("dead-letters", "1 message is in a, given up by its consumers")]),
+        ([queue("a", dead=1)], [("dead-letters", "a holds 1 dead letter that")]),
         (
             [queue("a", QueueSettings(dead_letter_queue="d")), queue("d", ready=2, oldest_ms=1)],
-            [("dead-letters", "2 messages are in d, given up by the consumers of a")],
+            [("dead-letters", "d holds 2 dead letters from a")],
         ),
         ([queue("a", QueueSettings(dead_letter_queue="d"))], [("no-dead-letter-queue", "does not exist")]),
         ([queue("a", QueueSettings(messages_max=3), delayed=2)], []),
@@ -63,17 +63,17 @@ def queue(name: str, settings: QueueSettings | None = None, **counts: int) -> Qu
         ([queue("a", QueueSettings(messages_max=3, overflow="drop_oldest"), delayed=3)], []),
     ],
 )
-async def test_a_queue_in_trouble_is_found(queues: list[QueueInfo], told: list[tuple[str, str]]) -> None:
+async def test_queue_problems_are_found(queues: list[QueueInfo], value: list[tuple[str, str]]) -> None:
     found, _ = await queue_problems(Queues(queues), NOW_MS)
     assert [
         each for one in queues for each in problems.problems_of(Queues(queues), one.queue, NOW_MS, StuckWork())
     ] == found
-    assert [each.code for each in found] == [code for code, _ in told]
-    assert all(words in each.what for each, (_, words) in zip(found, told, strict=True))
+    assert [each.code for each in found] == [code for code, _ in value]
+    assert all(words in each.what for each, (_, words) in zip(found, value, strict=True))
     assert all(each.remedy.endswith(".") and each.queue == queues[-1].queue for each in found)
 
 
-async def test_all_who_tell_what_is_wrong_tell_the_same(capsys: pytest.CaptureFixture[str]) -> None:
+async def test_problems_agree_in_api_doctor_metrics_and_console(capsys: pytest.CaptureFixture[str]) -> None:
     async with gateway() as node:
         url = f"http://127.0.0.1:{node.port}"
         assert (await ask(node, "GET", "/v1/problems")).document == {"problems": [], "more": {}}
@@ -91,7 +91,9 @@ async def test_all_who_tell_what_is_wrong_tell_the_same(capsys: pytest.CaptureFi
         assert answer["problems"][0]["code"] == "queue-full", "the worst comes first"
 
         ready = await ask(node, "GET", "/readyz?verbose")
-        assert [problem["code"] for problem in ready["problems"]] == ["node-silent"], "anybody may ask: of no queue"
+        assert [problem["code"] for problem in ready["problems"]] == ["node-silent"], (
+            "it needs no key, so it names no queue"
+        )
         async with node.http.get("/metrics") as scraped:
             text = await scraped.text()
         assert all(f'trimaran_problems{{code="{code}"' in text for code in codes)
@@ -107,10 +109,10 @@ async def test_all_who_tell_what_is_wrong_tell_the_same(capsys: pytest.CaptureFi
         far = await ask(node, "GET", "/readyz?verbose=1", X_Forwarded_For="192.0.2.1")
         assert [problem["code"] for problem in far["problems"]] == ["node-silent"]
         assert "n3" in str(ready.document)
-        assert "n3" not in str(far.document), "strangers learn no names"
+        assert "n3" not in str(far.document), "remote callers see no names"
 
 
-async def test_it_is_told_without_a_leader_and_without_a_replica(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_problems_are_reported_without_a_leader_or_a_replica(monkeypatch: pytest.MonkeyPatch) -> None:
     async with gateway() as node:
         node.client.has_leader = False
         assert (await ask(node, "GET", "/v1/problems")).document == {"problems": [], "more": {}}
@@ -119,14 +121,14 @@ async def test_it_is_told_without_a_leader_and_without_a_replica(monkeypatch: py
             raise problems.ClusterError("not_done", "the replica is silent")
 
         monkeypatch.setattr(node.client, "read_local", silent)
-        (told,) = (await ask(node, "GET", "/v1/problems"))["problems"]
-        assert told["code"] == "queues-unknown"
+        (value,) = (await ask(node, "GET", "/v1/problems"))["problems"]
+        assert value["code"] == "queues-unknown"
         monkeypatch.setattr(node.client, "metrics", silent)
         async with node.http.get("/metrics") as scraped:
             assert 'trimaran_problems{code="queues-unknown"' in await scraped.text()
 
 
-async def test_a_key_is_told_of_the_queues_that_it_may_see() -> None:
+async def test_problems_are_limited_to_the_keys_queues() -> None:
     async with keyed_gateway() as node:
         make_key(node, "TRIADMINADMINADMIN01", "secret", "admin")
         make_key(node, "TRISHOPSHOPSHOPSHOP1", "secret", "producer", "shop-*")
@@ -135,14 +137,14 @@ async def test_a_key_is_told_of_the_queues_that_it_may_see() -> None:
             await ask(node, "PUT", f"/v1/queues/{name}", {"messages_max": 1}, Authorization=admin)
             await ask(node, "POST", f"/v1/queues/{name}/messages", {"body": "x"}, Authorization=admin)
         for key, seen in ((admin, {"shop-a", "other"}), (shop, {"shop-a"})):
-            told = await ask(node, "GET", "/v1/problems", Authorization=key)
-            assert {problem["queue"] for problem in told["problems"]} == seen
+            value = await ask(node, "GET", "/v1/problems", Authorization=key)
+            assert {problem["queue"] for problem in value["problems"]} == seen
 
 
-async def test_of_many_alike_some_are_told_and_the_others_counted(
+async def test_problems_beyond_the_limit_per_code_are_counted(
     node: Gateway, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(problems, "ALIKE_MAX", 2)
+    monkeypatch.setattr(problems, "PER_CODE_MAX", 2)
     alike = [Finding("node-silent", "warning", f"n{number}", "", since_ms=1) for number in range(5)]
     node.client.found = [*alike, Finding("node-copying", "note", "n9", "")]
     answer = await ask(node, "GET", "/v1/problems")
@@ -152,32 +154,30 @@ async def test_of_many_alike_some_are_told_and_the_others_counted(
     assert "and 3 more: node-silent" in capsys.readouterr().out
 
 
-async def test_others_are_served_while_many_problems_are_found(node: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
-    count, at_once = 4 * TURN_ITEMS, list[int]()
+async def test_ranking_many_problems_yields_to_the_event_loop(node: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
+    count, at_once = 4 * BATCH_ITEMS, list[int]()
 
     def many() -> Iterator[Finding]:
         for number in range(count):
             asyncio.get_running_loop().call_soon(at_once.clear)
             at_once.append(number)
-            assert len(at_once) <= TURN_ITEMS
+            assert len(at_once) <= BATCH_ITEMS
             yield Finding("queue-waits", "warning", str(number), "", since_ms=count - number)
 
     monkeypatch.setattr(problems, "queue_problems", AsyncMock(return_value=(many(), 0)))
     answer = await ask(node, "GET", "/v1/problems")
     assert answer["problems"][0]["what"] == str(count - 1), "the one that has lasted longest"
-    assert answer["more"] == {"queue-waits": count - problems.ALIKE_MAX}
+    assert answer["more"] == {"queue-waits": count - problems.PER_CODE_MAX}
 
 
-async def test_queues_are_read_again_only_after_a_rest(node: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(queue_table, "REST", 1_000_000)
+async def test_queue_table_is_cached(node: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(queue_table, "REUSE_FACTOR", 1_000_000)
     assert (await ask(node, "GET", "/v1/search?text=jobs"))["queues"] == ["jobs"]
     await ask(node, "PUT", "/v1/queues/jobs-2", {})
-    assert (await ask(node, "GET", "/v1/search?text=jobs"))["queues"] == ["jobs"], "as it was a moment ago"
+    assert (await ask(node, "GET", "/v1/search?text=jobs"))["queues"] == ["jobs"], "the cached table"
 
 
-async def test_who_asks_again_for_many_queues_does_not_wait_for_them(
-    node: Gateway, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_slow_queue_table_is_refreshed_in_the_background(node: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
     assert (await ask(node, "GET", "/v1/search?text=jobs"))["queues"] == ["jobs"]
     monkeypatch.setattr(queue_table, "SLOW_S", 0)
     read, may_answer = node.client.read_local, asyncio.Event()
@@ -189,13 +189,13 @@ async def test_who_asks_again_for_many_queues_does_not_wait_for_them(
 
     monkeypatch.setattr(node.client, "read_local", slow)
     await ask(node, "PUT", "/v1/queues/jobs-2", {})
-    assert (await ask(node, "GET", "/v1/search?text=jobs"))["queues"] == ["jobs"], "as it was a moment ago"
+    assert (await ask(node, "GET", "/v1/search?text=jobs"))["queues"] == ["jobs"], "the cached table"
     may_answer.set()
     while (await ask(node, "GET", "/v1/search?text=jobs"))["queues"] != ["jobs", "jobs-2"]:
         pass  # until it was read
 
 
-async def test_others_are_served_while_many_queues_are_looked_through() -> None:
+async def test_checking_many_queues_yields_to_the_event_loop() -> None:
     queues = [QueueInfo(f"q{number}", QueueSettings(), START_MS, 0, 0, 0, 0, dead=1) for number in range(10_000)]
     looking, turns = asyncio.ensure_future(queue_problems(Queues(queues), NOW_MS)), 0
     while not looking.done():

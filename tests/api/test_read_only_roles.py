@@ -68,7 +68,7 @@ async def test_message_bodies_are_shown_to_a_viewer_but_not_to_a_monitor(node, r
 async def test_console_shows_a_viewer_messages_and_schedules_without_buttons(node):
     make_key(node, READER, SECRET, "viewer")
     visitor = Visitor(node, Authorization=AUTHORIZATION)
-    assert "hush" in (await visitor.look("/queues/jobs")).text
+    assert "hush" in (await visitor.get("/queues/jobs")).text
     for path in ("", "/queues", "/queues/jobs/messages/1", "/schedules", "/dead-letters/jobs", "/topics/news"):
-        page = await visitor.look(path)
+        page = await visitor.get(path)
         assert (page.status, 'name="do"' in page.source) == (200, False), path

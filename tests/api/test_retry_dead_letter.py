@@ -49,7 +49,7 @@ async def test_retry_moves_only_the_named_dead_letter(node, capsys, way, holder,
             assert await client.queue(holder).retry(2) == ("q", new_id)
     else:
         visitor, path = Visitor(node), f"/queues/{holder}/messages/2"
-        page = await visitor.send(path, (await visitor.look(path)).form(do="retry"))
+        page = await visitor.send(path, (await visitor.get(path)).form(do="retry"))
         assert f"q / {new_id}" in page.text
     assert await ready(node) == [("b", 0)]
     assert [each["count"] for each in (await ask(node, "GET", f"/v1/queues/{holder}/dead-letters"))["groups"]] == [2]
@@ -95,7 +95,7 @@ async def test_retry_needs_a_key_that_covers_the_source_queue():
 async def test_edited_dead_letter_goes_to_its_source_queue_with_its_key_and_line_breaks(node):
     await dead_letters(node, key="a\nb", body="one\rtwo\n")
     visitor = Visitor(node)
-    form = (await visitor.look("/queues/dead/send?like=2")).form(do="send")
+    form = (await visitor.get("/queues/dead/send?like=2")).form(do="send")
     page = await visitor.send("/queues/dead/send", form | {"body": "one\r\ntwo\r\n", "instead": "yes"})
     assert "q / 4" in page.text
     sent = await ask(node, "GET", "/v1/queues/q/messages/4")
@@ -109,9 +109,9 @@ async def test_edited_dead_letter_goes_to_its_source_queue_with_its_key_and_line
 async def test_console_redrive_selects_any_reason(node, reason):
     await dead_letters(node, reason=reason)
     visitor = Visitor(node)
-    listed = (await visitor.look("/dead-letters/dead")).source
+    listed = (await visitor.get("/dead-letters/dead")).source
     link = listed[listed.index('href="?reason=') + 6 :].partition('"')[0].replace("&amp;", "&")
-    form = (await visitor.look(f"/dead-letters/dead{link}")).form(do="start")
+    form = (await visitor.get(f"/dead-letters/dead{link}")).form(do="start")
     assert form["reason"].isprintable(), "a browser would alter the field"
     await visitor.send("/dead-letters/dead", form)
     node.client.lead()

@@ -24,7 +24,7 @@ from trimaran.storage.settings import DAY_MS, MINUTE_MS
 @pytest.fixture
 async def node(monkeypatch):
     """A gateway that caches nothing, and whose cluster time is 20 minutes behind the wall clock."""
-    monkeypatch.setattr(queue_table, "REST", 0)
+    monkeypatch.setattr(queue_table, "REUSE_FACTOR", 0)
     monkeypatch.setattr(queue_table, "SLOW_S", float("inf"))
     monkeypatch.setattr(metrics, "FRESH_S", 0)
     client = FakeClient()
@@ -67,7 +67,7 @@ async def test_blocked_group_behind_a_delayed_retry_is_reported_until_the_messag
     assert 'trimaran_queue_blocked_seconds{queue="f"} 12' in await scrape(node)
     assert (await ask(node, "GET", "/v1/queues/f"))["oldest"] == problem["since"]
     for path in ("", "/queues/f"):
-        page = await Visitor(node).look(path)
+        page = await Visitor(node).get(path)
         assert problem["what"] in page.text
         assert "/console/queues/f/messages/1" in page.source
     await ask(node, "DELETE", "/v1/queues/f/messages/1")

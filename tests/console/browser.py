@@ -1,6 +1,6 @@
-"""A real Chromium for tests, steered by its own debugging protocol: where it is, and how it comes there.
+"""Find, install and drive a real Chromium through its DevTools protocol.
 
-`make test` gets it. One browser does for all tests; each has a page of its own.
+`make test` installs it. Tests share one browser, and each opens its own tab.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from aiohttp import ClientSession, ClientWebSocketResponse
 
 PACKAGE = "chromium"
 INSTALL_S = 600
-PATIENCE_S = 60.0
+TIMEOUT_S = 60.0
 POLL_S = 0.02
 FLAGS = (
     "--headless",
@@ -35,12 +35,12 @@ FLAGS = (
 
 
 def find() -> str | None:
-    """The program, or None."""
+    """Return the path of the browser, or None."""
     return shutil.which("chromium") or shutil.which("google-chrome")
 
 
 def install() -> None:
-    """Get it, if this is a Debian machine that reaches its packages, and one may."""
+    """Install Chromium if this is a Debian machine and the user is root."""
     if find() is not None or shutil.which("apt-get") is None or os.geteuid() != 0:
         return
     sys.stderr.write(f"==> installing {PACKAGE}\n")
@@ -52,57 +52,57 @@ def install() -> None:
 
 
 class RefusedError(Exception):
-    """The browser did not do what it was told."""
+    """The browser rejected a command."""
 
 
 class Tab:
-    """A page in the browser. `complaints`: what the browser says is wrong with it, its script's errors as well."""
+    """A browser tab. `errors` collects the browser's log entries and uncaught script exceptions."""
 
     def __init__(self, socket: ClientWebSocketResponse) -> None:
         self._socket, self._number = socket, 0
-        self.complaints: list[str] = []
+        self.errors: list[str] = []
 
-    async def tell(self, method: str, **parameters: Any) -> Any:
-        """Have the browser do something, and wait for its answer."""
+    async def command(self, method: str, **parameters: Any) -> Any:
+        """Send a DevTools command and wait for its result."""
         self._number += 1
         await self._socket.send_json({"id": self._number, "method": method, "params": parameters})
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(TIMEOUT_S):
             while True:
-                told = await self._socket.receive_json()
-                if told.get("method") == "Log.entryAdded":
-                    self.complaints.append(told["params"]["entry"]["text"])
-                elif told.get("method") == "Runtime.exceptionThrown":
-                    self.complaints.append(str(told["params"]["exceptionDetails"]))
-                elif told.get("id") == self._number:
-                    if "error" in told:
-                        raise RefusedError(told)
-                    return told["result"]
+                response = await self._socket.receive_json()
+                if response.get("method") == "Log.entryAdded":
+                    self.errors.append(response["params"]["entry"]["text"])
+                elif response.get("method") == "Runtime.exceptionThrown":
+                    self.errors.append(str(response["params"]["exceptionDetails"]))
+                elif response.get("id") == self._number:
+                    if "error" in response:
+                        raise RefusedError(response)
+                    return response["result"]
 
     async def run(self, script: str) -> Any:
-        """Run a script in the page; it may be a promise."""
-        told = await self.tell("Runtime.evaluate", expression=script, awaitPromise=True, returnByValue=True)
-        assert "exceptionDetails" not in told, told
-        return told["result"].get("value")
+        """Evaluate a script in the page, and await its result if it is a promise."""
+        response = await self.command("Runtime.evaluate", expression=script, awaitPromise=True, returnByValue=True)
+        assert "exceptionDetails" not in response, response
+        return response["result"].get("value")
 
-    async def appear(self, theme: str, width: int) -> None:
-        """Have the page shown so."""
+    async def emulate(self, theme: str, width: int) -> None:
+        """Emulate a colour theme and a viewport width."""
         wanted = [{"name": "prefers-color-scheme", "value": theme}]
-        await self.tell("Emulation.setEmulatedMedia", features=wanted)
+        await self.command("Emulation.setEmulatedMedia", features=wanted)
         size = {"width": width, "height": 900, "deviceScaleFactor": 1, "mobile": width < 500}
-        await self.tell("Emulation.setDeviceMetricsOverride", **size)
+        await self.command("Emulation.setDeviceMetricsOverride", **size)
 
     async def go(self, url: str, *, theme: str = "light", width: int = 1280) -> None:
-        """Go to a page, and wait until it is there."""
-        await self.appear(theme, width)
+        """Navigate to `url` and wait until the page has loaded."""
+        await self.emulate(theme, width)
         await self.run("window.isOld = true")
-        await self.tell("Page.navigate", url=url)
+        await self.command("Page.navigate", url=url)
         await self.until("!window.isOld && document.readyState === 'complete'")
 
     async def until(self, condition: str) -> None:
-        """Wait until something is so in the page."""
-        async with asyncio.timeout(PATIENCE_S):
+        """Wait until a JavaScript condition is true in the page."""
+        async with asyncio.timeout(TIMEOUT_S):
             while True:
-                with suppress(RefusedError):  # one page gave way to the next while it was asked
+                with suppress(RefusedError):  # the page navigated during the evaluation
                     if await self.run(condition):
                         return
                 await asyncio.sleep(POLL_S)
@@ -113,41 +113,43 @@ class Tab:
             text = {"Enter": "\r", "Tab": "", "ArrowLeft": ""}.get(key, key)
             code = {"Enter": 13, "Tab": 9}.get(key, 0)
             pressed: dict[str, Any] = {"key": key, "windowsVirtualKeyCode": code} | ({"text": text} if text else {})
-            await self.tell("Input.dispatchKeyEvent", type="keyDown" if text else "rawKeyDown", **pressed)
-            await self.tell("Input.dispatchKeyEvent", type="keyUp", key=key, windowsVirtualKeyCode=code)
+            await self.command("Input.dispatchKeyEvent", type="keyDown" if text else "rawKeyDown", **pressed)
+            await self.command("Input.dispatchKeyEvent", type="keyUp", key=key, windowsVirtualKeyCode=code)
 
 
 class Browser:
-    """The browser, which does not outlive this process's tests."""
+    """A headless browser process, which the tests close when they finish."""
 
     def __init__(self, program: str) -> None:
-        self._place = TemporaryDirectory(prefix="trimaran-browser-", ignore_cleanup_errors=True)
-        argv = [program, *FLAGS, f"--user-data-dir={self._place.name}", "about:blank"]
+        self._profile = TemporaryDirectory(prefix="trimaran-browser-", ignore_cleanup_errors=True)
+        argv = [program, *FLAGS, f"--user-data-dir={self._profile.name}", "about:blank"]
         self._process = subprocess.Popen(argv, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True)
         assert self._process.stderr is not None
-        said = next(line for line in self._process.stderr if "ws://" in line)
-        self._address = said.split("ws://")[1].split("/")[0]
-        Thread(target=self._process.stderr.read, daemon=True).start()  # a full pipe would stop it
+        line_with_url = next(line for line in self._process.stderr if "ws://" in line)
+        self._address = line_with_url.split("ws://")[1].split("/")[0]
+        Thread(target=self._process.stderr.read, daemon=True).start()  # a full pipe would block the browser
 
     @asynccontextmanager
     async def tab(self) -> AsyncIterator[Tab]:
-        """A page of its own, in which nothing may be complained about in the end."""
+        """Open a new tab, and check on exit that it logged no errors."""
         async with ClientSession(f"http://{self._address}") as http:
             async with http.put("/json/new?about:blank") as answer:
-                made = await answer.json()
-            async with http.ws_connect(f"/devtools/page/{made['id']}", max_msg_size=0) as socket:
+                target = await answer.json()
+            async with http.ws_connect(f"/devtools/page/{target['id']}", max_msg_size=0) as socket:
                 tab = Tab(socket)
                 for domain in ("Log", "Runtime", "Page"):
-                    await tab.tell(f"{domain}.enable")
+                    await tab.command(f"{domain}.enable")
                 yield tab
-                assert tab.complaints == []
-            await http.get(f"/json/close/{made['id']}")  # else it goes on asking a port that others may get
+                assert tab.errors == []
+            await http.get(
+                f"/json/close/{target['id']}"
+            )  # otherwise it keeps polling a port that another test may reuse
 
     def close(self) -> None:
-        """End it."""
+        """Terminate the browser."""
         self._process.terminate()
-        self._process.wait(PATIENCE_S)
-        self._place.cleanup()
+        self._process.wait(TIMEOUT_S)
+        self._profile.cleanup()
 
 
 AXE = Path(__file__).parents[1] / "clients" / "npm" / "node_modules" / "axe-core" / "axe.min.js"

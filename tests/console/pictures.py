@@ -1,6 +1,6 @@
-"""Pictures of the console for the documentation, of a made-up shop on a bad day: `make pictures`.
+"""Take the documentation's screenshots of a fictional shop during an incident: `make pictures`.
 
-Its last two hours are played through the real rules and the real recorder, by a clock that is stepped.
+The shop's last two hours run through the real rules and the real recorder, with a simulated clock.
 """
 
 from __future__ import annotations
@@ -28,28 +28,28 @@ from trimaran.cluster.client.problems import FindingTracker, find_problems
 from trimaran.cluster.client.status import NodeStatus, ShardStatus, Status
 from trimaran.cluster.network.wire import ScrubReport
 
-PLACE = Path(__file__).parents[2] / "docs" / "pictures"
+DIRECTORY = Path(__file__).parents[2] / "docs" / "pictures"
 PICTURES = {
-    "now": ("?span=2h", "light"),
+    "overview": ("?span=2h", "light"),
     "queues": ("/queues?sort=ready&down=1", "light"),
     "flow": ("/queues/orders/flow?span=2h", "dark"),
     "message": ("/queues/payments-dead/messages/1", "dark"),
     "dead-letters": ("/dead-letters/payments-dead", "light"),
     "cluster": ("/cluster", "light"),
 }
-"""Page and theme of each."""
+"""The page and theme of each screenshot."""
 WIDTH = 1280
 MINUTE_MS = 60_000
 
 
 async def ask(node: Gateway, method: str, path: str, document: object) -> Any:
-    """Ask the API."""
+    """Send an API request and return the decoded response."""
     async with node.http.request(method, path, json=document, raise_for_status=True) as answer:
         return await answer.json()
 
 
 async def work(node: Gateway, queue: str, sent: int, taken: int) -> None:
-    """Send some messages, and finish some."""
+    """Send `sent` messages, and receive and ack `taken`."""
     path = f"/v1/queues/{queue}"
     await ask(node, "POST", f"{path}/messages", {"messages": [{"body": '{"item": "sloop", "oars": 2}'}] * sent})
     if taken:
@@ -66,16 +66,16 @@ async def pay(node: Gateway) -> None:
 
 
 async def fail_payments(node: Gateway) -> None:
-    """Fail those that are ready."""
+    """Nack the payments that are ready."""
     for count, reason in ((3, "the card has expired"), (9, "the bank did not answer in 10 s")):
         taken = await ask(node, "POST", "/v1/queues/payments/receive", {"max": count, "consumer": "payer-2"})
         failed = {"receipts": [message["receipt"] for message in taken["messages"]], "reason": reason}
         await ask(node, "POST", "/v1/queues/payments/nack", failed | {"delay_ms": MINUTE_MS})
 
 
-async def play(node: Gateway, recorder: FlowRecorder, end_s: int) -> None:
-    """Let the workers of orders fail and catch up, those of thumbnails stop, and the bank fall silent."""
-    client, chance = node.client, random.Random(7)
+async def simulate(node: Gateway, recorder: FlowRecorder, end_s: int) -> None:
+    """Simulate the incident: order workers fail and catch up, thumbnail workers stop, and the bank times out."""
+    client, rng = node.client, random.Random(7)
     client.now_ms = 1000 * end_s - 121 * MINUTE_MS
     settings = {"attempts_max": 3, "dead_letter_queue": "payments-dead", "history_ms": 86_400_000}
     for name in ("payments", "payments-dead", "orders", "mails", "thumbnails", "invoices"):
@@ -83,9 +83,9 @@ async def play(node: Gateway, recorder: FlowRecorder, end_s: int) -> None:
     while client.now_ms < 1000 * end_s:
         client.pass_time(1000 * STEP_S)
         ago = (1000 * end_s - client.now_ms) / MINUTE_MS
-        orders = round(100 + 15 * math.sin(ago / 9) + chance.uniform(-25, 25))
-        await work(node, "orders", orders, 10 if 30 < ago < 55 else chance.randint(150, 170))
-        await work(node, "thumbnails", chance.randint(8, 20), 0 if ago < 23 else 30)
+        orders = round(100 + 15 * math.sin(ago / 9) + rng.uniform(-25, 25))
+        await work(node, "orders", orders, 10 if 30 < ago < 55 else rng.randint(150, 170))
+        await work(node, "thumbnails", rng.randint(8, 20), 0 if ago < 23 else 30)
         await work(node, "mails", 150 if ago % 4 == 1 else 5, 18)
         if ago == 14:
             await pay(node)
@@ -93,12 +93,12 @@ async def play(node: Gateway, recorder: FlowRecorder, end_s: int) -> None:
             await fail_payments(node)
         await recorder.sample(client.now_ms // 1000, client.now_ms / 1000)
     for number in range(1, 4):
-        wish = {"max": 8, "consumer": f"packer-{number}", "lease_ms": 10 * MINUTE_MS}
-        await ask(node, "POST", "/v1/queues/orders/receive", wish)
+        receive = {"max": 8, "consumer": f"packer-{number}", "lease_ms": 10 * MINUTE_MS}
+        await ask(node, "POST", "/v1/queues/orders/receive", receive)
 
 
 def lose_a_node(node: Gateway) -> None:
-    """Have the third node be silent."""
+    """Report the third node as unreachable."""
     index, now_ms = node.client.store.last_index, node.client.now_ms
     scrub = ScrubReport(ended_ms=now_ms - 95 * MINUTE_MS)
     nodes = [NodeStatus(f"n{each}", f"10.0.0.{each}:7800", True, held_index=index, scrub=scrub) for each in (1, 2)]
@@ -110,25 +110,27 @@ def lose_a_node(node: Gateway) -> None:
 
 @asynccontextmanager
 async def shop() -> AsyncIterator[Gateway]:
-    """The shop's node, at the end of these two hours."""
+    """Yield the shop's node at the end of the two hours."""
     with TemporaryDirectory(prefix="trimaran-") as place:
         path, end_s = Path(place) / "flow.db", int(time.time())
         async with keyed_gateway(flow_file=path) as node:
-            await play(node, FlowRecorder(node.client, FlowHistory(path), node.tables), end_s)
+            await simulate(node, FlowRecorder(node.client, FlowHistory(path), node.tables), end_s)
             lose_a_node(node)
-            with patch("time.time", lambda: end_s):  # however long the play took
+            with patch("time.time", lambda: end_s):  # independent of how long the simulation took
                 yield node
 
 
 async def take(tab: browser.Tab, width: int) -> bytes:
-    """Take a picture of the page, without its footer."""
+    """Take a screenshot of the page without its footer."""
     height = await tab.run("Math.ceil(document.getElementById('page').getBoundingClientRect().bottom) + 24")
     clip = {"x": 0, "y": 0, "width": width, "height": height, "scale": 1}
-    return base64.b64decode((await tab.tell("Page.captureScreenshot", clip=clip, captureBeyondViewport=True))["data"])
+    return base64.b64decode(
+        (await tab.command("Page.captureScreenshot", clip=clip, captureBeyondViewport=True))["data"]
+    )
 
 
 async def main() -> int:
-    """Take them. Returns the exit code."""
+    """Take all screenshots and return the exit code."""
     program = browser.find()
     if program is None:
         sys.stderr.write("pictures are taken with Chromium: python -m tests.console.browser\n")
@@ -137,7 +139,7 @@ async def main() -> int:
         async with shop() as node, opened.tab() as tab:
             for name, (path, theme) in PICTURES.items():
                 await tab.go(f"http://127.0.0.1:{node.port}/console{path}", theme=theme, width=WIDTH)
-                (PLACE / f"console-{name}.png").write_bytes(await take(tab, WIDTH))
+                (DIRECTORY / f"console-{name}.png").write_bytes(await take(tab, WIDTH))
     return 0
 
 

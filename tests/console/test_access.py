@@ -1,4 +1,4 @@
-"""Who may look at the console, and do something there: whom the API lets in, and no page of another site."""
+"""Console authentication: sign-in, session cookies, roles, and protection against cross-site requests."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ ADMIN, SHOP, SECRET = "TRIADMINADMINADMIN01", "TRISHOPSHOPSHOPSHOP1", "secret"
 
 @pytest.fixture
 async def visitor() -> AsyncIterator[Visitor]:
-    """A gateway with keys of an admin and of a producer for queues called shop-…"""
+    """A gateway with an admin key, and a producer key for the queues `shop-*`."""
     async with keyed_gateway() as node:
         make_key(node, ADMIN, SECRET, "admin")
         make_key(node, SHOP, SECRET, "producer", "shop-*")
@@ -29,26 +29,26 @@ async def visitor() -> AsyncIterator[Visitor]:
 
 
 async def signed_in(visitor: Visitor, key_id: str, secret: str = SECRET, to: str = "/console") -> str:
-    """The cookie that signing in comes to; empty if it is refused."""
+    """Sign in and return the session cookie, or an empty string if that is refused."""
     form = {"id": key_id, "secret": secret, "to": to}
     page = await visitor.send("/sign-in", form, follow=False)
     assert page.status == (303 if "Set-Cookie" in page.headers else 401)
     return str(page.headers.get("Set-Cookie", "")).partition(";")[0]
 
 
-async def test_whoever_is_not_known_signs_in_and_goes_on_where_he_wanted_to(visitor: Visitor) -> None:
-    page = await visitor.look("/queues?name=shop")
+async def test_sign_in_returns_to_the_requested_page(visitor: Visitor) -> None:
+    page = await visitor.get("/queues?name=shop")
     assert "Sign in" in page.text
     assert "hush" not in page.source
     form = page.form(to="/console/queues?name=shop")
     page = await visitor.send("/sign-in", form | {"id": ADMIN, "secret": SECRET}, follow=False)
     assert (page.status, page.headers["Location"]) == (303, "/console/queues?name=shop")
-    told = page.headers["Set-Cookie"]
-    assert all(word in told for word in ("HttpOnly", "SameSite=Lax", "Path=/console"))
-    assert SECRET not in told
+    value = page.headers["Set-Cookie"]
+    assert all(word in value for word in ("HttpOnly", "SameSite=Lax", "Path=/console"))
+    assert SECRET not in value
 
 
-async def test_a_wrong_secret_opens_nothing(visitor: Visitor) -> None:
+async def test_sign_in_refuses_a_wrong_secret(visitor: Visitor) -> None:
     assert await signed_in(visitor, ADMIN, "guess") == ""
     assert await signed_in(visitor, "TRINOBODYNOBODYNOBOD", SECRET) == ""
 
@@ -56,34 +56,34 @@ async def test_a_wrong_secret_opens_nothing(visitor: Visitor) -> None:
 @pytest.mark.parametrize(
     "to", ["//evil.example", "https://evil.example", "/console\\@evil", "/v1/queues", "/consoles", "/console\n"]
 )
-async def test_signing_in_leads_to_no_other_site(visitor: Visitor, to: str) -> None:
+async def test_sign_in_never_redirects_to_another_site(visitor: Visitor, to: str) -> None:
     page = await visitor.send("/sign-in", {"id": ADMIN, "secret": SECRET, "to": to}, follow=False)
     assert page.headers["Location"] == "/console"
 
 
-async def test_a_cookie_is_good_for_the_console_alone_and_as_long_as_its_key(
+async def test_session_cookie_works_only_for_the_console_and_ends_with_its_key(
     visitor: Visitor, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cookie = await signed_in(visitor, ADMIN)
-    assert "hush" in (await visitor.look("/queues/other", Cookie=cookie)).text
+    assert "hush" in (await visitor.get("/queues/other", Cookie=cookie)).text
     assert (await ask(visitor.node, "GET", "/v1/queues", Cookie=cookie)).status == 401
     forged = cookie.replace(ADMIN, SHOP)
-    assert "Sign in" in (await visitor.look("", Cookie=forged)).text
-    later = access.time.time() + access.SIGNED_IN_S + 1
+    assert "Sign in" in (await visitor.get("", Cookie=forged)).text
+    later = access.time.time() + access.SESSION_S + 1
     with monkeypatch.context() as patch:
         patch.setattr(access.time, "time", lambda: later)
-        assert "You were signed out" in (await visitor.look("", Cookie=cookie)).text
+        assert "Your session has ended" in (await visitor.get("", Cookie=cookie)).text
     shop = await signed_in(visitor, SHOP)
-    assert "shop-a" in (await visitor.look("", Cookie=shop)).text
+    assert "shop-a" in (await visitor.get("", Cookie=shop)).text
     visitor.node.client._apply(RevokeAccessKey(SHOP))
-    assert "You were signed out" in (await visitor.look("", Cookie=shop)).text
+    assert "Your session has ended" in (await visitor.get("", Cookie=shop)).text
 
 
-async def test_a_key_sees_and_does_here_what_it_may_by_the_api(visitor: Visitor) -> None:
+async def test_roles_apply_in_the_console_as_in_the_api(visitor: Visitor) -> None:
     cookie = await signed_in(visitor, SHOP)
-    assert "other" not in (await visitor.look("/queues", Cookie=cookie)).text.split()
-    assert (await visitor.look("/queues/other", Cookie=cookie)).status == 403
-    page = await visitor.look("/queues/shop-a", Cookie=cookie)
+    assert "other" not in (await visitor.get("/queues", Cookie=cookie)).text.split()
+    assert (await visitor.get("/queues/other", Cookie=cookie)).status == 403
+    page = await visitor.get("/queues/shop-a", Cookie=cookie)
     assert (page.status, "hush" in page.text) == (200, False), "a producer does not read messages"
     for path, form in (
         ("/queues/shop-a/settings", {"do": "purge", "name": "shop-a", "last_id": "1"}),
@@ -95,7 +95,7 @@ async def test_a_key_sees_and_does_here_what_it_may_by_the_api(visitor: Visitor)
     assert (await visitor.send("/queues/shop-a/send", {"body": "x"}, Cookie=cookie, follow=False)).status == 303
 
 
-async def test_no_other_site_has_anything_done(visitor: Visitor) -> None:
+async def test_cross_site_forms_are_refused(visitor: Visitor) -> None:
     cookie, form = await signed_in(visitor, ADMIN), {"do": "purge", "name": "other", "last_id": "1"}
     for foreign in (
         {"Sec_Fetch_Site": "cross-site"},
@@ -108,26 +108,26 @@ async def test_no_other_site_has_anything_done(visitor: Visitor) -> None:
     assert (await visitor.send("/queues/other/settings", form, Cookie=cookie, follow=False, **own)).status == 303
 
 
-async def test_without_keys_browsers_on_this_machine_are_let_in_by_its_own_name() -> None:
+async def test_keyless_cluster_admits_only_local_browsers() -> None:
     async with visited() as visitor:
         port = visitor.node.port
-        assert (await visitor.look("", **{"Sec-Fetch-Site": "none"})).status == 200
-        assert (await visitor.look("", Host=f"localhost:{port}")).status == 200
+        assert (await visitor.get("", **{"Sec-Fetch-Site": "none"})).status == 200
+        assert (await visitor.get("", Host=f"localhost:{port}")).status == 200
         for stranger in ({"Host": f"evil.example:{port}"}, {"X-Forwarded-For": "10.0.0.7"}):
-            page = await visitor.look("", **stranger)
+            page = await visitor.get("", **stranger)
             assert (page.status, "no access keys yet" in page.text) == (401, True)
         assert (await visitor.send("/queues", {"queue": "q"}, Sec_Fetch_Site="cross-site")).status == 403
 
 
-async def test_the_console_needs_no_seal_key_to_say_what_is_wrong() -> None:
+async def test_overview_opens_without_a_seal_key() -> None:
     async with gateway() as node:
-        assert (await Visitor(node).look("")).status == 200
+        assert (await Visitor(node).get("")).status == 200
 
 
 @pytest.mark.parametrize("has_leader", [True, False])
 async def test_sign_in_page_shows_nothing_of_the_cluster(visitor: Visitor, has_leader: bool) -> None:
     visitor.node.client.has_leader = has_leader
     refused = await visitor.send("/sign-in", {"id": ADMIN, "secret": "guess", "to": "/console"}, follow=False)
-    for page in (await visitor.look("/sign-in"), refused, await visitor.look("", Authorization=basic(ADMIN, "guess"))):
-        assert [word for word in ("n1", "nodes", "leads") if word in page.text] == []
-    assert "1 of 1 nodes" in (await visitor.look("", Authorization=basic(ADMIN, SECRET))).text
+    for page in (await visitor.get("/sign-in"), refused, await visitor.get("", Authorization=basic(ADMIN, "guess"))):
+        assert [word for word in ("n1", "nodes", "leader") if word in page.text] == []
+    assert "1 of 1 nodes" in (await visitor.get("", Authorization=basic(ADMIN, SECRET))).text

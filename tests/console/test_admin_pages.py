@@ -1,4 +1,4 @@
-"""Charts, the cluster, access keys and first steps."""
+"""The pages for charts, the cluster, access keys and first steps."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ from tests.api.recorded import Recorded
 from tests.api.validated_requests import ask, send
 from tests.console.test_pages import HOSTILE, WIRE_BYTES_MAX
 from tests.console.visitor import Visitor, visited
-from trimaran.api.console.cluster import spare_nodes
+from trimaran.api.console.cluster import stoppable_nodes
 from trimaran.api.console.pages import FILES
-from trimaran.api.console.visit import PLACE
+from trimaran.api.console.visit import DIRECTORY
 from trimaran.api.overview import flow, problems
 from trimaran.api.overview.flow_history import ALL_QUEUES, series_of
 from trimaran.cluster.client.status import NodeStatus, ShardStatus, Status
@@ -25,9 +25,9 @@ from trimaran.storage.operations.queues import ListQueues, QueueList
 from trimaran.storage.operations.refusals import Refused
 
 
-async def test_charts_are_full_without_a_script_and_leave_gaps_open(recorded: Recorded) -> None:
+async def test_charts_render_without_javascript_and_show_gaps(recorded: Recorded) -> None:
     visitor = Visitor(recorded.node)
-    assert "Nothing was measured" in (await visitor.look("/queues/jobs/flow")).text
+    assert "No samples in this time range" in (await visitor.get("/queues/jobs/flow")).text
     await recorded.step(sent=100)
     await recorded.step(acked=50)
     recorded.node.client.trouble = "away"
@@ -37,15 +37,15 @@ async def test_charts_are_full_without_a_script_and_leave_gaps_open(recorded: Re
     await recorded.step()
     await recorded.step(acked=10)
     for path in ("", "/queues/jobs/flow"):
-        assert '<path d="M547,0 553,50h0M600,60h0"/>' in (await visitor.look(path)).source, "100, 50, a gap, and 40"
-    assert "out per second 1 time to drain 40 s" in (await visitor.look("/queues/jobs")).text
+        assert '<path d="M547,0 553,50h0M600,60h0"/>' in (await visitor.get(path)).source, "100, 50, a gap, and 40"
+    assert "out per second 1 time to drain 40 s" in (await visitor.get("/queues/jobs")).text
     await ask(recorded.node, "PUT", "/v1/queues/idle", {})
-    page = await visitor.look("/queues?sort=out&down=1")
+    page = await visitor.get("/queues?sort=out&down=1")
     assert page.text.index("0 1 40 s") < page.text.index("idle")
     assert page.source.count('class="spark"') == 1
 
 
-async def test_full_pages_are_small(recorded: Recorded) -> None:
+async def test_full_pages_stay_within_the_size_budget(recorded: Recorded) -> None:
     node = recorded.node
     for number in range(120):
         await ask(node, "PUT", f"/v1/queues/{number:080}", {})
@@ -57,18 +57,18 @@ async def test_full_pages_are_small(recorded: Recorded) -> None:
         drawn = series if ago_s <= 900 else [ALL_QUEUES, series[-1]]  # the last is jobs
         measured = (12_345, 23_456, 1_000_000 + 7919 * ago_s % 999_983, 12_345)
         await recorded.history.add(flow.now_s() - ago_s, 10_000, dict.fromkeys(drawn, measured))
-    files_bytes = sum((PLACE / name).stat().st_size for name in FILES)
+    files_bytes = sum((DIRECTORY / name).stat().st_size for name in FILES)
     for path in ("?span=3d", "/queues", "/queues/jobs/flow?span=3d"):
-        page = await Visitor(node).look(path)
+        page = await Visitor(node).get(path)
         assert 20_000 < len(page.source.encode()) < WIRE_BYTES_MAX - files_bytes, path
 
 
-async def test_pages_open_without_the_history(recorded: Recorded) -> None:
+async def test_pages_open_without_the_chart_history(recorded: Recorded) -> None:
     recorded.path.mkdir()
     for path in ("/queues", "", "/queues/jobs/flow"):
-        page = await Visitor(recorded.node).look(path)
+        page = await Visitor(recorded.node).get(path)
         assert page.status == 200
-    assert "history of queues cannot be used" in page.text
+    assert "chart history is unavailable" in page.text
 
 
 async def test_pages_open_on_a_damaged_replica(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -78,21 +78,21 @@ async def test_pages_open_on_a_damaged_replica(monkeypatch: pytest.MonkeyPatch) 
     async with visited() as visitor:
         monkeypatch.setattr(visitor.node.client, "read_local", damaged)
         for path, status in (("", 200), ("/queues/jobs/flow", 200), ("/queues", 503), ("/search?text=x", 503)):
-            page = await visitor.look(path)
+            page = await visitor.get(path)
             assert (page.status, "damaged" in page.text) == (status, True), path
 
 
-async def test_a_queue_tells_its_problem_however_many_others_have_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(problems, "ALIKE_MAX", 0)
+async def test_queue_page_shows_its_problem_beyond_the_list_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(problems, "PER_CODE_MAX", 0)
     async with visited() as visitor:
         await send(visitor.node, "jobs", "x")
-        assert "no consumer is receiving" in (await visitor.look("/queues/jobs")).text
+        assert "no consumer is receiving" in (await visitor.get("/queues/jobs")).text
 
 
-async def test_content_that_is_found_is_marked_and_stays_text() -> None:
+async def test_content_search_highlights_and_escapes_matches() -> None:
     async with visited() as visitor:
         await send(visitor.node, "jobs", "hay", HOSTILE)
-        page = await visitor.look("/queues/jobs?contains=<IMG")
+        page = await visitor.get("/queues/jobs?contains=<IMG")
         assert "<mark>&lt;img</mark>" in page.source
         assert ("hay" in page.text, "img" in page.tags, page.tags.count("script")) == (False, False, 1)
 
@@ -108,48 +108,48 @@ async def test_content_that_is_found_is_marked_and_stays_text() -> None:
         (NodeStatus("c", "", True, trouble="damaged"), "c"),
     ],
 )
-def test_a_node_may_stop_if_a_fit_majority_is_left(third: NodeStatus, spare: str) -> None:
+def test_node_is_safe_to_stop_if_a_healthy_majority_remains(third: NodeStatus, stoppable: str) -> None:
     nodes = [NodeStatus("a", "", True), NodeStatus("b", "", True), third]
-    assert spare_nodes(Status("a", nodes, [ShardStatus(0, "a", 1, 10**6, 10**6)])) == set(spare)
+    assert stoppable_nodes(Status("a", nodes, [ShardStatus(0, "a", 1, 10**6, 10**6)])) == set(stoppable)
 
 
-async def test_members_are_changed_and_that_is_in_the_audit_log() -> None:
+async def test_membership_changes_work_and_are_audited() -> None:
     async with visited() as visitor:
-        page = await visitor.look("/cluster")
+        page = await visitor.get("/cluster")
         assert "safe to stop no" in page.text
-        assert "has begun" in (await visitor.send("/cluster", page.form(do="scrub"))).text
+        assert "Scrub started" in (await visitor.send("/cluster", page.form(do="scrub"))).text
         await visitor.send("/cluster", page.form(do="add") | {"member": "n4", "address": "127.0.0.1:9"})
         await visitor.send("/cluster", page.form(do="remove") | {"member": "n2"})
         for name in ("", "..", "a/b", "{x}"):
             assert (await visitor.send("/cluster", {"do": "remove", "member": name})).status == 400
         assert visitor.node.client.changed == [("add", "n4", "127.0.0.1:9"), ("remove", "n2", "")]
-        assert "remove member n2 done" in (await visitor.look("/changes")).text
+        assert "remove member n2 done" in (await visitor.get("/changes")).text
 
 
-async def test_keys_are_made_shown_once_and_revoked_and_the_first_locks_nobody_out() -> None:
+async def test_keys_are_created_shown_once_and_revoked_without_a_lockout() -> None:
     async with keyed_gateway() as node:
-        first = await Visitor(node).send("/access", (await Visitor(node).look("/access")).form(do="create"))
+        first = await Visitor(node).send("/access", (await Visitor(node).get("/access")).form(do="create"))
         admin = Visitor(node, Cookie=first.headers["Set-Cookie"].partition(";")[0])
-        form = (await admin.look("/access")).form(do="create") | {"manager": "yes", "queues": "a-*, b", "note": HOSTILE}
+        form = (await admin.get("/access")).form(do="create") | {"manager": "yes", "queues": "a-*, b", "note": HOSTILE}
         ((key_id, secret),) = re.findall(r"KEY=(\w+):(\w+)", (await admin.send("/access", form)).text)
         manager = Visitor(node, Authorization=basic(key_id, secret))
-        assert "queues/a-hello" in (await manager.look("/first-steps")).text
-        assert (await manager.look("/access")).status == 403
+        assert "queues/a-hello" in (await manager.get("/first-steps")).text
+        assert (await manager.get("/access")).status == 403
         assert (await manager.send("/access", form | {"admin": "yes", "queues": "*"})).status == 403
         assert (await manager.send("/cluster", {"do": "remove", "member": "n1"})).status == 403
-        page = await admin.look("/access?for=a-7")
+        page = await admin.get("/access?for=a-7")
         assert (page.text.count("Revoke this key"), secret in page.source, "img" in page.tags) == (1, False, False)
         await admin.send("/access", page.form(do="revoke", id=key_id))
-        assert (await manager.look("")).status == 401
+        assert (await manager.get("")).status == 401
 
 
 async def test_first_steps_work_as_written_and_are_ticked_off() -> None:
     async with visited() as visitor:
-        commands, receipt = re.findall(r">(curl .*)</pre>", (await visitor.look("/first-steps")).source), ""
+        commands, receipt = re.findall(r">(curl .*)</pre>", (await visitor.get("/first-steps")).source), ""
         assert len(commands) == 4
         for number, command in enumerate(commands, 1):
             *flags, url, _, body = shlex.split(unescape(command).replace("RECEIPT", receipt))
             path = url.removeprefix(f"http://127.0.0.1:{visitor.node.port}")
-            told = await ask(visitor.node, "PUT" if "PUT" in flags else "POST", path, body.encode())
-            receipt = told["messages"][0]["receipt"] if path.endswith("receive") else ""
-            assert (await visitor.look("/first-steps")).text.count("✓") == number
+            value = await ask(visitor.node, "PUT" if "PUT" in flags else "POST", path, body.encode())
+            receipt = value["messages"][0]["receipt"] if path.endswith("receive") else ""
+            assert (await visitor.get("/first-steps")).text.count("✓") == number

@@ -1,4 +1,4 @@
-"""The console in a real browser: in both themes, by keyboard alone, at a phone's width, and for everybody."""
+"""The console in a real browser: both themes, keyboard navigation, phone width and accessibility."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 from tests.api.recorded import Recorded
 from tests.api.validated_requests import ask, send
 from tests.console.browser import AXE, Browser, Tab
-from tests.console.test_pages import filled
+from tests.console.test_pages import populate
 from tests.console.visitor import Visitor, visited
 from trimaran.api.console import pages
 
@@ -45,30 +45,30 @@ UNREACHED = """[...document.querySelectorAll("a, button, input, select, textarea
     .map((each) => each.outerHTML)"""
 
 
-def test_no_page_is_left_out() -> None:
-    looked_at = [f"/console{path.partition('?')[0]}" for path in (*PAGES, "/", "/sign-out")]  # these lead to others
+def test_browser_checks_cover_every_page() -> None:
+    looked_at = [f"/console{path.partition('?')[0]}" for path in (*PAGES, "/", "/sign-out")]  # these two redirect
     for page in pages.PAGES:
         assert any(re.fullmatch(re.sub(r"{\w+}", "[^/]+", page.path), path) for path in looked_at), page.path
 
 
 async def faults(tab: Tab) -> list[object]:
-    """Find what keeps anybody from using the page that is open, with all of it unfolded."""
+    """Return the accessibility and layout faults of the open page, with all its details expanded."""
     assert await tab.run("getComputedStyle(document.body).marginTop") == "0px", "the style is loaded"
     await tab.run("isFrozen = true; document.querySelectorAll('details').forEach((each) => (each.open = true))")
     await tab.run(AXE.read_text() + "; 0")
     found: list[object] = []
     for theme, width, rules in (("light", 1280, "{}"), ("dark", 390, "{runOnly: ['color-contrast']}")):
-        await tab.appear(theme, width)
+        await tab.emulate(theme, width)
         if await tab.run("document.documentElement.scrollWidth") > width:
             found.append(f"wider than {width}")
         found += await tab.run(f"axe.run({rules}).then(({{violations}}) => {WRONG})")
     return [*found, *await tab.run(UNREACHED)]
 
 
-async def test_pages_fit_obey_their_policy_and_can_be_used_by_everybody(chromium: Browser, recorded: Recorded) -> None:
+async def test_pages_fit_the_viewport_obey_the_csp_and_are_accessible(chromium: Browser, recorded: Recorded) -> None:
     if not AXE.exists():
         pytest.skip("that everybody can use a page is checked with axe: python -m tests.clients.npm")
-    await filled(Visitor(recorded.node))
+    await populate(Visitor(recorded.node))
     for _ in range(3):
         await recorded.step()
     url, found = f"http://127.0.0.1:{recorded.node.port}/console", {}
@@ -77,7 +77,7 @@ async def test_pages_fit_obey_their_policy_and_can_be_used_by_everybody(chromium
             await tab.go(url + path)
             found[path] = await faults(tab)
         for path, field, answer in (
-            ("/queues/jobs/settings", "attempts_max", "would change"),
+            ("/queues/jobs/settings", "attempts_max", "Keep editing"),
             ("/access", "note", "Copy it"),
         ):
             await tab.go(url + path)
@@ -91,7 +91,7 @@ async def test_pages_fit_obey_their_policy_and_can_be_used_by_everybody(chromium
     assert {path: wrong for path, wrong in found.items() if wrong} == {}
 
 
-async def test_charts_are_read_by_keyboard_and_a_page_can_be_frozen(chromium: Browser, recorded: Recorded) -> None:
+async def test_charts_work_by_keyboard_and_updates_can_be_paused(chromium: Browser, recorded: Recorded) -> None:
     ready = "document.querySelector('.reading.ready b').textContent"
     await recorded.step(sent=30)
     await recorded.step(sent=40)
@@ -108,26 +108,26 @@ async def test_charts_are_read_by_keyboard_and_a_page_can_be_frozen(chromium: Br
         await tab.until(f"{ready} === '75'")
 
 
-async def test_a_message_is_found_and_cancelled_by_keyboard_alone(chromium: Browser) -> None:
+async def test_message_can_be_found_and_deleted_by_keyboard(chromium: Browser) -> None:
     async with visited() as visitor, chromium.tab() as tab:
         await send(visitor.node, "jobs", "x")
         await tab.go(f"http://127.0.0.1:{visitor.node.port}/console")
         await tab.press("g", "q")
         await tab.until("location.pathname === '/console/queues' && document.readyState === 'complete'")
-        for wanted in ("jobs", "1", "Cancel…", "Cancel this message"):
+        for wanted in ("jobs", "1", "Delete…", "Delete this message"):
             for _ in range(40):
                 if await tab.run("document.activeElement.textContent.trim()") == wanted:
                     break
                 await tab.press("Tab")
             before = await tab.run("location.pathname")
             await tab.press("Enter")
-            if not wanted.startswith("Cancel…"):
+            if not wanted.startswith("Delete…"):
                 await tab.until(f"location.pathname !== '{before}' && document.readyState === 'complete'")
-        assert "nobody will get it" in await tab.run("document.body.textContent")
+        assert "Message deleted" in await tab.run("document.body.textContent")
         assert (await ask(visitor.node, "GET", "/v1/queues/jobs"))["ready"] == 0
 
 
-async def test_an_open_page_stays_up_to_date_and_keeps_the_focus(chromium: Browser) -> None:
+async def test_live_updates_keep_the_focus(chromium: Browser) -> None:
     async with visited() as visitor, chromium.tab() as tab:
         await send(visitor.node, "jobs", "first")
         await tab.go(f"http://127.0.0.1:{visitor.node.port}/console/queues/jobs")
@@ -138,15 +138,15 @@ async def test_an_open_page_stays_up_to_date_and_keeps_the_focus(chromium: Brows
         assert await tab.run("document.activeElement.textContent") == "1"
         visitor.node.client.has_leader = False
         await tab.run("refresh()")
-        assert "nobody leads" in await tab.run("document.querySelector('header').textContent")
+        assert "no leader" in await tab.run("document.querySelector('header').textContent")
 
 
-async def test_an_open_page_says_that_its_node_has_gone(chromium: Browser) -> None:
+async def test_live_updates_report_an_unreachable_node(chromium: Browser) -> None:
     async with visited() as visitor, chromium.tab() as tab:
         await tab.go(f"http://127.0.0.1:{visitor.node.port}/console")
         await visitor.node.stop()
         await tab.run("refresh()")
-        told = await tab.run("getComputedStyle(document.querySelector('.who'), '::before').content")
-        assert "does not answer" in told
-        assert "This page is as of" in await tab.run("document.body.innerText")
-        tab.complaints.clear()  # the browser says so, too
+        value = await tab.run("getComputedStyle(document.querySelector('.status'), '::before').content")
+        assert "is not responding" in value
+        assert "This page was last updated at" in await tab.run("document.body.innerText")
+        tab.errors.clear()  # the browser logs the failed request

@@ -1,4 +1,4 @@
-"""Pages stay quick with many queues: their work is counted, in the store and in the gateway."""
+"""Pages stay fast with many queues. The tests count store reads and gateway work instead of measuring time."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ QUEUES = 40
 
 @pytest.fixture
 async def node() -> AsyncIterator[Gateway]:
-    """A gateway with empty queues, whose store counts what is read."""
+    """A gateway with empty queues and a store that counts reads."""
     client = FakeClient()
     client.store = Counted()
     for number in range(QUEUES):
@@ -45,7 +45,7 @@ def reads(node: Gateway, query: Any) -> int:
     return store.reads.total()
 
 
-async def test_queues_that_have_nothing_to_tell_are_not_read(node: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_search_skips_queues_without_candidates(node: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
     await ask(node, "POST", "/v1/queues/q07/messages", {"body": "x", "key": "k"})
     await ask(node, "POST", "/v1/queues/q07/receive", {})
     assert reads(node, SearchMessages("9", "id", 9)) <= 3
@@ -61,7 +61,7 @@ async def test_queues_that_have_nothing_to_tell_are_not_read(node: Gateway, monk
         assert reads(node, SearchMessages("x", "id", message_id, patterns=["none"])) <= 11, "one look is short"
 
 
-async def test_a_search_that_skips_queues_misses_nothing(node: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_search_that_skips_queues_misses_nothing(node: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
     chance, texts, sent = random.Random(1), ["a", "b", "ab", "zz"], []
     for number in chance.sample(range(QUEUES), QUEUES // 2):
         name, keys = f"q{number:02}", chance.choices(texts, k=chance.randint(1, 4))
@@ -79,10 +79,8 @@ async def test_a_search_that_skips_queues_misses_nothing(node: Gateway, monkeypa
             assert [(each["queue"], each["message_id"]) for each in found] == wanted
 
 
-async def test_pages_go_through_all_queues_only_for_what_they_show(
-    recorded: Recorded, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    count, touched = queue_table.MANY, list[str]()
+async def test_pages_do_not_iterate_over_all_queues(recorded: Recorded, monkeypatch: pytest.MonkeyPatch) -> None:
+    count, touched = queue_table.MANY_QUEUES, list[str]()
 
     class Watched(QueueInfo, frozen=True, tag=0):
         def __getattribute__(self, name: str) -> Any:
@@ -92,21 +90,21 @@ async def test_pages_go_through_all_queues_only_for_what_they_show(
     await recorded.step(sent=1)
     waiting = [Watched(f"q{each:04}", QueueSettings(), 1, 1, 0, 0, 1, oldest_ms=count - each) for each in range(count)]
     recorded.node.tables.offer(Queues(waiting))
-    monkeypatch.setattr(queue_table, "REST", 1_000_000)
-    monkeypatch.setattr(flow_history, "_SUMS", None)  # those of all queues are only for sorting by them
-    monkeypatch.setattr(problems, "_waiting", worded := Mock(wraps=problems._waiting))
+    monkeypatch.setattr(queue_table, "REUSE_FACTOR", 1_000_000)
+    monkeypatch.setattr(flow_history, "_SUMS", None)  # the sums of all queues may be read only to sort by rate
+    monkeypatch.setattr(problems, "_backlog", worded := Mock(wraps=problems._backlog))
     for path in ("/queues", "/queues?name=q1&down=1", "/queues/jobs", "/dead-letters", "/search?text=q"):
         touched.clear()
-        assert (await Visitor(recorded.node).look(path)).status == 200
+        assert (await Visitor(recorded.node).get(path)).status == 200
         assert len(touched) < count, path
     found = await ask(recorded.node, "GET", "/v1/problems")
     assert found["problems"][0]["queue"] == waiting[-1].queue
-    assert (worded.call_count, found["more"]) == (problems.ALIKE_MAX, {"queue-waits": count - problems.ALIKE_MAX})
+    assert (worded.call_count, found["more"]) == (problems.PER_CODE_MAX, {"queue-waits": count - problems.PER_CODE_MAX})
 
 
-async def test_the_order_by_rates_that_is_kept_follows_each_sample_and_direction(recorded: Recorded) -> None:
+async def test_cached_rate_order_follows_each_sample_and_direction(recorded: Recorded) -> None:
     async def first(sort: str) -> str:
-        page = await Visitor(recorded.node).look(f"/queues?sort={sort}&down=1")
+        page = await Visitor(recorded.node).get(f"/queues?sort={sort}&down=1")
         return min(("jobs", "mails"), key=page.text.index)
 
     await ask(recorded.node, "PUT", "/v1/queues/mails", {})
@@ -117,7 +115,7 @@ async def test_the_order_by_rates_that_is_kept_follows_each_sample_and_direction
     assert (await first("in"), await first("out")) == ("mails", "jobs")
 
 
-async def test_tenants_do_not_push_out_the_table_of_all_queues(
+async def test_tenant_tables_do_not_evict_the_table_of_all_queues(
     recorded: Recorded, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(queue_table, "TABLES_MAX", 2)

@@ -1,4 +1,4 @@
-"""A tenant who means harm learns nothing of others, and no request of theirs is a mistake of the node."""
+"""Tenant isolation: a key learns nothing about other queues, and malformed requests never cause a server error."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ AS_ADMIN, AS_SHOP = basic(ADMIN, "secret"), basic(SHOP, "secret")
 
 
 async def share(recorded: Recorded, role: str) -> None:
-    """Have a tenant's things beside those of somebody else, which are all called hush."""
+    """Create a tenant's resources next to another tenant's, whose names all contain "hush"."""
 
     async def do(method: str, path: str, document: object) -> Any:
         answer = await ask(recorded.node, method, f"/v1{path}", document)
@@ -44,11 +44,9 @@ def pages_of(name: str) -> list[str]:
     return [page.path.format(queue=name, topic=name, message_id=1) for page in PAGES]
 
 
-async def test_no_page_tells_of_others_though_an_admin_has_just_seen_it(
-    recorded: Recorded, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(queue_table, "MANY", 1)
-    monkeypatch.setattr(queue_table, "REST", 1_000_000)
+async def test_caches_do_not_leak_other_tenants_queues(recorded: Recorded, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(queue_table, "MANY_QUEUES", 1)
+    monkeypatch.setattr(queue_table, "REUSE_FACTOR", 1_000_000)
     await share(recorded, "manager")
 
     async def get(path: str, key: str = AS_SHOP) -> tuple[int, str]:
@@ -69,30 +67,30 @@ async def test_no_page_tells_of_others_though_an_admin_has_just_seen_it(
 
 
 @pytest.mark.parametrize("role", ["consumer", "manager"])
-async def test_a_link_that_somebody_follows_puts_no_change_under_their_name(recorded: Recorded, role: str) -> None:
+async def test_cross_site_links_add_nothing_to_the_audit_log(recorded: Recorded, role: str) -> None:
     await share(recorded, role)
     visitor = Visitor(recorded.node, Authorization=AS_SHOP, Sec_Fetch_Site="cross-site")
-    assert (await visitor.look("/dead-letters/shop-q")).status == 200
-    await visitor.look("/topics/shop-q?try=1&body=x")
+    assert (await visitor.get("/dead-letters/shop-q")).status == 200
+    await visitor.get("/topics/shop-q?try=1&body=x")
     changes = (await ask(recorded.node, "GET", "/v1/audit", Authorization=AS_ADMIN))["changes"]
     assert [each for each in changes if each["key"] == SHOP] == []
 
 
 @pytest.mark.parametrize("origin", ["https://evil.example", "http://["])
-async def test_no_form_is_taken_from_another_site(origin: str) -> None:
+async def test_every_form_refuses_cross_site_requests(origin: str) -> None:
     async with visited() as visitor:
         for page, path in zip(PAGES, pages_of("jobs"), strict=True):
-            if page.act is not None:
+            if page.post is not None:
                 refused = await visitor.send(path.removeprefix("/console"), {}, Sec_Fetch_Site="", Origin=origin)
                 assert (refused.status, "another site" in refused.text) == (403, True), path
 
 
-async def test_a_number_of_any_length_is_refused() -> None:
+async def test_overlong_number_is_refused() -> None:
     async with visited() as visitor:
         assert (await visitor.send("/queues/jobs/send", {"body": "x", "priority": "9" * 5000})).status == 400
 
 
-async def test_a_host_that_is_no_text_is_no_mistake_of_the_node(recorded: Recorded) -> None:
+async def test_non_utf8_host_header_is_not_a_server_error(recorded: Recorded) -> None:
     make_key(recorded.node, ADMIN, "secret", "admin")
     reader, writer = await asyncio.open_connection("127.0.0.1", recorded.node.port)
     writer.write(b"GET /console/first-steps HTTP/1.1\r\nHost: \xff\r\nAuthorization: %b\r\n\r\n" % AS_ADMIN.encode())

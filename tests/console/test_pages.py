@@ -1,4 +1,4 @@
-"""The console: every page shows what is there, touches nothing, and does what its buttons say, once."""
+"""Every console page shows the current state, changes nothing when viewed, and performs each action once."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ from tests.console.visitor import Visitor, links, visited
 from trimaran.api.app import HttpServer
 from trimaran.api.console import visit
 from trimaran.api.console.pages import FILES, PAGES
-from trimaran.api.console.visit import PLACE
+from trimaran.api.console.visit import DIRECTORY
 from trimaran.api.http.request import HttpSettings
 from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.problems import Finding
 
 WIRE_BYTES_MAX = 150_000
-"""A page with all that it loads: half a second over a bad phone's connection."""
+"""The size budget for a page and its static files: half a second on a poor mobile connection."""
 HOSTILE = "<script>alert(1)</script>\"'><img src=x onerror=alert(1)>{{ 7 * 7 }}\u202e\x1b[2J"
 
 
@@ -31,13 +31,13 @@ async def message(visitor: Visitor, number: int, queue: str = "jobs") -> Any:
     return (await ask(visitor.node, "GET", f"/v1/queues/{queue}/messages/{number}")).document
 
 
-async def filled(visitor: Visitor) -> None:
-    """Make everything that pages show: ready, leased, delayed, and dead messages, with names of strangers."""
+async def populate(visitor: Visitor) -> None:
+    """Create everything that pages show: ready, leased, delayed and dead messages, with hostile text in every field."""
     node = visitor.node
     await ask(node, "PUT", "/v1/queues/jobs", {"attempts_max": 1, "dead_letter_queue": "dead", "history_ms": 60_000})
     await ask(node, "PUT", "/v1/queues/dead", {})
-    told = {"key": HOSTILE, "producer": HOSTILE, "attributes": {"name": HOSTILE}}
-    messages = [{"body": HOSTILE, **told}, {"body": json.dumps({HOSTILE: [HOSTILE, 10**30]}), **told}, {"body": "x"}]
+    value = {"key": HOSTILE, "producer": HOSTILE, "attributes": {"name": HOSTILE}}
+    messages = [{"body": HOSTILE, **value}, {"body": json.dumps({HOSTILE: [HOSTILE, 10**30]}), **value}, {"body": "x"}]
     await ask(node, "POST", "/v1/queues/jobs/messages", {"messages": [*messages, {"body": "y", "delay_ms": 60_000}]})
     nacked = await receipts(node, "jobs", 1)
     await ask(node, "POST", "/v1/queues/jobs/nack", {"receipts": nacked, "reason": HOSTILE})
@@ -47,16 +47,16 @@ async def filled(visitor: Visitor) -> None:
     await ask(node, "PUT", "/v1/topics/t/subscriptions/s", {"queue": "jobs", "filter": {HOSTILE: [HOSTILE]}})
 
 
-async def test_every_page_is_there_touches_nothing_and_shows_text_as_text() -> None:
+async def test_every_page_renders_changes_nothing_and_escapes_text() -> None:
     async with visited() as visitor:
-        await filled(visitor)
+        await populate(visitor)
         before = visitor.node.client.store.last_index
-        files_bytes = sum((PLACE / name).stat().st_size for name in FILES)
+        files_bytes = sum((DIRECTORY / name).stat().st_size for name in FILES)
         seen, left = set[str](), {"", "/queues/jobs/send", "/queues/jobs/messages/3", "/queues/dead/messages/1"}
         while left:
             path = left.pop()
             seen.add(path)
-            page = await visitor.look(path)
+            page = await visitor.get(path)
             assert page.status == 200, (path, page.text)
             assert page.tags.count("script") == 1, "its own"
             assert "img" not in page.tags
@@ -73,15 +73,15 @@ async def test_every_page_is_there_touches_nothing_and_shows_text_as_text() -> N
         assert visitor.node.client.store.last_index == before, "looking never touches"
 
 
-async def test_what_is_wrong_comes_first_and_else_all_is_well() -> None:
+async def test_overview_lists_problems_first() -> None:
     async with visited() as visitor:
-        assert "All is well" in (await visitor.look("")).text
+        assert "No problems" in (await visitor.get("")).text
         visitor.node.client.found = [Finding("no-majority", "critical", "n2, n3 do not answer", "Start them.")]
-        page = await visitor.look("")
+        page = await visitor.get("")
         assert page.text.index("n2, n3 do not answer") < page.text.index("Start them.") < page.text.index("Messages in")
 
 
-async def test_it_opens_without_a_leader_says_so_and_shows_what_the_node_holds() -> None:
+async def test_pages_show_local_state_without_a_leader() -> None:
     async with visited() as visitor:
         await send(visitor.node, "jobs", "the body")
         visitor.node.client.has_leader, visitor.node.client.fails_with = False, unknown()
@@ -98,34 +98,34 @@ async def test_it_opens_without_a_leader_says_so_and_shows_what_the_node_holds()
             "/access",
             "/first-steps",
         ):
-            page = await visitor.look(path)
+            page = await visitor.get(path)
             assert page.status == 200, path
-            assert "Nobody leads now" in page.text
-        assert "the body" in (await visitor.look("/queues/jobs/messages/1")).text
-        button = (await visitor.look("/queues/jobs/messages/1")).form(do="cancel")
+            assert "The cluster has no leader" in page.text
+        assert "the body" in (await visitor.get("/queues/jobs/messages/1")).text
+        button = (await visitor.get("/queues/jobs/messages/1")).form(do="cancel")
         refused = await visitor.send("/queues/jobs/messages/1", button)
-        assert (refused.status, "The cluster cannot answer now" in refused.text) == (503, True)
+        assert (refused.status, "The cluster is unavailable" in refused.text) == (503, True)
 
 
-async def test_a_leader_that_falls_silent_is_not_waited_for_in_vain() -> None:
+async def test_pages_fall_back_when_the_leader_does_not_respond() -> None:
     async with visited() as visitor:
         visitor.node.client.fails_with = unknown()
-        page = await visitor.look("/queues/jobs")
-        assert (page.status, "The leader does not answer" in page.text) == (200, True)
+        page = await visitor.get("/queues/jobs")
+        assert (page.status, "The leader is not responding" in page.text) == (200, True)
 
 
-async def test_it_opens_when_the_nodes_own_replica_is_gone() -> None:
+async def test_overview_opens_without_the_local_replica() -> None:
     server = HttpServer(ClusterClient("n1", "unix:/nowhere"), HttpSettings())
     port = await server.start("127.0.0.1", 0)
     async with ClientSession(f"http://127.0.0.1:{port}") as http:
         for path, status in (("", 200), ("/queues", 503), ("/queues/jobs", 503)):
             async with http.get(f"/console{path}") as answer:
-                assert (answer.status, "Nobody leads now" in await answer.text()) == (status, True)
+                assert (answer.status, "The cluster has no leader" in await answer.text()) == (status, True)
     await server.close()
 
 
-async def test_a_leader_that_hangs_is_waited_for_once_and_not_long(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(visit, "PATIENCE_S", 0.01)
+async def test_hanging_leader_is_awaited_once_per_page(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(visit, "LEADER_TIMEOUT_S", 0.01)
     async with visited() as visitor:
         asked = 0
 
@@ -135,39 +135,39 @@ async def test_a_leader_that_hangs_is_waited_for_once_and_not_long(monkeypatch: 
             await asyncio.Event().wait()
 
         monkeypatch.setattr(visitor.node.client, "submit", hang)
-        page = await visitor.look("/queues/jobs")
-        assert (page.status, asked, "The leader does not answer" in page.text) == (200, 1, True)
+        page = await visitor.get("/queues/jobs")
+        assert (page.status, asked, "The leader is not responding" in page.text) == (200, 1, True)
 
 
-async def test_browsers_are_led_here() -> None:
+async def test_root_redirects_browsers_to_the_console() -> None:
     async with visited() as visitor:
         for path in ("/", "/console/"):
             async with visitor.node.http.get(path, headers={"Accept": "text/html,*/*;q=0.8"}) as answer:
                 assert (answer.status, answer.url.path) == (200, "/console")
 
 
-async def test_buttons_of_a_message_do_what_they_say() -> None:
+async def test_message_actions_deliver_delay_prioritize_and_delete() -> None:
     async with visited() as visitor:
         await ask(visitor.node, "POST", "/v1/queues/jobs/messages", {"body": "x", "delay_ms": 600_000, "key": "k"})
         here = "/queues/jobs/messages/1"
-        page = await visitor.look(here)
-        assert "It is held back until" in page.text
-        assert "ready now" in (await visitor.send(here, page.form(do="now"))).text
+        page = await visitor.get(here)
+        assert "It is delayed until" in page.text
+        assert "ready for delivery" in (await visitor.send(here, page.form(do="now"))).text
         assert (await message(visitor, 1))["state"] == "ready"
-        page = await visitor.look(here)
+        page = await visitor.get(here)
         await visitor.send(here, page.form(do="later") | {"delay": "60000"})
         assert (await message(visitor, 1))["state"] == "delayed"
         await visitor.send(here, page.form(do="priority") | {"priority": "7"})
         assert (await message(visitor, 1))["priority"] == 7
         page = await visitor.send(here, page.form(do="cancel"))
-        assert "nobody will get it" in page.text
+        assert "Message deleted" in page.text
         assert (await ask(visitor.node, "GET", f"/v1{here}")).status == 404
-        assert "It is gone. Cancelled" in (await visitor.look(here)).text
+        assert "no longer in the queue. Deleted" in (await visitor.get(here)).text
 
 
-async def test_a_form_that_is_sent_twice_takes_effect_once() -> None:
+async def test_resubmitted_form_takes_effect_once() -> None:
     async with visited() as visitor:
-        form = (await visitor.look("/queues/jobs/send")).form(do="send") | {"body": "once"}
+        form = (await visitor.get("/queues/jobs/send")).form(do="send") | {"body": "once"}
         for _ in range(2):
             assert "Sent. This is the new message." in (await visitor.send("/queues/jobs/send", form)).text
         assert (await ask(visitor.node, "GET", "/v1/queues/jobs"))["ready"] == 1
@@ -176,7 +176,7 @@ async def test_a_form_that_is_sent_twice_takes_effect_once() -> None:
 @pytest.mark.parametrize(
     "body", ["a\nb\n", "\n\nfirst", "a\r\nb", '{"n": 12345678901234567890}', "<b>&amp;</b>", "\u202e"]
 )
-async def test_a_message_is_sent_again_as_it_was_without_its_trace(body: str) -> None:
+async def test_send_as_new_copies_a_message_without_its_trace(body: str) -> None:
     async with visited() as visitor:
         attributes = {"colour": "red", "n": 7}
         first = {
@@ -186,7 +186,7 @@ async def test_a_message_is_sent_again_as_it_was_without_its_trace(body: str) ->
             "priority": 3,
         }
         await ask(visitor.node, "POST", "/v1/queues/jobs/messages", first | {"dedup_id": "d"})
-        page = await visitor.look("/queues/jobs/send?like=1")
+        page = await visitor.get("/queues/jobs/send?like=1")
         fields = dict(zip(("body", "attributes"), _textareas(page.source), strict=True))
         form = page.form(do="send", like="1") | fields | {"priority": "3"}
         form["body"] = form["body"].replace("\r\n", "\n").replace("\n", "\r\n")  # as browsers do
@@ -198,17 +198,17 @@ async def test_a_message_is_sent_again_as_it_was_without_its_trace(body: str) ->
 
 
 def _textareas(source: str) -> list[str]:
-    """What fields of several lines hold, as a browser reads them."""
+    """Return the contents of the page's textareas as a browser would read them."""
     found = [part.partition("</textarea>")[0].partition(">")[2] for part in source.split("<textarea")[1:]]
     return [unescape(text).removeprefix("\n") for text in found]
 
 
-async def test_bytes_are_sent_again_as_they_were() -> None:
+async def test_send_as_new_preserves_binary_data() -> None:
     async with visited() as visitor:
         first = {"body_base64": "AP8=", "attributes": {"raw": "AP8=", "n": 7}, "attribute_types": {"raw": "Binary"}}
         await ask(visitor.node, "POST", "/v1/queues/jobs/messages", first)
-        page = await visitor.look("/queues/jobs/send?like=1")
-        assert "no plain text" in page.text
+        page = await visitor.get("/queues/jobs/send?like=1")
+        assert "binary data" in page.text
         await visitor.send(
             "/queues/jobs/send", page.form(do="send", like="1") | {"attributes": _textareas(page.source)[0]}
         )
@@ -216,16 +216,16 @@ async def test_bytes_are_sent_again_as_they_were() -> None:
         assert {name: again[name] for name in first} == first
 
 
-async def test_a_message_takes_the_place_of_another() -> None:
+async def test_send_as_new_can_delete_the_original() -> None:
     async with visited() as visitor:
         await send(visitor.node, "jobs", "wrong", "other")
-        form = (await visitor.look("/queues/jobs/send?like=1")).form(do="send", like="1")
+        form = (await visitor.get("/queues/jobs/send?like=1")).form(do="send", like="1")
         await visitor.send("/queues/jobs/send", form | {"body": "right", "instead": "yes"})
-        told = (await ask(visitor.node, "GET", "/v1/queues/jobs/messages"))["messages"]
-        assert [(each["message_id"], each["body"]) for each in told] == [(2, "other"), (3, "right")]
+        value = (await ask(visitor.node, "GET", "/v1/queues/jobs/messages"))["messages"]
+        assert [(each["message_id"], each["body"]) for each in value] == [(2, "other"), (3, "right")]
 
 
-async def test_dead_letters_are_shown_by_reason_and_go_back_as_previewed() -> None:
+async def test_redrive_moves_the_previewed_reason_and_can_be_undone() -> None:
     async with visited() as visitor:
         node = visitor.node
         await ask(node, "PUT", "/v1/queues/jobs", {"attempts_max": 1, "dead_letter_queue": "dead"})
@@ -235,22 +235,21 @@ async def test_dead_letters_are_shown_by_reason_and_go_back_as_previewed() -> No
             await ask(
                 node, "POST", "/v1/queues/jobs/nack", {"receipts": await receipts(node, "jobs", 1), "reason": reason}
             )
-        assert "2 no wind jobs" in (await visitor.look("/dead-letters")).text
-        page = await visitor.look("/dead-letters/dead?reason=a%0Astorm&from=jobs")
-        assert "1 goes to jobs" in page.text
+        assert "2 no wind jobs" in (await visitor.get("/dead-letters")).text
+        page = await visitor.get("/dead-letters/dead?reason=a%0Astorm&from=jobs")
+        assert "1 will move to jobs" in page.text
         form = page.form(do="start")
-        form["reason"] = form["reason"].replace("\n", "\r\n")  # as browsers do
         await visitor.send("/dead-letters/dead", form)
         node.client.lead()
         assert (await ask(node, "GET", "/v1/queues/jobs"))["ready"] == 1
-        page = await visitor.look("/dead-letters/dead")
+        page = await visitor.get("/dead-letters/dead")
         assert "1 moved" in page.text
         await visitor.send("/dead-letters/dead", page.form(do="undo"))
         node.client.lead()
         assert (await ask(node, "GET", "/v1/queues/dead"))["ready"] == 3
 
 
-async def test_the_life_of_a_message_goes_on_through_queues() -> None:
+async def test_message_history_spans_queues() -> None:
     async with visited() as visitor:
         node = visitor.node
         settings = {"attempts_max": 1, "dead_letter_queue": "dead", "history_ms": 60_000}
@@ -261,41 +260,41 @@ async def test_the_life_of_a_message_goes_on_through_queues() -> None:
         node.client.pass_time(60_000)
         await ask(node, "POST", "/v1/queues/dead/redrive", {})
         node.client.lead()
-        text = (await visitor.look("/queues/jobs/messages/2")).text
-        told = (
+        text = (await visitor.get("/queues/jobs/messages/2")).text
+        value = (
             "Sent by shop to jobs",
-            "Taken by worker",
-            "worker held it for too long",
-            "Given up in jobs, and moved to dead",
-            "Given another chance: moved from dead to jobs",
+            "Received by worker",
+            "The lease of worker expired",
+            "Dead-lettered in jobs and moved to dead",
+            "Redriven from dead to jobs",
         )
-        places = [text.index(each) for each in told]
+        places = [text.index(each) for each in value]
         assert places == sorted(places)
-        assert "Moved to dead" in (await visitor.look("/queues/jobs/messages/1")).text
+        assert "Moved to dead" in (await visitor.get("/queues/jobs/messages/1")).text
 
 
-async def test_a_queue_is_made_set_purged_and_deleted_by_its_name_and_never_replaced() -> None:
+async def test_queue_is_created_changed_purged_and_deleted_but_never_replaced() -> None:
     async with visited() as visitor:
         await ask(visitor.node, "PUT", "/v1/queues/kept", {"lease_ms": 7000})
-        form = (await visitor.look("/queues")).form(do="create")
-        assert "is created" in (await visitor.send("/queues", form | {"queue": "new"})).text
+        form = (await visitor.get("/queues")).form(do="create")
+        assert "Queue created" in (await visitor.send("/queues", form | {"queue": "new"})).text
         assert (await visitor.send("/queues", form | {"queue": "kept", "once": "2"})).status == 409
         assert (await ask(visitor.node, "GET", "/v1/queues/kept"))["settings"]["lease_ms"] == 7000
 
         await send(visitor.node, "new", "x")
-        page = await visitor.look("/queues/new/settings")
+        page = await visitor.get("/queues/new/settings")
         shown = await visitor.send("/queues/new/settings", page.form(do="review") | {"lease_ms": "9000"})
         await visitor.send("/queues/new/settings", shown.form(do="save"))
         assert (await ask(visitor.node, "GET", "/v1/queues/new"))["settings"]["lease_ms"] == 9000
         form = page.form(do="purge")
         assert (await visitor.send("/queues/new/settings", form | {"name": "nwe"})).status == 400
         assert (await ask(visitor.node, "GET", "/v1/queues/new"))["ready"] == 1
-        assert "is purged" in (await visitor.send("/queues/new/settings", form | {"name": "new"})).text
+        assert "Queue purged" in (await visitor.send("/queues/new/settings", form | {"name": "new"})).text
         await visitor.send("/queues/new/settings", form | {"name": "new", "do": "delete"})
         assert (await ask(visitor.node, "GET", "/v1/queues/new")).status == 404
 
 
-async def test_queues_are_sorted_filtered_and_cut_into_pages_at_the_server(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_queue_list_is_sorted_filtered_and_paged_on_the_server(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("trimaran.api.console.queues.PAGE", 2)
     async with visited() as visitor:
         for count, name in enumerate(("ships", "boats", "oars"), 1):
@@ -303,7 +302,7 @@ async def test_queues_are_sorted_filtered_and_cut_into_pages_at_the_server(monke
             await send(visitor.node, name, *["x"] * count)
 
         async def shown(query: str) -> list[str]:
-            page = await visitor.look(f"/queues?{query}")
+            page = await visitor.get(f"/queues?{query}")
             return [each.partition('"')[0] for each in page.source.split('class="name" href="/console/queues/')[1:]]
 
         assert await shown("") == ["boats", "jobs"]
@@ -314,52 +313,52 @@ async def test_queues_are_sorted_filtered_and_cut_into_pages_at_the_server(monke
         assert await shown("page=99") == ["oars", "ships"]
 
 
-async def test_schedules_tell_their_next_time_and_are_paused() -> None:
+async def test_schedules_show_their_next_run_and_can_be_paused() -> None:
     async with visited() as visitor:
         plan = {"every_ms": 3_600_000, "queue": "jobs", "message": {"body": HOSTILE}}
         await ask(visitor.node, "PUT", "/v1/schedules/hourly", plan)
-        page = await visitor.look("/schedules")
+        page = await visitor.get("/schedules")
         assert "hourly every 1 h jobs" in page.text
         page = await visitor.send("/schedules", page.form(do="pause"))
-        assert "is paused" in page.text
+        assert "Schedule paused" in page.text
         assert (await ask(visitor.node, "GET", "/v1/schedules/hourly"))["paused"]
         await visitor.send("/schedules", page.form(do="go"))
         assert not (await ask(visitor.node, "GET", "/v1/schedules/hourly"))["paused"]
 
 
-async def test_a_topic_says_who_would_get_a_message_and_sends_none() -> None:
+async def test_topic_routing_test_publishes_nothing() -> None:
     async with visited() as visitor:
         await ask(visitor.node, "PUT", "/v1/topics/news", {})
         red = {"queue": "jobs", "pattern": "boats.*", "filter": {"colour": ["red"]}}
         await ask(visitor.node, "PUT", "/v1/topics/news/subscriptions/red", red)
-        assert "news 1 0" in (await visitor.look("/topics")).text
-        for colour, told in (("red", "would get this red jobs boats.*"), ("blue", "no: ")):
+        assert "news 1 0" in (await visitor.get("/topics")).text
+        for colour, value in (("red", "matches red jobs boats.*"), ("blue", "no: ")):
             query = urlencode({"routing_key": "boats.new", "attributes": f'{{"colour": "{colour}"}}', "try": "yes"})
-            page = await visitor.look(f"/topics/news?{query}")
-            assert told in page.text
-            assert ("of attributes yes" in page.text) == (colour == "red")
+            page = await visitor.get(f"/topics/news?{query}")
+            assert value in page.text
+            assert ("on attributes yes" in page.text) == (colour == "red")
         assert (await ask(visitor.node, "GET", "/v1/queues/jobs"))["ready"] == 0
 
 
-async def test_what_one_has_in_hand_leads_to_it() -> None:
+async def test_search_redirects_to_a_single_result() -> None:
     async with visited() as visitor:
         await ask(visitor.node, "POST", "/v1/queues/jobs/messages", {"body": "the body", "key": "order 7"})
-        assert "the body" in (await visitor.look("/search?text=order+7")).text
-        assert "Send a message" in (await visitor.look("/search?text=jobs")).text
+        assert "the body" in (await visitor.get("/search?text=order+7")).text
+        assert "Send a message" in (await visitor.get("/search?text=jobs")).text
         await ask(visitor.node, "DELETE", "/v1/queues/jobs/messages/1")
-        assert "It is gone. Cancelled" in (await visitor.look("/search?text=jobs/1")).text
-        assert "Nothing is called" in (await visitor.look("/search?text=order+7")).text
-        assert (await visitor.look("/search")).status == 200
+        assert "no longer in the queue. Deleted" in (await visitor.get("/search?text=jobs/1")).text
+        assert "No results for" in (await visitor.get("/search?text=order+7")).text
+        assert (await visitor.get("/search")).status == 200
 
 
-async def test_what_makes_no_sense_is_refused_and_no_mistake_of_the_node() -> None:
+async def test_malformed_input_is_refused_with_400() -> None:
     async with visited() as visitor:
         for path in ("/queues/jobs/messages/a%2Fb", "/queues/jobs/messages/1%3Fx", "/queues/jobs/send?like=..%2F.."):
-            assert (await visitor.look(path)).status == 400, path
+            assert (await visitor.get(path)).status == 400, path
         for value in ("[" * 100_000, '{"a": "\\ud800"}', '{"a": 99999999999999999999}'):
-            told = {"do": "save", "tags": value[:10_000]}
+            value = {"do": "save", "tags": value[:10_000]}
             for where, form in (
                 ("/queues/jobs/send", {"body": "x", "attributes": value}),
-                ("/queues/jobs/settings", told),
+                ("/queues/jobs/settings", value),
             ):
                 assert (await visitor.send(where, form)).status == 400, value[:30]

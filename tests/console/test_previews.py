@@ -1,4 +1,4 @@
-"""A change does what was shown before it, and nothing else, whatever happens in between."""
+"""A confirmed change does exactly what its preview showed, whatever happened in between."""
 
 from __future__ import annotations
 
@@ -16,20 +16,20 @@ JOBS, SETTINGS = "/v1/queues/jobs", "/queues/jobs/settings"
 
 
 async def review(visitor: Visitor, **typed: str) -> Page:
-    return await visitor.send(SETTINGS, (await visitor.look(SETTINGS)).form(do="review") | typed)
+    return await visitor.send(SETTINGS, (await visitor.get(SETTINGS)).form(do="review") | typed)
 
 
 async def settings(visitor: Visitor) -> Any:
     return (await ask(visitor.node, "GET", JOBS))["settings"]
 
 
-async def test_settings_are_saved_after_their_difference_was_shown_and_can_be_undone() -> None:
+async def test_settings_are_saved_after_review_and_can_be_undone() -> None:
     async with visited() as visitor:
         await ask(visitor.node, "PUT", JOBS, {"backoff": {}, "tags": {"é": "\u202e"}, "dead_letters_from": []})
         before = await settings(visitor)
-        form = (await visitor.look(SETTINGS)).form(do="review")
+        form = (await visitor.get(SETTINGS)).form(do="review")
         assert {f"was.{name}" for name in QueueSettings.__struct_fields__} <= form.keys()
-        assert "Nothing differs" in (await review(visitor, lease_ms="30000")).text
+        assert "No changes" in (await review(visitor, lease_ms="30000")).text
         cleared = dict.fromkeys(("backoff", "tags", "dead_letters_from"), "")
         page = await review(visitor, lease_ms="120 s", dead_letter_queue="7", fair="true", **cleared)
         assert "lease_ms 30 s 2 min How long" in page.text
@@ -38,29 +38,29 @@ async def test_settings_are_saved_after_their_difference_was_shown_and_can_be_un
         assert again.form(do="review")["lease_ms"] == "2 min"
         for _ in range(2):
             saved = await visitor.send(SETTINGS, page.form(do="save"))
-            assert "The settings are saved" in saved.text
+            assert "Settings saved" in saved.text
         changed = {"lease_ms": 120_000, "dead_letter_queue": "7", "fair": True}
         assert await settings(visitor) == before | changed | {"backoff": None, "tags": {}, "dead_letters_from": None}
         await visitor.send(SETTINGS, saved.form(do="save"))
         assert await settings(visitor) == before
 
 
-async def test_what_somebody_else_has_set_meanwhile_is_not_overwritten() -> None:
+async def test_settings_changed_during_review_are_not_overwritten() -> None:
     async with visited() as visitor:
-        form = (await visitor.look(SETTINGS)).form(do="review")
+        form = (await visitor.get(SETTINGS)).form(do="review")
         await ask(visitor.node, "PATCH", JOBS, {"attempts_max": 9})
         page = await visitor.send(SETTINGS, form | {"lease_ms": "5 s"})
         assert "attempts_max" not in page.text
         await ask(visitor.node, "PATCH", JOBS, {"lease_ms": 7000})
         refused = await visitor.send(SETTINGS, page.form(do="save"))
-        assert (refused.status, "has set lease_ms to 7 s" in refused.text) == (409, True)
+        assert (refused.status, "set lease_ms to 7 s" in refused.text) == (409, True)
         assert (await settings(visitor))["lease_ms"] == 7000
 
 
 @pytest.mark.parametrize(
     ("theirs", "status", "lease_ms"), [({"lease_ms": 7000}, 409, 7000), ({"attempts_max": 9}, 200, 5000)]
 )
-async def test_nor_is_what_they_set_at_the_last_moment(
+async def test_settings_changed_during_save_are_not_overwritten(
     theirs: dict[str, Any], status: int, lease_ms: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with visited() as visitor:
@@ -80,7 +80,7 @@ async def test_nor_is_what_they_set_at_the_last_moment(
 
 
 @pytest.mark.parametrize("typed", [{"lease_ms": "soon"}, {"lease_ms": "9 d"}, {"attempts_max": "many"}, {"rate": "{"}])
-async def test_a_wrong_setting_is_named_and_what_was_typed_stays(typed: dict[str, str]) -> None:
+async def test_invalid_setting_is_named_and_the_input_is_kept(typed: dict[str, str]) -> None:
     async with visited() as visitor:
         page = await review(visitor, **typed, delay_ms="1 s")
         assert page.status == 400
@@ -89,23 +89,23 @@ async def test_a_wrong_setting_is_named_and_what_was_typed_stays(typed: dict[str
 
 
 @pytest.mark.parametrize("do", ["purge", "delete"])
-async def test_a_message_that_came_after_one_looked_is_only_lost_if_one_says_so(do: str) -> None:
+async def test_purge_and_delete_spare_newer_messages_unless_confirmed(do: str) -> None:
     async with visited() as visitor:
-        form = (await visitor.look(SETTINGS)).form(do="purge") | {"name": "jobs", "do": do}
+        form = (await visitor.get(SETTINGS)).form(do="purge") | {"name": "jobs", "do": do}
         await send(visitor.node, "jobs", "unseen")
         assert (await visitor.send(SETTINGS, form)).status == 409
         assert (await ask(visitor.node, "GET", JOBS))["ready"] == 1
-        assert f"is {do}d" in (await visitor.send(SETTINGS, form | {"newer": "yes"})).text
+        assert f"Queue {do}d" in (await visitor.send(SETTINGS, form | {"newer": "yes"})).text
 
 
-async def test_dead_letters_that_came_after_the_preview_stay() -> None:
+async def test_redrive_skips_dead_letters_that_arrived_after_the_preview() -> None:
     async with visited() as visitor:
         node = visitor.node
         await ask(node, "PUT", "/v1/queues/dead", {})
         await ask(node, "PUT", JOBS, {"attempts_max": 1, "dead_letter_queue": "dead"})
         await send(node, "jobs", "seen", "unseen")
         await ask(node, "POST", f"{JOBS}/nack", {"receipts": await receipts(node, "jobs", 1)})
-        page = await visitor.look("/dead-letters/dead")
+        page = await visitor.get("/dead-letters/dead")
         await ask(node, "POST", f"{JOBS}/nack", {"receipts": await receipts(node, "jobs", 1)})
         await visitor.send("/dead-letters/dead", page.form(do="start"))
         node.client.lead()

@@ -1,4 +1,4 @@
-"""The console of real nodes, open in a real browser while they are killed."""
+"""A console page stays open in a real browser while real nodes are killed."""
 
 from __future__ import annotations
 
@@ -12,9 +12,7 @@ from tests.processes.nodes import Cluster, eventually
 pytestmark = pytest.mark.processes
 
 
-async def test_an_open_page_follows_when_the_leader_is_killed_and_then_the_majority(
-    chromium: Browser, tmp_path: Path
-) -> None:
+async def test_live_page_follows_a_failover_and_the_loss_of_the_majority(chromium: Browser, tmp_path: Path) -> None:
     async with Cluster(tmp_path) as cluster, chromium.tab() as tab:
 
         async def shows(text: str) -> None:
@@ -34,9 +32,9 @@ async def test_an_open_page_follows_when_the_leader_is_killed_and_then_the_major
         await do("POST", "jobs/messages", {"body": "after the failover"})
         await shows("after the failover")
         await shows("2 of 3 nodes")
-        await shows("in per second")  # the node takes samples by itself
+        await shows("in per second")  # the node samples its queues in the background
         cluster.nodes[other].kill()
-        await shows("Nobody leads now")
+        await shows("The cluster has no leader")
         await shows("after the failover")
-        # The browser notes each answer that is an error, and one may have been while nodes went.
-        tab.complaints[:] = [each for each in tab.complaints if "Failed to load resource" not in each]
+        # The browser logs every error response, and some are expected while nodes are being killed.
+        tab.errors[:] = [each for each in tab.errors if "Failed to load resource" not in each]

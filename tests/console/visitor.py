@@ -1,4 +1,4 @@
-"""Somebody who looks at the console, as a browser without a script does."""
+"""A console client that behaves like a browser without JavaScript."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ FORM = "application/x-www-form-urlencoded"
 
 
 class Page(HTMLParser):
-    """A page as its reader sees it: `text`, without tags; `forms`, the fields that each would send."""
+    """A parsed page. `text` is its visible text, and `forms` holds the fields that each form would submit."""
 
     def __init__(self, status: int, headers: Any, source: str) -> None:
         super().__init__()
@@ -44,39 +44,41 @@ class Page(HTMLParser):
         self._words.append(data)
 
     def form(self, **known: str) -> dict[str, str]:
-        """The form that has these fields."""
+        """Return the first form that has these field values."""
         return next(form for form in self.forms if known.items() <= form.items())
 
 
 class Visitor:
-    """Looks at the pages of a gateway."""
+    """Requests the console pages of a gateway."""
 
     def __init__(self, node: Gateway, **headers: str) -> None:
         self.node, self.headers = node, {name.replace("_", "-"): value for name, value in headers.items()}
 
-    async def look(self, path: str, **headers: str) -> Page:
-        """Go to a page, and wherever it sends one."""
-        async with self.node.http.get(f"/console{path}", headers=self.headers | headers) as answer:
-            return Page(answer.status, answer.headers, await answer.text())
+    async def get(self, path: str, **headers: str) -> Page:
+        """Get a page, following redirects."""
+        async with self.node.http.get(f"/console{path}", headers=self.headers | headers) as response:
+            return Page(response.status, response.headers, await response.text())
 
     async def send(self, path: str, form: dict[str, str], *, follow: bool = True, **headers: str) -> Page:
-        """Send a form, and go on to the page that the answer names."""
-        told = {"Content-Type": FORM, "Sec-Fetch-Site": "same-origin", **self.headers}
-        told |= {name.replace("_", "-"): value for name, value in headers.items()}
-        told = {name: value for name, value in told.items() if value}
+        """Submit a form, and follow the redirect unless `follow` is false."""
+        all_headers = {"Content-Type": FORM, "Sec-Fetch-Site": "same-origin", **self.headers}
+        all_headers |= {name.replace("_", "-"): value for name, value in headers.items()}
+        all_headers = {name: value for name, value in all_headers.items() if value}
         data = urlencode(form).encode()
-        async with self.node.http.post(f"/console{path}", data=data, headers=told, allow_redirects=follow) as answer:
-            return Page(answer.status, answer.headers, await answer.text())
+        async with self.node.http.post(
+            f"/console{path}", data=data, headers=all_headers, allow_redirects=follow
+        ) as response:
+            return Page(response.status, response.headers, await response.text())
 
 
 @asynccontextmanager
 async def visited() -> AsyncIterator[Visitor]:
-    """A gateway without access keys, with a queue called jobs, and somebody who looks at it."""
+    """Yield a visitor of a gateway that has no access keys and one queue, `jobs`."""
     async with gateway() as node:
         await ask(node, "PUT", "/v1/queues/jobs", {})
         yield Visitor(node, Sec_Fetch_Site="same-origin")
 
 
 def links(page: Page) -> set[str]:
-    """Pages of the console that a page leads to."""
+    """Return the console paths that a page links to."""
     return set(re.findall(r'href="/console(/[^"?#]*)', page.source))

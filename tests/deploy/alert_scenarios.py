@@ -1,6 +1,6 @@
-"""Stories of clusters, each with the alerts that it raises and those that it must not.
+"""Scenarios for promtool: metric values over time, with the alerts that must and must not fire.
 
-Values are written as promtool reads them: `1x30` stays 1 for 30 steps more, `0+2x60` counts on by 2, `_` is missing.
+Values use promtool's notation: `1x30` repeats 1 for 30 more steps, `0+2x60` increases by 2, and `_` is a missing sample.
 """
 
 from __future__ import annotations
@@ -8,9 +8,10 @@ from __future__ import annotations
 from typing import NamedTuple
 
 
-class Story(NamedTuple):
-    """What is measured, a value every `step`, by metric with labels; and when which alerts are on, by their labels.
-    Rules are evaluated as often."""
+class Scenario(NamedTuple):
+    """`measured` has one value per `step` for each series. `fires` maps a time and an alert to the expected label sets.
+
+    Rules are evaluated once per `step`."""
 
     name: str
     step: str
@@ -32,8 +33,8 @@ _REQUESTS = 'trimaran_http_requests_total{{job="trimaran",instance="a",gateway="
 
 _STUCK = '{}{{job="trimaran",instance="{}",{}}}'
 
-STORIES = (
-    Story(
+SCENARIOS = (
+    Scenario(
         "a group is blocked and a message fails, briefly and then across a leader change; a schedule recovers",
         "1m",
         {
@@ -57,7 +58,7 @@ STORIES = (
             ("30m", "TrimaranScheduleFailing"): [],
         },
     ),
-    Story(
+    Scenario(
         "old messages in a dead-letter queue are no backlog",
         "1m",
         {
@@ -66,7 +67,7 @@ STORIES = (
         },
         {("50m", "TrimaranQueueOld"): []},
     ),
-    Story(
+    Scenario(
         "messages move to a dead-letter queue, which the alert names",
         "1m",
         {
@@ -75,8 +76,8 @@ STORIES = (
         },
         {("20m", "TrimaranGivenUp"): [QUEUE | {"target": "orders-dead"}]},
     ),
-    Story(
-        "a queue is full for a moment, and later for good; a certificate nears its end and is replaced",
+    Scenario(
+        "a queue is full for a moment, and later permanently; an expiring certificate is renewed",
         "1m",
         {
             _PROBLEMS.format("queue-full", "critical"): "1x2 stale _x30 1x30",
@@ -93,19 +94,19 @@ STORIES = (
             ("50m", "TrimaranCertificateEnds"): [],
         },
     ),
-    Story(
-        "leadership changes hands, and later nobody has it",
+    Scenario(
+        "the leader changes, and later there is none",
         "10s",
         _nodes("trimaran_leader", "1x30 0x200", "0x31 1x30 0x200"),
         {("6m", "TrimaranNoLeader"): [], ("15m", "TrimaranNoLeader"): [{}]},
     ),
-    Story(
-        "all nodes are down, so that nobody is scraped",
+    Scenario(
+        "all nodes are down, so nothing is scraped",
         "15s",
         _nodes("trimaran_leader", "1x20 _x60"),
         {("4m", "TrimaranNoLeader"): [], ("15m", "TrimaranNoLeader"): [{}]},
     ),
-    Story(
+    Scenario(
         "one of three is down after half an hour",
         "1m",
         _nodes("up", "1x90", "1x90", "1x29 0x60")
@@ -119,14 +120,14 @@ STORIES = (
             ("50m", "TrimaranNodesApart"): [],
         },
     ),
-    Story(
-        "all run, and two do not reach each other",
+    Scenario(
+        "all nodes run, but two are disconnected from each other",
         "1m",
         _nodes("up", "1x90", "1x90", "1x90") | _nodes("trimaran_peer_connected", "0x90", "0x90", "1x90"),
         {("10m", "TrimaranNodesApart"): [{}]},
     ),
-    Story(
-        "a queue is full by its own limit; then the cluster has no majority; then no room",
+    Scenario(
+        "a queue is full by its own limit; then the cluster has no majority; then no disk space",
         "1m",
         {
             _REQUESTS.format(201): "0+1000x200",
@@ -142,7 +143,7 @@ STORIES = (
             ("160m", "TrimaranPublishingRefused"): [{}],
         },
     ),
-    Story(
+    Scenario(
         "a peer was down for a moment, and then its disk is slow",
         "1m",
         {'trimaran_peer_behind_entries{job="trimaran",instance="a",peer="b"}': "0x10 50000 20000 0x20 0+9000x20"},
@@ -151,19 +152,19 @@ STORIES = (
             ("50m", "TrimaranPeerBehind"): [{"instance": "a", "peer": "b"}],
         },
     ),
-    Story(
+    Scenario(
         "damage that is repaired at once, and damage that stays",
         "1m",
         _nodes("trimaran_scrub_ailing_nodes", "0x10 1x2 0x20 1x20"),
         {("14m", "TrimaranDamaged"): [], ("50m", "TrimaranDamaged"): [A]},
     ),
-    Story(
+    Scenario(
         "a node has just started and has not scrubbed yet; another, days old, has not either",
         "1h",
         _nodes("trimaran_scrub_ended_seconds", "0x100", "_x90 0x10") | _nodes("trimaran_info", "1x100", "_x90 1x10"),
         {("60h", "TrimaranNotScrubbed"): [], ("98h", "TrimaranNotScrubbed"): [A]},
     ),
-    Story(
+    Scenario(
         "a disk fills by 5 GB an hour, from 200 GB on; one that is drained again does not count",
         "10m",
         _nodes("trimaran_room_bytes", "200000000000-833333333x300", "50000000000x300")
@@ -175,7 +176,7 @@ STORIES = (
             ("40h", "TrimaranLittleRoom"): [A],
         },
     ),
-    Story(
+    Scenario(
         "a disk that takes 200 ms, and one that takes 5",
         "1m",
         {
@@ -187,8 +188,8 @@ STORIES = (
         },
         {("8m", "TrimaranSlowDisk"): [], ("30m", "TrimaranSlowDisk"): [A]},
     ),
-    Story(
-        "an upgrade, a node at a time; later leadership wanders, two elections each",
+    Scenario(
+        "an upgrade, a node at a time; later the leader flaps, with two elections per node",
         "1m",
         {
             f'trimaran_elections_total{{job="trimaran",instance="{node}",step="won"}}': values
@@ -196,7 +197,7 @@ STORIES = (
         },
         {("10m", "TrimaranLeaderWanders"): [], ("65m", "TrimaranLeaderWanders"): [{}]},
     ),
-    Story(
+    Scenario(
         "a busy shard, and a busier one",
         "1m",
         {
@@ -204,7 +205,7 @@ STORIES = (
         },
         {("25m", "TrimaranCoreFull"): [], ("60m", "TrimaranCoreFull"): [A | {"process": "shard-0"}]},
     ),
-    Story(
+    Scenario(
         "an upgrade that stops half way",
         "1m",
         {
@@ -214,8 +215,8 @@ STORIES = (
         },
         {("40m", "TrimaranReleasesDiffer"): [], ("120m", "TrimaranReleasesDiffer"): [{}]},
     ),
-    Story(
-        "letters that died long ago are none; one that dies just while another node takes over is",
+    Scenario(
+        "old dead letters do not alert, but one during a leader change does",
         "1m",
         {
             _EVENTS.format("a"): "100x60 _x140",
@@ -229,8 +230,8 @@ STORIES = (
             ("150m", "TrimaranGivenUp"): [],
         },
     ),
-    Story(
-        "a queue without numbers of its own",
+    Scenario(
+        "dead letters in a queue without per-queue metrics",
         "1m",
         {
             _EVENTS.format("a"): "100x200",
@@ -238,7 +239,7 @@ STORIES = (
         },
         {("50m", "TrimaranGivenUpElsewhere"): [], ("70m", "TrimaranGivenUpElsewhere"): [{}]},
     ),
-    Story(
+    Scenario(
         "consumers pause for ten minutes; later they stop, and leadership changes meanwhile",
         "1m",
         {

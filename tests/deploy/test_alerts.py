@@ -1,62 +1,98 @@
-"""The alerts fire when they should, and only then; and what they look at is measured."""
+"""Each alert fires when it should and only then, uses metrics that exist, and has a runbook."""
 
 import re
+import shlex
 import subprocess
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 import yaml
+from cyclopts import MissingArgumentError
 
 from tests.deploy import promtool
-from tests.deploy.alert_scenarios import STORIES, Story
+from tests.deploy.alert_scenarios import SCENARIOS, Scenario
+from trimaran.cli.main import _app
 
 ROOT = Path(__file__).parents[2]
 RULES = ROOT / "api" / "monitoring" / "trimaran-alerts.yml"
+RUNBOOKS = "docs/operate/runbooks.md"
 GROUPS: list[dict[str, Any]] = yaml.safe_load(RULES.read_text())["groups"]
 ALERTS: dict[str, dict[str, Any]] = {rule["alert"]: rule for group in GROUPS for rule in group["rules"]}
 
 
-def test_every_alert_has_a_story_in_which_it_fires_and_one_in_which_it_does_not() -> None:
-    tried = {(name, bool(labels)) for story in STORIES for (_, name), labels in story.fires.items()}
+def test_every_alert_has_a_firing_and_a_silent_scenario() -> None:
+    tried = {(name, bool(labels)) for scenario in SCENARIOS for (_, name), labels in scenario.fires.items()}
     assert tried == {(name, fires) for name in ALERTS for fires in (True, False)}
-    assert all(alert["annotations"].keys() == {"summary", "action"} for alert in ALERTS.values())
+    assert all(alert["annotations"].keys() == {"summary", "action", "runbook"} for alert in ALERTS.values())
 
 
-def test_what_they_look_at_is_measured() -> None:
-    """`test_every_name_is_documented_and_every_documented_name_is_told` holds the same list against what is told."""
+def test_alerts_use_only_documented_metrics() -> None:
+    """tests/api/test_metrics.py checks the documented list against the exported metrics."""
     page = (ROOT / "docs" / "operations.md").read_text()
     measured = set(re.findall(r"^\| `(trimaran_\w+)` \|", page, re.MULTILINE))
     named = {name for alert in ALERTS.values() for name in re.findall(r"\btrimaran_\w+", alert["expr"])}
     assert {name.removesuffix("_bucket") for name in named} <= measured
 
 
-def test_they_fire_when_they_should(tmp_path: Path) -> None:
+def test_alerts_fire_as_their_scenarios_expect(tmp_path: Path) -> None:
     tool = promtool.need()
     subprocess.run([tool, "check", "rules", RULES], capture_output=True, check=True)
-    bare = [{"name": "bare", "rules": [{**alert, "annotations": {}} for alert in ALERTS.values()]}]
+    # promtool compares all annotations, so keep only the one whose template has logic.
+    kept = {"TrimaranGivenUp": {"action": ALERTS["TrimaranGivenUp"]["annotations"]["action"]}}
+    rules = [{**alert, "annotations": kept.get(name, {})} for name, alert in ALERTS.items()]
+    bare = [{"name": "bare", "rules": rules}]
     (tmp_path / "rules.yml").write_text(yaml.safe_dump({"groups": bare}))
-    files = {step: tmp_path / f"{step}.yml" for step in {story.step for story in STORIES}}
+    files = {step: tmp_path / f"{step}.yml" for step in {scenario.step for scenario in SCENARIOS}}
     for step, file in files.items():
-        tests = [_test(story) for story in STORIES if story.step == step]
+        tests = [_test(scenario) for scenario in SCENARIOS if scenario.step == step]
         file.write_text(yaml.safe_dump({"rule_files": ["rules.yml"], "evaluation_interval": step, "tests": tests}))
     done = subprocess.run([tool, "test", "rules", *files.values()], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr + done.stdout
 
 
-def _test(story: Story) -> dict[str, Any]:
-    """The story as promtool reads it."""
+def _annotations(name: str, labels: dict[str, str]) -> dict[str, str]:
+    if name != "TrimaranGivenUp":
+        return {}
+    return {"action": f"See the reasons: trimaran redrive reasons {labels.get('target', labels['queue'])}"}
+
+
+def _test(scenario: Scenario) -> dict[str, Any]:
+    """Convert a scenario to promtool's test format."""
     return {
-        "name": story.name,
-        "interval": story.step,
-        "input_series": [{"series": series, "values": values} for series, values in story.measured.items()],
+        "name": scenario.name,
+        "interval": scenario.step,
+        "input_series": [{"series": series, "values": values} for series, values in scenario.measured.items()],
         "alert_rule_test": [
             {
                 "eval_time": when,
                 "alertname": name,
                 "exp_alerts": [
-                    {"exp_labels": {"job": "trimaran", **ALERTS[name]["labels"], **labels}} for labels in expected
+                    {
+                        "exp_labels": {"job": "trimaran", **ALERTS[name]["labels"], **labels},
+                        "exp_annotations": _annotations(name, labels),
+                    }
+                    for labels in expected
                 ],
             }
-            for (when, name), expected in story.fires.items()
+            for (when, name), expected in scenario.fires.items()
         ],
     }
+
+
+def test_every_alert_has_a_runbook_section_that_its_annotation_names() -> None:
+    headings_and_texts = re.split(r"^## (\w+)$", (ROOT / RUNBOOKS).read_text(), flags=re.MULTILINE)[1:]
+    sections = dict(zip(headings_and_texts[::2], headings_and_texts[1::2], strict=True))
+    assert list(sections) == list(ALERTS)
+    for name, text in sections.items():
+        assert re.findall(r"^\*\*(\w+)\.\*\*", text, re.MULTILINE) == ["Meaning", "Impact", "Diagnose", "Fix"], name
+        assert ALERTS[name]["annotations"]["runbook"] == f"{RUNBOOKS}#{name.lower()}"
+
+
+def test_runbooks_use_only_commands_and_flags_that_exist() -> None:
+    app, text = _app(is_listed=False), (ROOT / RUNBOOKS).read_text()
+    commands = set(re.findall(r"(?:^|`)trimaran ([^`#\n]+)", text, re.MULTILINE))
+    assert len(commands) > len(ALERTS)
+    for command in commands:
+        with suppress(MissingArgumentError):  # some commands are only mentioned by name
+            app.parse_args(shlex.split(command), exit_on_error=False, print_error=False)

@@ -20,7 +20,7 @@ from tests.deploy import promtool
 from tests.deploy.test_alerts import ALERTS
 from trimaran.api.monitoring.dashboards import DASHBOARDS, OLD_S, ONE_QUEUE, OVERVIEW
 from trimaran.api.monitoring.grafana import GRID_WIDTH, Dashboard
-from trimaran.api.overview.problems import WAITS_MS
+from trimaran.api.overview.problems import BACKLOG_AGE_MS
 from trimaran.cli.main import run
 
 CHOSEN = {"$job": "trimaran", "$queue": "orders", "$__rate_interval": "4m", "$__interval": "1m"}
@@ -113,7 +113,7 @@ def test_a_cluster_that_is_down_does_not_look_well(tmp_path: Path) -> None:
 
 
 def test_dashboard_alert_and_doctor_agree_on_what_is_old() -> None:
-    assert OLD_S * 1000 == WAITS_MS
+    assert OLD_S * 1000 == BACKLOG_AGE_MS
     assert ALERTS["TrimaranQueueOld"]["expr"].endswith(f"> {OLD_S}")
 
 

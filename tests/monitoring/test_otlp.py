@@ -1,4 +1,4 @@
-"""A real node sends its spans to a collector, and does not depend on it."""
+"""A real node exports its spans to a collector, and keeps working when the collector fails."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ TRACE = "ab" * 16
 
 
 class Collector:
-    """Keeps what it is sent. `status` is its answer; with None it never answers."""
+    """Stores the spans that it receives. It responds with `status`, or hangs if that is None."""
 
     def __init__(self) -> None:
         self.spans: set[tuple[str, str, str]] = set()
@@ -36,7 +36,7 @@ class Collector:
         return web.Response(status=self.status)
 
 
-async def test_spans_arrive_and_a_collector_that_fails_or_hangs_harms_nobody(tmp_path: Path) -> None:
+async def test_spans_are_exported_and_a_failing_collector_does_not_affect_requests(tmp_path: Path) -> None:
     collector = Collector()
     async with RawTestServer(collector.take) as server:
         cluster = Cluster(tmp_path, 1, ("--otlp-url", str(server.make_url("/"))))

@@ -1,4 +1,4 @@
-"""Which spans a gateway records, and in whose traces."""
+"""Which spans a gateway records, and in which traces."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 
 from tests.api.fake_client import START_MS, FakeClient, Gateway, gateway, unknown
 from tests.api.validated_requests import ask
-from trimaran.api.monitoring.spans import SPANS_AT_ONCE_MAX, SPANS_PER_S_MAX, Spans, TracingClient
+from trimaran.api.monitoring.spans import SPANS_BURST_MAX, SPANS_PER_S_MAX, Spans, TracingClient
 
 SEND, RECEIVE = "/v1/queues/orders/messages", "/v1/queues/orders/receive"
 WAITED = "waited in orders"
@@ -55,7 +55,7 @@ def batch(*parents: object) -> dict[str, Any]:
     return {"messages": [{"body": "x", "attributes": {"traceparent": each}} for each in parents]}
 
 
-async def test_the_wait_is_in_the_senders_trace_and_links_to_the_receive() -> None:
+async def test_wait_span_is_in_the_senders_trace_and_links_to_the_receive() -> None:
     async with traced() as (node, recorded):
         await ask(node, "POST", SEND, {"body": "secret"}, traceparent=parent(1))
         await ask(node, "POST", RECEIVE, {}, traceparent=parent(2), Idempotency_Key="k")
@@ -71,9 +71,9 @@ async def test_the_wait_is_in_the_senders_trace_and_links_to_the_receive() -> No
 async def test_sqs_is_traced_by_x_ray_and_by_attribute() -> None:
     async with traced() as (node, recorded):
 
-        async def sqs(action: str, x_ray: str = "", **wish: object) -> None:
+        async def sqs(action: str, x_ray: str = "", **params: object) -> None:
             headers = {"X-Amz-Target": f"AmazonSQS.{action}", "X-Amzn-Trace-Id": x_ray}
-            body = json.dumps({"QueueUrl": "http://localhost/000000000000/orders", **wish})
+            body = json.dumps({"QueueUrl": "http://localhost/000000000000/orders", **params})
             async with node.http.post("/", data=body, headers=headers) as answer:
                 assert answer.status == 200, await answer.text()
 
@@ -84,7 +84,7 @@ async def test_sqs_is_traced_by_x_ray_and_by_attribute() -> None:
     assert recorded.traces() == [("SQS SendMessage", 1), (WAITED, 1), (WAITED, 2)]
 
 
-async def test_messages_of_one_span_share_a_wait_and_odd_parents_have_none() -> None:
+async def test_wait_spans_are_shared_per_parent_and_skip_invalid_parents() -> None:
     async with traced() as (node, recorded):
         await ask(node, "POST", SEND, batch(parent(1), parent(1), parent(2, "00"), parent(0), "00-x", 5, parent(3)))
         assert len((await ask(node, "POST", RECEIVE, {"max": 10}))["messages"]) == 7
@@ -94,9 +94,7 @@ async def test_messages_of_one_span_share_a_wait_and_odd_parents_have_none() -> 
 
 
 @pytest.mark.parametrize(("percent", "spans"), [(0, 0), (100, 5)])
-async def test_a_share_of_requests_without_a_trace_is_traced_however_often_its_head_comes(
-    percent: int, spans: int
-) -> None:
+async def test_untraced_requests_are_sampled_by_percentage(percent: int, spans: int) -> None:
     async with traced(percent) as (node, recorded):
         for _ in range(5):
             await ask(node, "GET", "/v1/queues/orders")
@@ -104,7 +102,7 @@ async def test_a_share_of_requests_without_a_trace_is_traced_however_often_its_h
     assert len(recorded.take()) == spans
 
 
-async def test_strangers_and_health_checks_leave_no_spans() -> None:
+async def test_unauthenticated_requests_and_health_checks_have_no_spans() -> None:
     async with traced(100) as (node, recorded):
         assert (await ask(node, "GET", "/v1/queues", Host="far.example", traceparent=parent(1))).status == 401
         await ask(node, "GET", "/healthz", traceparent=parent(1))
@@ -112,7 +110,7 @@ async def test_strangers_and_health_checks_leave_no_spans() -> None:
     assert not recorded.take()
 
 
-async def test_only_a_failure_of_the_cluster_is_an_error() -> None:
+async def test_span_status_is_error_only_for_cluster_failures() -> None:
     async with traced(100) as (node, recorded):
         await ask(node, "GET", "/v1/queues/other")
         node.client.fails_with = unknown()
@@ -122,10 +120,10 @@ async def test_only_a_failure_of_the_cluster_is_an_error() -> None:
     assert (failed.status.is_ok, failed.attributes["http.response.status_code"]) == (False, 503)
 
 
-async def test_clients_cannot_have_more_spans_made_than_the_limits_allow() -> None:
+async def test_span_rate_limit_applies_to_client_sampling() -> None:
     async with traced() as (node, recorded):
         await ask(node, "POST", SEND, batch(*map(parent, range(1, 1001))))
-        for now_s, allowed in ((60, SPANS_AT_ONCE_MAX), (60.0625, SPANS_PER_S_MAX // 16)):
+        for now_s, allowed in ((60, SPANS_BURST_MAX), (60.0625, SPANS_PER_S_MAX // 16)):
             recorded.now_s = now_s
             assert len((await ask(node, "POST", RECEIVE, {"max": 500}))["messages"]) == 500
             assert len(recorded.take()) == allowed

@@ -1,4 +1,4 @@
-"""`trimaran top`: its numbers, its screen, and its life in a terminal."""
+"""`trimaran top`: its rates, its screen layout, and its behaviour in a terminal."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from trimaran.cluster.runtime.process import python
 
 
 class Node:
-    """Answers that a test makes up, with a clock. Each takes `answer_s`."""
+    """A fake node with a simulated clock. Each response takes `answer_s`."""
 
     def __init__(self) -> None:
         self.now_s = self.answer_s = 0.0
@@ -55,7 +55,7 @@ class Node:
         return {"queues": [queue for name, queue in self.queues.items() if name > after][:PAGE]}
 
 
-def test_rates_and_time_to_drain_are_of_the_last_seconds() -> None:
+def test_top_rates_and_time_to_drain_use_the_recent_window() -> None:
     node = Node()
     assert node.rates(0, 100, 0) == (None, None, None)
     assert node.rates(2, 110, 30) == (5, 15, 8)
@@ -65,7 +65,7 @@ def test_rates_and_time_to_drain_are_of_the_last_seconds() -> None:
     assert node.rates(2, 500, 500, "anew") == (None, None, None)
 
 
-def test_ten_thousand_queues_are_sorted_and_read_seldom() -> None:
+def test_top_sorts_ten_thousand_queues_and_reads_them_rarely() -> None:
     node = Node()
     for number in range(10_000):
         node.put(f"{'long' * 15}-{number:04}", number * 10**6)
@@ -87,7 +87,7 @@ def test_ten_thousand_queues_are_sorted_and_read_seldom() -> None:
     assert not node.readings.rows
 
 
-def test_hostile_texts_stay_text_on_their_line() -> None:
+def test_top_escapes_hostile_text() -> None:
     node, hostile = Node(), "[/red]\x1b[2J\x9b\u202e\r\n\t"
     node.put("!\x1b[2J\n", 1)
     node.problems = [{"severity": "note", "what": hostile, "remedy": hostile}]
@@ -97,14 +97,14 @@ def test_hostile_texts_stay_text_on_their_line() -> None:
     assert screen.count("[/red]") == 3
 
 
-def test_old_readings_do_not_say_that_all_is_well() -> None:
+def test_top_does_not_report_health_from_stale_data() -> None:
     node = Node()
     node.readings.read()
     assert "No problems found." in node.screen(View())
     assert "No problems found." not in node.screen(View(), trouble="no answer")
 
 
-async def test_it_prints_once_into_a_pipe_and_needs_no_leader(capsys: pytest.CaptureFixture[str]) -> None:
+async def test_top_prints_once_into_a_pipe_and_needs_no_leader(capsys: pytest.CaptureFixture[str]) -> None:
     async with gateway() as node:
         await ask(node, "PUT", "/v1/queues/jobs", {})
         await send(node, "jobs", "x")
@@ -112,15 +112,15 @@ async def test_it_prints_once_into_a_pipe_and_needs_no_leader(capsys: pytest.Cap
         node.client.found = [Finding("no-leader", "critical", "Nobody leads", "Wait.")]
         command = ["top", "--url", f"http://127.0.0.1:{node.port}", "--every"]
         assert await asyncio.to_thread(run, [*command, "100ms"]) == 0
-    said = capsys.readouterr().out
-    assert "n1 has no leader" in said
-    assert "critical: Nobody leads" in said
-    assert said.splitlines()[-1].split()[:7] == ["jobs", "1", "0", "0", "0", "0", "0"]
+    output = capsys.readouterr().out
+    assert "n1 has no leader" in output
+    assert "critical: Nobody leads" in output
+    assert output.splitlines()[-1].split()[:7] == ["jobs", "1", "0", "0", "0", "0", "0"]
     assert run([*command, "0"]) == 2
 
 
 @pytest.mark.processes
-async def test_in_a_terminal_it_follows_keys_outlives_its_node_and_cleans_up() -> None:
+async def test_top_in_a_terminal_handles_keys_survives_its_node_and_restores_the_terminal() -> None:
     ours, its = pty.openpty()
     before, shown = termios.tcgetattr(its), bytearray()
     loop = asyncio.get_running_loop()

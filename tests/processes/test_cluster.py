@@ -202,7 +202,7 @@ async def n1_says_what_is_wrong(cluster: Cluster) -> None:
     assert (changes["changes"][0]["what"], changes["silent"]) == ("put queue", ["n2", "n3"])
     for path in ("/console", "/console/queues/q"):
         async with cluster.http.get(cluster.nodes["n1"].url + path) as page:
-            assert (page.status, "Nobody leads now" in await page.text()) == (200, True)
+            assert (page.status, "The cluster has no leader" in await page.text()) == (200, True)
 
 
 async def test_children_die_with_their_supervisor(cluster: Cluster) -> None:

@@ -19,7 +19,7 @@ from trimaran.api.http.request import HttpSettings, prepare
 from trimaran.api.input.addresses import Address
 from trimaran.api.overview.flow_history import FlowHistory
 from trimaran.api.overview.flow_recorder import FlowRecorder
-from trimaran.api.overview.problems import keep_dates
+from trimaran.api.overview.problems import track_start_times
 from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.network.tls import Tls, TlsError
 from trimaran.cluster.runtime.garbage_collection import collect_all_when_idle, collect_periodically, configure_collector
@@ -90,7 +90,7 @@ async def _serve(config: Config, gateway: GatewayConfig, client_type: type[Clust
     reuse_memory()
     address = Address.parse(config.http)
     await server.start(address.host, address.port)
-    tasks = [forever(collect_all_when_idle(lambda: client.submitted)), forever(keep_dates(client))]
+    tasks = [forever(collect_all_when_idle(lambda: client.submitted)), forever(track_start_times(client))]
     tasks.append(forever(collect_periodically()))
     if gateway.number == 0:
         tasks.append(forever(FlowRecorder(client, FlowHistory(config.data / FLOW_FILE), server.tables).run()))
