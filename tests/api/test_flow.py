@@ -75,7 +75,7 @@ async def test_recreated_queue_has_no_old_samples(recorded: Recorded) -> None:
     assert [sample[0] for sample in await samples(recorded)] == [0, 1]
 
 
-@pytest.mark.parametrize("ailment", ["trouble", "shortage"])
+@pytest.mark.parametrize("field", ["trouble", "shortage"])
 async def test_unready_node_has_a_gap_and_no_burst(recorded: Recorded, field: str) -> None:
     setattr(recorded.node.client, field, "it is not well")
     await recorded.step()

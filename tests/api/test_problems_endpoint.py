@@ -32,7 +32,7 @@ def queue(name: str, settings: QueueSettings | None = None, **counts: int) -> Qu
 
 
 @pytest.mark.parametrize(
-    ("queues", "told"),
+    ("queues", "value"),
     [
         ([], []),
         ([queue("a", ready=3, oldest_ms=START_MS)], []),

@@ -33,11 +33,11 @@ def test_large_body_is_truncated() -> None:
 
 
 @pytest.mark.parametrize(
-    ("milliseconds", "told"),
+    ("milliseconds", "expected"),
     [(0, "0"), (7, "7 ms"), (59_999, "59 s"), (61_000, "1 min 1 s"), (3_600_000, "1 h"), (90_000_000, "1 d 1 h")],
 )
-def test_durations_have_at_most_two_units(milliseconds: int, value: str) -> None:
-    assert span(milliseconds) == value
+def test_durations_have_at_most_two_units(milliseconds: int, expected: str) -> None:
+    assert span(milliseconds) == expected
 
 
 def test_every_setting_has_a_description() -> None:

@@ -356,9 +356,9 @@ async def test_malformed_input_is_refused_with_400() -> None:
         for path in ("/queues/jobs/messages/a%2Fb", "/queues/jobs/messages/1%3Fx", "/queues/jobs/send?like=..%2F.."):
             assert (await visitor.get(path)).status == 400, path
         for value in ("[" * 100_000, '{"a": "\\ud800"}', '{"a": 99999999999999999999}'):
-            value = {"do": "save", "tags": value[:10_000]}
+            settings = {"do": "save", "tags": value[:10_000]}
             for where, form in (
                 ("/queues/jobs/send", {"body": "x", "attributes": value}),
-                ("/queues/jobs/settings", value),
+                ("/queues/jobs/settings", settings),
             ):
                 assert (await visitor.send(where, form)).status == 400, value[:30]

@@ -1,6 +1,6 @@
 """Scenarios for promtool: metric values over time, with the alerts that must and must not fire.
 
-Values use promtool's notation: `1x30` repeats 1 for 30 more steps, `0+2x60` increases by 2, and `_` is a missing sample.
+Values use promtool's notation: `1x30` repeats 1 for 30 more steps, `0+2x60` increases by 2, and `_` is missing.
 """
 
 from __future__ import annotations
