@@ -109,6 +109,11 @@ class Cached(Generic[_T]):
                 await time_slice.wait_for_next()  # all waiters wake together, and each may then iterate over all queues
         return self._value
 
+    @property
+    def latest(self) -> _T:
+        """The last value that was read, however old it is."""
+        return self._value
+
     def put(self, value: _T) -> None:
         """Store a value that was just read elsewhere, and keep it for the longest possible time."""
         self._value, self._read_s, self._took_s = value, time.monotonic(), self._read_s_max

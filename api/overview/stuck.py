@@ -7,6 +7,7 @@ and nothing is reported.
 
 from __future__ import annotations
 
+import asyncio
 import shlex
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
@@ -36,6 +37,8 @@ FAILURES_MIN = 10
 FAILURES_WITH_LIMIT_MIN = 100
 """The same for a queue with `attempts_max`. Its owner expects retries, and is alerted when they run out."""
 QUEUES_PER_QUERY = 50
+WAIT_S = 2.0
+"""How long a request waits for a check of all queues. A scrape that timed out would make the node look down."""
 READ_S_MAX = 5.0
 """The longest read that counts towards the pause between two reads. See `Cached`."""
 
@@ -57,6 +60,8 @@ class StuckWork(msgspec.Struct):
     attempts_max: dict[str, int] = {}
     """The setting of each queue in `blocking` or `failing`, which decides the advice."""
     schedules: list[FailingSchedule] = []
+    is_outdated: bool = False
+    """Whether a newer check is overdue and still running."""
 
     def visible(self, sees: Callable[[str], bool]) -> StuckWork:
         """Return only the queues and schedules whose names `sees` accepts."""
@@ -79,6 +84,9 @@ class StuckWork(msgspec.Struct):
             if name not in self.blocking or self.blocking[name].message_id != message.message_id:
                 yield _failing_message(name, message, self.attempts_max[name])
         yield from map(_failing_schedule, self.schedules)
+        if self.is_outdated:
+            what = "The check for stuck messages and failing schedules is still running"
+            yield Finding("queues-unknown", "note", what, "Check again in a minute.")
 
 
 STUCK = web.AppKey("stuck_work", Cached[StuckWork])
@@ -94,8 +102,15 @@ def stuck_cache() -> Cached[StuckWork]:
 
 async def visible_stuck_work(request: web.Request, now_ms: int) -> StuckWork:
     """Return the recently found stuck work that the request's key may see. Raises `ClusterError`."""
-    stuck, grant = await request.config_dict[STUCK].get(partial(_read_all, request, now_ms)), request[GRANT]
-    return stuck if grant.key is None or ALL_QUEUES in grant.key.queues else stuck.visible(grant.sees)
+    cache, grant, is_outdated = request.config_dict[STUCK], request[GRANT], False
+    try:
+        async with asyncio.timeout(WAIT_S):
+            stuck = await cache.get(partial(_read_all, request, now_ms))
+    except TimeoutError:  # the check continues in the background
+        stuck, is_outdated = cache.latest, True
+    if grant.key is not None and ALL_QUEUES not in grant.key.queues:
+        stuck = stuck.visible(grant.sees)
+    return msgspec.structs.replace(stuck, is_outdated=is_outdated)
 
 
 async def _read_all(request: web.Request, now_ms: int) -> StuckWork:

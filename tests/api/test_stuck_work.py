@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from typing import Any
 
@@ -206,3 +207,21 @@ async def test_detection_skips_queues_without_failures(node, monkeypatch):
     await send(node, "q", "x")
     monkeypatch.setattr(stuck, "_Sample", None)
     assert (await found(node)).keys() == {"queue-waits"}
+
+
+async def test_slow_detection_is_announced_and_continues_in_the_background(node, monkeypatch):
+    await fifo(node)
+    await fail(node, "f", delay_ms=DAY_MS)
+    read, may_respond = node.client.read_local, asyncio.Event()
+
+    async def slow(query, *, timeout_ms):
+        if isinstance(query, FindStuckMessages):
+            await may_respond.wait()
+        return await read(query, timeout_ms=timeout_ms)
+
+    monkeypatch.setattr(node.client, "read_local", slow)
+    monkeypatch.setattr("trimaran.api.overview.stuck.WAIT_S", 0.01)
+    assert "still running" in (await found(node))["queues-unknown"]["what"]
+    may_respond.set()
+    monkeypatch.setattr("trimaran.api.overview.stuck.WAIT_S", 60)
+    assert (await found(node)).keys() == {"group-blocked"}
