@@ -8,7 +8,7 @@ import pytest
 from tests.api.fake_client import Gateway, gateway
 from tests.api.recorded import recorded
 from tests.api.validated_requests import ask
-from trimaran.api.overview import flow_history, queue_table
+from trimaran.api.overview import flow_history, queue_table, stuck
 
 __all__ = ["recorded"]
 
@@ -19,6 +19,7 @@ def always_read(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(queue_table, "REUSE_FACTOR", 0)
     monkeypatch.setattr(queue_table, "SLOW_S", math.inf)
     monkeypatch.setattr(flow_history, "READ_TIMEOUT_S", 60)
+    monkeypatch.setattr(stuck, "WAIT_S", 60)
 
 
 @pytest.fixture

@@ -14,7 +14,6 @@ from tests.api.validated_requests import ask, receipts, send
 from tests.console.visitor import Visitor
 from tests.storage.counted import Counted
 from trimaran.api.admin import metrics
-from trimaran.api.overview import queue_table
 from trimaran.api.overview.stuck import FAILURES_MIN
 from trimaran.storage.operations.search import FindStuckMessages
 from trimaran.storage.queries import stuck
@@ -25,8 +24,6 @@ from trimaran.storage.settings import DAY_MS, MINUTE_MS
 @pytest.fixture
 async def node(monkeypatch):
     """A gateway that caches nothing, and whose cluster time is 20 minutes behind the wall clock."""
-    monkeypatch.setattr(queue_table, "REUSE_FACTOR", 0)
-    monkeypatch.setattr(queue_table, "SLOW_S", float("inf"))
     monkeypatch.setattr(metrics, "FRESH_S", 0)
     client = FakeClient()
     client.now_ms = time.time_ns() // 1_000_000 - 20 * MINUTE_MS
