@@ -35,7 +35,7 @@ class FlowSampleOut(msgspec.Struct):
     ready: Annotated[Count, describe("The peak number of ready messages in the interval.")]
     oldest_ms: Annotated[Count, describe("The peak age of the oldest ready message in the interval.")]
     drain_ms: Annotated[
-        Count | None, describe("The time to drain at these rates; null if the backlog is not shrinking.")
+        Count | None, describe("The time to drain at these rates; null if it is not draining.")
     ]
 
 

@@ -56,7 +56,7 @@ class SearchOut(msgspec.Struct):
     messages: list[FoundMessageOut]
     producers: Annotated[list[str], describe("Registrations whose id or name contains the text.")]
     consumers: Annotated[list[str], describe("Registrations whose id or name contains the text.")]
-    after: Annotated[Count, describe("The last id that was searched. Pass it as `after` to continue.")] | UnsetType = (
+    after: Annotated[Count, describe("The last id searched. Pass it back to continue.")] | UnsetType = (
         UNSET
     )
 

@@ -98,7 +98,7 @@ async def test_content_search_highlights_and_escapes_matches() -> None:
 
 
 @pytest.mark.parametrize(
-    ("third", "spare"),
+    ("third", "stoppable"),
     [
         (NodeStatus("c", "", True), "abc"),
         (NodeStatus("c", "", False), "c"),
