@@ -34,9 +34,7 @@ class FlowSampleOut(msgspec.Struct):
     ]
     ready: Annotated[Count, describe("The peak number of ready messages in the interval.")]
     oldest_ms: Annotated[Count, describe("The peak age of the oldest ready message in the interval.")]
-    drain_ms: Annotated[
-        Count | None, describe("The time to drain at these rates; null if it is not draining.")
-    ]
+    drain_ms: Annotated[Count | None, describe("The time to drain at these rates; null if it is not draining.")]
 
 
 class FlowOut(msgspec.Struct):

@@ -56,9 +56,7 @@ class SearchOut(msgspec.Struct):
     messages: list[FoundMessageOut]
     producers: Annotated[list[str], describe("Registrations whose id or name contains the text.")]
     consumers: Annotated[list[str], describe("Registrations whose id or name contains the text.")]
-    after: Annotated[Count, describe("The last id searched. Pass it back to continue.")] | UnsetType = (
-        UNSET
-    )
+    after: Annotated[Count, describe("The last id searched. Pass it back to continue.")] | UnsetType = UNSET
 
 
 async def search(request: web.Request) -> web.Response:
