@@ -91,7 +91,7 @@ async def test_the_command_and_the_page_tell_it_and_which_nodes_are_missing(caps
         assert "n3 did not answer" in said.err
         page = (await Visitor(node).get("/changes")).text
         assert "put queue jobs" in page
-        assert "n3 did not answer" in page
+        assert "n3 did not respond" in page
 
 
 async def test_nobody_drives_out_what_others_did_with_names_that_he_makes_up(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -8,6 +8,7 @@ import pytest
 
 from tests.api.validated_requests import ask, receipts, send
 from tests.console.visitor import Page, Visitor, visited
+from trimaran.api.console.formatting import meanings
 from trimaran.storage.operations.entry import Keyed
 from trimaran.storage.operations.queues import PutQueue
 from trimaran.storage.settings import QueueSettings
@@ -32,7 +33,8 @@ async def test_settings_are_saved_after_review_and_can_be_undone() -> None:
         assert "No changes" in (await review(visitor, lease_ms="30000")).text
         cleared = dict.fromkeys(("backoff", "tags", "dead_letters_from"), "")
         page = await review(visitor, lease_ms="120 s", dead_letter_queue="7", fair="true", **cleared)
-        assert "lease_ms 30 s 2 min How long" in page.text
+        description = next(text for names, text in meanings() if "lease_ms" in names)
+        assert f"lease_ms 30 s 2 min {description}" in page.text
         assert await settings(visitor) == before
         again = await visitor.send(SETTINGS, page.form(do="save") | {"do": "edit"})
         assert again.form(do="review")["lease_ms"] == "2 min"
