@@ -119,7 +119,7 @@ def main() -> None:
     rounds = max(len(figures) for loads in found.values() for figures in loads.values())
     text = (
         f"Measured {datetime.now(UTC):%Y-%m-%d} on {machine()}, which the three servers of each system shared with the "
-        f"client. Python {platform.python_version()}. Rounds, in turns: {rounds}.\n\n{tables(found, LOADS)}"
+        f"client. Python {platform.python_version()}. Alternating rounds: {rounds}.\n\n{tables(found, LOADS)}"
     )
     print(text)
     if options.page:

@@ -36,7 +36,7 @@ def around(page: Path) -> tuple[str, str]:
 def write_into(page: Path, text: str, drawing: str) -> None:
     """Replace the measured part of a page, and the drawing that lies beside it under the same name."""
     before, after = around(page)
-    picture = f"![The same figures as bars]({page.stem}.svg)"
+    picture = f"![Bar chart of the throughput and latency below]({page.stem}.svg)"
     page.write_text(f"{before}{BEGIN}\n{picture}\n\n{text}\n{END}{after}")
     page.with_suffix(".svg").write_text(drawing)
 
@@ -51,23 +51,28 @@ def tables(found: Found, loads: Iterable[Load]) -> str:
     """What each makes, how Trimaran compares, and what a message costs."""
     ours, *peers = found
     loads = list(loads)
-    rates = _table(("Messages a second", *found), loads, found, _rate)
+    rates = _table(("Messages per second", *found), loads, found, _rate)
     parts = [
         rates,
-        "Medians, and in brackets the range of all rounds. In the last line: how long a message is on its way, half of "
-        "them / 99 % of them." + (f" {AT_LEAST}: the client was the limit." if AT_LEAST in rates else ""),
+        "Medians, with the range of all rounds in brackets. The last row is the end-to-end latency, p50 / p99."
+        + (f" {AT_LEAST}: the client was the limit." if AT_LEAST in rates else ""),
     ]
     if peers and _short(ours) == "Trimaran":
         compared = {peer: found[peer] for peer in peers}
-        title = (f"{_short(ours)} makes", *(f"of {_short(peer)}" for peer in peers))
+        title = (f"{_short(ours)} relative to", *(_short(peer) for peer in peers))
         parts += [
             _table(title, loads, compared, lambda load, theirs: _ratio(load, found[ours][load.name], theirs)),
-            "Of rounds side by side, the median. More than 1 is faster, also in the last line.",
+            "Median ratio of paired rounds. Above 1, Trimaran is faster, also in the last row.",
         ]
     parts += [
         # Of a single connection one would see what the servers do at rest.
-        _table(("CPU and disk for a message", *found), [load for load in loads if load.connections > 1], found, _cost),
-        "All three servers together; a message is 1 KiB.",
+        _table(
+            ("CPU time and disk writes per message", *found),
+            [load for load in loads if load.connections > 1],
+            found,
+            _cost,
+        ),
+        "Totals for all three servers, with messages of 1 KiB.",
     ]
     return "\n\n".join(parts) + "\n"
 
@@ -121,7 +126,7 @@ def drawing(found: Found, loads: Iterable[Load]) -> str:
 
 def _bars(load: Load, found: Found) -> str:
     is_delay = load.work == "pace"
-    unit = "ms, half / 99 % of them; shorter is better" if is_delay else "messages/s"
+    unit = "ms, p50 / p99; shorter is better" if is_delay else "messages/s"
     spans = {
         system: (
             (median(f.p50_ms for f in rounds[load.name]),) * 2 + (median(f.p99_ms for f in rounds[load.name]),)

@@ -2,7 +2,7 @@
 
 This is Raft's ReadIndex (section 6.4 of Ongaro's thesis). A read is answered once a majority has confirmed this
 replica's leadership after the read arrived, and the commit index at its arrival has been applied.
-docs/internals/architecture.md has the full argument.
+docs/internals/replication.md has the full argument.
 """
 
 from __future__ import annotations
