@@ -19,8 +19,8 @@ from tests.simulation.plan import make
 from tests.simulation.run import Run
 
 RULE_TESTS = (
-    *("access", "fifo", "filter_indexes", "indexing_budget", "keyed", "late_receipts", "limits", "machine", "notes"),
-    *("quotas", "ranks", "redrive", "returns", "schedules"),
+    *("access_keys", "fifo", "filter_indexes", "indexing_budget", "idempotency", "late_receipts", "limits"),
+    *("machine", "notes", "quotas", "delivery_order", "redrive", "requeueing", "schedules"),
     *("filter_indexes_model", "machine_model", "redrive_model", "rules_model", "topics_model"),
 )
 SIMULATION_SEEDS = range(4)

@@ -19,6 +19,6 @@ FILTERS: dict[str, Callable[[bytes], bool]] = {
     '{"x": [{"numeric": [">", 1]}]}': lambda properties: x_of(properties) > 1,
     '{"x": [{"exists": false}]}': lambda properties: x_of(properties) == 0,
 }
-"""There are more than a queue can index at once (`tests.storage.naive_filter_indexes.FILTER_INDEXES_MAX`)."""
+"""There are more than a queue can index at once (`tests.storage.model.filter_indexes.FILTER_INDEXES_MAX`)."""
 ON = "attributes "
 """The prefix by which the rules distinguish attribute filters from body filters."""

@@ -46,7 +46,7 @@ from tests.simulation.levels import level_of
 from tests.simulation.network import Network, Socket
 from tests.simulation.oracle import Oracle
 from tests.simulation.plan import Plan
-from tests.storage.naive_filter_indexes import FILTER_INDEXES_MAX, WINDOW_MS
+from tests.storage.model.filter_indexes import FILTER_INDEXES_MAX, WINDOW_MS
 from trimaran.cluster.client.client import ClusterClient
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.links import NO_QUORUM_S

@@ -10,7 +10,7 @@ import pytest
 
 from tests.storage.counted import Counted
 from tests.storage.harness import tick
-from tests.storage.life import check_records
+from tests.storage.model.comparison import check_records
 from trimaran.storage import limits, machine, records
 from trimaran.storage.block import encode_block
 from trimaran.storage.filters.budget import Budget

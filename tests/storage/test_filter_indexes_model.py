@@ -6,9 +6,9 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import initialize, rule
 
-from tests.storage.life import Life
-from tests.storage.naive import Body
-from tests.storage.naive_filter_indexes import FILTERS, WINDOW_MS
+from tests.storage.model.comparison import Life
+from tests.storage.model.filter_indexes import FILTERS, WINDOW_MS
+from tests.storage.model.naive import Body
 from tests.storage.test_rules_model import Runs, sending
 from trimaran.storage.operations.messages import CancelMessage, ChangeMessage
 from trimaran.storage.operations.queues import PurgeQueue, PutQueue

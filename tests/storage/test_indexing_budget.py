@@ -7,7 +7,7 @@ from collections import Counter
 
 import pytest
 
-from tests.storage.life import check_records
+from tests.storage.model.comparison import check_records
 from tests.storage.test_filter_indexes import BLUE, RED, WANTED, Shard
 from trimaran.storage import limits
 from trimaran.storage.block import StoredMessage

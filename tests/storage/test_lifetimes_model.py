@@ -7,7 +7,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import initialize, rule
 
-from tests.storage.life import Life
+from tests.storage.model.comparison import Life
 from trimaran.storage.operations.levels import RaiseLevel
 from trimaran.storage.operations.messages import ChangeMessage
 from trimaran.storage.operations.queues import PurgeQueue, PutQueue

@@ -7,8 +7,8 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import initialize, precondition, rule
 
-from tests.storage.life import Life
-from tests.storage.naive import Body
+from tests.storage.model.comparison import Life
+from tests.storage.model.naive import Body
 from trimaran.storage import keys
 from trimaran.storage.limits import KEY_LATE_MS, KEY_WINDOW_MIN_MS, SESSION_WINDOW_MS
 from trimaran.storage.operations.entry import Forget, Keyed, Operation

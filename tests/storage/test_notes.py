@@ -7,7 +7,7 @@ from unittest.mock import patch
 
 import pytest
 
-from tests.storage.life import HISTORIES_MAX, HISTORY_MS, Life
+from tests.storage.model.comparison import HISTORIES_MAX, HISTORY_MS, Life
 from tests.storage.test_machine import Shard, claim
 from tests.storage.test_rules_model import AllRules, sending
 from trimaran.storage.lookup import find_queue

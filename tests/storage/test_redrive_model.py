@@ -6,8 +6,8 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import initialize, rule
 
-from tests.storage.life import Life
-from tests.storage.naive_redrive import FILTERS
+from tests.storage.model.comparison import Life
+from tests.storage.model.redrive import FILTERS
 from tests.storage.test_rules_model import BODIES, sending
 from trimaran.storage.operations.messages import CancelMessage, ChangeMessage
 from trimaran.storage.operations.queues import DeleteQueue, PurgeQueue, PutQueue

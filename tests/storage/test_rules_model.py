@@ -11,9 +11,9 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import initialize, rule
 
-from tests.storage.life import Life
-from tests.storage.naive import Body
-from tests.storage.naive_redrive import FILTERS, RATES
+from tests.storage.model.comparison import Life
+from tests.storage.model.naive import Body
+from tests.storage.model.redrive import FILTERS, RATES
 from trimaran.storage.operations.access_keys import CreateAccessKey, RevokeAccessKey
 from trimaran.storage.operations.entry import Operation
 from trimaran.storage.operations.messages import CancelMessage, ChangeMessage

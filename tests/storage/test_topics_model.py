@@ -10,8 +10,8 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import initialize, rule
 
-from tests.storage.life import TOPICS, Life, check_records, item
-from tests.storage.naive import Body
+from tests.storage.model.comparison import TOPICS, Life, check_records, item
+from tests.storage.model.naive import Body
 from tests.storage.test_rules_model import MORE, PAUSES, Runs, sending
 from trimaran.storage.block import encode_block
 from trimaran.storage.filters.budget import Budget, run_to_completion

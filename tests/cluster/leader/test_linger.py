@@ -7,7 +7,7 @@ from math import inf
 import pytest
 
 from tests.cluster.memory_cluster import MemoryCluster
-from tests.storage.test_access import ADMIN
+from tests.storage.test_access_keys import ADMIN
 from trimaran.storage.block import encode_block
 from trimaran.storage.operations.access_keys import CreateAccessKey
 from trimaran.storage.operations.queues import GetQueue, PutQueue

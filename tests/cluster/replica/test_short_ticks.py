@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.cluster.memory_cluster import MemoryCluster
-from tests.storage.test_access import ADMIN
+from tests.storage.test_access_keys import ADMIN
 from trimaran.cluster.leader.disk_space import SETTLE_S
 from trimaran.cluster.replica.replica import Replica
 from trimaran.storage.block import encode_block

@@ -18,7 +18,7 @@ import msgspec
 import pytest
 
 from tests.storage.harness import dump, quick_directory, tick
-from tests.storage.life import SMALL
+from tests.storage.model.comparison import SMALL
 from trimaran.storage import machine, records
 from trimaran.storage.base.disk import UnusableError, WrongIdentityError, set_aside
 from trimaran.storage.base.protocols import DamageError, LogEntry

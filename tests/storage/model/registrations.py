@@ -13,7 +13,7 @@ from trimaran.storage.operations.registrations import DeleteRegistration, PutReg
 from trimaran.storage.records import Registration
 
 if TYPE_CHECKING:
-    from tests.storage.naive import Naive
+    from tests.storage.model.naive import Naive
 
 REGISTRATIONS_MAX = 3
 MINUTE_MS = 60_000

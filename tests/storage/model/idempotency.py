@@ -12,7 +12,7 @@ from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.settle import Ack, Extend, Nack, Settled
 
 if TYPE_CHECKING:
-    from tests.storage.naive import Naive
+    from tests.storage.model.naive import Naive
 
 
 @dataclass

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from tests.storage.naive import Message, Naive, Queue
+    from tests.storage.model.naive import Message, Naive, Queue
 
 RETENTION_MS_MIN = 60_000
 

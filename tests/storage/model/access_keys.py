@@ -13,7 +13,7 @@ from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.records import AccessKey
 
 if TYPE_CHECKING:
-    from tests.storage.naive import Naive
+    from tests.storage.model.naive import Naive
 
 
 @dataclass

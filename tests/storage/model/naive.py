@@ -15,16 +15,16 @@ from itertools import pairwise
 
 import msgspec
 
-from tests.storage.naive_activity import Activity
-from tests.storage.naive_filter_indexes import FilterIndex, Indexing
-from tests.storage.naive_keyed import Memories
-from tests.storage.naive_keys import AccessKeys
-from tests.storage.naive_lifetimes import Lifetimes
-from tests.storage.naive_parties import Parties
-from tests.storage.naive_quotas import Quotas
-from tests.storage.naive_redrive import Redrives
-from tests.storage.naive_schedules import Schedules
-from tests.storage.naive_topics import Topics
+from tests.storage.model.access_keys import AccessKeys
+from tests.storage.model.activity import Activity
+from tests.storage.model.filter_indexes import FilterIndex, Indexing
+from tests.storage.model.idempotency import Memories
+from tests.storage.model.lifetimes import Lifetimes
+from tests.storage.model.quotas import Quotas
+from tests.storage.model.redrive import Redrives
+from tests.storage.model.registrations import Parties
+from tests.storage.model.schedules import Schedules
+from tests.storage.model.topics import Topics
 from trimaran.storage import limits
 from trimaran.storage.levels import LEVEL_MIN
 from trimaran.storage.operations import refusals

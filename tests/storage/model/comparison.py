@@ -19,10 +19,10 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine
 
 from tests.storage.harness import KINDS, Place, at_level, quick_directory, tick
-from tests.storage.naive import UNIQUE_CHECKS_MAX, Body, Message, Naive, Queue, in_order
-from tests.storage.naive_filter_indexes import FILTER_INDEXES_MAX, WINDOW_MS
-from tests.storage.naive_parties import REGISTRATIONS_MAX
-from tests.storage.naive_redrive import REDRIVES_MAX, as_told
+from tests.storage.model.filter_indexes import FILTER_INDEXES_MAX, WINDOW_MS
+from tests.storage.model.naive import UNIQUE_CHECKS_MAX, Body, Message, Naive, Queue, in_order
+from tests.storage.model.redrive import REDRIVES_MAX, as_told
+from tests.storage.model.registrations import REGISTRATIONS_MAX
 from trimaran.storage import keys, machine, records
 from trimaran.storage.base.protocols import Store
 from trimaran.storage.block import encode_block, messages_in

@@ -23,7 +23,7 @@ from trimaran.storage.operations.send import Send, Sent
 from trimaran.storage.options import Plan, Run
 
 if TYPE_CHECKING:
-    from tests.storage.naive import Body, Naive
+    from tests.storage.model.naive import Body, Naive
 
 
 @dataclass

@@ -20,7 +20,7 @@ from trimaran.storage.options import Options, Run
 from trimaran.storage.records import Original, Placed, Routed
 
 if TYPE_CHECKING:
-    from tests.storage.naive import Body, Naive, Queue
+    from tests.storage.model.naive import Body, Naive, Queue
 
 
 @dataclass

@@ -15,7 +15,7 @@ from trimaran.storage.roles import matches
 from trimaran.storage.work.usage import is_for_key
 
 if TYPE_CHECKING:
-    from tests.storage.naive import Naive
+    from tests.storage.model.naive import Naive
 
 
 @dataclass

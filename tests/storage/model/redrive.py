@@ -29,7 +29,7 @@ from trimaran.storage.records import DEAD, Redrive, RedriveFilter
 from trimaran.storage.settings import Rate
 
 if TYPE_CHECKING:
-    from tests.storage.naive import Bucket, Message, Naive, Queue
+    from tests.storage.model.naive import Bucket, Message, Naive, Queue
 
 REDRIVES_MAX = 3
 FILTERS: dict[RedriveFilter, Callable[[Message], bool]] = {
@@ -99,7 +99,7 @@ class Redrives:
         return self.tasks.setdefault(queue.number, {})
 
     def start(self, queue: Queue, operation: StartRedrive, actual: Outcome) -> Outcome:
-        from tests.storage.naive import Bucket
+        from tests.storage.model.naive import Bucket
 
         known, messages, undone = self.of(queue), len(queue.messages), list[tuple[str, int, int]]()
         running = [number for number, task in known.items() if task.state == "running"]
@@ -139,7 +139,7 @@ class Redrives:
         return actual
 
     def retry(self, queue: Queue, operation: RetryDeadLetter) -> Outcome:
-        from tests.storage.naive import Bucket
+        from tests.storage.model.naive import Bucket
 
         message = self._naive.found(queue, operation.message_id)
         if message is None:
