@@ -41,7 +41,7 @@ def listed(shard: Shard) -> AccessKeyList:
     return outcome
 
 
-def test_a_key_is_there_until_it_is_revoked() -> None:
+def test_access_key_exists_until_it_is_revoked() -> None:
     shard = Shard()
     assert listed(shard) == AccessKeyList([], 0)
     key = AccessKey(ADMIN, b"sealed", ["admin"], ["*"], "for a test", START_MS)
@@ -55,7 +55,7 @@ def test_a_key_is_there_until_it_is_revoked() -> None:
     assert shard.do(RevokeAccessKey(ADMIN)) == Refused(refusals.ACCESS_KEY_NOT_FOUND)
 
 
-def test_there_is_always_an_admin_while_there_are_keys() -> None:
+def test_admin_key_exists_whenever_any_key_does() -> None:
     shard = Shard()
     assert shard.do(making(OTHER, "manager")) == Refused(refusals.FIRST_ADMIN)
     shard.do(making())
@@ -69,7 +69,7 @@ def test_there_is_always_an_admin_while_there_are_keys() -> None:
     assert shard.do(RevokeAccessKey("SECONDADMIN00000")) == Done()
 
 
-def test_a_repeated_creation_answers_with_the_key_that_was_made_first() -> None:
+def test_retried_key_creation_returns_the_first_key() -> None:
     """Its gateway seals another secret each time; the one that counts is the one that is kept."""
     shard = Shard()
     first = shard.do(Keyed(bytes(16), bytes(16), making()))
@@ -96,7 +96,7 @@ def test_a_repeated_creation_answers_with_the_key_that_was_made_first() -> None:
         CreateAccessKey(ADMIN, b"s", ["admin"], ["*"], "é" * limits.ACCESS_NOTE_BYTES_MAX),
     ],
 )
-def test_what_is_no_key_is_refused(wrong: CreateAccessKey) -> None:
+def test_invalid_access_key_is_refused(wrong: CreateAccessKey) -> None:
     shard = Shard()
     assert making().is_valid
     assert shard.do(wrong) == Refused(refusals.MALFORMED)
@@ -104,18 +104,18 @@ def test_what_is_no_key_is_refused(wrong: CreateAccessKey) -> None:
 
 
 @given(st.text("ab*", min_size=1, max_size=12), st.text("ab", max_size=14))
-def test_a_star_stands_for_any_characters(pattern: str, name: str) -> None:
+def test_pattern_wildcard_matches_any_characters(pattern: str, name: str) -> None:
     expected = re.fullmatch(re.escape(pattern).replace(r"\*", ".*"), name) is not None
     assert matches(pattern, name) == expected
 
 
-def test_patterns_look_like_names() -> None:
+def test_pattern_syntax_is_that_of_names_with_wildcards() -> None:
     assert all(map(is_pattern, ("*", "orders", "orders-*", "*.fifo", "a*b*c")))
     assert not any(map(is_pattern, ("", "a/b", "a b", "ä", "a?", "x" * 101)))
 
 
 @given(st.lists(st.text("ab.*", min_size=1, max_size=6), max_size=3), st.text("abB.", max_size=6))
-def test_many_names_are_matched_as_one_is(patterns: list[str], name: str) -> None:
+def test_compiled_matcher_agrees_with_single_matches(patterns: list[str], name: str) -> None:
     assert bool(matcher(patterns)(name)) == (not patterns or any(matches(each, name) for each in patterns))
 
 

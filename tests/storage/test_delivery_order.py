@@ -32,7 +32,7 @@ def serve(shard: Shard, token: int) -> str:
 @pytest.mark.parametrize("group", ["", "quiet"])
 @pytest.mark.parametrize("after", [PLAIN, AGEING, FAIR])
 @pytest.mark.parametrize("before", [PLAIN, AGEING, FAIR])
-def test_the_oldest_message_is_next_after_any_change_of_settings(
+def test_oldest_message_is_next_after_any_change_of_settings(
     before: QueueSettings, after: QueueSettings, group: str
 ) -> None:
     shard = Shard()
@@ -52,7 +52,7 @@ def test_the_oldest_message_is_next_after_any_change_of_settings(
     assert "old" in came[:2]
 
 
-def test_in_a_fair_queue_neither_groups_nor_what_has_none_shut_out_the_other() -> None:
+def test_fair_queue_starves_neither_grouped_nor_ungrouped_messages() -> None:
     shard = Shard()
     shard.do(PutQueue("q", FAIR))
     came = []
@@ -63,7 +63,7 @@ def test_in_a_fair_queue_neither_groups_nor_what_has_none_shut_out_the_other() -
     assert 15 <= came.count("none") <= 25
 
 
-def test_filing_anew_takes_steps_and_leaves_what_comes_meanwhile() -> None:
+def test_reranking_runs_in_steps_and_skips_new_messages() -> None:
     shard = Shard()
     shard.do(PutQueue("q", AGEING))
     for number in range(10):

@@ -31,7 +31,7 @@ def send(shard: Shard, *bodies: str) -> None:
     shard.do(Send("q", len(bodies), [run]), encode_block([(body.encode(), b"") for body in bodies]))
 
 
-def test_what_is_delayed_in_the_middle_of_a_group_is_not_passed(shard: Shard) -> None:
+def test_fifo_message_does_not_overtake_a_delayed_one_in_its_group(shard: Shard) -> None:
     """m2 waits for its next attempt, and is the last of those that were sent with it."""
     send(shard, "m1", "m2")
     send(shard, "m3")
@@ -46,7 +46,7 @@ def test_what_is_delayed_in_the_middle_of_a_group_is_not_passed(shard: Shard) ->
 
 
 @pytest.mark.parametrize("together", [True, False])
-def test_a_group_stays_in_order_whatever_its_backoff_leaves_to_chance(together: bool) -> None:
+def test_fifo_order_holds_with_backoff_jitter(together: bool) -> None:
     for chance in range(1, 9):
         shard = fifo(backoff=Backoff())
         send(shard, "m1", "m2")
@@ -62,7 +62,7 @@ def test_a_group_stays_in_order_whatever_its_backoff_leaves_to_chance(together: 
         assert came == ["m1", "m2", "m3"]
 
 
-def test_what_comes_back_is_delivered_at_once_though_later_ones_are_still_held(shard: Shard) -> None:
+def test_fifo_head_is_redelivered_while_later_messages_are_still_leased(shard: Shard) -> None:
     send(shard, "m1", "m2", "m3")
     send(shard, "m4")
     assert shard.receive(3) == ["m1", "m2", "m3"]
@@ -76,7 +76,7 @@ def test_what_comes_back_is_delivered_at_once_though_later_ones_are_still_held(s
     assert shard.receive(token=5) == ["m3", "m4"]
 
 
-def test_a_message_that_is_held_for_longer_holds_up_only_those_after_it(shard: Shard) -> None:
+def test_fifo_extended_lease_blocks_only_later_messages(shard: Shard) -> None:
     send(shard, "m1", "m2", "m3")
     assert shard.receive(lease_ms=1000) == ["m1", "m2", "m3"]
     shard.do(Extend("q", [Claim(1, 2, 1)], 5000))
@@ -89,7 +89,7 @@ def test_a_message_that_is_held_for_longer_holds_up_only_those_after_it(shard: S
     assert shard.receive(token=4) == ["m2", "m3"]
 
 
-def test_a_group_that_was_served_or_given_back_goes_behind_the_others(shard: Shard) -> None:
+def test_fifo_group_moves_behind_the_others_after_a_delivery_or_nack(shard: Shard) -> None:
     for body in ("a1", "b1", "a2", "c1"):
         send(shard, body)
     came = []
@@ -101,7 +101,7 @@ def test_a_group_that_was_served_or_given_back_goes_behind_the_others(shard: Sha
 
 
 @pytest.mark.parametrize("settings", [{"fifo": True}, {"fair": True}])
-def test_a_group_keeps_its_turn_when_its_message_is_changed(settings: dict[str, bool]) -> None:
+def test_fifo_group_keeps_its_turn_when_a_message_is_edited(settings: dict[str, bool]) -> None:
     shard = Shard()
     shard.do(PutQueue("q", QueueSettings(**settings)))  # type: ignore[arg-type]
     for body in ("a1", "b1", "c1"):

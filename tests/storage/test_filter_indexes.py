@@ -10,7 +10,7 @@ import pytest
 
 from tests.storage.counted import Counted
 from tests.storage.harness import tick
-from tests.storage.model.comparison import check_records
+from tests.storage.model.invariants import check_records
 from trimaran.storage import limits, machine, records
 from trimaran.storage.block import encode_block
 from trimaran.storage.filters.budget import Budget
@@ -103,13 +103,13 @@ def cost_behind(skipped: int, batch: int) -> Counter[str]:
 
 
 @pytest.mark.parametrize("batch", [10, 1000])
-def test_a_receive_costs_the_same_whatever_it_skips(batch: int) -> None:
+def test_filtered_receive_cost_does_not_depend_on_skipped_messages(batch: int) -> None:
     costs = [cost_behind(skipped, min(batch, skipped)) for skipped in (10, 1000, 100_000 if batch > 10 else 10_000)]
     assert costs[0] == costs[1] == costs[2]
     assert sum(costs[0].values()) < 40
 
 
-def test_each_message_is_matched_once_for_a_filter_whatever_happens_to_it() -> None:
+def test_filter_matches_each_message_only_once() -> None:
     shard = Shard()
     shard.received()
     shard.send(*[RED, BLUE] * 10)
@@ -123,7 +123,7 @@ def test_each_message_is_matched_once_for_a_filter_whatever_happens_to_it() -> N
     assert not shard.store.reads["read"]
 
 
-def test_what_was_there_before_a_filter_comes_out_in_order_while_it_is_indexed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_backfill_delivers_existing_messages_in_order(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("trimaran.storage.filters.indexer.INDEXING_MESSAGES_MAX", 4)
     shard = Shard()
     for _ in range(5):
@@ -146,7 +146,7 @@ def test_what_was_there_before_a_filter_comes_out_in_order_while_it_is_indexed(m
     assert shard.why(1) == []
 
 
-def test_a_message_of_higher_priority_comes_first_through_a_filter_too() -> None:
+def test_filtered_receive_respects_priorities() -> None:
     shard = Shard()
     shard.received()
     shard.send(RED, RED)
@@ -155,7 +155,7 @@ def test_a_message_of_higher_priority_comes_first_through_a_filter_too() -> None
     assert [shard.received(1), shard.received(2)] == [[3], [1, 2]]
 
 
-def test_a_large_chunk_is_looked_at_in_parts(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_indexing_processes_a_large_chunk_in_parts(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("trimaran.storage.filters.indexer.INDEXING_BYTES_MAX", 2000)
     shard = Shard()
     shard.received()
@@ -164,7 +164,7 @@ def test_a_large_chunk_is_looked_at_in_parts(monkeypatch: pytest.MonkeyPatch) ->
     assert shard.received() == list(range(1, 11))
 
 
-def test_a_step_ends_when_its_time_is_over_but_looks_at_something() -> None:
+def test_indexing_step_makes_progress_with_a_spent_budget() -> None:
     shard = Shard()
     shard.received()
     for _ in range(3):
@@ -177,7 +177,7 @@ def test_a_step_ends_when_its_time_is_over_but_looks_at_something() -> None:
     assert shard.received() == [1, 2, 3]
 
 
-def test_one_access_keys_filters_leave_room_for_those_of_others() -> None:
+def test_filter_indexes_of_one_access_key_are_evicted_for_another() -> None:
     shard = Shard()
 
     def ask(owner: str, number: int) -> Outcome:
@@ -197,7 +197,7 @@ def test_one_access_keys_filters_leave_room_for_those_of_others() -> None:
     check_records(shard.store)
 
 
-def test_only_so_many_filters_are_asked_with_and_those_unused_are_forgotten_with_all_they_left() -> None:
+def test_filter_indexes_are_limited_and_unused_ones_are_deleted() -> None:
     shard = Shard()
     for number in range(limits.FILTER_INDEXES_MAX):
         shard.received(wanted=f'{{"colour": ["{number}", "red"]}}')
@@ -227,7 +227,7 @@ def test_only_so_many_filters_are_asked_with_and_those_unused_are_forgotten_with
     assert shard.received(20) == [1, 3, 5, 7, 9, 11]
 
 
-def test_nothing_is_left_of_a_purged_queues_filters() -> None:
+def test_purge_deletes_all_filter_index_records() -> None:
     shard = Shard()
     shard.received()
     shard.send(RED, BLUE)
@@ -253,7 +253,7 @@ def test_nothing_is_left_of_a_purged_queues_filters() -> None:
         QueueSettings(group_rate=Rate(1, 1000)),
     ],
 )
-def test_a_queue_whose_groups_decide_the_order_takes_no_filters(settings: QueueSettings) -> None:
+def test_filters_are_refused_in_a_queue_that_delivers_by_group(settings: QueueSettings) -> None:
     shard = Shard(settings if settings.fifo else None)
     if not settings.fifo:
         shard.received()
@@ -265,7 +265,7 @@ def test_a_queue_whose_groups_decide_the_order_takes_no_filters(settings: QueueS
     assert not shard.indexer.is_due
 
 
-def test_limits_of_the_queue_count_for_filters_too() -> None:
+def test_filtered_receive_respects_queue_limits() -> None:
     shard = Shard(QueueSettings(concurrency_max=2))
     shard.received()
     shard.send(RED, BLUE, RED, RED)
@@ -275,7 +275,7 @@ def test_limits_of_the_queue_count_for_filters_too() -> None:
     assert receivable(shard.store, "q", shard.now_ms, shard.asked()).messages == 0
 
 
-def test_bodies_beyond_a_size_match_no_filter_of_bodies() -> None:
+def test_body_filter_does_not_match_oversized_bodies() -> None:
     shard = Shard()
     receive = msgspec.structs.replace(shard.asked(wanted='{"k": [1]}'), filter_on="body")
     shard.do(receive)
@@ -287,7 +287,7 @@ def test_bodies_beyond_a_size_match_no_filter_of_bodies() -> None:
     assert [each.message_id for each in outcome.deliveries] == [2]
 
 
-def test_a_filter_that_cannot_be_read_here_wants_nothing() -> None:
+def test_unparsable_filter_matches_nothing() -> None:
     shard = Shard()
     shard.received(wanted='{"colour": [{"newer": 1}]}')
     shard.send(RED)
@@ -295,7 +295,7 @@ def test_a_filter_that_cannot_be_read_here_wants_nothing() -> None:
     assert shard.received(wanted='{"colour": [{"newer": 1}]}') == []
 
 
-def test_a_filter_that_was_not_used_for_long_is_noted_again_though_nothing_is_there() -> None:
+def test_idle_filter_index_is_refreshed_by_an_empty_receive() -> None:
     shard = Shard()
     shard.received()
     assert receivable(shard.store, "q", shard.now_ms, shard.asked()).messages == 0
@@ -306,7 +306,7 @@ def test_a_filter_that_was_not_used_for_long_is_noted_again_though_nothing_is_th
     assert receivable(shard.store, "q", shard.now_ms, shard.asked()).messages == 0
 
 
-def test_records_of_before_there_were_filters_open() -> None:
+def test_records_without_filter_fields_still_decode() -> None:
     def shorter(record: Any, fields: int) -> bytes:
         return msgspec.msgpack.encode(msgspec.msgpack.decode(records.encode(record))[:-fields])
 
@@ -316,7 +316,7 @@ def test_records_of_before_there_were_filters_open() -> None:
     assert records.decode_queue(shorter(queue, 4)) == queue
 
 
-def test_runs_of_bits_are_those_that_are_ready_and_wanted() -> None:
+def test_bitmap_runs_are_the_ready_matching_positions() -> None:
     chunk = Chunk(1, 2, [], b"", [Segment(0, 3), Segment(3, 2, token=1, due_ms=5), Segment(5, 300)])
     chunk.matches = {7: bitmaps.bytes_of(0b10111 | 1 << 6 | 1 << 7 | 1 << 304)}
     filter_index = records.FilterIndex(7, 0, 0, 0)
@@ -324,7 +324,7 @@ def test_runs_of_bits_are_those_that_are_ready_and_wanted() -> None:
 
 
 @pytest.mark.parametrize("is_new", [True, False])
-def test_an_edit_between_look_and_step_is_looked_at_again(is_new: bool) -> None:
+def test_message_edited_during_indexing_is_matched_again(is_new: bool) -> None:
     """What the leader has seen of the message is not true any more."""
     shard = Shard()
     if is_new:
@@ -343,7 +343,7 @@ def test_an_edit_between_look_and_step_is_looked_at_again(is_new: bool) -> None:
     assert shard.received() == [3]
 
 
-def test_a_step_that_was_taken_already_is_not_taken_again() -> None:
+def test_indexing_step_is_applied_only_once() -> None:
     """What it says may not be true any more: messages were edited, and looked at again."""
     shard = Shard()
     shard.send(RED, RED, BLUE)
@@ -358,7 +358,7 @@ def test_a_step_that_was_taken_already_is_not_taken_again() -> None:
     assert shard.received() == [1, 3]
 
 
-def test_what_one_consumer_hands_back_again_and_again_does_not_shut_out_the_rest_of_what_it_asks_for() -> None:
+def test_repeatedly_nacked_message_does_not_block_other_matches() -> None:
     shard = Shard()
     assert shard.received() == []
     shard.send(*[RED, BLUE, BLUE] * 5)

@@ -8,7 +8,7 @@ from hypothesis.stateful import initialize, rule
 
 from tests.storage.model.comparison import Life
 from tests.storage.model.filter_indexes import FILTERS, WINDOW_MS
-from tests.storage.model.naive import Body
+from tests.storage.model.state import Body
 from tests.storage.test_rules_model import Runs, sending
 from trimaran.storage.operations.messages import CancelMessage, ChangeMessage
 from trimaran.storage.operations.queues import PurgeQueue, PutQueue

@@ -32,13 +32,13 @@ def use_up(shard: Shard, owner: str, size: int) -> None:
     shard.store.commit()
 
 
-def test_no_rate_that_can_be_served_uses_up_the_keys() -> None:
+def test_idempotency_capacity_covers_the_maximum_request_rate() -> None:
     assert SENDS_S * SEND_BYTES * KEY_WINDOW_MIN_MS / 1000 < KEYS_BYTES_MAX
     boto3_ms = 4 * 60_000 + (1 + 2 + 4 + 8) * 1000  # four attempts that wait for an answer, and the pauses after them
     assert boto3_ms < KEY_WINDOW_MIN_MS
 
 
-def test_who_has_very_much_remembered_is_remembered_for_less_long_and_nobody_else(shard: Shard) -> None:
+def test_idempotency_window_shortens_only_for_the_access_key_over_the_soft_limit(shard: Shard) -> None:
     use_up(shard, BUSY, KEYS_BYTES_SOFT_MAX)
     busy, other = shard.do(send(1, BUSY), BLOCK), shard.do(send(2, OTHER), BLOCK)
     shard.after(KEY_WINDOW_MIN_MS - 1)
@@ -49,7 +49,7 @@ def test_who_has_very_much_remembered_is_remembered_for_less_long_and_nobody_els
     assert shard.do(send(2, OTHER), BLOCK) == other
 
 
-def test_a_key_outlives_an_outage_and_a_clock_that_is_put_right(shard: Shard) -> None:
+def test_idempotency_key_survives_an_outage_and_a_clock_correction(shard: Shard) -> None:
     """Nobody forgot it in time, so nobody led: who was cut short asks again when somebody does."""
     first = shard.do(send(1), BLOCK)
     shard.after(KEY_WINDOW_MS + KEY_LATE_MS)
@@ -60,14 +60,14 @@ def test_a_key_outlives_an_outage_and_a_clock_that_is_put_right(shard: Shard) ->
     assert shard.do(send(1), BLOCK) == Sent(2, 1, shard.now_ms)
 
 
-def test_one_access_keys_memory_may_be_full_while_the_others_go_on(shard: Shard) -> None:
+def test_idempotency_limit_of_one_access_key_does_not_affect_others(shard: Shard) -> None:
     use_up(shard, BUSY, KEYS_BYTES_MAX)
     assert shard.do(send(1, BUSY), BLOCK) == Refused(refusals.IDEMPOTENCY_WINDOW_FULL, KEYS_BYTES_MAX)
     assert isinstance(shard.do(send(1, OTHER), BLOCK), Sent)
     assert isinstance(shard.do(send(2), BLOCK), Sent)
 
 
-def test_nothing_is_remembered_of_a_settlement_that_settled_nothing(shard: Shard) -> None:
+def test_idempotency_record_is_skipped_for_an_entirely_stale_settlement(shard: Shard) -> None:
     shard.send("a", "b")
     shard.receive(1)
     made_up = Keyed(b"k" * 16, b"f" * 16, Ack("q", [claim(1, 2, token=9), claim(7)]))
@@ -78,7 +78,7 @@ def test_nothing_is_remembered_of_a_settlement_that_settled_nothing(shard: Shard
 
 
 @pytest.mark.parametrize("steps", [1, 7, 500])
-def test_clean_up_takes_no_more_steps_than_it_may(shard: Shard, steps: int) -> None:
+def test_idempotency_cleanup_respects_the_step_limit(shard: Shard, steps: int) -> None:
     sends = [encode_item(8, seq, send(seq, BUSY), BLOCK) for seq in range(1, 21)]
     shard.entry(*sends)
     assert len(list(shard.store.scan(b"k"))) == 20

@@ -7,7 +7,7 @@ from collections import Counter
 
 import pytest
 
-from tests.storage.model.comparison import check_records
+from tests.storage.model.invariants import check_records
 from tests.storage.test_filter_indexes import BLUE, RED, WANTED, Shard
 from trimaran.storage import limits
 from trimaran.storage.block import StoredMessage
@@ -58,7 +58,7 @@ def look(shard: Shard) -> None:
 
 
 @pytest.mark.parametrize("before", [True, False])
-def test_a_look_ends_between_two_filters_and_nothing_is_looked_at_twice(judged: Counter[str], before: bool) -> None:
+def test_indexing_pauses_between_filters_and_repeats_no_match(judged: Counter[str], before: bool) -> None:
     shard = prepared(RED, BLUE, RED, before=before)
     looks = 0
     while shard.indexer.is_due:
@@ -72,7 +72,7 @@ def test_a_look_ends_between_two_filters_and_nothing_is_looked_at_twice(judged: 
 
 
 @pytest.mark.parametrize("before", [True, False])
-def test_leaders_that_lead_for_a_moment_come_to_the_end_of_a_large_chunk(judged: Counter[str], before: bool) -> None:
+def test_indexing_of_a_large_chunk_finishes_across_leader_changes(judged: Counter[str], before: bool) -> None:
     """Each has time for a part of what one send has brought, and the next one goes on there."""
     shard = prepared(*[RED, BLUE] * 50, before=before)
     leaders = 0
@@ -87,7 +87,7 @@ def test_leaders_that_lead_for_a_moment_come_to_the_end_of_a_large_chunk(judged:
     assert shard.received(100, FILTERS[1]) == list(range(1, 101, 2))
 
 
-def test_new_messages_and_old_ones_both_get_on_when_each_takes_long() -> None:
+def test_slow_indexing_advances_both_new_messages_and_backfill() -> None:
     shard = Shard()
     shard.send(*[RED] * 40)
     for each in FILTERS:
@@ -99,7 +99,7 @@ def test_new_messages_and_old_ones_both_get_on_when_each_takes_long() -> None:
     assert len(shard.received(100, FILTERS[1])) == 80
 
 
-def test_a_queue_whose_filters_take_long_holds_up_no_other() -> None:
+def test_slow_filters_of_one_queue_do_not_block_another() -> None:
     shard = prepared(*[RED] * 100)
     shard.do(PutQueue("other", QueueSettings()))
     asked = Receive("other", 1, 0, 99, filter=WANTED)
@@ -112,7 +112,7 @@ def test_a_queue_whose_filters_take_long_holds_up_no_other() -> None:
     assert len(outcome.deliveries) == 1
 
 
-def test_a_message_that_takes_too_long_is_set_aside_for_good_and_told() -> None:
+def test_matching_timeout_skips_the_message_permanently_and_is_reported() -> None:
     """It counts as not matching, whoever leads, and does not hold up what is behind it."""
     shard = Shard()
     tags = json.dumps([0] * 9_000).encode()

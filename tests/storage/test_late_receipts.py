@@ -20,7 +20,7 @@ def shard() -> Shard:
     return shard
 
 
-def test_a_job_that_took_longer_than_its_lease_is_done_and_does_not_run_again(shard: Shard) -> None:
+def test_late_ack_succeeds_and_prevents_redelivery(shard: Shard) -> None:
     """One worker takes five jobs of a second in one batch, with a lease of two."""
     shard.send(*"01234")
     runs: list[str] = []
@@ -33,7 +33,7 @@ def test_a_job_that_took_longer_than_its_lease_is_done_and_does_not_run_again(sh
     assert shard.counts() == (0, 0, 0, 0)
 
 
-def test_who_is_late_and_was_overtaken_is_refused(shard: Shard) -> None:
+def test_late_ack_is_stale_after_redelivery(shard: Shard) -> None:
     shard.send("a")
     assert shard.receive(token=1) == ["a"]
     shard.after(1000)
@@ -47,7 +47,7 @@ def test_who_is_late_and_was_overtaken_is_refused(shard: Shard) -> None:
     assert shard.do(Ack("q", [claim(1, token=2)])) == Settled([])
 
 
-def test_only_who_asks_for_it_is_taken_late(shard: Shard) -> None:
+def test_late_settlement_requires_the_late_flag(shard: Shard) -> None:
     shard.send("a")
     shard.receive()
     shard.after(1000)
@@ -63,7 +63,7 @@ def test_only_who_asks_for_it_is_taken_late(shard: Shard) -> None:
     assert shard.browse() == [(1, "ready")]
 
 
-def test_what_was_given_up_where_it_is_can_still_be_done(shard: Shard) -> None:
+def test_late_ack_removes_a_dead_message_in_its_own_queue(shard: Shard) -> None:
     shard.do(PutQueue("q", QueueSettings(lease_ms=1000, attempts_max=1)))
     shard.send("a")
     shard.receive()
@@ -117,7 +117,7 @@ def test_late_ack_is_stale_after_the_dead_letter_queue_was_purged(shard: Shard) 
 
 
 @pytest.mark.parametrize("limit", [{"concurrency_max": 1}, {"single_active": True}, {"group_concurrency_max": 1}])
-def test_where_leases_are_limited_a_late_extension_takes_no_place(shard: Shard, limit: dict[str, int]) -> None:
+def test_late_extend_is_stale_when_leases_are_limited(shard: Shard, limit: dict[str, int]) -> None:
     shard.send("a")
     shard.receive()
     shard.do(PutQueue("q", QueueSettings(lease_ms=1000, **limit)))  # type: ignore[arg-type]
@@ -125,7 +125,7 @@ def test_where_leases_are_limited_a_late_extension_takes_no_place(shard: Shard, 
     assert shard.do(Extend("q", [claim(1)], 5000, late=True)) == Settled([1])
 
 
-def test_a_delivery_that_reached_nobody_is_no_attempt(shard: Shard) -> None:
+def test_unseen_nack_does_not_count_as_an_attempt(shard: Shard) -> None:
     """A consumer hangs up in the moment in which a message is leased to it."""
     shard.do(PutQueue("dead", QueueSettings()))
     shard.do(PutQueue("q", QueueSettings(lease_ms=1000, attempts_max=1, dead_letter_queue="dead")))
@@ -137,7 +137,7 @@ def test_a_delivery_that_reached_nobody_is_no_attempt(shard: Shard) -> None:
     assert (shard.counts(), shard.counts("dead")) == ((1, 0, 0, 1), (0, 0, 0, 0))
 
 
-def test_an_answer_tells_of_the_lease_that_there_is_now(shard: Shard) -> None:
+def test_retried_receive_reports_the_current_lease(shard: Shard) -> None:
     """A receive that is asked again after it was forgotten leases anew, under the same token."""
     shard.send("a")
     first = shard.do(Receive("q", 1, 0, 7))

@@ -35,12 +35,12 @@ def test_each_limit_is_defined_once() -> None:
     assert [name for name, count in Counter(names).items() if count > 1] == []
 
 
-def test_a_topic_takes_fifty_tags_as_long_as_sns_allows() -> None:
+def test_topic_accepts_fifty_sns_tags_of_maximum_length() -> None:
     labels = {f"{number:0128}": "x" * 256 for number in range(50)}
     assert Shard().do(PutTopic("t", labels=labels)) == TopicPut(True, True)
 
 
-def test_a_page_of_subscriptions_with_the_largest_filters_fits_into_a_frame() -> None:
+def test_subscription_page_with_the_largest_filters_fits_into_a_frame() -> None:
     shard = Shard()
     shard.do(PutQueue("q", QueueSettings()))
     shard.do(PutTopic("t", labels={"a": "x" * 30_000}))
@@ -73,7 +73,7 @@ def pages_of_queues(shard: Shard) -> list[QueueList]:
         after = page.queues[-1].queue
 
 
-def test_a_page_of_queues_with_the_largest_settings_is_small() -> None:
+def test_queue_page_with_the_largest_settings_is_bounded() -> None:
     shard = Shard()
     labels = {f"{number:02}": "x" * 240 for number in range(50)}
     settings = QueueSettings(tags=labels, sqs=labels, dead_letters_from=["x" * 80] * 100)
@@ -84,7 +84,7 @@ def test_a_page_of_queues_with_the_largest_settings_is_small() -> None:
     assert max(len(encode_outcome(page)) for page in pages) < 2 * limits.LIST_BYTES_MAX
 
 
-def test_looking_for_the_oldest_messages_counts_towards_a_page_of_queues(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_queue_page_limit_includes_reads_for_the_oldest_message(monkeypatch: pytest.MonkeyPatch) -> None:
     """Of each priority one is looked at."""
     monkeypatch.setattr("trimaran.storage.queries.queues.LIST_BYTES_MAX", 20 * limits.LIST_RECORD_BYTES)
     shard = Shard()

@@ -95,7 +95,7 @@ def claim(first: int, count: int = 1, token: int = 1) -> Claim:
     return Claim(token, first, count)
 
 
-def test_a_message_is_sent_leased_and_acked(shard: Shard) -> None:
+def test_send_receive_and_ack(shard: Shard) -> None:
     assert shard.send("a", "bb") == Sent(1, 2, START_MS)
     assert shard.counts() == (2, 0, 0, 3)
     assert shard.receive(1) == ["a"]
@@ -105,7 +105,7 @@ def test_a_message_is_sent_leased_and_acked(shard: Shard) -> None:
     assert shard.browse() == [(2, "ready")]
 
 
-def test_a_queue_is_put_only_if_it_is_new_or_as_it_was_expected(shard: Shard) -> None:
+def test_put_queue_honours_only_new_and_expected_settings(shard: Shard) -> None:
     first, second = QueueSettings(lease_ms=2000), QueueSettings(lease_ms=3000)
     assert shard.do(PutQueue("q", first, only_new=True)) == Refused(refusals.QUEUE_EXISTS)
     assert shard.do(PutQueue("q", QueueSettings(), only_new=True)) == Refused(refusals.QUEUE_EXISTS)
@@ -116,7 +116,7 @@ def test_a_queue_is_put_only_if_it_is_new_or_as_it_was_expected(shard: Shard) ->
     assert shard.do(PutQueue("new", first, only_new=True)) == QueuePut(created=True, changed=True)
 
 
-def test_a_queue_told_to_remember_fewer_dedup_ids_forgets_the_others_bit_by_bit(shard: Shard) -> None:
+def test_lowered_dedup_max_evicts_ids_gradually(shard: Shard) -> None:
     def known(dedup_id: str) -> bool:
         sent = shard.do(Send("q", 1, [Run(1, Options(dedup_id=dedup_id))]), encode_block([(b"x", b"")]))
         return isinstance(sent, Sent) and not sent.count
@@ -129,7 +129,7 @@ def test_a_queue_told_to_remember_fewer_dedup_ids_forgets_the_others_bit_by_bit(
     assert [known(str(number)) for number in range(2, 10)] == [True] * 8
 
 
-def test_a_queue_may_insist_on_dedup_ids_and_tells_when_the_original_was_sent(shard: Shard) -> None:
+def test_dedup_id_can_be_required_and_duplicates_report_the_original_send_time(shard: Shard) -> None:
     shard.do(PutQueue("q", QueueSettings(dedup_window_ms=60_000, dedup_by="required_id")))
     block = encode_block([(b"a", b""), (b"b", b"")])
     plain, known = Run(1, Options()), Run(1, Options(dedup_id="1"))
@@ -143,7 +143,7 @@ def test_a_queue_may_insist_on_dedup_ids_and_tells_when_the_original_was_sent(sh
     assert shard.do(Send("q", 2, again), block) == Sent(3, 1, START_MS + 1000, runs)
 
 
-def test_ready_order_is_send_order_also_for_what_comes_back(shard: Shard) -> None:
+def test_delivery_order_is_send_order_also_after_a_release(shard: Shard) -> None:
     shard.send("a", "b", "c")
     shard.send("d")
     assert shard.receive(2) == ["a", "b"]
@@ -153,7 +153,7 @@ def test_ready_order_is_send_order_also_for_what_comes_back(shard: Shard) -> Non
     assert shard.receive(token=3) == ["a", "c", "d"]
 
 
-def test_a_lease_is_exclusive_until_it_ends(shard: Shard) -> None:
+def test_lease_is_exclusive_until_it_expires(shard: Shard) -> None:
     shard.send("a")
     assert shard.receive(lease_ms=5000) == ["a"]
     shard.after(4999)
@@ -165,7 +165,7 @@ def test_a_lease_is_exclusive_until_it_ends(shard: Shard) -> None:
     assert shard.do(Ack("q", [claim(1, token=2)])) == Settled([])
 
 
-def test_a_lease_can_be_extended(shard: Shard) -> None:
+def test_lease_can_be_extended(shard: Shard) -> None:
     shard.send("a")
     shard.receive(lease_ms=5000)
     shard.after(4000)
@@ -176,7 +176,7 @@ def test_a_lease_can_be_extended(shard: Shard) -> None:
     assert shard.counts() == (1, 0, 0, 1)
 
 
-def test_a_nack_with_a_delay_hides_the_message_for_so_long(shard: Shard) -> None:
+def test_nack_with_a_delay_hides_the_message_for_that_time(shard: Shard) -> None:
     shard.send("a")
     shard.receive()
     shard.do(Nack("q", [claim(1)], 2000))
@@ -198,7 +198,7 @@ def test_a_nack_with_a_delay_hides_the_message_for_so_long(shard: Shard) -> None
         [Claim(0, 1, 1)],  # no lease at all
     ],
 )
-def test_what_is_not_held_is_refused_without_effect(shard: Shard, claims: list[Claim]) -> None:
+def test_stale_claim_has_no_effect(shard: Shard, claims: list[Claim]) -> None:
     shard.send("a")
     shard.receive()
     before = shard.counts(), shard.browse()
@@ -239,7 +239,7 @@ BAD_PLANS = [
         *(Nack("q", [claim(1)], -(10**15)), Extend("q", [claim(1)], 10**18), Keyed(b"k" * 500, b"", DeleteQueue("q"))),
     ],
 )
-def test_what_the_rules_cannot_work_with_is_refused_without_effect(shard: Shard, operation: Operation) -> None:
+def test_malformed_operation_is_refused_without_effect(shard: Shard, operation: Operation) -> None:
     shard.send("a")
     before = shard.counts(), shard.browse()
     block = encode_block([(b"a", b"")]) if isinstance(operation, Send) else b""
@@ -247,7 +247,7 @@ def test_what_the_rules_cannot_work_with_is_refused_without_effect(shard: Shard,
     assert (shard.counts(), shard.browse()) == before
 
 
-def test_retried_means_once(shard: Shard) -> None:
+def test_retried_operation_is_applied_once(shard: Shard) -> None:
     block = encode_block([(b"a", b"")])
     first = shard.do(Send("q", 1), block, seq=100)
     assert shard.do(Send("q", 1), block, seq=100) == first
@@ -258,7 +258,7 @@ def test_retried_means_once(shard: Shard) -> None:
     assert shard.entry(item, item) == [Sent(2, 1, START_MS)] * 2
 
 
-def test_an_empty_receive_may_be_tried_again_under_its_id(shard: Shard) -> None:
+def test_empty_receive_can_be_retried_under_its_id(shard: Shard) -> None:
     assert shard.do(Receive("q", 1, 0, 5), seq=50) == Received(5, START_MS + 30_000, [])
     shard.send("a")
     outcome = shard.do(Receive("q", 1, 0, 5), seq=50)
@@ -266,7 +266,7 @@ def test_an_empty_receive_may_be_tried_again_under_its_id(shard: Shard) -> None:
     assert len(outcome.deliveries) == 1
 
 
-def test_what_a_session_has_received_is_forgotten_and_never_done_again(shard: Shard) -> None:
+def test_forgotten_operation_is_never_applied_again(shard: Shard) -> None:
     block = encode_block([(b"a", b"")])
     shard.do(Send("q", 1), block, seq=100)
     assert shard.entry(encode_item(SESSION, 0, Forget(101))) == [Done()]
@@ -285,7 +285,7 @@ def pile_up(shard: Shard, runs: int) -> None:
     shard.entry(*(encode_item(SESSION, 100 + 2 * each, Send("q", 1), block) for each in range(runs)))
 
 
-def test_outcomes_that_have_piled_up_are_forgotten_a_few_at_a_time(shard: Shard) -> None:
+def test_accumulated_outcomes_are_deleted_in_bounded_steps(shard: Shard) -> None:
     pile_up(shard, 3 * FORGET_RUNS_MAX + 1)
     before, last_seq = remembered(shard), 100 + 6 * FORGET_RUNS_MAX
     shard.entry(encode_item(SESSION, 0, Forget(last_seq)))
@@ -298,7 +298,7 @@ def test_outcomes_that_have_piled_up_are_forgotten_a_few_at_a_time(shard: Shard)
     assert remembered(shard) == 1, "the gateway may still ask for the last one"
 
 
-def test_a_silent_session_with_many_outcomes_goes_a_few_at_a_time(shard: Shard) -> None:
+def test_idle_session_with_many_outcomes_is_deleted_in_bounded_steps(shard: Shard) -> None:
     pile_up(shard, 3 * FORGET_RUNS_MAX)
     shard.now_ms += SESSION_WINDOW_MS
     while before := remembered(shard):
@@ -309,7 +309,7 @@ def test_a_silent_session_with_many_outcomes_goes_a_few_at_a_time(shard: Shard) 
     assert not list(shard.store.scan(b"s"))
 
 
-def test_a_silent_session_is_forgotten(shard: Shard) -> None:
+def test_idle_session_is_deleted(shard: Shard) -> None:
     shard.send("a")
     shard.after(SESSION_WINDOW_MS - 1)
     assert list(shard.store.scan(b"s"))
@@ -318,7 +318,7 @@ def test_a_silent_session_is_forgotten(shard: Shard) -> None:
     assert not list(shard.store.scan(b"o"))
 
 
-def test_an_idempotency_key_stands_for_one_request(shard: Shard) -> None:
+def test_idempotency_key_is_bound_to_one_request(shard: Shard) -> None:
     block = encode_block([(b"a", b"")])
     send = Keyed(b"k" * 16, b"f" * 16, Send("q", 1))
     assert shard.do(send, block) == shard.do(send, block) == Sent(1, 1, START_MS)
@@ -329,7 +329,7 @@ def test_an_idempotency_key_stands_for_one_request(shard: Shard) -> None:
     assert shard.do(other, block) == Sent(2, 1, shard.now_ms)
 
 
-def test_a_key_too_long_for_any_message_is_refused_to_whoever_looks_for_it(shard: Shard) -> None:
+def test_message_lookup_refuses_an_oversized_key(shard: Shard) -> None:
     for key, is_good in (("é" * 100, True), ("é" * 100 + "x", False)):
         found, _ = answer(shard.store, FindMessages("q", key, 0, 10))
         assert found == (MessageList([]) if is_good else Refused(refusals.MALFORMED))
@@ -342,12 +342,12 @@ def test_a_key_too_long_for_any_message_is_refused_to_whoever_looks_for_it(shard
         *(Extend("none", [claim(1)], 1000), DeleteQueue("none"), PurgeQueue("none")),
     ],
 )
-def test_an_unknown_queue_is_refused(shard: Shard, operation: Operation) -> None:
+def test_unknown_queue_is_refused(shard: Shard, operation: Operation) -> None:
     block = encode_block([(b"a", b"")]) if isinstance(operation, Send) else b""
     assert shard.do(operation, block) == Refused(refusals.QUEUE_NOT_FOUND)
 
 
-def test_a_batch_with_one_body_too_large_is_refused_whole(shard: Shard) -> None:
+def test_batch_with_an_oversized_body_is_refused_entirely(shard: Shard) -> None:
     shard.do(PutQueue("q", QueueSettings(body_bytes_max=3)))
     assert shard.send("abc", "abcd") == Refused(refusals.BODY_TOO_LARGE, 3, 1)
     block = encode_block([(b"a", b""), (b"b", b"c")])
@@ -356,7 +356,7 @@ def test_a_batch_with_one_body_too_large_is_refused_whole(shard: Shard) -> None:
     assert shard.counts() == (0, 0, 0, 0)
 
 
-def test_purging_takes_everything_and_cleans_up_behind_itself(shard: Shard) -> None:
+def test_purge_removes_all_messages_and_their_records(shard: Shard) -> None:
     shard.send("a", "b")
     shard.receive(1)
     assert shard.do(PurgeQueue("q")) == Purged(2)
@@ -371,7 +371,7 @@ def test_purging_takes_everything_and_cleans_up_behind_itself(shard: Shard) -> N
 
 
 @pytest.mark.parametrize("end", [DeleteQueue("long"), PutQueue("long", QueueSettings(retention_ms=60_000))])
-def test_cleaning_up_after_a_long_queue_holds_up_no_timer_of_another(shard: Shard, end: Operation) -> None:
+def test_cleanup_of_a_large_queue_does_not_delay_other_timers(shard: Shard, end: Operation) -> None:
     shard.do(PutQueue("long", QueueSettings()))
     for _ in range(100):
         shard.send("a", queue="long")
@@ -385,7 +385,7 @@ def test_cleaning_up_after_a_long_queue_holds_up_no_timer_of_another(shard: Shar
     assert shard.receive(token=2) == ["b"]
 
 
-def test_a_deleted_queue_is_gone_and_its_name_is_free(shard: Shard) -> None:
+def test_delete_removes_the_queue_and_frees_its_name(shard: Shard) -> None:
     shard.send("a")
     assert shard.do(DeleteQueue("q")) == Done()
     assert shard.send("b") == Refused(refusals.QUEUE_NOT_FOUND)
@@ -395,7 +395,7 @@ def test_a_deleted_queue_is_gone_and_its_name_is_free(shard: Shard) -> None:
     assert not list(shard.store.scan(b"c"))
 
 
-def test_retention_drops_what_is_ready_and_lets_leases_end(shard: Shard) -> None:
+def test_retention_expires_ready_messages_and_waits_for_leases(shard: Shard) -> None:
     shard.do(PutQueue("q", QueueSettings(retention_ms=60_000)))
     shard.send("a", "b")
     shard.after(50_000)
@@ -409,7 +409,7 @@ def test_retention_drops_what_is_ready_and_lets_leases_end(shard: Shard) -> None
     assert shard.counts() == (0, 0, 0, 0)
 
 
-def test_time_never_runs_back(shard: Shard) -> None:
+def test_cluster_time_never_decreases(shard: Shard) -> None:
     shard.send("a")
     shard.now_ms -= 500_000
     assert shard.send("b") == Sent(2, 1, START_MS)
@@ -424,7 +424,7 @@ def test_sends_of_one_entry_share_a_chunk(shard: Shard) -> None:
     assert shard.browse() == [(1, "leased"), (3, "leased"), (4, "ready"), (5, "ready")]
 
 
-def test_the_same_log_gives_the_same_state(shard: Shard) -> None:
+def test_same_log_gives_the_same_state(shard: Shard) -> None:
     twin = Shard()
     twin.do(PutQueue("q", QueueSettings()))
     for step in range(300):
@@ -437,12 +437,12 @@ def test_the_same_log_gives_the_same_state(shard: Shard) -> None:
     assert digest_of(shard.store) == digest_of(twin.store)
 
 
-def test_every_refusal_has_a_code_that_is_listed() -> None:
+def test_refusal_codes_are_all_listed() -> None:
     constants = {value for name, value in vars(refusals).items() if name.isupper() and isinstance(value, str)}
     assert constants == refusals.CODES
 
 
-def test_a_dead_letter_queue_chooses_whose_messages_it_takes(shard: Shard) -> None:
+def test_dead_letters_from_restricts_the_source_queues(shard: Shard) -> None:
     shard.do(PutQueue("dead", QueueSettings(dead_letters_from=["friend"])))
     wish = QueueSettings(dead_letter_queue="dead", attempts_max=1)
     assert shard.do(PutQueue("q", wish)) == Refused(refusals.DEAD_LETTER_DENIED)
@@ -464,5 +464,5 @@ def test_a_dead_letter_queue_chooses_whose_messages_it_takes(shard: Shard) -> No
         QueueSettings(wait_ms=20_001),
     ],
 )
-def test_settings_that_the_rules_cannot_work_with(shard: Shard, settings: QueueSettings) -> None:
+def test_invalid_settings_are_refused(shard: Shard, settings: QueueSettings) -> None:
     assert shard.do(PutQueue("q", settings)) == Refused(refusals.MALFORMED)

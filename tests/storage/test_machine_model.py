@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import initialize, precondition, rule
 
 from tests.storage.model.comparison import Life
-from tests.storage.model.naive import Body
+from tests.storage.model.state import Body
 from trimaran.storage import keys
 from trimaran.storage.limits import KEY_LATE_MS, KEY_WINDOW_MIN_MS, SESSION_WINDOW_MS
 from trimaran.storage.operations.entry import Forget, Keyed, Operation
@@ -236,7 +236,7 @@ class Rules(Life):
         self.compare()
 
 
-def test_a_longer_retention_also_holds_for_what_a_sweep_has_passed_by() -> None:
+def test_raised_retention_applies_to_messages_that_the_sweep_has_passed() -> None:
     """A path that chance hardly finds: leased while it is swept, given back under the new retention, then over."""
     life = Rules()
     life.begin(QueueSettings(retention_ms=MINUTE_MS), QueueSettings())
@@ -252,7 +252,7 @@ def test_a_longer_retention_also_holds_for_what_a_sweep_has_passed_by() -> None:
 
 
 @pytest.mark.parametrize("is_nacked", [True, False])
-def test_a_large_message_that_came_back_again_ends_an_answer_wherever_it_stands(is_nacked: bool) -> None:
+def test_receive_ends_at_a_large_requeued_message_at_any_position(is_nacked: bool) -> None:
     """It has let others go first, and there are small ones behind it that would still fit."""
     life = Rules()
     life.begin(QueueSettings(), QueueSettings())

@@ -48,7 +48,7 @@ def receive(life: Life, most: int = 9) -> int:
     return life.tokens
 
 
-def test_a_note_is_kept_as_long_as_the_history(life: Life) -> None:
+def test_note_is_kept_as_long_as_the_history(life: Life) -> None:
     send(life, 3)
     token = receive(life)
     life.add(1, Extend("a", [Claim(token, 1, 3)], 1000, notes={1: "1 %", 2: "2 %"}))
@@ -65,7 +65,7 @@ def test_a_note_is_kept_as_long_as_the_history(life: Life) -> None:
     assert [told(life, number) for number in (1, 2, 3)] == [("forgotten", None)] * 3
 
 
-def test_notes_of_more_messages_than_are_remembered_go_with_the_oldest(life: Life) -> None:
+def test_notes_are_deleted_with_the_oldest_histories_beyond_the_limit(life: Life) -> None:
     for _ in range(HISTORIES_MAX + 1):
         send(life)
     life.add(1, Ack("a", [Claim(receive(life), 1, HISTORIES_MAX + 1)], notes={1: "first", 2: "second"}))
@@ -79,7 +79,7 @@ def test_notes_of_more_messages_than_are_remembered_go_with_the_oldest(life: Lif
     assert told(life, 2) == ("acked", "second")
 
 
-def test_a_note_of_whoever_does_not_hold_the_message_is_nothing(life: Life) -> None:
+def test_note_with_a_stale_receipt_is_ignored(life: Life) -> None:
     send(life, 2)
     token = receive(life, 1)
     life.add(1, Ack("a", [Claim(token + 1, 1, 1)], notes={1: "stale"}))
@@ -87,7 +87,7 @@ def test_a_note_of_whoever_does_not_hold_the_message_is_nothing(life: Life) -> N
     assert [told(life, number) for number in (1, 2)] == [("acked", "mine"), ("ready", None)]
 
 
-def test_a_message_that_has_gone_is_found_by_its_key_if_it_left_a_note(life: Life) -> None:
+def test_removed_message_with_a_note_is_found_by_its_key(life: Life) -> None:
     send(life, key="k")
     send(life, key="k")
     life.add(1, Ack("a", [Claim(receive(life), 2, 1)], notes={2: "done"}))
@@ -101,7 +101,7 @@ def test_a_message_that_has_gone_is_found_by_its_key_if_it_left_a_note(life: Lif
     life.run_all_timers(0, 2)
 
 
-def test_too_many_bytes_of_notes_push_out_the_oldest_but_none_of_messages_that_are_there(life: Life) -> None:
+def test_notes_size_limit_evicts_only_the_oldest_notes_of_removed_messages(life: Life) -> None:
     with patch("trimaran.storage.work.history.NOTES_BYTES_MAX", 100):
         for _ in range(3):
             send(life)
@@ -114,7 +114,7 @@ def test_too_many_bytes_of_notes_push_out_the_oldest_but_none_of_messages_that_a
         assert [told(life, number) for number in (2, 3)] == [("leased", "y" * 100), ("acked", None)]
 
 
-def test_one_entry_looks_for_room_for_notes_in_some_histories_only() -> None:
+def test_note_eviction_is_bounded_per_entry() -> None:
     shard = Shard()
     shard.do(PutQueue("q", QueueSettings()))
     for _ in range(30):
@@ -133,7 +133,7 @@ def test_one_entry_looks_for_room_for_notes_in_some_histories_only() -> None:
     assert queue.histories == 25, "none of them has a note, so there is no room"
 
 
-def test_a_unique_message_waits_for_none_but_the_living(life: Life) -> None:
+def test_unique_message_conflicts_only_with_live_messages(life: Life) -> None:
     def ids() -> list[int]:
         return [message.message_id for message in life.model.queues["a"].messages]
 
@@ -157,7 +157,7 @@ def test_a_unique_message_waits_for_none_but_the_living(life: Life) -> None:
     assert ids() == [1], "it has another chance"
 
 
-def test_of_many_dead_ones_the_newest_are_looked_at(life: Life) -> None:
+def test_unique_check_reads_only_the_newest_messages_with_the_key(life: Life) -> None:
     for _ in range(3):
         send(life, key="k")
     token = receive(life)
@@ -166,7 +166,7 @@ def test_of_many_dead_ones_the_newest_are_looked_at(life: Life) -> None:
     assert len(life.model.queues["a"].messages) == 4
 
 
-def test_sends_of_one_entry_see_each_other(life: Life) -> None:
+def test_unique_check_sees_earlier_sends_of_the_same_entry(life: Life) -> None:
     operation, bodies = sending("a", [(Options(key="k", unique=True), [(b"a", b"")])])
     life.add(1, operation, bodies, more=True)
     life.add(1, Send("a", 1), [(b"b", b"")], more=True)

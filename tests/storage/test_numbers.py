@@ -47,7 +47,7 @@ def number(shard: Shard, queue: str) -> int:
     return found.number
 
 
-def test_queues_get_numbers_that_no_queue_has(shard: Shard) -> None:
+def test_queue_numbers_skip_those_in_use_after_wrapping(shard: Shard) -> None:
     shard.send("kept")
     for name in "abc":
         assert shard.do(PutQueue(name, QueueSettings())) == QueuePut(created=True, changed=True)
@@ -64,7 +64,7 @@ def test_queues_get_numbers_that_no_queue_has(shard: Shard) -> None:
     assert shard.receive() == ["kept"]
 
 
-def test_a_queue_and_a_topic_with_the_same_number_leave_each_other_alone(shard: Shard) -> None:
+def test_queue_and_topic_with_the_same_number_are_independent(shard: Shard) -> None:
     set_count(shard, NUMBERS + 2)
     shard.do(PutQueue("a", QueueSettings()))
     assert number(shard, "a") == 2
@@ -83,7 +83,7 @@ def test_a_queue_and_a_topic_with_the_same_number_leave_each_other_alone(shard: 
     assert shard.do(PutSubscription("t", "one", "q")) == TopicPut(created=False, changed=False)
 
 
-def test_filters_get_numbers_that_no_other_of_their_queue_has(shard: Shard) -> None:
+def test_filter_numbers_skip_those_in_use_in_their_queue(shard: Shard) -> None:
     for token in (1, 2, 3):
         set_count(shard, NUMBERS + 6)
         assert isinstance(shard.do(Receive("q", 1, 0, token, filter=f'{{"a": [{token}]}}')), Received)

@@ -72,7 +72,7 @@ KINDS: list[tuple[str, Callable[..., Operation], Callable[[str], Operation]]] = 
 
 
 @pytest.mark.parametrize(("kind", "make", "delete"), KINDS)
-def test_a_quota_limits_what_there_is_of_its_names(
+def test_quota_limits_the_resources_that_match_its_pattern(
     shard: Shard, kind: str, make: Callable[..., Operation], delete: Callable[[str], Operation]
 ) -> None:
     shard.do(make("shop-1"))
@@ -89,7 +89,7 @@ def test_a_quota_limits_what_there_is_of_its_names(
 
 
 @pytest.mark.parametrize(("kind", "make", "delete"), KINDS)
-def test_an_access_key_has_a_quota_of_what_it_made_and_no_more_than_is_left_for_others(
+def test_access_key_is_limited_by_its_quota_and_its_share(
     shard: Shard, kind: str, make: Callable[..., Operation], delete: Callable[[str], Operation]
 ) -> None:
     there = 1 if kind == "queues" else 0  # q
@@ -153,7 +153,7 @@ def test_stored_bytes_quota_follows_sends_acks_purges_and_deletes(shard: Shard, 
     assert used(shard, "*").stored_bytes == 0
 
 
-def test_gateways_are_told_of_quotas_with_the_access_keys(shard: Shard) -> None:
+def test_quotas_are_listed_with_the_access_keys(shard: Shard) -> None:
     shard.do(CreateAccessKey(KEY, b"sealed", ["admin"], ["*"]))
     shard.do(PutQuota(Quota("shop-*", requests_per_s=5)))
     told, _ = answer(shard.store, ListAccessKeys())
@@ -163,7 +163,7 @@ def test_gateways_are_told_of_quotas_with_the_access_keys(shard: Shard) -> None:
     assert listed == QuotaList(told.quotas, [Usage()])
 
 
-def test_there_are_only_so_many_quotas(shard: Shard) -> None:
+def test_quota_count_is_limited(shard: Shard) -> None:
     for number in range(QUOTAS_MAX):
         shard.do(PutQuota(Quota(f"a{number}")))
     assert shard.do(PutQuota(Quota("b"))) == Refused(refusals.QUOTA_LIMIT, QUOTAS_MAX)

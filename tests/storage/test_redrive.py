@@ -118,7 +118,7 @@ def shard() -> Shard:
     return shard
 
 
-def test_dead_letters_go_back_to_where_they_were_given_up_and_start_anew(shard: Shard) -> None:
+def test_redrive_returns_dead_letters_to_their_source_with_reset_attempts(shard: Shard) -> None:
     shard.fail("q", "a", "b")
     shard.fail("r", "c")
     task = shard.start(StartRedrive("dead"))
@@ -134,7 +134,7 @@ def test_dead_letters_go_back_to_where_they_were_given_up_and_start_anew(shard: 
     assert [(event.what, event.who, event.why) for event in history.events] == [("redriven", "dead", "why")]
 
 
-def test_a_message_that_fails_again_comes_back_and_is_not_moved_twice_by_one_task(shard: Shard) -> None:
+def test_redrive_does_not_move_a_message_that_fails_again_twice(shard: Shard) -> None:
     shard.fail("q", "a")
     with patch.object(redrive, "REDRIVE_LOOK_SEGMENTS_MAX", 1):
         shard.fail("r", "b")
@@ -149,7 +149,7 @@ def test_a_message_that_fails_again_comes_back_and_is_not_moved_twice_by_one_tas
     assert (message.about.dead.reason, message.about.dead.attempts) == ("again", 1)
 
 
-def test_what_died_where_there_is_no_dead_letter_queue_is_revived_in_its_place(shard: Shard) -> None:
+def test_redrive_revives_dead_messages_in_place_without_a_dead_letter_queue(shard: Shard) -> None:
     shard.do(PutQueue("alone", QueueSettings(attempts_max=1)))
     shard.fail("alone", "a", "b")
     assert shard.standing("alone") == ["dead", "dead"]
@@ -165,7 +165,7 @@ def test_what_died_where_there_is_no_dead_letter_queue_is_revived_in_its_place(s
     assert shard.standing("alone") == ["dead", "dead"]
 
 
-def test_what_was_revived_and_dies_again_is_a_dead_letter_again(shard: Shard) -> None:
+def test_revived_message_that_fails_again_is_a_dead_letter_again(shard: Shard) -> None:
     shard.do(PutQueue("alone", QueueSettings(attempts_max=1)))
     shard.fail("alone", "a")
     for _ in range(2):
@@ -189,7 +189,7 @@ def test_what_was_revived_and_dies_again_is_a_dead_letter_again(shard: Shard) ->
         (RedriveFilter(body='{"total": [{"numeric": [">", 7]}]}'), []),
     ],
 )
-def test_a_filter_chooses_by_why_they_died_by_attributes_and_by_body(
+def test_redrive_filter_selects_by_reason_attributes_and_body(
     shard: Shard, wanted: RedriveFilter, bodies: list[str]
 ) -> None:
     shard.fail("q", "a", why="refused", attributes="order")
@@ -207,7 +207,7 @@ def test_a_filter_chooses_by_why_they_died_by_attributes_and_by_body(
     assert all(body.encode() in bytes(block) for body in bodies)
 
 
-def test_leased_messages_stay_and_are_told_of(shard: Shard) -> None:
+def test_redrive_skips_and_counts_leased_messages(shard: Shard) -> None:
     shard.fail("q", "a", "b")
     (held,) = shard.receive("dead")
     assert held.count == 2
@@ -217,7 +217,7 @@ def test_leased_messages_stay_and_are_told_of(shard: Shard) -> None:
     assert (shard.task(task).moved, shard.task(task).held, shard.standing("dead")) == (0, 1, ["leased"])
 
 
-def test_what_is_leased_or_gone_when_the_step_comes_stays_as_it_is(shard: Shard) -> None:
+def test_redrive_step_skips_messages_leased_or_removed_since_the_scan(shard: Shard) -> None:
     shard.fail("q", "a", "b", "c")
     task = shard.start(StartRedrive("dead"))
     step = redrive.next_step(shard.store, shard.now_ms, Budget())
@@ -229,7 +229,7 @@ def test_what_is_leased_or_gone_when_the_step_comes_stays_as_it_is(shard: Shard)
     assert (shard.task(task).moved, shard.standing("dead"), shard.standing("q")) == (1, ["leased"], ["ready"])
 
 
-def test_a_rate_spreads_a_task_over_time(shard: Shard) -> None:
+def test_redrive_rate_spreads_the_task_over_time(shard: Shard) -> None:
     for number in range(25):
         shard.fail("q", str(number))
     task = shard.start(StartRedrive("dead", rate=Rate(10, 1000, 5)))
@@ -243,7 +243,7 @@ def test_a_rate_spreads_a_task_over_time(shard: Shard) -> None:
     assert shard.task(task).state == "done"
 
 
-def test_a_full_destination_stops_the_task_and_nothing_is_lost(shard: Shard) -> None:
+def test_redrive_stops_at_a_full_destination_without_losing_messages(shard: Shard) -> None:
     shard.fail("q", "a", "bb", "ccc")
     shard.do(PutQueue("q", QueueSettings(messages_max=2, overflow="drop_oldest")))
     task = shard.start(StartRedrive("dead"))
@@ -260,7 +260,7 @@ def test_a_full_destination_stops_the_task_and_nothing_is_lost(shard: Shard) -> 
     assert [len(shard.listed(queue)) for queue in ("dead", "q")] == [0, 1]
 
 
-def test_a_destination_that_is_missing_or_of_the_other_kind_stops_the_task(shard: Shard) -> None:
+def test_redrive_stops_at_a_missing_or_incompatible_destination(shard: Shard) -> None:
     shard.fail("q", "a")
     shard.do(DeleteQueue("q"))
     task = shard.start(StartRedrive("dead"))
@@ -278,7 +278,7 @@ def test_a_destination_that_is_missing_or_of_the_other_kind_stops_the_task(shard
     assert shard.do(StartRedrive("none")) == Refused(refusals.QUEUE_NOT_FOUND)
 
 
-def test_an_undo_takes_back_what_waits_as_it_came(shard: Shard) -> None:
+def test_undo_moves_back_only_untouched_messages(shard: Shard) -> None:
     shard.fail("q", "a", "b", "c")
     shard.fail("r", "d")
     before = [each.about for each in shard.listed("dead")]
@@ -302,7 +302,7 @@ def test_an_undo_takes_back_what_waits_as_it_came(shard: Shard) -> None:
     assert shard.do(StartRedrive("dead", undo=99)) == Refused(refusals.REDRIVE_NOT_FOUND)
 
 
-def test_a_task_moves_only_to_queues_that_whoever_began_it_may_send_to(shard: Shard) -> None:
+def test_redrive_moves_only_to_queues_that_its_creator_may_send_to(shard: Shard) -> None:
     shard.fail("q", "a", "b")
     shard.fail("r", "c")
     preview = shard.ask(PreviewRedrive("dead", patterns=["s", "q*"]))
@@ -318,7 +318,7 @@ def test_a_task_moves_only_to_queues_that_whoever_began_it_may_send_to(shard: Sh
     assert shard.task(forged).moved == 0, "whatever a leader has found"
 
 
-def test_an_undo_takes_only_from_queues_that_whoever_began_it_may_send_to(shard: Shard) -> None:
+def test_undo_takes_only_from_queues_that_its_creator_may_send_to(shard: Shard) -> None:
     shard.fail("q", "a", "b")
     shard.fail("r", "c")
     task = shard.start(StartRedrive("dead"))
@@ -329,7 +329,7 @@ def test_an_undo_takes_only_from_queues_that_whoever_began_it_may_send_to(shard:
     assert [len(shard.listed(queue)) for queue in ("dead", "q", "r")] == [1, 2, 0]
 
 
-def test_an_undo_stops_when_the_dead_letter_queue_is_full(shard: Shard) -> None:
+def test_undo_stops_when_the_dead_letter_queue_is_full(shard: Shard) -> None:
     shard.fail("q", "a", "b")
     task = shard.start(StartRedrive("dead"))
     shard.lead()
@@ -341,7 +341,7 @@ def test_an_undo_stops_when_the_dead_letter_queue_is_full(shard: Shard) -> None:
     assert [len(shard.listed(queue)) for queue in ("dead", "q")] == [1, 1]
 
 
-def test_one_task_at_a_time_and_cancelled_is_cancelled(shard: Shard) -> None:
+def test_redrive_runs_one_task_at_a_time_and_cancellation_is_final(shard: Shard) -> None:
     shard.fail("q", "a")
     task = shard.start(StartRedrive("dead", rate=Rate(1, 1000)))
     assert shard.do(StartRedrive("dead")) == Refused(refusals.REDRIVE_RUNNING, detail=str(task))
@@ -357,7 +357,7 @@ def test_one_task_at_a_time_and_cancelled_is_cancelled(shard: Shard) -> None:
     assert shard.do(CancelRedrive("dead", 99)) == Refused(refusals.REDRIVE_NOT_FOUND)
 
 
-def test_a_step_is_taken_once_whoever_proposes_it(shard: Shard) -> None:
+def test_redrive_step_is_applied_once_however_often_it_is_proposed(shard: Shard) -> None:
     shard.fail("q", "a")
     shard.fail("q", "b")
     with patch.object(redrive, "REDRIVE_LOOK_SEGMENTS_MAX", 1):
@@ -369,7 +369,7 @@ def test_a_step_is_taken_once_whoever_proposes_it(shard: Shard) -> None:
     assert (shard.task(task).moved, shard.task(task).looked, shard.task(task).state) == (1, 1, "running")
 
 
-def test_tasks_go_with_their_queue(shard: Shard) -> None:
+def test_redrive_tasks_follow_a_purge_or_deletion_of_their_queue(shard: Shard) -> None:
     shard.fail("q", "a")
     done = shard.start(StartRedrive("dead"))
     shard.lead()
@@ -387,7 +387,7 @@ def test_tasks_go_with_their_queue(shard: Shard) -> None:
     assert shard.ask(ListRedrives("dead")) == RedriveTasks([])
 
 
-def test_the_oldest_tasks_are_forgotten(shard: Shard) -> None:
+def test_oldest_redrive_tasks_are_deleted(shard: Shard) -> None:
     tasks = []
     for _ in range(25):
         tasks.append(shard.start(StartRedrive("dead")))
@@ -397,7 +397,7 @@ def test_the_oldest_tasks_are_forgotten(shard: Shard) -> None:
     assert [each.redrive.task for each in told.tasks] == tasks[:4:-1]
 
 
-def test_a_filter_that_this_version_cannot_read_stops_the_task(shard: Shard) -> None:
+def test_redrive_stops_on_a_filter_that_this_version_cannot_parse(shard: Shard) -> None:
     shard.fail("q", "a")
     task = shard.start(StartRedrive("dead", "", RedriveFilter(dead='{"reason": "no list"}')))
     shard.lead()
@@ -415,7 +415,7 @@ def test_a_filter_that_this_version_cannot_read_stops_the_task(shard: Shard) -> 
         CancelRedrive("dead", -1),
     ],
 )
-def test_what_the_rules_cannot_work_with_is_malformed(shard: Shard, operation: Operation) -> None:
+def test_malformed_redrive_is_refused(shard: Shard, operation: Operation) -> None:
     assert shard.do(operation) == Refused(refusals.MALFORMED)
 
 
@@ -449,7 +449,7 @@ def test_dead_letters_are_grouped_by_reason_and_origin(shard: Shard) -> None:
     assert (list(groups.values()), pages) == (expected, 3)
 
 
-def test_one_look_reads_so_many_bytes_and_gets_on_with_a_large_message(shard: Shard) -> None:
+def test_redrive_scan_is_bounded_in_bytes_and_advances_past_a_large_message(shard: Shard) -> None:
     for body in ("x" * 600, "y" * 600, "z" * 5000):
         shard.fail("q", body)
     wanted = RedriveFilter(attributes='{"kind": [{"exists": false}]}')

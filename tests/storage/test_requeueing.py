@@ -39,7 +39,7 @@ def work(shard: Shard, deliveries: int) -> list[str]:
 @pytest.mark.parametrize("settings", [{}, {"ageing_ms": 60_000}, {"fair": True}])
 @pytest.mark.parametrize("together", [True, False])
 @pytest.mark.parametrize("bad", [1, 2, 5])
-def test_what_is_handed_back_again_and_again_does_not_shut_out_the_others(
+def test_repeatedly_nacked_messages_do_not_starve_the_others(
     bad: int, together: bool, settings: dict[str, int]
 ) -> None:
     shard = Shard()
@@ -53,14 +53,14 @@ def test_what_is_handed_back_again_and_again_does_not_shut_out_the_others(
     assert {came.count(body) for body in bodies[:bad]} <= set(range(4, 17)), "and these are tried as well"
 
 
-def test_what_comes_back_for_the_first_time_comes_in_its_place(shard: Shard) -> None:
+def test_first_nack_keeps_the_position_of_a_message(shard: Shard) -> None:
     shard.send(*"abcd")
     assert shard.receive(2) == ["a", "b"]
     shard.do(Nack("q", [claim(1, 2)], 0))
     assert shard.receive(token=2) == ["a", "b", "c", "d"]
 
 
-def test_a_reason_is_written_once_for_its_message_and_not_again_with_its_neighbours(shard: Shard) -> None:
+def test_dead_letter_reason_is_not_rewritten_with_neighbouring_messages(shard: Shard) -> None:
     """A batch is given up message by message, each for another reason, and there is no dead-letter queue."""
     shard.do(PutQueue("q", QueueSettings(attempts_max=1)))
     shard.send(*["x"] * 200)
@@ -72,7 +72,7 @@ def test_a_reason_is_written_once_for_its_message_and_not_again_with_its_neighbo
     assert max(len(value) for _, value in shard.store.scan(keys.history_prefix(1))) < 4000
 
 
-def test_given_up_messages_make_unique_ones_with_their_keys_little_dearer(shard: Shard) -> None:
+def test_dead_messages_add_little_cost_to_unique_sends_with_their_key(shard: Shard) -> None:
     bodies = encode_block([(b"x", b"")] * 100)
 
     def cost_of_sending(*, unique: bool) -> int:
@@ -89,7 +89,7 @@ def test_given_up_messages_make_unique_ones_with_their_keys_little_dearer(shard:
 
 
 @pytest.mark.parametrize("names", [["q", "other"], ["q", "other", "third", "fourth", "fifth"]])
-def test_where_dead_letter_queues_lead_in_a_circle_nothing_is_kept_for_ever(names: list[str]) -> None:
+def test_dead_letter_queue_cycle_does_not_keep_messages_forever(names: list[str]) -> None:
     shard = Shard()
     for name, following in zip(names, [*names[1:], names[0]], strict=True):
         wish = QueueSettings(retention_ms=60_000, on_expiry="dead_letter", dead_letter_queue=following)
@@ -102,7 +102,7 @@ def test_where_dead_letter_queues_lead_in_a_circle_nothing_is_kept_for_ever(name
     assert sum(shard.counts(name)[0] for name in names) == 0
 
 
-def test_an_entry_writes_a_history_once() -> None:
+def test_history_is_written_once_per_entry() -> None:
     shard = Shard()
     shard.do(PutQueue("q", QueueSettings()))
     shard.send(*"x" * 20)

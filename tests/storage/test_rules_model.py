@@ -12,8 +12,8 @@ from hypothesis import strategies as st
 from hypothesis.stateful import initialize, rule
 
 from tests.storage.model.comparison import Life
-from tests.storage.model.naive import Body
 from tests.storage.model.redrive import FILTERS, RATES
+from tests.storage.model.state import Body
 from trimaran.storage.operations.access_keys import CreateAccessKey, RevokeAccessKey
 from trimaran.storage.operations.entry import Operation
 from trimaran.storage.operations.messages import CancelMessage, ChangeMessage
@@ -356,7 +356,7 @@ TestAllRules = AllRules.TestCase
 TestAllRules.settings = settings(max_examples=150, stateful_step_count=40, deadline=None)
 
 
-def test_a_message_given_up_when_its_time_is_over_is_not_kept_for_ever() -> None:
+def test_message_dead_lettered_after_its_expiry_is_not_kept_forever() -> None:
     """A path that chance seldom finds: leased while it is swept, and that was its last attempt."""
     life = AllRules()
     life.prepare()
@@ -371,7 +371,7 @@ def test_a_message_given_up_when_its_time_is_over_is_not_kept_for_ever() -> None
     life.teardown()
 
 
-def test_a_message_that_comes_between_two_sends_of_one_entry_is_none_of_theirs() -> None:
+def test_message_moved_in_between_two_sends_of_an_entry_gets_its_own_chunk() -> None:
     """Sends of one entry share a chunk only while their ids follow on one another."""
     life = AllRules()
     life.prepare()
@@ -391,7 +391,7 @@ def test_a_message_that_comes_between_two_sends_of_one_entry_is_none_of_theirs()
     life.teardown()
 
 
-def test_in_a_fair_queue_a_quiet_group_waits_for_eight_messages_of_a_noisy_one() -> None:
+def test_fair_queue_delays_a_quiet_group_by_eight_messages_of_a_noisy_one() -> None:
     life = AllRules()
     life.prepare()
     life.add(1, PutQueue("a", QueueSettings(fair=True)))
@@ -410,7 +410,7 @@ def test_in_a_fair_queue_a_quiet_group_waits_for_eight_messages_of_a_noisy_one()
     life.teardown()
 
 
-def test_a_receive_that_is_repeated_brings_all_that_is_held_though_its_chunk_was_cut() -> None:
+def test_retried_receive_returns_all_leased_messages_after_a_chunk_split() -> None:
     """A message in the middle came back and was changed: it has a chunk of its own, and those behind it another."""
     life = AllRules()
     life.prepare()

@@ -45,7 +45,7 @@ def standing(shard: Shard) -> Schedule:
     return found
 
 
-def test_a_time_that_is_proposed_twice_is_sent_for_once(shard: Shard) -> None:
+def test_schedule_run_proposed_twice_is_sent_once(shard: Shard) -> None:
     put(shard)
     assert occur(shard, 0, DUE_MS) == ScheduleFired("passed")
     assert occur(shard, 0, DUE_MS) == ScheduleFired("stale"), "another leader has found out the same"
@@ -55,7 +55,7 @@ def test_a_time_that_is_proposed_twice_is_sent_for_once(shard: Shard) -> None:
     assert (standing(shard).sent, standing(shard).next_ms) == (1, DUE_MS + 1000)
 
 
-def test_what_was_proposed_of_an_older_plan_is_not_sent(shard: Shard) -> None:
+def test_schedule_run_of_an_older_plan_is_not_sent(shard: Shard) -> None:
     put(shard)
     occur(shard, 0, DUE_MS)
     put(shard, body=b"another")
@@ -63,7 +63,7 @@ def test_what_was_proposed_of_an_older_plan_is_not_sent(shard: Shard) -> None:
     assert occur(shard, DUE_MS, DUE_MS + 1000, version=2) == ScheduleFired("sent")
 
 
-def test_a_pause_changes_nothing_else(shard: Shard) -> None:
+def test_pause_changes_nothing_else(shard: Shard) -> None:
     put(shard, cron="", overlap="skip", catch_up="all")
     occur(shard, 0, DUE_MS)
     before = standing(shard)
@@ -77,7 +77,7 @@ def test_a_pause_changes_nothing_else(shard: Shard) -> None:
     assert (standing(shard).next_ms, standing(shard).resumed_ms) == (DUE_MS, shard.now_ms)
 
 
-def test_other_times_begin_anew_and_the_same_go_on(shard: Shard) -> None:
+def test_changed_timing_restarts_the_schedule_and_unchanged_timing_continues(shard: Shard) -> None:
     put(shard)
     occur(shard, 0, DUE_MS)
     put(shard, overlap="skip")
@@ -87,7 +87,7 @@ def test_other_times_begin_anew_and_the_same_go_on(shard: Shard) -> None:
     assert (standing(shard).next_ms, standing(shard).after_ms) == (0, START_MS + 500)
 
 
-def test_overlap_looks_for_the_very_message_that_was_sent(shard: Shard) -> None:
+def test_overlap_check_looks_for_the_exact_previous_message(shard: Shard) -> None:
     """Not for another with its id in a queue that was made anew, and not for one that nobody will handle."""
     put(shard, overlap="skip")
     occur(shard, 0, DUE_MS)
@@ -110,7 +110,7 @@ def test_overlap_looks_for_the_very_message_that_was_sent(shard: Shard) -> None:
     assert occur(shard, DUE_MS + 6, DUE_MS + 7) == ScheduleFired("sent")
 
 
-def test_a_delayed_message_is_still_there(shard: Shard) -> None:
+def test_overlap_check_counts_a_delayed_message(shard: Shard) -> None:
     put(shard, overlap="skip", options=Options(delay_ms=60_000))
     occur(shard, 0, DUE_MS)
     occur(shard, DUE_MS, DUE_MS + 1)

@@ -9,7 +9,7 @@ from trimaran.storage.settings import Backoff, QueueSettings, Rate
 
 
 @pytest.mark.parametrize("kind", [Backoff, Rate, QueueSettings])
-def test_a_default_that_was_spelt_out_is_stored_unless_it_is_small_for_every_python(kind: type[msgspec.Struct]) -> None:
+def test_explicit_default_is_stored_unless_every_python_interns_it(kind: type[msgspec.Struct]) -> None:
     for field in msgspec.structs.fields(kind):
         if field.type is int and not field.required:
             given = {field.name: field.default} | ({"messages": 1} if kind is Rate else {})

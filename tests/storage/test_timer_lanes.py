@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.storage.model.comparison import check_records
+from tests.storage.model.invariants import check_records
 from tests.storage.test_machine import Shard, claim
 from trimaran.storage import keys
 from trimaran.storage.block import encode_block

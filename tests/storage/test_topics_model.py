@@ -10,8 +10,9 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import initialize, rule
 
-from tests.storage.model.comparison import TOPICS, Life, check_records, item
-from tests.storage.model.naive import Body
+from tests.storage.model.comparison import TOPICS, Life, item
+from tests.storage.model.invariants import check_records
+from tests.storage.model.state import Body
 from tests.storage.test_rules_model import MORE, PAUSES, Runs, sending
 from trimaran.storage.block import encode_block
 from trimaran.storage.filters.budget import Budget, run_to_completion
@@ -174,7 +175,7 @@ TestTopics = Topics.TestCase
 TestTopics.settings = settings(max_examples=60, stateful_step_count=30, deadline=None)
 
 
-def test_a_publish_is_refused_whose_subscription_was_replaced_since_the_leader_looked() -> None:
+def test_publish_is_refused_if_a_subscription_was_replaced_after_routing() -> None:
     """The leader looks again: the subscription may want it as it is now."""
     life = Topics()
     life.prepare(queues_max=5)
@@ -194,7 +195,7 @@ def test_a_publish_is_refused_whose_subscription_was_replaced_since_the_leader_l
     life.teardown()
 
 
-def test_one_queue_that_refuses_keeps_a_message_from_all() -> None:
+def test_publish_reaches_no_queue_if_one_refuses() -> None:
     life = Topics()
     life.prepare(queues_max=5)
     life.add(1, PutQueue("a", QueueSettings()))
@@ -209,7 +210,7 @@ def test_one_queue_that_refuses_keeps_a_message_from_all() -> None:
     life.teardown()
 
 
-def test_the_oldest_routes_make_room_and_a_bound_is_on_copies() -> None:
+def test_routing_records_and_copies_are_limited() -> None:
     life = Topics()
     life.prepare(queues_max=5)
     life.add(1, PutQueue("a", QueueSettings()))
@@ -228,7 +229,7 @@ def test_the_oldest_routes_make_room_and_a_bound_is_on_copies() -> None:
     life.teardown()
 
 
-def test_what_was_found_out_of_a_subscription_is_of_no_use_for_its_namesake_of_a_new_topic() -> None:
+def test_routing_result_does_not_apply_to_a_recreated_topic() -> None:
     life = Topics()
     life.prepare(queues_max=5)
     life.add(1, PutQueue("a", QueueSettings()))
@@ -243,7 +244,7 @@ def test_what_was_found_out_of_a_subscription_is_of_no_use_for_its_namesake_of_a
     life.teardown()
 
 
-def test_labels_are_few() -> None:
+def test_topic_labels_are_limited() -> None:
     life = Topics()
     life.prepare(queues_max=5)
     life.add(1, PutTopic("t", labels={"a": "ü" * 3}))
@@ -264,7 +265,7 @@ IMPOSSIBLE = {
 
 
 @pytest.mark.parametrize("wanted", IMPOSSIBLE.values(), ids=IMPOSSIBLE)
-def test_targets_that_cannot_be_are_refused(wanted: list[tuple[int, int]]) -> None:
+def test_invalid_targets_are_refused(wanted: list[tuple[int, int]]) -> None:
     life = Topics()
     life.prepare(queues_max=5)
     life.add(1, PutQueue("a", QueueSettings()))
@@ -276,7 +277,7 @@ def test_targets_that_cannot_be_are_refused(wanted: list[tuple[int, int]]) -> No
     life.teardown()
 
 
-def test_what_a_queue_does_not_take_goes_to_the_dead_letter_queue_of_its_subscription() -> None:
+def test_subscription_dead_letter_queue_receives_refused_messages() -> None:
     life = Topics()
     life.prepare(queues_max=5)
     life.add(1, PutQueue("a", QueueSettings(messages_max=1, body_bytes_max=5)))

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from trimaran.storage.limits import WAIT_MS_MAX
 
 if TYPE_CHECKING:
-    from tests.storage.model.naive import Queue
+    from tests.storage.model.state import Queue
 
 
 @dataclass

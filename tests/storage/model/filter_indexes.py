@@ -19,7 +19,8 @@ from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.refusals import Refused
 
 if TYPE_CHECKING:
-    from tests.storage.model.naive import Message, Naive, Queue
+    from tests.storage.model.naive import Naive
+    from tests.storage.model.state import Message, Queue
 
 FILTER_INDEXES_MAX, WINDOW_MS = 2, 20_000
 FILTERS: dict[str, Callable[[Message], bool]] = {

@@ -6,7 +6,8 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from tests.storage.model.naive import Message, Naive, Queue
+    from tests.storage.model.naive import Naive
+    from tests.storage.model.state import Message, Queue
 
 RETENTION_MS_MIN = 60_000
 

@@ -6,24 +6,22 @@ It is slow, knows no chunks, and serves as the measure of `storage.machine`: the
 from __future__ import annotations
 
 import copy
-import itertools
-from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, field
-from fractions import Fraction
-from hashlib import sha256
+from collections.abc import Iterator
 from itertools import pairwise
 
 import msgspec
 
 from tests.storage.model.access_keys import AccessKeys
-from tests.storage.model.activity import Activity
-from tests.storage.model.filter_indexes import FilterIndex, Indexing
+from tests.storage.model.filter_indexes import Indexing
 from tests.storage.model.idempotency import Memories
 from tests.storage.model.lifetimes import Lifetimes
 from tests.storage.model.quotas import Quotas
+from tests.storage.model.receiving import Receiving
 from tests.storage.model.redrive import Redrives
 from tests.storage.model.registrations import Parties
 from tests.storage.model.schedules import Schedules
+from tests.storage.model.sending import Sending
+from tests.storage.model.state import Body, Bucket, Message, Queue, Session, rank
 from tests.storage.model.topics import Topics
 from trimaran.storage import limits
 from trimaran.storage.levels import LEVEL_MIN
@@ -42,221 +40,15 @@ from trimaran.storage.operations.redrive import CancelRedrive, RetryDeadLetter, 
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.registrations import DeleteRegistration, PutRegistration
 from trimaran.storage.operations.schedules import DeleteSchedule, FireSchedule, PauseSchedule, PutSchedule
-from trimaran.storage.operations.send import Send, Sent, SentRun
+from trimaran.storage.operations.send import Send, Sent
 from trimaran.storage.operations.settle import Ack, Claim, Extend, Nack, Settled
 from trimaran.storage.operations.timers import TimersRun
 from trimaran.storage.operations.topics import DeleteSubscription, DeleteTopic, PutSubscription, PutTopic
 from trimaran.storage.operations.transactions import Committed, Transaction
 from trimaran.storage.options import Options
-from trimaran.storage.records import DEAD, Counts, DeadLetterInfo
-from trimaran.storage.rules.dead_letters import EXPIRED, LEASE_ENDED, OVERFLOW, backoff_ms
+from trimaran.storage.records import DEAD, DeadLetterInfo
+from trimaran.storage.rules.dead_letters import EXPIRED, LEASE_ENDED, backoff_ms
 from trimaran.storage.rules.settle import NACKED
-from trimaran.storage.settings import QueueSettings, Rate
-from trimaran.storage.work.groups import FAIR_QUANTUM
-
-Body = tuple[bytes, bytes]
-PLAIN = Options()
-UNIQUE_CHECKS_MAX = 2
-
-
-@dataclass
-class Message:
-    message_id: int
-    content: Body
-    sent_ms: int
-    options: Options = PLAIN
-    grouped: bool = False
-    rank: int = 9
-    expires_ms: int = 0
-    ttl_ms: int = 0
-    """Its own time to live, from level 8 on. It is suspended while `expires_ms` is 0."""
-    start_ms: int = 0
-    """From when its retention counts, if not from its send."""
-    attempts: int = 0
-    token: int = 0
-    """Of its lease, while it is leased."""
-    receipt: int = 0
-    """The token of its last lease."""
-    due_ms: int = 0
-    first_ms: int = 0
-    last_ms: int = 0
-    consumer: str = ""
-    dead: DeadLetterInfo | None = None
-    redriven: int = 0
-    ready_ms: int = 0
-    """Since when it is ready, if not since it was sent."""
-    topic: str = ""
-    publish_id: int = 0
-    again: bool = False
-    """It came back more than once."""
-    unindexed: bool = False
-    version: int = 0
-    since: int = 0
-    """The log entry by which it came, or was edited the last time."""
-    seen: set[int] = field(default_factory=set)
-    """Filter indexes that it was put to."""
-
-    @property
-    def bytes(self) -> int:
-        return len(self.content[0]) + len(self.content[1])
-
-    @property
-    def group(self) -> str:
-        return self.options.group if self.grouped else ""
-
-    @property
-    def state(self) -> str:
-        if self.token:
-            return "leased"
-        if self.due_ms == DEAD:
-            return "dead"
-        return "delayed" if self.due_ms else "ready"
-
-
-@dataclass
-class Bucket:
-    """A rate: the time up to which it has been used up, exactly."""
-
-    used_up_ms: Fraction = Fraction(0)
-
-    def allows(self, rate: Rate | None, now_ms: int) -> bool:
-        if rate is None:
-            return True
-        step_ms = Fraction(rate.per_ms, rate.messages)
-        return self.used_up_ms <= now_ms + ((rate.burst or rate.messages) - 1) * step_ms
-
-    def use(self, rate: Rate | None, now_ms: int) -> None:
-        if rate is not None:
-            self.used_up_ms = max(self.used_up_ms, Fraction(now_ms)) + Fraction(rate.per_ms, rate.messages)
-
-
-@dataclass
-class Queue:
-    settings: QueueSettings
-    created_ms: int
-    next_id: int = 1
-    messages: list[Message] = field(default_factory=list)
-    changed_ms: int = 0
-    owner: str = ""
-    marks: dict[str, int] = field(default_factory=dict)
-    """Groups that may be served, and their rank."""
-    round: int = 0
-    ungrouped_round: int = 0
-    """When messages without a group have their next turn."""
-    bucket: Bucket = field(default_factory=Bucket)
-    buckets: dict[str, Bucket] = field(default_factory=dict)
-    active: str = ""
-    active_until_ms: int = 0
-    dedups: dict[tuple[str, str], tuple[int, int]] = field(default_factory=dict)
-    """(scope, id or digest of the content) → message, until when; in order of age."""
-    filter_indexes: list[FilterIndex] = field(default_factory=list)
-    indexing_step: int = 0
-    counts: Counts = field(default_factory=Counts)
-    ended: dict[int, tuple[str, int, str]] = field(default_factory=dict)
-    """What became of messages that are not there any more, when, and why."""
-    notes: dict[int, str] = field(default_factory=dict)
-    """What consumers have left with messages, those that have gone too."""
-    had_key: dict[int, str] = field(default_factory=dict)
-    """The producer's own keys of messages that have gone."""
-    number: int = field(default_factory=itertools.count(1).__next__)
-    """Which queue it is, whatever its name."""
-    purged_ms: int = 0
-    activity: Activity = field(default_factory=Activity)
-    forwards: dict[int, tuple[int, Message, int]] = field(default_factory=dict)
-    """Messages that were dead-lettered while a receipt was valid, by id: its token, the dead letter, until when."""
-    lent_window_ms: int = 0
-    """How long the fifo topic that sends just now wants dedup ids to be known; only at level 7."""
-
-    @property
-    def dedup_window_ms(self) -> int:
-        return self.settings.dedup_window_ms or self.lent_window_ms
-
-    def count(self, state: str) -> int:
-        return sum(message.state == state for message in self.messages)
-
-    @property
-    def bytes(self) -> int:
-        return sum(message.bytes for message in self.messages)
-
-    @property
-    def oldest_ms(self) -> int:
-        return min((each.ready_ms or each.sent_ms for each in self.messages if each.state == "ready"), default=0)
-
-    def has_room(self, count: int, size: int) -> bool:
-        settings = self.settings
-        too_many = settings.messages_max and len(self.messages) + count > settings.messages_max
-        return not too_many and not (settings.bytes_max and self.bytes + size > settings.bytes_max)
-
-    @property
-    def next_round(self) -> int:
-        """Behind all that wait."""
-        return max(self.round, 9) + 1
-
-    # --- groups ---
-
-    def of_group(self, group: str) -> list[Message]:
-        return [message for message in self.messages if message.grouped and message.group == group]
-
-    def servable(self, group: str, now_ms: int) -> list[Message]:
-        """The messages of a group that may be delivered in one turn now, in order."""
-        settings, mine = self.settings, self.of_group(group)
-        leased = sum(message.state == "leased" for message in mine)
-        found: list[Message] = []
-        for message in mine:
-            if message.state == "ready":
-                found.append(message)
-            elif settings.fifo and message.state != "dead":
-                break
-        if settings.group_concurrency_max:
-            found = found[: max(0, settings.group_concurrency_max - leased)]
-        bucket, allowed = copy.copy(self.buckets.get(group, Bucket())), 0
-        while allowed < len(found) and bucket.allows(settings.group_rate, now_ms):
-            bucket.use(settings.group_rate, now_ms)
-            allowed += 1
-        return found[:allowed]
-
-    def touch(self, group: str, now_ms: int) -> None:
-        """Something has happened to a group: it may be served now, or may not."""
-        if not self.servable(group, now_ms):
-            self.marks.pop(group, None)
-        elif group not in self.marks:
-            self.marks[group] = self.next_round if self.settings.takes_turns else 9
-
-    def next(self, now_ms: int, told: list[int]) -> list[Message]:
-        """What would be delivered next: one message of no group, or a turn. `told` is what was delivered."""
-        ready = [message for message in self.messages if message.state == "ready" and not message.grouped]
-        alone = [(0, 0, message) for message in as_told(ready, told)]
-        turns = [(rank, turn) for group, rank in self.marks.items() if (turn := self.servable(group, now_ms))]
-        in_groups = [(rank, turn[0].message_id, turn) for rank, turn in turns]
-        if self.settings.fair and in_groups and alone:
-            return (
-                min(in_groups)[2] if self.ungrouped_round > min(in_groups)[0] else [message for _, _, message in alone]
-            )
-        if alone and (not in_groups or (alone[0][2].again and alone[0][2].message_id in told[:1])):
-            return [alone[0][2]]
-        return min([(m.rank, m.message_id, [m]) for _, _, m in alone if not m.again] + in_groups, default=(0, 0, []))[2]
-
-
-def as_told(ready: list[Message], told: list[int]) -> list[Message]:
-    """In the order in which they come. What came back again lets others go first: it may come anywhere among them."""
-    again = {message.message_id: message for message in ready if message.again}
-    others = sorted((message.rank, message.message_id, message) for message in ready if not message.again)
-    found: list[Message] = []
-    for message_id in told:
-        if message_id in again:
-            found.append(again.pop(message_id))
-        elif others and others[0][1] == message_id:
-            found.append(others.pop(0)[2])
-        else:
-            break
-    return found + [message for _, _, message in others] + list(again.values())
-
-
-@dataclass
-class Session:
-    last_seen_ms: int
-    below: int = 0
-    outcomes: dict[int, Outcome] = field(default_factory=dict)
 
 
 class Naive:
@@ -271,6 +63,8 @@ class Naive:
         self.given_up = 0
         self.queues: dict[str, Queue] = {}
         self.late_names: dict[str, int] = {}
+        self.sending = Sending(self)
+        self.receiving = Receiving(self)
         self.lifetimes = Lifetimes(self)
         self.topics = Topics(self)
         self.sessions: dict[int, Session] = {}
@@ -358,9 +152,9 @@ class Naive:
     def do_in(self, queue: Queue, operation: Operation, bodies: list[Body], actual: Outcome) -> Outcome:
         match operation:
             case Send():
-                return self.send(queue, operation, bodies)
+                return self.sending.send(queue, operation, bodies)
             case Receive():
-                return self.receive(queue, operation, actual)
+                return self.receiving.receive(queue, operation, actual)
             case DeleteQueue() | PurgeQueue() if operation.last_id not in (None, queue.next_id - 1):
                 return Refused(refusals.QUEUE_CHANGED)
             case DeleteQueue():
@@ -478,235 +272,12 @@ class Naive:
         queue.activity.start(queue, self.now_ms, is_new=True)
         return QueuePut(created=True, changed=True, dead_letter_queue_missing=stay)
 
-    # --- sending ---
-
-    def send(self, queue: Queue, operation: Send, bodies: list[Body]) -> Outcome:
-        options = [run.options for run in operation.runs for _ in range(run.count)] or [Options()] * operation.count
-        counted = operation.counted or [len(body) for body, _ in bodies]
-        if not bodies or {len(bodies), len(options), len(counted)} != {operation.count}:
-            return Refused(refusals.MALFORMED)
-        settings = queue.settings
-        for position, size in enumerate(counted):
-            if size > settings.body_bytes_max:
-                return Refused(refusals.BODY_TOO_LARGE, settings.body_bytes_max, position)
-        for position, wish in enumerate(options):
-            if settings.fifo and not wish.group:
-                return Refused(refusals.GROUP_REQUIRED, 0, position)
-            if settings.dedup_by == "required_id" and not wish.dedup_id:
-                return Refused(refusals.DEDUP_ID_REQUIRED, 0, position)
-            if settings.groups and wish.priority:
-                return Refused(refusals.PRIORITY_NOT_ALLOWED, 0, position)
-        originals = self.originals(queue, options, bodies)
-        new = [content for content, original in zip(bodies, originals, strict=True) if original is None]
-        refused = self.make_room(queue, len(new), sum(len(body) + len(rest) for body, rest in new))
-        if refused is not None:
-            return refused
-        for wish in options:
-            self.parties.saw("producer", wish.producer)
-        first_id, ids, said = queue.next_id, [], []
-        for wish, content, original in zip(options, bodies, originals, strict=True):
-            if original is None:
-                ids.append(self.add(queue, wish, content))
-            else:
-                ids.append(ids[-1 - original[0]] if original[0] < 0 else original[0])
-            said.append(SentRun(ids[-1], 1, original is not None, self.now_ms if original is None else original[1]))
-        duplicates = any(run.duplicate for run in said)
-        return Sent(first_id, queue.next_id - first_id, self.now_ms, said if duplicates else [])
-
-    def dedup(self, queue: Queue, wish: Options, content: Body) -> tuple[str, str] | None:
-        settings = queue.settings
-        if not queue.dedup_window_ms or not (wish.dedup_id or settings.dedup_by == "content"):
-            return None
-        return wish.group if settings.dedup_scope == "group" else "", wish.dedup_id or sha256(content[0]).hexdigest()
-
-    def originals(self, queue: Queue, options: list[Options], bodies: list[Body]) -> list[tuple[int, int] | None]:
-        """For each message None if it is new, else the original's id, or -1 - its position in this very send, and when
-        it was sent."""
-        found: list[tuple[int, int] | None] = []
-        seen: dict[tuple[str, str], int] = {}
-        for position, (wish, content) in enumerate(zip(options, bodies, strict=True)):
-            dedup = self.dedup(queue, wish, content)
-            known = queue.dedups.get(dedup) if dedup is not None else None
-            if dedup is not None and dedup in seen:
-                found.append((-1 - seen[dedup], self.now_ms))
-            elif known is not None and known[1] > self.now_ms:
-                found.append((known[0], known[1] - queue.dedup_window_ms))
-            else:
-                found.append(self.living(queue, wish.key, options[:position], found) if wish.unique else None)
-                if dedup is not None and found[-1] is None:
-                    seen[dedup] = position
-        return found
-
-    def living(
-        self, queue: Queue, key: str, before: list[Options], found: list[tuple[int, int] | None]
-    ) -> tuple[int, int] | None:
-        """The last message with a key that is still to be done: of this very send, or of those in the queue, of which a
-        few are looked at."""
-        mine = [place for place, wish in enumerate(before) if wish.key == key and found[place] is None]
-        if mine:
-            return -1 - mine[-1], self.now_ms
-        there = [message for message in queue.messages if message.options.key == key][-UNIQUE_CHECKS_MAX:]
-        living = [message for message in there if message.state != "dead"]
-        return (living[-1].message_id, living[-1].sent_ms) if living else None
-
-    def make_room(self, queue: Queue, count: int, size: int) -> Refused | None:
-        settings = queue.settings
-        if settings.messages_max and count > settings.messages_max:
-            return Refused(refusals.QUEUE_FULL, settings.messages_max, detail="messages_max")
-        if settings.bytes_max and size > settings.bytes_max:
-            return Refused(refusals.QUEUE_FULL, settings.bytes_max, detail="bytes_max")
-        if queue.has_room(count, size):
-            return None
-        over = settings.messages_max and len(queue.messages) + count > settings.messages_max
-        what, limit = ("messages_max", settings.messages_max) if over else ("bytes_max", settings.bytes_max)
-        refused = Refused(refusals.QUEUE_FULL, limit, detail=what)
-        if settings.overflow == "reject":
-            return refused
-        excess = len(queue.messages) + count - settings.messages_max if settings.messages_max else 0
-        excess_bytes = queue.bytes + size - settings.bytes_max if settings.bytes_max else 0
-        leaving: list[Message] = []
-        for message in queue.messages:
-            if message.state == "ready" and (
-                len(leaving) < excess or sum(each.bytes for each in leaving) < excess_bytes
-            ):
-                leaving.append(message)
-        if len(leaving) < excess or sum(each.bytes for each in leaving) < excess_bytes:
-            return refused
-        if settings.overflow == "dead_letter":
-            taker = self.taker(queue, len(leaving), sum(each.bytes for each in leaving))
-            if taker is None:
-                return refused
-        for message in leaving:
-            if settings.overflow == "dead_letter":
-                self.move(queue, message, OVERFLOW)
-            else:
-                queue.counts.dropped += 1
-                self.remove(queue, message, "dropped")
-        return None
-
-    def add(self, queue: Queue, wish: Options, content: Body) -> int:
-        settings, now_ms = queue.settings, self.now_ms
-        delay_ms = settings.delay_ms if wish.delay_ms < 0 else wish.delay_ms
-        due_ms = wish.at_ms or (now_ms + delay_ms if delay_ms else 0)
-        due_ms = due_ms if due_ms > now_ms else 0
-        message = Message(queue.next_id, content, now_ms, wish, due_ms=due_ms)
-        self.lifetimes.sent(queue, message)
-        message.rank = rank(settings, wish.priority, now_ms)
-        self.arrive(queue, message)
-        queue.counts.sent += 1
-        dedup = self.dedup(queue, wish, content)
-        if dedup is not None:
-            queue.dedups.pop(dedup, None)
-            for _ in range(min(len(queue.dedups) - settings.dedup_max + 1, 2)):
-                del queue.dedups[next(iter(queue.dedups))]
-            queue.dedups[dedup] = (message.message_id, now_ms + queue.dedup_window_ms)
-        return message.message_id
-
     def arrive(self, queue: Queue, message: Message) -> None:
         queue.next_id += 1
         message.grouped = queue.settings.groups and bool(message.options.group)
         queue.messages.append(message)
         self.indexing.came(queue, message)
         self.touched(queue, message)
-
-    # --- receiving ---
-
-    def receive(self, queue: Queue, operation: Receive, actual: Outcome) -> Outcome:
-        settings, now_ms = queue.settings, self.now_ms
-        until_ms = now_ms + (operation.lease_ms or settings.lease_ms)
-        asks = bool(operation.filter or operation.filter_index)
-        filter_index = self.indexing.filter_index(queue, operation) if asks else None
-        if isinstance(filter_index, Refused):
-            return filter_index
-        if asks and filter_index is None:
-            return Received(operation.token, until_ms, [])
-        if settings.single_active:
-            if not operation.consumer:
-                return Refused(refusals.CONSUMER_REQUIRED)
-            if queue.active != operation.consumer and (queue.count("leased") or queue.active_until_ms > now_ms):
-                return Received(operation.token, until_ms, [])
-            queue.active, queue.active_until_ms = operation.consumer, max(queue.active_until_ms, until_ms)
-        assert isinstance(actual, Received)
-        ids = [each.message_id + position for each in actual.deliveries for position in range(each.count)]
-        count = len(ids)
-        is_plain = not (
-            settings.groups or settings.concurrency_max or settings.single_active or settings.rate or settings.delay_ms
-        )
-        tokens = [operation.token, *operation.others]
-        most = 1 if operation.others and not is_plain else operation.messages_max
-        taken: list[Message] = []
-        while len(taken) < count:
-            turn = self.turn(queue, most - len(taken), filter_index, ids[len(taken) :])
-            assert turn, "more was delivered than could be"
-            turn = turn[: count - len(taken)]
-            for number, message in enumerate(turn, len(taken)):
-                self.lease(queue, message, operation, until_ms, tokens[number if operation.others else 0])
-            if filter_index is None:
-                self.served(queue, turn[0])
-            else:
-                self.touched(queue, turn[0])
-            taken += turn
-        left = self.turn(queue, most - len(taken), filter_index)
-        taken_bytes = sum(m.bytes for m in taken)
-        assert taken_bytes <= self.receive_bytes_max or count == 1
-        if left and taken_bytes < self.receive_bytes_max:  # why not more? The next, whichever it is, is too large
-            again = [message.message_id for message in queue.messages if message.again and message.state == "ready"]
-            nexts = [self.turn(queue, most - count, filter_index, [each])[0] for each in again]
-            assert any(taken_bytes + message.bytes > self.receive_bytes_max for message in [left[0], *nexts])
-        told = [
-            (delivery.message_id + position, delivery.attempt, delivery.sent_ms)
-            for delivery in actual.deliveries
-            for position in range(delivery.count)
-        ]
-        assert told == [(message.message_id, message.attempts, message.sent_ms) for message in taken]
-        if taken:
-            self.parties.saw("consumer", operation.consumer)
-        backlog = is_plain and queue.count("ready") >= limits.BACKLOG_MESSAGES
-        told_tokens = tokens[:count] if operation.others else []
-        return Received(operation.token, until_ms, actual.deliveries, tokens=told_tokens, backlog=backlog)
-
-    def turn(
-        self, queue: Queue, messages_max: int, filter_index: FilterIndex | None, told: Sequence[int] = ()
-    ) -> list[Message]:
-        """What may be delivered next in one go, by all that limits it."""
-        settings = queue.settings
-        if settings.concurrency_max:
-            messages_max = min(messages_max, settings.concurrency_max - queue.count("leased"))
-        if messages_max <= 0 or not queue.bucket.allows(settings.rate, self.now_ms):
-            return []
-        bucket, allowed = copy.copy(queue.bucket), 0
-        found = (
-            queue.next(self.now_ms, list(told))
-            if filter_index is None
-            else self.indexing.next(queue, filter_index, told)
-        )
-        if settings.fair:
-            found = found[:FAIR_QUANTUM]
-        while allowed < len(found) and bucket.allows(settings.rate, self.now_ms):
-            bucket.use(settings.rate, self.now_ms)
-            allowed += 1
-        return found[: min(messages_max, allowed)]
-
-    def lease(self, queue: Queue, message: Message, operation: Receive, until_ms: int, token: int) -> None:
-        message.attempts += 1
-        message.token = message.receipt = token
-        message.due_ms, message.ready_ms = until_ms, 0
-        queue.counts.delivered += 1
-        message.first_ms, message.last_ms = message.first_ms or self.now_ms, self.now_ms
-        message.consumer = operation.consumer
-        queue.bucket.use(queue.settings.rate, self.now_ms)
-        if message.grouped:
-            queue.buckets.setdefault(message.group, Bucket()).use(queue.settings.group_rate, self.now_ms)
-
-    def served(self, queue: Queue, message: Message) -> None:
-        if message.grouped:
-            rank = queue.marks.pop(message.group)
-            if queue.settings.takes_turns:
-                queue.round = max(queue.round, rank)
-            queue.touch(message.group, self.now_ms)
-        elif queue.settings.fair and queue.marks:
-            queue.round = max(queue.round, queue.ungrouped_round)
-            queue.ungrouped_round = queue.next_round
 
     # --- settling ---
 
@@ -940,11 +511,6 @@ class Naive:
         for queue in list(self.queues.values()):
             for message in list(queue.messages):
                 yield queue, message
-
-
-def rank(settings: QueueSettings, priority: int, sent_ms: int) -> int:
-    """What comes first: strict priorities, or the time at which the message would be urgent."""
-    return sent_ms + (9 - priority) * settings.ageing_ms if settings.ageing_ms else 9 - priority
 
 
 def has_effect(outcome: Outcome) -> bool:

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
 from typing import TYPE_CHECKING
 
+from tests.storage.model.state import Bucket, Message, Queue
 from trimaran.storage import limits
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.command import Done
@@ -29,7 +30,7 @@ from trimaran.storage.records import DEAD, Redrive, RedriveFilter
 from trimaran.storage.settings import Rate
 
 if TYPE_CHECKING:
-    from tests.storage.model.naive import Bucket, Message, Naive, Queue
+    from tests.storage.model.naive import Naive
 
 REDRIVES_MAX = 3
 FILTERS: dict[RedriveFilter, Callable[[Message], bool]] = {
@@ -99,7 +100,6 @@ class Redrives:
         return self.tasks.setdefault(queue.number, {})
 
     def start(self, queue: Queue, operation: StartRedrive, actual: Outcome) -> Outcome:
-        from tests.storage.model.naive import Bucket
 
         known, messages, undone = self.of(queue), len(queue.messages), list[tuple[str, int, int]]()
         running = [number for number, task in known.items() if task.state == "running"]
@@ -139,7 +139,6 @@ class Redrives:
         return actual
 
     def retry(self, queue: Queue, operation: RetryDeadLetter) -> Outcome:
-        from tests.storage.model.naive import Bucket
 
         message = self._naive.found(queue, operation.message_id)
         if message is None:

@@ -23,7 +23,8 @@ from trimaran.storage.operations.send import Send, Sent
 from trimaran.storage.options import Plan, Run
 
 if TYPE_CHECKING:
-    from tests.storage.model.naive import Body, Naive
+    from tests.storage.model.naive import Naive
+    from tests.storage.model.state import Body
 
 
 @dataclass
@@ -114,7 +115,7 @@ class Schedules:
         )
         outcome: Outcome = Refused(refusals.QUEUE_NOT_FOUND)
         if queue is not None:
-            outcome = self.model.send(queue, Send(plan.queue, 1, [Run(1, options)]), bodies)
+            outcome = self.model.sending.send(queue, Send(plan.queue, 1, [Run(1, options)]), bodies)
         if isinstance(outcome, Refused):
             schedule.trouble, schedule.trouble_ms = outcome.code, self.model.now_ms
             return ScheduleFired("refused")

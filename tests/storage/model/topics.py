@@ -20,7 +20,8 @@ from trimaran.storage.options import Options, Run
 from trimaran.storage.records import Original, Placed, Routed
 
 if TYPE_CHECKING:
-    from tests.storage.model.naive import Body, Naive, Queue
+    from tests.storage.model.naive import Naive
+    from tests.storage.model.state import Body, Queue
 
 
 @dataclass
@@ -194,7 +195,7 @@ class Topics:
             queue.lent_window_ms = TOPIC_DEDUP_MS if self.model.level < 8 else 0
         first_id = queue.next_id
         send = Send("", len(mine), [Run(1, wish) for wish in wanted])
-        outcome = self.model.send(queue, send, [form[position] for position in mine])
+        outcome = self.model.sending.send(queue, send, [form[position] for position in mine])
         queue.lent_window_ms = 0
         if isinstance(outcome, Refused):
             return msgspec.structs.replace(

@@ -1,0 +1,123 @@
+"""Receiving in the naive model: checks that the rules delivered the right messages, and leases them."""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from tests.storage.model.filter_indexes import FilterIndex
+from tests.storage.model.state import Bucket, Message, Queue
+from trimaran.storage import limits
+from trimaran.storage.operations import refusals
+from trimaran.storage.operations.entry import Outcome
+from trimaran.storage.operations.receive import Receive, Received
+from trimaran.storage.operations.refusals import Refused
+from trimaran.storage.work.groups import FAIR_QUANTUM
+
+if TYPE_CHECKING:
+    from tests.storage.model.naive import Naive
+
+
+class Receiving:
+    def __init__(self, naive: Naive) -> None:
+        self._naive = naive
+
+    def receive(self, queue: Queue, operation: Receive, actual: Outcome) -> Outcome:
+        settings, now_ms = queue.settings, self._naive.now_ms
+        until_ms = now_ms + (operation.lease_ms or settings.lease_ms)
+        asks = bool(operation.filter or operation.filter_index)
+        filter_index = self._naive.indexing.filter_index(queue, operation) if asks else None
+        if isinstance(filter_index, Refused):
+            return filter_index
+        if asks and filter_index is None:
+            return Received(operation.token, until_ms, [])
+        if settings.single_active:
+            if not operation.consumer:
+                return Refused(refusals.CONSUMER_REQUIRED)
+            if queue.active != operation.consumer and (queue.count("leased") or queue.active_until_ms > now_ms):
+                return Received(operation.token, until_ms, [])
+            queue.active, queue.active_until_ms = operation.consumer, max(queue.active_until_ms, until_ms)
+        assert isinstance(actual, Received)
+        ids = [each.message_id + position for each in actual.deliveries for position in range(each.count)]
+        count = len(ids)
+        is_plain = not (
+            settings.groups or settings.concurrency_max or settings.single_active or settings.rate or settings.delay_ms
+        )
+        tokens = [operation.token, *operation.others]
+        most = 1 if operation.others and not is_plain else operation.messages_max
+        taken: list[Message] = []
+        while len(taken) < count:
+            turn = self.turn(queue, most - len(taken), filter_index, ids[len(taken) :])
+            assert turn, "more was delivered than could be"
+            turn = turn[: count - len(taken)]
+            for number, message in enumerate(turn, len(taken)):
+                self.lease(queue, message, operation, until_ms, tokens[number if operation.others else 0])
+            if filter_index is None:
+                self.served(queue, turn[0])
+            else:
+                self._naive.touched(queue, turn[0])
+            taken += turn
+        left = self.turn(queue, most - len(taken), filter_index)
+        taken_bytes = sum(m.bytes for m in taken)
+        assert taken_bytes <= self._naive.receive_bytes_max or count == 1
+        if (
+            left and taken_bytes < self._naive.receive_bytes_max
+        ):  # why not more? The next, whichever it is, is too large
+            again = [message.message_id for message in queue.messages if message.again and message.state == "ready"]
+            nexts = [self.turn(queue, most - count, filter_index, [each])[0] for each in again]
+            assert any(taken_bytes + message.bytes > self._naive.receive_bytes_max for message in [left[0], *nexts])
+        told = [
+            (delivery.message_id + position, delivery.attempt, delivery.sent_ms)
+            for delivery in actual.deliveries
+            for position in range(delivery.count)
+        ]
+        assert told == [(message.message_id, message.attempts, message.sent_ms) for message in taken]
+        if taken:
+            self._naive.parties.saw("consumer", operation.consumer)
+        backlog = is_plain and queue.count("ready") >= limits.BACKLOG_MESSAGES
+        told_tokens = tokens[:count] if operation.others else []
+        return Received(operation.token, until_ms, actual.deliveries, tokens=told_tokens, backlog=backlog)
+
+    def turn(
+        self, queue: Queue, messages_max: int, filter_index: FilterIndex | None, told: Sequence[int] = ()
+    ) -> list[Message]:
+        """What may be delivered next in one go, by all that limits it."""
+        settings = queue.settings
+        if settings.concurrency_max:
+            messages_max = min(messages_max, settings.concurrency_max - queue.count("leased"))
+        if messages_max <= 0 or not queue.bucket.allows(settings.rate, self._naive.now_ms):
+            return []
+        bucket, allowed = copy.copy(queue.bucket), 0
+        found = (
+            queue.next(self._naive.now_ms, list(told))
+            if filter_index is None
+            else self._naive.indexing.next(queue, filter_index, told)
+        )
+        if settings.fair:
+            found = found[:FAIR_QUANTUM]
+        while allowed < len(found) and bucket.allows(settings.rate, self._naive.now_ms):
+            bucket.use(settings.rate, self._naive.now_ms)
+            allowed += 1
+        return found[: min(messages_max, allowed)]
+
+    def lease(self, queue: Queue, message: Message, operation: Receive, until_ms: int, token: int) -> None:
+        message.attempts += 1
+        message.token = message.receipt = token
+        message.due_ms, message.ready_ms = until_ms, 0
+        queue.counts.delivered += 1
+        message.first_ms, message.last_ms = message.first_ms or self._naive.now_ms, self._naive.now_ms
+        message.consumer = operation.consumer
+        queue.bucket.use(queue.settings.rate, self._naive.now_ms)
+        if message.grouped:
+            queue.buckets.setdefault(message.group, Bucket()).use(queue.settings.group_rate, self._naive.now_ms)
+
+    def served(self, queue: Queue, message: Message) -> None:
+        if message.grouped:
+            rank = queue.marks.pop(message.group)
+            if queue.settings.takes_turns:
+                queue.round = max(queue.round, rank)
+            queue.touch(message.group, self._naive.now_ms)
+        elif queue.settings.fair and queue.marks:
+            queue.round = max(queue.round, queue.ungrouped_round)
+            queue.ungrouped_round = queue.next_round

@@ -1,0 +1,225 @@
+"""The data of the naive model: messages, queues and sessions, and the delivery order within a queue."""
+
+from __future__ import annotations
+
+import copy
+import itertools
+from dataclasses import dataclass, field
+from fractions import Fraction
+
+from tests.storage.model.activity import Activity
+from tests.storage.model.filter_indexes import FilterIndex
+from trimaran.storage.operations.entry import Outcome
+from trimaran.storage.options import Options
+from trimaran.storage.records import DEAD, Counts, DeadLetterInfo
+from trimaran.storage.settings import QueueSettings, Rate
+
+Body = tuple[bytes, bytes]
+
+
+PLAIN = Options()
+
+
+@dataclass
+class Message:
+    message_id: int
+    content: Body
+    sent_ms: int
+    options: Options = PLAIN
+    grouped: bool = False
+    rank: int = 9
+    expires_ms: int = 0
+    ttl_ms: int = 0
+    """Its own time to live, from level 8 on. It is suspended while `expires_ms` is 0."""
+    start_ms: int = 0
+    """From when its retention counts, if not from its send."""
+    attempts: int = 0
+    token: int = 0
+    """Of its lease, while it is leased."""
+    receipt: int = 0
+    """The token of its last lease."""
+    due_ms: int = 0
+    first_ms: int = 0
+    last_ms: int = 0
+    consumer: str = ""
+    dead: DeadLetterInfo | None = None
+    redriven: int = 0
+    ready_ms: int = 0
+    """Since when it is ready, if not since it was sent."""
+    topic: str = ""
+    publish_id: int = 0
+    again: bool = False
+    """It came back more than once."""
+    unindexed: bool = False
+    version: int = 0
+    since: int = 0
+    """The log entry by which it came, or was edited the last time."""
+    seen: set[int] = field(default_factory=set)
+    """Filter indexes that it was put to."""
+
+    @property
+    def bytes(self) -> int:
+        return len(self.content[0]) + len(self.content[1])
+
+    @property
+    def group(self) -> str:
+        return self.options.group if self.grouped else ""
+
+    @property
+    def state(self) -> str:
+        if self.token:
+            return "leased"
+        if self.due_ms == DEAD:
+            return "dead"
+        return "delayed" if self.due_ms else "ready"
+
+
+@dataclass
+class Bucket:
+    """A rate: the time up to which it has been used up, exactly."""
+
+    used_up_ms: Fraction = Fraction(0)
+
+    def allows(self, rate: Rate | None, now_ms: int) -> bool:
+        if rate is None:
+            return True
+        step_ms = Fraction(rate.per_ms, rate.messages)
+        return self.used_up_ms <= now_ms + ((rate.burst or rate.messages) - 1) * step_ms
+
+    def use(self, rate: Rate | None, now_ms: int) -> None:
+        if rate is not None:
+            self.used_up_ms = max(self.used_up_ms, Fraction(now_ms)) + Fraction(rate.per_ms, rate.messages)
+
+
+@dataclass
+class Queue:
+    settings: QueueSettings
+    created_ms: int
+    next_id: int = 1
+    messages: list[Message] = field(default_factory=list)
+    changed_ms: int = 0
+    owner: str = ""
+    marks: dict[str, int] = field(default_factory=dict)
+    """Groups that may be served, and their rank."""
+    round: int = 0
+    ungrouped_round: int = 0
+    """When messages without a group have their next turn."""
+    bucket: Bucket = field(default_factory=Bucket)
+    buckets: dict[str, Bucket] = field(default_factory=dict)
+    active: str = ""
+    active_until_ms: int = 0
+    dedups: dict[tuple[str, str], tuple[int, int]] = field(default_factory=dict)
+    """(scope, id or digest of the content) → message, until when; in order of age."""
+    filter_indexes: list[FilterIndex] = field(default_factory=list)
+    indexing_step: int = 0
+    counts: Counts = field(default_factory=Counts)
+    ended: dict[int, tuple[str, int, str]] = field(default_factory=dict)
+    """What became of messages that are not there any more, when, and why."""
+    notes: dict[int, str] = field(default_factory=dict)
+    """What consumers have left with messages, those that have gone too."""
+    had_key: dict[int, str] = field(default_factory=dict)
+    """The producer's own keys of messages that have gone."""
+    number: int = field(default_factory=itertools.count(1).__next__)
+    """Which queue it is, whatever its name."""
+    purged_ms: int = 0
+    activity: Activity = field(default_factory=Activity)
+    forwards: dict[int, tuple[int, Message, int]] = field(default_factory=dict)
+    """Messages that were dead-lettered while a receipt was valid, by id: its token, the dead letter, until when."""
+    lent_window_ms: int = 0
+    """How long the fifo topic that sends just now wants dedup ids to be known; only at level 7."""
+
+    @property
+    def dedup_window_ms(self) -> int:
+        return self.settings.dedup_window_ms or self.lent_window_ms
+
+    def count(self, state: str) -> int:
+        return sum(message.state == state for message in self.messages)
+
+    @property
+    def bytes(self) -> int:
+        return sum(message.bytes for message in self.messages)
+
+    @property
+    def oldest_ms(self) -> int:
+        return min((each.ready_ms or each.sent_ms for each in self.messages if each.state == "ready"), default=0)
+
+    def has_room(self, count: int, size: int) -> bool:
+        settings = self.settings
+        too_many = settings.messages_max and len(self.messages) + count > settings.messages_max
+        return not too_many and not (settings.bytes_max and self.bytes + size > settings.bytes_max)
+
+    @property
+    def next_round(self) -> int:
+        """Behind all that wait."""
+        return max(self.round, 9) + 1
+
+    # --- groups ---
+
+    def of_group(self, group: str) -> list[Message]:
+        return [message for message in self.messages if message.grouped and message.group == group]
+
+    def servable(self, group: str, now_ms: int) -> list[Message]:
+        """The messages of a group that may be delivered in one turn now, in order."""
+        settings, mine = self.settings, self.of_group(group)
+        leased = sum(message.state == "leased" for message in mine)
+        found: list[Message] = []
+        for message in mine:
+            if message.state == "ready":
+                found.append(message)
+            elif settings.fifo and message.state != "dead":
+                break
+        if settings.group_concurrency_max:
+            found = found[: max(0, settings.group_concurrency_max - leased)]
+        bucket, allowed = copy.copy(self.buckets.get(group, Bucket())), 0
+        while allowed < len(found) and bucket.allows(settings.group_rate, now_ms):
+            bucket.use(settings.group_rate, now_ms)
+            allowed += 1
+        return found[:allowed]
+
+    def touch(self, group: str, now_ms: int) -> None:
+        """Something has happened to a group: it may be served now, or may not."""
+        if not self.servable(group, now_ms):
+            self.marks.pop(group, None)
+        elif group not in self.marks:
+            self.marks[group] = self.next_round if self.settings.takes_turns else 9
+
+    def next(self, now_ms: int, told: list[int]) -> list[Message]:
+        """What would be delivered next: one message of no group, or a turn. `told` is what was delivered."""
+        ready = [message for message in self.messages if message.state == "ready" and not message.grouped]
+        alone = [(0, 0, message) for message in as_told(ready, told)]
+        turns = [(rank, turn) for group, rank in self.marks.items() if (turn := self.servable(group, now_ms))]
+        in_groups = [(rank, turn[0].message_id, turn) for rank, turn in turns]
+        if self.settings.fair and in_groups and alone:
+            return (
+                min(in_groups)[2] if self.ungrouped_round > min(in_groups)[0] else [message for _, _, message in alone]
+            )
+        if alone and (not in_groups or (alone[0][2].again and alone[0][2].message_id in told[:1])):
+            return [alone[0][2]]
+        return min([(m.rank, m.message_id, [m]) for _, _, m in alone if not m.again] + in_groups, default=(0, 0, []))[2]
+
+
+def as_told(ready: list[Message], told: list[int]) -> list[Message]:
+    """In the order in which they come. What came back again lets others go first: it may come anywhere among them."""
+    again = {message.message_id: message for message in ready if message.again}
+    others = sorted((message.rank, message.message_id, message) for message in ready if not message.again)
+    found: list[Message] = []
+    for message_id in told:
+        if message_id in again:
+            found.append(again.pop(message_id))
+        elif others and others[0][1] == message_id:
+            found.append(others.pop(0)[2])
+        else:
+            break
+    return found + [message for _, _, message in others] + list(again.values())
+
+
+@dataclass
+class Session:
+    last_seen_ms: int
+    below: int = 0
+    outcomes: dict[int, Outcome] = field(default_factory=dict)
+
+
+def rank(settings: QueueSettings, priority: int, sent_ms: int) -> int:
+    """What comes first: strict priorities, or the time at which the message would be urgent."""
+    return sent_ms + (9 - priority) * settings.ageing_ms if settings.ageing_ms else 9 - priority
