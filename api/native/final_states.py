@@ -47,9 +47,9 @@ def redact(fate: FinalState, grant: Grant) -> FinalState:
 def not_found(refusal: Refused, *, grant: Grant) -> Problem:
     """Build the 404 for a request about one message, including the message's final state if it is known."""
     problem = refused(refusal)
-    if refusal.fate is None:
+    if refusal.final_state is None:
         return problem
-    fate = redact(refusal.fate, grant)
+    fate = redact(refusal.final_state, grant)
     is_hidden = fate.what == history.MOVED and not fate.queue
     sentence, remedy = _HIDDEN if is_hidden else _DESCRIPTIONS[fate.what]
     at = f" at {timestamp(fate.at_ms)}" if fate.at_ms else ""

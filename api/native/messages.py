@@ -192,8 +192,8 @@ async def get_message_history(request: web.Request) -> web.Response:
     (history, _), headers = await query(request, operation, as_problem=_not_found(request))
     events = [_event(event, request[GRANT]) for event in history.events]
     out = HistoryOut(message_id, timestamp(history.sent_ms), history.here, events, history.forgotten)
-    if history.fate is not None:
-        out.fate = fate_out(redact(history.fate, request[GRANT]))
+    if history.final_state is not None:
+        out.fate = fate_out(redact(history.final_state, request[GRANT]))
     return respond(request, out, headers=headers)
 
 
@@ -213,8 +213,8 @@ async def await_message(request: web.Request) -> web.Response:
     out = CompletionOut(found.message_id, found.state or "gone", found.reason or UNSET)
     if found.note is not None:
         out.note = found.note
-    if found.fate is not None:
-        out.fate = fate_out(redact(found.fate, request[GRANT]))
+    if found.final_state is not None:
+        out.fate = fate_out(redact(found.final_state, request[GRANT]))
     return respond(request, out)
 
 

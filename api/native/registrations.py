@@ -91,7 +91,7 @@ def _registrations(found: RegistrationList, kind: Kind) -> list[RegistrationOut]
             timestamp(party.created_ms),
             timestamp(party.seen_ms) if party.seen_ms else None,
         )
-        for party in found.parties
+        for party in found.registrations
     ]
     if kind == "consumer" and found.waiting is not None:
         for party, waiting in zip(parties, found.waiting, strict=True):

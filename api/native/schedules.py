@@ -265,9 +265,9 @@ def _schedule(schedule: Schedule, shown: int, *, raw: bool) -> dict[str, Any]:
         out["last_skipped"] = timestamp(schedule.skipped_ms)
     if schedule.missed_ms:
         out["last_missed"] = timestamp(schedule.missed_ms)
-    if schedule.trouble:
-        _, detail, _ = REFUSALS.get(schedule.trouble, (0, schedule.trouble, ""))
-        out["last_error"] = {"detail": detail, "at": timestamp(schedule.trouble_ms)}
+    if schedule.error:
+        _, detail, _ = REFUSALS.get(schedule.error, (0, schedule.error, ""))
+        out["last_error"] = {"detail": detail, "at": timestamp(schedule.error_ms)}
     return out
 
 

@@ -126,10 +126,10 @@ async def _find_registrations(request: web.Request, kind: Kind, part: str) -> li
     found, wanted = list[str](), request[GRANT].bound(ListRegistrations(kind))
     while len(found) < FOUND_MAX:
         page = await read_local(request, wanted)
-        if not page.parties:
+        if not page.registrations:
             break
-        found += [party.id for party in page.parties if part in f"{party.id}\n{party.name}".lower()]
-        wanted = msgspec.structs.replace(wanted, after=page.parties[-1].id)
+        found += [party.id for party in page.registrations if part in f"{party.id}\n{party.name}".lower()]
+        wanted = msgspec.structs.replace(wanted, after=page.registrations[-1].id)
     return found[:FOUND_MAX]
 
 

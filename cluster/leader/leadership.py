@@ -353,7 +353,9 @@ class Leadership:
                 return True
             if type(outcome) is RegistrationList:
                 waiting = self.receives.dispatcher.count_by_consumer()
-                outcome = RegistrationList(outcome.parties, [waiting[party.id] for party in outcome.parties])
+                outcome = RegistrationList(
+                    outcome.registrations, [waiting[party.id] for party in outcome.registrations]
+                )
             self._outbox.reply_encoded(request, encode_outcome(outcome), block)
         elif self.receives.awaits_indexing(request, receive):
             return False

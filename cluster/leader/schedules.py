@@ -51,8 +51,8 @@ class Occurrences:
         """Return the cluster time at which a schedule is next due, or None if none is or a proposal is in flight."""
         return None if self._is_in_flight else next_alarm_ms(self._state)
 
-    def due(self, now_ms: int, trouble: str) -> list[bytes]:
-        """Return the items to propose now. `trouble` is the reason why messages cannot be sent, or empty."""
+    def due(self, now_ms: int, cause: str) -> list[bytes]:
+        """Return the items to propose now. `cause` is the reason why messages cannot be sent, or empty."""
         due_ms = self.next_ms()
         if due_ms is None or due_ms > now_ms:
             return []
@@ -67,13 +67,13 @@ class Occurrences:
         for schedule in due_schedules(self._state, now_ms, routing):
             if steps_left <= 0 or bytes_left <= 0 or len(self._routing) >= _ROUTING_MAX:
                 break
-            operation, steps = occurrence(schedule, now_ms, trouble)
+            operation, steps = occurrence(schedule, now_ms, cause)
             steps_left -= steps
             block = b""
             if operation.occurrence_ms:
                 block = encode_block([(schedule.plan.body, schedule.plan.properties)])
                 bytes_left -= len(block)
-            if operation.occurrence_ms and schedule.plan.topic and not operation.trouble:
+            if operation.occurrence_ms and schedule.plan.topic and not operation.error:
                 self._routing.add(schedule.name)
                 self._matching.add(f"publish {schedule.plan.topic}", self._route(schedule, operation, block))
             else:
@@ -86,7 +86,7 @@ class Occurrences:
         publish = publish_of(schedule, operation.occurrence_ms)
         found = yield from self._router.with_targets(publish, memoryview(block))
         if isinstance(found, Refused):
-            operation = msgspec.structs.replace(operation, trouble=found.code)
+            operation = msgspec.structs.replace(operation, error=found.code)
         else:
             operation = msgspec.structs.replace(operation, targets=found.targets, topic_version=found.version)
         self._routed.append((schedule.name, encode_item(0, 0, operation, block)))
@@ -96,26 +96,26 @@ class Occurrences:
         self._is_in_flight = False
 
 
-def occurrence(schedule: Schedule, now_ms: int, trouble: str = "") -> tuple[FireSchedule, int]:
+def occurrence(schedule: Schedule, now_ms: int, cause: str = "") -> tuple[FireSchedule, int]:
     """Return the operation to propose for a due schedule, and the number of fire times that were computed."""
     name, version, due_ms = schedule.name, schedule.version, schedule.next_ms
     try:
         timing = timing_of(schedule.plan)
     except ScheduleError as error:  # the node that accepted it may have other time zones or another parser
         return FireSchedule(
-            name, version, due_ms, NEVER, trouble=f"the leader cannot parse this schedule ({error}): save it again"
+            name, version, due_ms, NEVER, error=f"the leader cannot parse this schedule ({error}): save it again"
         ), 1
     if not due_ms:
         return FireSchedule(name, version, 0, _next(timing, schedule.after_ms)), 1
     missed_ms = max(now_ms - SCHEDULE_LATE_MS, schedule.resumed_ms)
     if due_ms > missed_ms:
-        return FireSchedule(name, version, due_ms, _next(timing, due_ms), due_ms, trouble=trouble), 1
+        return FireSchedule(name, version, due_ms, _next(timing, due_ms), due_ms, error=cause), 1
     if schedule.plan.catch_up == "none":
         return FireSchedule(name, version, due_ms, _next(timing, missed_ms)), 1
     if schedule.plan.catch_up == "all" and schedule.caught_up < SCHEDULE_CATCH_UP_MAX:
-        return FireSchedule(name, version, due_ms, _next(timing, due_ms), due_ms, True, trouble), 1
+        return FireSchedule(name, version, due_ms, _next(timing, due_ms), due_ms, True, cause), 1
     last_ms, steps = last_until(timing, due_ms, missed_ms)
-    return FireSchedule(name, version, due_ms, _next(timing, missed_ms), last_ms, True, trouble), steps + 1
+    return FireSchedule(name, version, due_ms, _next(timing, missed_ms), last_ms, True, cause), steps + 1
 
 
 @lru_cache(maxsize=10_000)

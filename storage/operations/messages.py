@@ -167,7 +167,7 @@ class MessageHistory(msgspec.Struct, array_like=True, frozen=True, tag=outcome_t
     events: list[Event]
     forgotten: int
     """The number of older events of its chunk that were dropped."""
-    fate: FinalState | None = None
+    final_state: FinalState | None = None
     """The message's final state, if it has left the queue."""
 
 
@@ -180,13 +180,13 @@ class MessageStatus(msgspec.Struct, array_like=True, frozen=True, tag=outcome_ta
     reason: str = ""
     """Why it was dead-lettered, if it is dead."""
     note: str | None = None
-    fate: FinalState | None = None
+    final_state: FinalState | None = None
     """The message's final state, if it has left the queue."""
 
     @property
     def is_end(self) -> bool:
         """Whether the message has left the queue or is dead, so that waiting can end."""
-        return self.fate is not None or self.state == "dead"
+        return self.final_state is not None or self.state == "dead"
 
 
 class Reason(msgspec.Struct, array_like=True, frozen=True):

@@ -25,7 +25,7 @@ class Refused(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
     """The ids of messages that were no longer leased under their claim's token."""
     queue: str = ""
     """The offending queue, if the operation involves several."""
-    fate: FinalState | None = None
+    final_state: FinalState | None = None
     """The final state of a message that was not found."""
     used: int = 0
     """The current usage of the exceeded quota."""

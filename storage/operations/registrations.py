@@ -79,7 +79,7 @@ class RegistrationPut(msgspec.Struct, array_like=True, frozen=True, tag=outcome_
 class RegistrationList(msgspec.Struct, array_like=True, frozen=True, tag=outcome_tag):
     """Producers or consumers in order of id."""
 
-    parties: list[Registration]
+    registrations: list[Registration]
     waiting: list[int] | None = None
     """The number of waiting receives of each consumer; None unless the leader answered the query."""
 

@@ -55,7 +55,7 @@ class FireSchedule(Command["ScheduleFired"], frozen=True, tag=operation_tag):
     """The scheduled time to send for. If 0, the leader only sets the next run, or skips missed runs."""
     missed: bool = False
     """Whether the run is late because of an outage or a pause."""
-    trouble: str = ""
+    error: str = ""
     """Why the message cannot be sent; empty if it can."""
     targets: list[Target] | None = None
     """As `Publish.targets`, if the schedule publishes to a topic."""

@@ -19,7 +19,7 @@ FORGOTTEN, PURGED, NEVER_SENT, DELETED = "forgotten", "purged", "unborn", "delet
 
 def not_found(state: State, queue: Queue, message_id: int) -> Refused:
     """Build the refusal for a message that is not in its queue, including its final state."""
-    return Refused(MESSAGE_NOT_FOUND, fate=_final_state(state, queue, message_id))
+    return Refused(MESSAGE_NOT_FOUND, final_state=_final_state(state, queue, message_id))
 
 
 def history_of(
@@ -29,8 +29,8 @@ def history_of(
     kept = _find_history(state, queue, message_id)
     if kept is None:
         return not_found(state, queue, message_id) if found is None else MessageHistory(found[1].sent_ms, True, [], 0)
-    fate = _final_state(state, queue, message_id) if found is None else None
-    return MessageHistory(kept[0].sent_ms, found is not None, kept[1], kept[0].forgotten, fate)
+    final_state = _final_state(state, queue, message_id) if found is None else None
+    return MessageHistory(kept[0].sent_ms, found is not None, kept[1], kept[0].forgotten, final_state)
 
 
 def status_of(state: State, query: AwaitCompletion) -> MessageStatus | Refused:
@@ -44,10 +44,10 @@ def status_of(state: State, query: AwaitCompletion) -> MessageStatus | Refused:
     found, note = find_message(state, queue, message_id), _find_note(state, queue, message_id)
     text = None if note is None else note.text
     if found is None:
-        fate = _final_state(state, queue, message_id)
-        if fate.what == NEVER_SENT:
-            return Refused(MESSAGE_NOT_FOUND, fate=fate)
-        return MessageStatus(message_id, "", "", text, fate)
+        final_state = _final_state(state, queue, message_id)
+        if final_state.what == NEVER_SENT:
+            return Refused(MESSAGE_NOT_FOUND, final_state=final_state)
+        return MessageStatus(message_id, "", "", text, final_state)
     dead = found[2].dead if found[2].due_ms == DEAD else None
     return MessageStatus(message_id, state_of(found[2]), "" if dead is None else dead.reason, text)
 

@@ -19,13 +19,13 @@ def answer(state: State, query: GetRegistration | ListRegistrations) -> Outcome:
         return (
             Refused(REGISTRATION_NOT_FOUND) if found is None else RegistrationList([records.decode_registration(found)])
         )
-    parties: list[Registration] = []
+    registrations: list[Registration] = []
     is_wanted = matcher(query.patterns)
     for _, record in state.scan(registration_prefix(query.kind), query.after.encode()):
-        party = records.decode_registration(record)
-        if party.id == query.after or not is_wanted(party.id):
+        registration = records.decode_registration(record)
+        if registration.id == query.after or not is_wanted(registration.id):
             continue
-        if len(parties) >= query.limit:
+        if len(registrations) >= query.limit:
             break
-        parties.append(party)
-    return RegistrationList(parties)
+        registrations.append(registration)
+    return RegistrationList(registrations)

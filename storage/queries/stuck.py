@@ -163,9 +163,9 @@ def _failing_schedules(state: State, after: str) -> FailingSchedules:
         bytes_left -= LIST_RECORD_BYTES + len(record) // 16  # a body is copied, which is much cheaper than decoding
         schedule, last = records.decode_schedule(record), key[1:].decode()
         plan = schedule.plan
-        if schedule.trouble and not plan.paused and schedule.trouble_ms >= schedule.changed_ms:
+        if schedule.error and not plan.paused and schedule.error_ms >= schedule.changed_ms:
             has_ended = schedule.next_ms == NEVER
             found.append(
-                FailingSchedule(last, plan.queue, plan.topic, schedule.trouble, schedule.last_sent_ms, has_ended)
+                FailingSchedule(last, plan.queue, plan.topic, schedule.error, schedule.last_sent_ms, has_ended)
             )
     return FailingSchedules(found, None)

@@ -139,7 +139,7 @@ class Queue(msgspec.Struct, array_like=True):
         """How many messages it holds, in any state."""
         return self.ready + self.leased + self.delayed + self.dead
 
-    def has_room(self, count: int, size: int) -> bool:
+    def has_capacity(self, count: int, size: int) -> bool:
         """Whether it can hold `count` more messages of `size` bytes together."""
         settings = self.settings
         if settings.messages_max and self.messages + count > settings.messages_max:

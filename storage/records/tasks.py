@@ -39,9 +39,9 @@ class Schedule(msgspec.Struct, array_like=True):
     last_number: int = 0
     missed_ms: int = 0
     """The first scheduled time of the most recent series of omitted runs."""
-    trouble: str = ""
-    """Why the last run failed, at `trouble_ms`; empty if it succeeded."""
-    trouble_ms: int = 0
+    error: str = ""
+    """Why the last run failed, at `error_ms`; empty if it succeeded."""
+    error_ms: int = 0
     owner: str = ""
     """The access key that created it."""
 

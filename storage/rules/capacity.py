@@ -33,7 +33,7 @@ def ensure_capacity(work: UnitOfWork, queue: Queue, parts: list[BatchPart], size
     ):
         if limit and more > limit:
             return Refused(QUEUE_FULL, limit, detail=what)
-    if queue.has_room(count, size):
+    if queue.has_capacity(count, size):
         return None
     evictions = None if settings.overflow == "reject" else _choose_evictions(work, queue, count, size)
     if evictions is None:

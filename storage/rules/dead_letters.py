@@ -122,7 +122,7 @@ def available_dead_letter_queue(work: Work, queue: Queue, count: int, size: int)
     target = None if name is None else work.queue(name)
     if target is None or target is queue or target.settings.fifo != queue.settings.fifo:
         return None
-    return target if target.has_room(count, size) else None
+    return target if target.has_capacity(count, size) else None
 
 
 def move(

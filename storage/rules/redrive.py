@@ -151,7 +151,7 @@ def retry_dead_letter(work: UnitOfWork, operation: RetryDeadLetter) -> Outcome:
     if target is None or target.settings.fifo != queue.settings.fifo:
         return Refused(REDRIVE_TO_NOT_FOUND if target is None else REDRIVE_TO_KIND, detail=name)
     size = sum(message_sizes(chunk.record, operation.message_id - chunk.id, 1))
-    if target is not queue and not target.has_room(1, size):
+    if target is not queue and not target.has_capacity(1, size):
         return Refused(REDRIVE_TO_FULL, detail=name)
     activity.touch(work, queue)
     work.shard.redrives += 1
@@ -369,7 +369,7 @@ class _Step:
         """Return the part of a segment that fits into `target`. If not all of it fits, set the task's `cause`."""
         sizes = list(accumulate(message_sizes(chunk.record, segment.first, segment.count)))
         count = segment.count
-        while count and not target.has_room(count, sizes[count - 1]):
+        while count and not target.has_capacity(count, sizes[count - 1]):
             count -= 1
         if count < segment.count:
             self._redrive.cause, self._redrive.detail = REDRIVE_TO_FULL, target.name

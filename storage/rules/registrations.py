@@ -38,12 +38,14 @@ def put_registration(work: UnitOfWork, operation: PutRegistration) -> Outcome:
     key = registration_key(operation.kind, operation.id)
     found = work.state.get(key)
     if found is None:
-        if work.shard.parties >= REGISTRATIONS_MAX:
+        if work.shard.registrations >= REGISTRATIONS_MAX:
             return Refused(REGISTRATION_LIMIT, REGISTRATIONS_MAX)
-        refused = usage.take(work, "parties", operation.id, operation.owner, REGISTRATIONS_MAX - work.shard.parties)
+        refused = usage.take(
+            work, "parties", operation.id, operation.owner, REGISTRATIONS_MAX - work.shard.registrations
+        )
         if refused is not None:
             return refused
-        work.shard.parties += 1
+        work.shard.registrations += 1
         registration = Registration(operation.id, operation.name, operation.type_, work.now_ms, owner=operation.owner)
         work.state.put(key, records.encode(registration))
         return RegistrationPut(True, True)
@@ -62,7 +64,7 @@ def delete_registration(work: UnitOfWork, kind: Kind, registration_id: str) -> O
     if found is None:
         return Refused(REGISTRATION_NOT_FOUND)
     work.state.delete(key)
-    work.shard.parties -= 1
+    work.shard.registrations -= 1
     usage.give_back(work, "parties", registration_id, records.decode_registration(found).owner)
     return Done()
 

@@ -127,8 +127,8 @@ def fire_schedule(work: UnitOfWork, operation: FireSchedule, bodies: EntryBlock)
 
 def _send(work: UnitOfWork, schedule: Schedule, operation: FireSchedule, bodies: EntryBlock) -> str:
     """Send the run's message, if it has one. Returns the value for `ScheduleFired.what`."""
-    if operation.trouble:
-        schedule.trouble, schedule.trouble_ms = operation.trouble, work.now_ms
+    if operation.error:
+        schedule.error, schedule.error_ms = operation.error, work.now_ms
         return "refused"
     if not operation.occurrence_ms:
         return "passed"
@@ -138,9 +138,9 @@ def _send(work: UnitOfWork, schedule: Schedule, operation: FireSchedule, bodies:
         return "skipped"
     outcome = _sent(work, schedule, operation, bodies)
     if isinstance(outcome, Refused):
-        schedule.trouble, schedule.trouble_ms = outcome.code, work.now_ms
+        schedule.error, schedule.error_ms = outcome.code, work.now_ms
         return "refused"
-    schedule.trouble, schedule.trouble_ms = "", 0
+    schedule.error, schedule.error_ms = "", 0
     schedule.sent += 1
     schedule.last_ms, schedule.last_sent_ms = operation.occurrence_ms, work.now_ms
     schedule.last_id, schedule.last_number = outcome

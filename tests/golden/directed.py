@@ -200,7 +200,7 @@ def _scheduled_publishes() -> Writer:
         occurs = schedules.FireSchedule("s", schedule.version, schedule.next_ms, log.now_ms + 1000, log.now_ms, **more)
         log.do(occurs, session=0)
 
-    occur(trouble="matching_too_long")
+    occur(error="matching_too_long")
     for _ in range(4):
         occur(targets=targets, topic_version=version)
     log.do(topics.PutSubscription("t", "s", "q", pattern="a.*"))

@@ -88,7 +88,7 @@ class Observed(FakeClient):
 
 
 async def of_gateway(directory: Path) -> dict[str, Any]:
-    """What a gateway makes of each fixed request."""
+    """The bytes and identifiers that a gateway produces for each fixed request."""
     seal_key = directory / "seal.key"
     seal_key.write_bytes(base64.b64encode(SEAL_KEY))
     client = Observed()

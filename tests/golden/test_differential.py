@@ -1,4 +1,4 @@
-"""The real code of each release and today's code make the same outcomes and states of new random logs."""
+"""Each release's real code and today's code produce the same outcomes and states from new random logs."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ SEED_VARIABLE = "TRIMARAN_TEST_SEED"
 
 
 def replay_in_release(name, scripts):
-    """The logs that a release makes of the scripts. No replica gets past an entry that crashes, so a log ends there."""
+    """Replay the scripts in a release. No replica gets past an entry that crashes, so a log ends there."""
     release = checkout(name)
     command = [sys.executable, str(Path(__file__).with_name("release_replay.py"))]
     encoded, environment = msgspec.msgpack.encode(scripts), os.environ | release.environment

@@ -1,4 +1,4 @@
-"""Today's rules make the same outcomes and states of each golden log as the release that recorded it."""
+"""Today's rules produce the same outcomes and states from each golden log as the release that recorded it."""
 
 from __future__ import annotations
 

@@ -5,7 +5,7 @@ everywhere, and so are its predecessors. Committed entries never change, and eve
 never decreases or exceeds the log. States are identical after the same entry. An installed snapshot is newer than the
 state that it replaces, and preserves the log after it.
 
-Rules, at every entry: outcomes equal those of the naive model (`tests.storage.naive`), which applies each entry once.
+Rules, at every entry: outcomes equal those of the naive model (`tests.storage.model`), which applies each entry once.
 
 Responses: an operation that a client sees refused never takes effect. See also `tests.simulation.history` and
 `tests.simulation.levels`.
@@ -22,8 +22,9 @@ from tests.simulation.disk import DiskStore, Watch
 from tests.simulation.disk_space import DiskSpaces
 from tests.simulation.filters import FILTERS, ON
 from tests.simulation.levels import LevelChecks
-from tests.storage import naive
-from tests.storage.naive import Body, Naive, has_effect
+from tests.storage.model import state as naive
+from tests.storage.model.naive import Naive, has_effect
+from tests.storage.model.state import Body
 from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.leader.leadership import Leadership
 from trimaran.cluster.replica.levels import UnsupportedLevelError
@@ -465,7 +466,7 @@ class ObservedReplica(Replica):
 
 def check_shape(store: DiskStore, model: Naive) -> None:
     """Run the structural checks that the model tests of the rules also run."""
-    from tests.storage.life import check_records, check_selected
+    from tests.storage.model.invariants import check_records, check_selected
 
     if store.get(keys.SHARD_KEY):
         check_records(store)

@@ -9,7 +9,7 @@ from trimaran.storage.database.memory_store import MemoryStore
 
 
 class Counted(MemoryStore):
-    """A store that counts what is read of the state."""
+    """A store that counts reads of the state."""
 
     def __init__(self) -> None:
         super().__init__()

@@ -1,4 +1,4 @@
-"""Access keys by the rules: who may be made, who may go, and what a pattern is for."""
+"""Access keys in the rules: creation, revocation and name patterns."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ def test_admin_key_exists_whenever_any_key_does() -> None:
 
 
 def test_retried_key_creation_returns_the_first_key() -> None:
-    """Its gateway seals another secret each time; the one that counts is the one that is kept."""
+    """The gateway seals a new secret for each retry. Only the stored one is valid."""
     shard = Shard()
     first = shard.do(Keyed(bytes(16), bytes(16), making()))
     again = CreateAccessKey(OTHER, b"sealed otherwise", ["admin"], ["*"])

@@ -1,4 +1,4 @@
-"""What comes first, and that nothing waits for ever when a queue's settings change."""
+"""Delivery order: no message starves when a queue's settings change."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Fifo queues as stories: what strict order within a group means when messages come back."""
+"""Fifo queues: strict order within a group when messages are nacked, delayed or edited."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def fifo(**settings: object) -> Shard:
 
 
 def send(shard: Shard, *bodies: str) -> None:
-    """Send messages of one group together: it is the first letter of their bodies."""
+    """Send messages of one group together. The group is the first letter of their bodies."""
     run = Run(len(bodies), Options(group=bodies[0][0]))
     shard.do(Send("q", len(bodies), [run]), encode_block([(body.encode(), b"") for body in bodies]))
 

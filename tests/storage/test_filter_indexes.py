@@ -1,4 +1,4 @@
-"""Filters of consumers: what a receive through one costs, what is refused, and what is told while it is indexed."""
+"""Consumer filters: the cost of a filtered receive, refusals, and the status reported during indexing."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ READS = ("get", "first", "floor", "scan", "read")
 
 
 class Shard:
-    """The rules, and a leader's look, on a store of their own."""
+    """The rules and the leader's indexer, on one store."""
 
     def __init__(self, settings: QueueSettings | None = None) -> None:
         self.store = Counted()
@@ -62,13 +62,13 @@ class Shard:
         return Receive("q", messages_max, 0, self.tokens, filter=wanted)
 
     def received(self, messages_max: int = 10, wanted: str = WANTED) -> list[int]:
-        """The ids that a receive through a filter brings."""
+        """Return the ids that a filtered receive delivers."""
         outcome = self.do(self.asked(messages_max, wanted))
         assert isinstance(outcome, Received)
         return [each.message_id + n for each in outcome.deliveries for n in range(each.count)]
 
     def index_messages(self) -> int:
-        """Index all there is. Returns the steps that took."""
+        """Index all messages. Returns the number of steps."""
         steps = 0
         while self.indexer.is_due:
             step = self.indexer.next(Budget())
@@ -83,13 +83,13 @@ class Shard:
         return info
 
     def why(self, message_id: int) -> list[Reason]:
-        told, _ = answer(self.store, ExplainMessage("q", message_id))
-        assert isinstance(told, Reasons)
-        return told.reasons
+        reported, _ = answer(self.store, ExplainMessage("q", message_id))
+        assert isinstance(reported, Reasons)
+        return reported.reasons
 
 
 def cost_behind(skipped: int, batch: int) -> Counter[str]:
-    """What is read for a receive of two messages that stand behind so many that are not wanted, and for whom waits."""
+    """Count the reads for receiving two messages behind non-matching ones, and for waking a waiting consumer."""
     shard = Shard()
     assert shard.received() == []
     for _ in range(skipped // batch):
@@ -325,7 +325,7 @@ def test_bitmap_runs_are_the_ready_matching_positions() -> None:
 
 @pytest.mark.parametrize("is_new", [True, False])
 def test_message_edited_during_indexing_is_matched_again(is_new: bool) -> None:
-    """What the leader has seen of the message is not true any more."""
+    """The leader's match result is outdated by the edit."""
     shard = Shard()
     if is_new:
         shard.received()
@@ -344,7 +344,7 @@ def test_message_edited_during_indexing_is_matched_again(is_new: bool) -> None:
 
 
 def test_indexing_step_is_applied_only_once() -> None:
-    """What it says may not be true any more: messages were edited, and looked at again."""
+    """Its matches may be outdated: messages may have been edited and matched again."""
     shard = Shard()
     shard.send(RED, RED, BLUE)
     assert shard.received() == []

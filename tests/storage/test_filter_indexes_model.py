@@ -1,4 +1,4 @@
-"""Filters of consumers on both stores beside the naive model: what each index has seen and gets, in order."""
+"""Consumer filters on both stores, compared with the naive model: index contents and delivery order."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import initialize, rule
 
-from tests.storage.model.comparison import Life
+from tests.storage.model.comparison import ModelComparison
 from tests.storage.model.filter_indexes import FILTERS, WINDOW_MS
 from tests.storage.model.state import Body
 from tests.storage.test_rules_model import Runs, sending
@@ -48,8 +48,8 @@ DELAYS = st.sampled_from([-1, 0, 0, 400])
 MORE = st.booleans()
 
 
-class Matched(Life):
-    """Two queues, one the other's dead-letter queue, whose consumers ask with filters."""
+class Matched(ModelComparison):
+    """A queue and its dead-letter queue, whose consumers use filters."""
 
     @initialize(chosen=SETTINGS, filters=st.lists(st.sampled_from([*FILTERS]), max_size=2), runs=RUNS)
     def begin(self, chosen: QueueSettings, filters: list[str], runs: Runs) -> None:
@@ -99,7 +99,7 @@ class Matched(Life):
         more=MORE,
     )
     def receive_again(self, queue: str, messages_max: int, which: int, consumer: str, first: bool, more: bool) -> None:
-        """With a filter that is known, perhaps when all is indexed."""
+        """Receive with an existing filter, sometimes after indexing everything."""
         if first:
             self.index_all()
         filter_indexes = self.model.queues[queue].filter_indexes
@@ -110,9 +110,9 @@ class Matched(Life):
 
     @rule(times=st.integers(1, 3), twice=MORE, more=MORE)
     def index_messages(self, times: int, twice: bool, more: bool) -> None:
-        """What is asked and not proposed yet comes between the leader's look and its step; some steps come twice."""
+        """Pending operations are applied between the leader's scan and its step. Some steps are proposed twice."""
         for _ in range(times):
-            self.look_for_matches()
+            self.scan_for_matches()
             if twice and self.pending:
                 self.pending.append(self.pending[-1])
             if not more:
@@ -120,10 +120,10 @@ class Matched(Life):
 
     @rule()
     def index_all(self) -> None:
-        """All are seen in the end, if nothing comes between."""
+        """Indexing finishes if no other operations intervene."""
         self.propose()
         for _ in range(200):
-            if not self.look_for_matches() and not any(indexer.is_due for indexer in self.indexers):
+            if not self.scan_for_matches() and not any(indexer.is_due for indexer in self.indexers):
                 break
             self.propose()
         else:
@@ -163,13 +163,13 @@ class Matched(Life):
 
     @rule(what=st.sampled_from(["redrive", "redrive", "put", "put", "fair", "purge", "compact"]), data=st.data())
     def manage(self, what: str, data: st.DataObject) -> None:
-        """What happens less often."""
+        """Less frequent operations."""
         self.propose()
         match what:
             case "redrive":
                 self.add(1, StartRedrive("dead"))
                 for _ in range(3):
-                    self.look_for_redrive()
+                    self.scan_for_redrive()
                     self.propose()
             case "put" | "fair":
                 self.add(1, PutQueue("a", data.draw(SETTINGS if what == "put" else FAIR)))

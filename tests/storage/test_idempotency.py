@@ -1,4 +1,4 @@
-"""What is remembered under clients' own keys: for how long, at what cost, and for whom."""
+"""Idempotency keys: their window, their cost, and the isolation between access keys."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def send(number: int, owner: str = "") -> Keyed:
 
 
 def use_up(shard: Shard, owner: str, size: int) -> None:
-    """As if so much was remembered for an access key."""
+    """Set the total size of an access key's idempotency records."""
     shard.store.begin()
     shard.store.put(b"O" + owner.encode(), size.to_bytes(8, "big"))
     shard.store.commit()
@@ -50,7 +50,7 @@ def test_idempotency_window_shortens_only_for_the_access_key_over_the_soft_limit
 
 
 def test_idempotency_key_survives_an_outage_and_a_clock_correction(shard: Shard) -> None:
-    """Nobody forgot it in time, so nobody led: who was cut short asks again when somebody does."""
+    """A late timer means that there was no leader, so interrupted clients may still retry."""
     first = shard.do(send(1), BLOCK)
     shard.after(KEY_WINDOW_MS + KEY_LATE_MS)
     assert shard.do(send(1), BLOCK) == first

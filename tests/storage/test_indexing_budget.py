@@ -1,4 +1,4 @@
-"""Indexing in small pieces: a look ends between any two filters, and the next leader goes on where it was written."""
+"""Incremental indexing: a scan can pause between any two filters, and a new leader resumes from logged progress."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ FILTERS = [f'{{"colour": ["red", "{number}"]}}' for number in range(5)]
 
 @pytest.fixture
 def judged(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
-    """How often filters were put to messages, in all looks and in the longest one."""
+    """Count the filter evaluations in all scans, and in the longest one."""
     counts, judge = Counter[str](), indexer._evaluate
 
     def counted(filter_: Filter, part: StoredMessage, view: MessageView) -> MatchResult:
@@ -38,7 +38,7 @@ def judged(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
 
 
 def prepared(*properties: bytes, before: bool = False) -> Shard:
-    """A queue with messages and filters that have not seen them, made known before or after they came."""
+    """Create a queue with unindexed messages. The filters are created before or after the messages are sent."""
     shard = Shard()
     if before:
         shard.send(*properties)
@@ -50,7 +50,7 @@ def prepared(*properties: bytes, before: bool = False) -> Shard:
 
 
 def look(shard: Shard) -> None:
-    """One look that has its fill after a single step."""
+    """Run one scan whose budget is spent after a single step."""
     step = shard.indexer.next(Budget(1))
     if step is not None:
         shard.do(step, session=0)
@@ -73,7 +73,7 @@ def test_indexing_pauses_between_filters_and_repeats_no_match(judged: Counter[st
 
 @pytest.mark.parametrize("before", [True, False])
 def test_indexing_of_a_large_chunk_finishes_across_leader_changes(judged: Counter[str], before: bool) -> None:
-    """Each has time for a part of what one send has brought, and the next one goes on there."""
+    """Each leader has time for only a part of one send, and the next leader resumes there."""
     shard = prepared(*[RED, BLUE] * 50, before=before)
     leaders = 0
     while shard.indexer.is_due:
@@ -113,7 +113,7 @@ def test_slow_filters_of_one_queue_do_not_block_another() -> None:
 
 
 def test_matching_timeout_skips_the_message_permanently_and_is_reported() -> None:
-    """It counts as not matching, whoever leads, and does not hold up what is behind it."""
+    """It counts as not matching under every leader, and does not block later messages."""
     shard = Shard()
     tags = json.dumps([0] * 9_000).encode()
     wanted = json.dumps({"tags": [{"anything-but": {"wildcard": "*x*"}}, {"numeric": [">", 5]}]})

@@ -1,4 +1,4 @@
-"""Receipts whose lease has ended: good until somebody else has the message."""
+"""Receipts whose lease has expired stay valid until the message is delivered again."""
 
 from __future__ import annotations
 
@@ -126,7 +126,7 @@ def test_late_extend_is_stale_when_leases_are_limited(shard: Shard, limit: dict[
 
 
 def test_unseen_nack_does_not_count_as_an_attempt(shard: Shard) -> None:
-    """A consumer hangs up in the moment in which a message is leased to it."""
+    """A consumer disconnects just as a message is leased to it."""
     shard.do(PutQueue("dead", QueueSettings()))
     shard.do(PutQueue("q", QueueSettings(lease_ms=1000, attempts_max=1, dead_letter_queue="dead")))
     shard.send("a")
@@ -138,13 +138,13 @@ def test_unseen_nack_does_not_count_as_an_attempt(shard: Shard) -> None:
 
 
 def test_retried_receive_reports_the_current_lease(shard: Shard) -> None:
-    """A receive that is asked again after it was forgotten leases anew, under the same token."""
+    """A receive that is retried after its outcome was deleted leases again under the same token."""
     shard.send("a")
     first = shard.do(Receive("q", 1, 0, 7))
     shard.after(1000)
     again = shard.do(Receive("q", 1, 0, 7))
     assert isinstance(first, Received)
-    told, _ = DeliveryReader(shard.store).received("q", first)
+    reported, _ = DeliveryReader(shard.store).received("q", first)
     assert isinstance(again, Received)
-    assert told.deliveries == again.deliveries
-    assert told.deliveries[0].attempt == 2
+    assert reported.deliveries == again.deliveries
+    assert reported.deliveries[0].attempt == 2

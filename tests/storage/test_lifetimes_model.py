@@ -1,4 +1,4 @@
-"""Every way to change a message's lifetime, in random order beside the naive model, and across the raise to level 8."""
+"""Random changes to message lifetimes, compared with the naive model, including the raise to level 8."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import initialize, rule
 
-from tests.storage.model.comparison import Life
+from tests.storage.model.comparison import ModelComparison
 from trimaran.storage.operations.levels import RaiseLevel
 from trimaran.storage.operations.messages import ChangeMessage
 from trimaran.storage.operations.queues import PurgeQueue, PutQueue
@@ -32,7 +32,7 @@ DELAYS = st.sampled_from([-1, 0, 20_000, 100_000])
 TTLS = st.sampled_from([0, 0, 25_000, 150_000])
 
 
-class Lifetimes(Life):
+class Lifetimes(ModelComparison):
     """One queue and its dead-letter queue, with times near their retention."""
 
     @initialize(level=st.sampled_from([7, 8]), chosen=SETTINGS)
@@ -91,7 +91,7 @@ class Lifetimes(Life):
         tasks = self.model.redrives.of(self.model.queues[queue])
         self.add(1, StartRedrive(queue, undo=max(tasks, default=0) if undo else 0))
         for _ in range(2):
-            self.look_for_redrive()
+            self.scan_for_redrive()
             self.propose()
 
     @rule(chance=st.integers(0, 3))

@@ -1,4 +1,4 @@
-"""Limits have one meaning each, and what they bound fits where it has to."""
+"""Each limit has one definition, and the largest permitted values fit into their frames and pages."""
 
 from __future__ import annotations
 
@@ -85,7 +85,7 @@ def test_queue_page_with_the_largest_settings_is_bounded() -> None:
 
 
 def test_queue_page_limit_includes_reads_for_the_oldest_message(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Of each priority one is looked at."""
+    """One chunk of each priority is read."""
     monkeypatch.setattr("trimaran.storage.queries.queues.LIST_BYTES_MAX", 20 * limits.LIST_RECORD_BYTES)
     shard = Shard()
     for number in range(5):
@@ -95,7 +95,7 @@ def test_queue_page_limit_includes_reads_for_the_oldest_message(monkeypatch: pyt
 
 
 def test_tags_and_sqs_settings_have_a_bounded_number_of_members() -> None:
-    """Every message that comes or goes has them read."""
+    """They are decoded for every operation on the queue."""
     many = {str(number): "" for number in range(51)}
     assert (malformed(QueueSettings(tags=many)) or ())[0::2] == ("tags", 50)
     assert malformed(QueueSettings(sqs={str(number): "" for number in range(256)})) is None

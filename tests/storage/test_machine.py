@@ -1,4 +1,4 @@
-"""The rules as stories: one shard, a clock that is stepped by hand, and what happens to messages."""
+"""Scenarios for the basic rules, on one shard with a manually stepped clock."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ START_MS = 1_000_000
 
 
 class Shard:
-    """A state, and the log that made it."""
+    """A state, and the log that produced it."""
 
     def __init__(self) -> None:
         self.store = at_level(MemoryStore())
@@ -280,7 +280,7 @@ def remembered(shard: Shard) -> int:
 
 
 def pile_up(shard: Shard, runs: int) -> None:
-    """Have outcomes remembered that are no neighbours, as they are while a receive of their gateway waits."""
+    """Store non-adjacent outcomes, as happens while one of the gateway's receives is waiting."""
     block = encode_block([(b"a", b"")])
     shard.entry(*(encode_item(SESSION, 100 + 2 * each, Send("q", 1), block) for each in range(runs)))
 

@@ -1,4 +1,4 @@
-"""A plain queue's rules on both stores, step by step beside the naive model."""
+"""The rules of a plain queue on both stores, compared with the naive model after every step."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import initialize, precondition, rule
 
-from tests.storage.model.comparison import Life
+from tests.storage.model.comparison import ModelComparison
 from tests.storage.model.state import Body
 from trimaran.storage import keys
 from trimaran.storage.limits import KEY_LATE_MS, KEY_WINDOW_MIN_MS, SESSION_WINDOW_MS
@@ -42,8 +42,8 @@ OWNERS = st.sampled_from(["", "", KEY])
 FINGERPRINTS = st.sampled_from([b"f" * 16, b"f" * 16, b"g" * 16])
 
 
-class Rules(Life):
-    """A plain queue's life, with sessions and keys; also when only a part of what is due is done."""
+class Rules(ModelComparison):
+    """A plain queue with sessions and idempotency keys, including partial runs of due timers."""
 
     @initialize(first=SETTINGS, second=SETTINGS)
     def begin(self, first: QueueSettings, second: QueueSettings) -> None:
@@ -51,7 +51,7 @@ class Rules(Life):
         self.add(1, PutQueue("a", first))
         self.add(1, PutQueue("b", second))
 
-    # --- what is asked ---
+    # --- client operations ---
 
     @rule(session=SESSIONS, queue=NAMES, bodies=BATCHES, more=MORE)
     def send(self, session: int, queue: str, bodies: list[Body], more: bool) -> None:
@@ -64,7 +64,7 @@ class Rules(Life):
 
     @rule(session=SESSIONS, queue=NAMES, receives=st.integers(2, 9), lease_ms=TIMES, more=MORE)
     def receive_together(self, session: int, queue: str, receives: int, lease_ms: int, more: bool) -> None:
-        """Several receives at once, for a message each."""
+        """Merged receives, for one message each."""
         tokens = [self.tokens + 1 + number for number in range(receives)]
         self.tokens = tokens[-1]
         self.add(session, Receive(queue, receives, lease_ms, tokens[0], others=tokens[1:]), more=more)
@@ -88,7 +88,7 @@ class Rules(Life):
 
     @rule(session=SESSIONS, delay_ms=TIMES, more=MORE, data=st.data())
     def settle_wrongly(self, session: int, delay_ms: int, more: bool, data: st.DataObject) -> None:
-        """Claims given out long ago, too wide, under another token, or made up."""
+        """Settle claims that are outdated, too wide, under another token, or invented."""
         queue = data.draw(NAMES)
         claims = []
         for claim in self.drawn([c for name, c in self.claims[-20:] if name == queue] or [Claim(1, 1, 1)], data):
@@ -115,7 +115,7 @@ class Rules(Life):
 
     @rule(pattern=st.sampled_from(["*", "b*", KEY]), queues=st.sampled_from([0, 0, 1, 2]), bytes_=st.booleans())
     def limit(self, pattern: str, queues: int, bytes_: bool) -> None:
-        """Quotas come, change and go; what is stored is counted, and never too much here."""
+        """Set, change and delete quotas. Stored bytes are counted, but never reach the limit here."""
         quota = Quota(pattern, queues=queues, stored_bytes=10**9 * bytes_)
         self.add(1, PutQuota(quota) if queues or bytes_ else DeleteQuota(pattern))
 
@@ -130,7 +130,7 @@ class Rules(Life):
     def under_a_key(
         self, session: int, named: tuple[bytes, bytes, str], queue: str, bodies: list[Body], kind: int, more: bool
     ) -> None:
-        """A client's own key: an operation without effect does not use it up."""
+        """An operation without effect does not consume its idempotency key."""
         self.tokens += 1
         held = [claim for name, claim in self.claims[-3:] if name == queue] or [Claim(1, 1, 1)]
         receive = Receive(queue, 3, 0, self.tokens)
@@ -141,7 +141,7 @@ class Rules(Life):
     @rule(back=st.integers(0, 15), session=st.none() | SESSIONS, more=MORE)
     @precondition(lambda self: self.history)
     def retry(self, back: int, session: int | None, more: bool) -> None:
-        """An operation from before again: as it was, or under a new id, as a client's retry through another gateway."""
+        """Repeat an earlier operation, under the same id or under a new one as through another gateway."""
         old_session, seq, operation, bodies = self.history[-1 - back % len(self.history)]
         if session is not None:
             self.add(session, operation, bodies, more=more)
@@ -152,7 +152,7 @@ class Rules(Life):
 
     @rule(session=SESSIONS, kept=st.integers(0, 6), off=st.sampled_from([None, -1, 0]))
     def forget(self, session: int, kept: int, off: int | None) -> None:
-        """A gateway has its answers, and perhaps asks again at the very edge of what is remembered."""
+        """A gateway confirms its outcomes, and may retry at the boundary of those that are still stored."""
         below = max(0, self.seqs[session] - kept)
         self.pending.append((session, 0, Forget(below), []))
         if off is not None:
@@ -170,11 +170,11 @@ class Rules(Life):
         self.add(session, (Ack(queue, claims), Nack(queue, claims), Extend(queue, claims, 1000))[kind], more=True)
         self.add(session, Send(queue, len(bodies)), bodies, more=more)
 
-    # --- what happens ---
+    # --- cluster events ---
 
     @rule(pause_ms=SHORT, back_ms=st.sampled_from([0, 0, 5000]))
     def propose_backwards(self, pause_ms: int, back_ms: int) -> None:
-        """What was asked arrives in another order, and may be stamped by a clock that runs behind."""
+        """Propose the pending operations in another order, possibly with a timestamp from a slow clock."""
         self.pending.reverse()
         self.propose(pause_ms, back_ms)
 
@@ -184,7 +184,7 @@ class Rules(Life):
 
     @rule(pause_ms=PAUSES, steps_max=st.integers(1, 3))
     def run_some_timers(self, pause_ms: int, steps_max: int) -> None:
-        """How far a few steps come is their own affair, but nothing may happen that was not due."""
+        """The progress of a few timer steps is unspecified, but nothing may happen before it is due."""
         self.now_ms += pause_ms
         self.model.now_ms = now_ms = max(self.model.now_ms, self.now_ms)
         assert self.run_timers_once(steps_max) <= steps_max + 1  # to end a sweep is a step, too
@@ -217,7 +217,7 @@ class Rules(Life):
                 del self.model.keys.known[key]
         for key, due_ms in self.keys_due().items():
             memory = self.model.keys.known[key]
-            if due_ms != memory.until_ms:  # nobody forgot it in time
+            if due_ms != memory.until_ms:  # the timer is late, so the window is extended
                 assert now_ms - memory.until_ms >= KEY_LATE_MS
                 assert due_ms == now_ms + KEY_WINDOW_MIN_MS
                 memory.until_ms = due_ms
@@ -229,7 +229,7 @@ class Rules(Life):
 
     @rule(keep=st.integers(0, 3), crash=st.booleans())
     def compact(self, keep: int, crash: bool) -> None:
-        """The log keeps what replication needs and what holds messages; the model is none the wiser."""
+        """Truncate the log to what replication and messages need. This must not affect the comparison."""
         self.compact_all(keep)
         for place in self.places if crash else []:
             place.reopen()
@@ -237,7 +237,7 @@ class Rules(Life):
 
 
 def test_raised_retention_applies_to_messages_that_the_sweep_has_passed() -> None:
-    """A path that chance hardly finds: leased while it is swept, given back under the new retention, then over."""
+    """A rare path: a message is leased during the sweep, released under the new retention, and then expires."""
     life = Rules()
     life.begin(QueueSettings(retention_ms=MINUTE_MS), QueueSettings())
     life.add(1, Send("a", 1), [(b"body", b"")])
@@ -253,7 +253,7 @@ def test_raised_retention_applies_to_messages_that_the_sweep_has_passed() -> Non
 
 @pytest.mark.parametrize("is_nacked", [True, False])
 def test_receive_ends_at_a_large_requeued_message_at_any_position(is_nacked: bool) -> None:
-    """It has let others go first, and there are small ones behind it that would still fit."""
+    """It was requeued behind others, and smaller messages after it would still fit."""
     life = Rules()
     life.begin(QueueSettings(), QueueSettings())
     for body in [b"x" * 50, *[b"small"] * 5]:

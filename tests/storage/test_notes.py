@@ -1,4 +1,4 @@
-"""Notes that consumers leave, and messages that are unique until they are done: stories beside the naive model."""
+"""Scenarios for consumer notes and unique messages, compared with the naive model."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from unittest.mock import patch
 
 import pytest
 
-from tests.storage.model.comparison import HISTORIES_MAX, HISTORY_MS, Life
+from tests.storage.model.comparison import HISTORIES_MAX, HISTORY_MS, ModelComparison
 from tests.storage.test_machine import Shard, claim
 from tests.storage.test_rules_model import AllRules, sending
 from trimaran.storage.lookup import find_queue
@@ -23,7 +23,7 @@ from trimaran.storage.settings import QueueSettings
 
 
 @pytest.fixture
-def life() -> Iterator[Life]:
+def life() -> Iterator[ModelComparison]:
     life = AllRules()
     life.prepare()
     life.add(1, PutQueue("a", QueueSettings()))
@@ -31,87 +31,87 @@ def life() -> Iterator[Life]:
     life.teardown()
 
 
-def told(life: Life, message_id: int = 0, key: str = "") -> tuple[str, str | None]:
-    """How a message is, or what became of it, and its note."""
+def reported(life: ModelComparison, message_id: int = 0, key: str = "") -> tuple[str, str | None]:
+    """Return the current or final state of a message, and its note."""
     found, _ = answer(life.stores[0], AwaitCompletion("a", message_id, key))
     assert isinstance(found, MessageStatus)
-    return found.fate.what if found.fate else found.state, found.note
+    return found.final_state.what if found.final_state else found.state, found.note
 
 
-def send(life: Life, count: int = 1, **options: object) -> None:
+def send(life: ModelComparison, count: int = 1, **options: object) -> None:
     life.add(1, *sending("a", [(Options(**options), [(b"a", b"")] * count)]))  # type: ignore[arg-type]
 
 
-def receive(life: Life, most: int = 9) -> int:
+def receive(life: ModelComparison, most: int = 9) -> int:
     life.tokens += 1
     life.add(1, Receive("a", most, 1000, life.tokens))
     return life.tokens
 
 
-def test_note_is_kept_as_long_as_the_history(life: Life) -> None:
+def test_note_is_kept_as_long_as_the_history(life: ModelComparison) -> None:
     send(life, 3)
     token = receive(life)
     life.add(1, Extend("a", [Claim(token, 1, 3)], 1000, notes={1: "1 %", 2: "2 %"}))
-    assert [told(life, number) for number in (1, 2, 3)] == [("leased", "1 %"), ("leased", "2 %"), ("leased", None)]
+    assert [reported(life, number) for number in (1, 2, 3)] == [("leased", "1 %"), ("leased", "2 %"), ("leased", None)]
     life.add(1, Ack("a", [Claim(token, 2, 2)], notes={2: "done", 3: ""}))
-    assert [told(life, number) for number in (1, 2, 3)] == [("leased", "1 %"), ("acked", "done"), ("acked", "")]
+    assert [reported(life, number) for number in (1, 2, 3)] == [("leased", "1 %"), ("acked", "done"), ("acked", "")]
     life.add(1, Nack("a", [Claim(token, 1, 1)], 0))
-    assert told(life, 1) == ("ready", "1 %")
+    assert reported(life, 1) == ("ready", "1 %")
     life.add(1, Ack("a", [Claim(receive(life), 1, 1)]))
-    assert told(life, 1) == ("acked", "1 %")
+    assert reported(life, 1) == ("acked", "1 %")
     life.run_all_timers(HISTORY_MS - 1, 2)
-    assert told(life, 2) == ("acked", "done")
+    assert reported(life, 2) == ("acked", "done")
     life.run_all_timers(1, 2)
-    assert [told(life, number) for number in (1, 2, 3)] == [("forgotten", None)] * 3
+    assert [reported(life, number) for number in (1, 2, 3)] == [("forgotten", None)] * 3
 
 
-def test_notes_are_deleted_with_the_oldest_histories_beyond_the_limit(life: Life) -> None:
+def test_notes_are_deleted_with_the_oldest_histories_beyond_the_limit(life: ModelComparison) -> None:
     for _ in range(HISTORIES_MAX + 1):
         send(life)
     life.add(1, Ack("a", [Claim(receive(life), 1, HISTORIES_MAX + 1)], notes={1: "first", 2: "second"}))
     for number in (3, 4):
-        assert told(life, number) == ("acked", None), "what is said without a note costs no history"
+        assert reported(life, number) == ("acked", None), "what is said without a note costs no history"
     for _ in range(HISTORIES_MAX - 1):
         send(life)
         number = life.model.queues["a"].next_id - 1
         life.add(1, Ack("a", [Claim(receive(life), number, 1)], notes={number: "later"}))
-    assert told(life, 1)[1] is None
-    assert told(life, 2) == ("acked", "second")
+    assert reported(life, 1)[1] is None
+    assert reported(life, 2) == ("acked", "second")
 
 
-def test_note_with_a_stale_receipt_is_ignored(life: Life) -> None:
+def test_note_with_a_stale_receipt_is_ignored(life: ModelComparison) -> None:
     send(life, 2)
     token = receive(life, 1)
     life.add(1, Ack("a", [Claim(token + 1, 1, 1)], notes={1: "stale"}))
     life.add(1, Ack("a", [Claim(token, 1, 1)], notes={1: "mine", 2: "not mine"}))
-    assert [told(life, number) for number in (1, 2)] == [("acked", "mine"), ("ready", None)]
+    assert [reported(life, number) for number in (1, 2)] == [("acked", "mine"), ("ready", None)]
 
 
-def test_removed_message_with_a_note_is_found_by_its_key(life: Life) -> None:
+def test_removed_message_with_a_note_is_found_by_its_key(life: ModelComparison) -> None:
     send(life, key="k")
     send(life, key="k")
     life.add(1, Ack("a", [Claim(receive(life), 2, 1)], notes={2: "done"}))
-    assert told(life, key="k") == ("acked", "done"), "the last one that was sent, not the last that is there"
+    assert reported(life, key="k") == ("acked", "done"), "the last one that was sent, not the last that is there"
     send(life, key="k")
-    assert told(life, key="k") == ("ready", None)
+    assert reported(life, key="k") == ("ready", None)
     life.add(1, CancelMessage("a", 3))
-    assert told(life, key="k") == ("cancelled", None)
+    assert reported(life, key="k") == ("cancelled", None)
     life.add(1, PurgeQueue("a"))
-    assert told(life, 2) == ("purged", None)
+    assert reported(life, 2) == ("purged", None)
     life.run_all_timers(0, 2)
 
 
-def test_notes_size_limit_evicts_only_the_oldest_notes_of_removed_messages(life: Life) -> None:
+def test_notes_size_limit_evicts_only_the_oldest_notes_of_removed_messages(life: ModelComparison) -> None:
     with patch("trimaran.storage.work.history.NOTES_BYTES_MAX", 100):
         for _ in range(3):
             send(life)
         life.add(1, Ack("a", [Claim(receive(life, 1), 1, 1)], notes={1: "x" * 100}))
-        assert told(life, 1) == ("acked", "x" * 100)
+        assert reported(life, 1) == ("acked", "x" * 100)
         token = receive(life)
         life.add(1, Extend("a", [Claim(token, 2, 1)], 1000, notes={2: "y" * 100}))
-        assert [told(life, number)[1] for number in (1, 2)] == [None, "y" * 100]
+        assert [reported(life, number)[1] for number in (1, 2)] == [None, "y" * 100]
         life.apply(life.now_ms, [encode_item(0, 0, Ack("a", [Claim(token, 3, 1)], notes={3: "z"}))])
-        assert [told(life, number) for number in (2, 3)] == [("leased", "y" * 100), ("acked", None)]
+        assert [reported(life, number) for number in (2, 3)] == [("leased", "y" * 100), ("acked", None)]
 
 
 def test_note_eviction_is_bounded_per_entry() -> None:
@@ -133,7 +133,7 @@ def test_note_eviction_is_bounded_per_entry() -> None:
     assert queue.histories == 25, "none of them has a note, so there is no room"
 
 
-def test_unique_message_conflicts_only_with_live_messages(life: Life) -> None:
+def test_unique_message_conflicts_only_with_live_messages(life: ModelComparison) -> None:
     def ids() -> list[int]:
         return [message.message_id for message in life.model.queues["a"].messages]
 
@@ -157,7 +157,7 @@ def test_unique_message_conflicts_only_with_live_messages(life: Life) -> None:
     assert ids() == [1], "it has another chance"
 
 
-def test_unique_check_reads_only_the_newest_messages_with_the_key(life: Life) -> None:
+def test_unique_check_reads_only_the_newest_messages_with_the_key(life: ModelComparison) -> None:
     for _ in range(3):
         send(life, key="k")
     token = receive(life)
@@ -166,7 +166,7 @@ def test_unique_check_reads_only_the_newest_messages_with_the_key(life: Life) ->
     assert len(life.model.queues["a"].messages) == 4
 
 
-def test_unique_check_sees_earlier_sends_of_the_same_entry(life: Life) -> None:
+def test_unique_check_sees_earlier_sends_of_the_same_entry(life: ModelComparison) -> None:
     operation, bodies = sending("a", [(Options(key="k", unique=True), [(b"a", b"")])])
     life.add(1, operation, bodies, more=True)
     life.add(1, Send("a", 1), [(b"b", b"")], more=True)

@@ -1,4 +1,4 @@
-"""Numbers come to no end: where all were given, those are given again that nothing has any more."""
+"""Queue, topic and filter numbers wrap around, skipping those that are still in use."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from trimaran.storage.work.numbers import NUMBERS
 
 @pytest.fixture
 def shard() -> Shard:
-    """Where the first queue, 1, and the first topic, 2, are old, and all numbers but one were given."""
+    """A shard with an old queue (number 1) and an old topic (number 2), one number before the counter wraps."""
     shard = Shard()
     shard.do(PutQueue("q", QueueSettings()))
     shard.do(PutTopic("t", fifo=False))
@@ -73,9 +73,9 @@ def test_queue_and_topic_with_the_same_number_are_independent(shard: Shard) -> N
     shard.do(DeleteQueue("a"))
     shard.after(0)
     assert shard.do(DeleteSubscription("t", "two")) is not None
-    told, _ = answer(shard.store, ListSubscriptions("t"))
-    assert isinstance(told, SubscriptionList)
-    assert [(each.name, each.version > NUMBERS) for each in told.subscriptions] == [("one", True)]
+    reported, _ = answer(shard.store, ListSubscriptions("t"))
+    assert isinstance(reported, SubscriptionList)
+    assert [(each.name, each.version > NUMBERS) for each in reported.subscriptions] == [("one", True)]
     set_count(shard, NUMBERS + 1)
     shard.do(PutTopic("other", fifo=False))
     shard.do(DeleteTopic("other"))

@@ -1,4 +1,4 @@
-"""Quotas and shares, as stories; and what is counted for them held against what there is."""
+"""Scenarios for quotas and shares. Tracked usage is checked against a full recount."""
 
 from __future__ import annotations
 
@@ -39,12 +39,12 @@ EVERY_MS = 60_000
 
 
 def used(shard: Shard, pattern: str) -> Usage:
-    """What counts for a quota; checked to be what there is."""
-    told, _ = answer(shard.store, ListQuotas())
-    assert isinstance(told, QuotaList)
-    for quota, usage in zip(told.quotas, told.used, strict=True):
+    """Return a quota's usage, after checking it against a recount."""
+    reported, _ = answer(shard.store, ListQuotas())
+    assert isinstance(reported, QuotaList)
+    for quota, usage in zip(reported.quotas, reported.used, strict=True):
         assert usage == count(shard.store, quota), quota
-    return dict(zip((quota.pattern for quota in told.quotas), told.used, strict=True))[pattern]
+    return dict(zip((quota.pattern for quota in reported.quotas), reported.used, strict=True))[pattern]
 
 
 def queue(name: str, owner: str = "") -> PutQueue:
@@ -143,7 +143,7 @@ def test_stored_bytes_quota_follows_sends_acks_purges_and_deletes(shard: Shard, 
     assert shard.send("xxxx") == refused
     assert isinstance(shard.send("xxx"), Sent)
     shard.receive(2)
-    shard.do(Transaction([Ack("q", [claim(1)]), Ack("q", [claim(9)])]))  # is taken back
+    shard.do(Transaction([Ack("q", [claim(1)]), Ack("q", [claim(9)])]))  # rolled back
     assert used(shard, "*").stored_bytes == limit
     shard.do(Ack("q", [claim(1)]))
     assert used(shard, "*").stored_bytes == 7 + 2 * overhead
@@ -156,11 +156,11 @@ def test_stored_bytes_quota_follows_sends_acks_purges_and_deletes(shard: Shard, 
 def test_quotas_are_listed_with_the_access_keys(shard: Shard) -> None:
     shard.do(CreateAccessKey(KEY, b"sealed", ["admin"], ["*"]))
     shard.do(PutQuota(Quota("shop-*", requests_per_s=5)))
-    told, _ = answer(shard.store, ListAccessKeys())
-    assert isinstance(told, AccessKeyList)
-    assert (told.quotas, told.changed_index) == ([Quota("shop-*", requests_per_s=5)], shard.store.last_index)
+    reported, _ = answer(shard.store, ListAccessKeys())
+    assert isinstance(reported, AccessKeyList)
+    assert (reported.quotas, reported.changed_index) == ([Quota("shop-*", requests_per_s=5)], shard.store.last_index)
     listed, _ = answer(shard.store, ListQuotas())
-    assert listed == QuotaList(told.quotas, [Usage()])
+    assert listed == QuotaList(reported.quotas, [Usage()])
 
 
 def test_quota_count_is_limited(shard: Shard) -> None:

@@ -1,4 +1,4 @@
-"""Redrive as stories: dead letters get another chance, and it is taken back."""
+"""Scenarios for redriving dead letters and for undoing a redrive."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ EMPTY = msgspec.msgpack.encode({})
 
 
 class Shard:
-    """A shard whose clock is stepped by hand, with the leader's part played by `lead`."""
+    """A shard with a manually stepped clock. `lead` plays the leader's part."""
 
     def __init__(self) -> None:
         self.store, self.now_ms, self._seq, self._token = at_level(MemoryStore()), 1_000_000, 0, 0
@@ -123,8 +123,8 @@ def test_redrive_returns_dead_letters_to_their_source_with_reset_attempts(shard:
     shard.fail("r", "c")
     task = shard.start(StartRedrive("dead"))
     shard.lead()
-    told = shard.task(task)
-    assert (told.state, told.messages, told.looked, told.moved) == ("done", 3, 3, 3)
+    reported = shard.task(task)
+    assert (reported.state, reported.messages, reported.looked, reported.moved) == ("done", 3, 3, 3)
     assert shard.standing("dead") == []
     assert shard.standing("q") == ["ready", "ready"]
     (message,) = shard.listed("r")
@@ -248,8 +248,13 @@ def test_redrive_stops_at_a_full_destination_without_losing_messages(shard: Shar
     shard.do(PutQueue("q", QueueSettings(messages_max=2, overflow="drop_oldest")))
     task = shard.start(StartRedrive("dead"))
     shard.lead()
-    told = shard.task(task)
-    assert (told.state, told.cause, told.detail, told.moved) == ("stopped", refusals.REDRIVE_TO_FULL, "q", 2)
+    reported = shard.task(task)
+    assert (reported.state, reported.cause, reported.detail, reported.moved) == (
+        "stopped",
+        refusals.REDRIVE_TO_FULL,
+        "q",
+        2,
+    )
     assert [len(shard.listed(queue)) for queue in ("dead", "q")] == [1, 2]
     shard.do(PutQueue("q", QueueSettings(bytes_max=5)))
     shard.lead()
@@ -265,13 +270,23 @@ def test_redrive_stops_at_a_missing_or_incompatible_destination(shard: Shard) ->
     shard.do(DeleteQueue("q"))
     task = shard.start(StartRedrive("dead"))
     shard.lead()
-    told = shard.task(task)
-    assert (told.state, told.cause, told.detail, told.moved) == ("stopped", refusals.REDRIVE_TO_NOT_FOUND, "q", 0)
+    reported = shard.task(task)
+    assert (reported.state, reported.cause, reported.detail, reported.moved) == (
+        "stopped",
+        refusals.REDRIVE_TO_NOT_FOUND,
+        "q",
+        0,
+    )
     shard.do(PutQueue("q", QueueSettings(fifo=True)))
     task = shard.start(StartRedrive("dead"))
     shard.lead()
-    told = shard.task(task)
-    assert (told.state, told.cause, told.detail, told.moved) == ("stopped", refusals.REDRIVE_TO_KIND, "q", 0)
+    reported = shard.task(task)
+    assert (reported.state, reported.cause, reported.detail, reported.moved) == (
+        "stopped",
+        refusals.REDRIVE_TO_KIND,
+        "q",
+        0,
+    )
     assert shard.standing("dead") == ["ready"]
     assert shard.do(StartRedrive("dead", "q")) == Refused(refusals.REDRIVE_TO_KIND, detail="q")
     assert shard.do(StartRedrive("dead", "none")) == Refused(refusals.REDRIVE_TO_NOT_FOUND, detail="none")
@@ -293,8 +308,8 @@ def test_undo_moves_back_only_untouched_messages(shard: Shard) -> None:
     undo = shard.start(StartRedrive("dead", undo=task))
     assert shard.task(undo).messages == 4
     shard.lead()
-    told = shard.task(undo)
-    assert (told.state, told.undoes, told.moved) == ("done", task, 2)
+    reported = shard.task(undo)
+    assert (reported.state, reported.undoes, reported.moved) == ("done", task, 2)
     assert shard.standing("q") == ["ready", "leased", "ready"], "what was received since, and the other's, stay"
     assert shard.standing("r") == []
     assert [each.about for each in shard.listed("dead")] == before[2:]
@@ -336,8 +351,13 @@ def test_undo_stops_when_the_dead_letter_queue_is_full(shard: Shard) -> None:
     shard.do(PutQueue("dead", QueueSettings(messages_max=1)))
     undo = shard.start(StartRedrive("dead", undo=task))
     shard.lead()
-    told = shard.task(undo)
-    assert (told.state, told.cause, told.detail, told.moved) == ("stopped", refusals.REDRIVE_TO_FULL, "dead", 1)
+    reported = shard.task(undo)
+    assert (reported.state, reported.cause, reported.detail, reported.moved) == (
+        "stopped",
+        refusals.REDRIVE_TO_FULL,
+        "dead",
+        1,
+    )
     assert [len(shard.listed(queue)) for queue in ("dead", "q")] == [1, 1]
 
 
@@ -348,9 +368,9 @@ def test_redrive_runs_one_task_at_a_time_and_cancellation_is_final(shard: Shard)
     step = redrive.next_step(shard.store, shard.now_ms, Budget())
     assert step is not None
     for _ in range(2):
-        told = shard.do(CancelRedrive("dead", task))
-        assert isinstance(told, RedriveTask)
-        assert (told.redrive.state, told.redrive.ended_ms) == ("cancelled", shard.now_ms)
+        reported = shard.do(CancelRedrive("dead", task))
+        assert isinstance(reported, RedriveTask)
+        assert (reported.redrive.state, reported.redrive.ended_ms) == ("cancelled", shard.now_ms)
     assert shard.do(step, session=0) == Done()
     assert shard.standing("dead") == ["ready"], "a step of a cancelled task does nothing"
     assert shard.lead() == 0
@@ -376,8 +396,8 @@ def test_redrive_tasks_follow_a_purge_or_deletion_of_their_queue(shard: Shard) -
     shard.fail("q", "b")
     task = shard.start(StartRedrive("dead"))
     shard.do(PurgeQueue("dead"))
-    told = shard.task(task)
-    assert (told.state, told.cause, told.moved) == ("stopped", refusals.REDRIVE_PURGED, 0)
+    reported = shard.task(task)
+    assert (reported.state, reported.cause, reported.moved) == ("stopped", refusals.REDRIVE_PURGED, 0)
     assert shard.task(done).state == "done"
     task = shard.start(StartRedrive("dead"))
     shard.do(DeleteQueue("dead"))
@@ -392,9 +412,9 @@ def test_oldest_redrive_tasks_are_deleted(shard: Shard) -> None:
     for _ in range(25):
         tasks.append(shard.start(StartRedrive("dead")))
         shard.lead()
-    told = shard.ask(ListRedrives("dead"))
-    assert isinstance(told, RedriveTasks)
-    assert [each.redrive.task for each in told.tasks] == tasks[:4:-1]
+    reported = shard.ask(ListRedrives("dead"))
+    assert isinstance(reported, RedriveTasks)
+    assert [each.redrive.task for each in reported.tasks] == tasks[:4:-1]
 
 
 def test_redrive_stops_on_a_filter_that_this_version_cannot_parse(shard: Shard) -> None:
@@ -427,13 +447,13 @@ def test_dead_letters_are_grouped_by_reason_and_origin(shard: Shard) -> None:
     shard.now_ms += 5
     shard.fail("q", "e", why="timeout")
     shard.do(Send("dead", 1), encode_block([(b"sent here by hand", b"")]))
-    told = shard.ask(GroupDeadLetters("dead"))
+    reported = shard.ask(GroupDeadLetters("dead"))
     expected = [
         DeadLetterGroup("timeout", "q", 3, 1, 5, 1_000_000, 1_000_010),
         DeadLetterGroup("timeout", "r", 1, 3, 3, 1_000_005, 1_000_005),
         DeadLetterGroup("refused", "q", 1, 4, 4, 1_000_005, 1_000_005),
     ]
-    assert told == DeadLetterGroups(expected, 6, complete=True)
+    assert reported == DeadLetterGroups(expected, 6, complete=True)
     groups: dict[tuple[str, str], DeadLetterGroup] = {}
     after, pages = 0, 0
     with patch.object(redrive, "REDRIVE_LOOK_SEGMENTS_MAX", 2):

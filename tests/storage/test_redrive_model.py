@@ -1,4 +1,4 @@
-"""Redrive beside the naive model, where many messages are given up and many tasks move them, in both stores."""
+"""Redrive on both stores, compared with the naive model, with many dead letters and many tasks."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import initialize, rule
 
-from tests.storage.model.comparison import Life
+from tests.storage.model.comparison import ModelComparison
 from tests.storage.model.redrive import FILTERS
 from tests.storage.test_rules_model import BODIES, sending
 from trimaran.storage.operations.messages import CancelMessage, ChangeMessage
@@ -20,7 +20,7 @@ from trimaran.storage.settings import QueueSettings, Rate
 FAILING = {
     "a": {"dead_letter_queue": "dead"},
     "b": {"dead_letter_queue": "dead.fifo", "fifo": True},
-    "c": {},  # what it gives up stays there, dead
+    "c": {},  # its dead letters stay in place
 }
 SOURCES = st.sampled_from(sorted(FAILING))
 LETTERS = {"a": "dead", "b": "dead.fifo", "c": "c"}
@@ -30,8 +30,8 @@ MORE = st.booleans()
 Bodies = list[tuple[bytes, bytes]]
 
 
-class Redriving(Life):
-    """Queues that give up at once, and tasks that move what they gave up."""
+class Redriving(ModelComparison):
+    """Queues that dead-letter after one attempt, and tasks that move their dead letters."""
 
     @initialize(fair=st.booleans())
     def begin(self, fair: bool) -> None:
@@ -41,7 +41,7 @@ class Redriving(Life):
 
     @rule(queue=QUEUES, room=ROOM, fair=st.booleans(), sources=st.sampled_from([None, None, None, [], ["a", "c"]]))
     def put(self, queue: str, room: int, fair: bool, sources: list[str] | None) -> None:
-        """NB: groups learn of new limits by timers."""
+        """Groups pick up new limits through timers."""
         self.propose()
         chosen = FAILING.get(queue, {"fifo": queue.endswith(".fifo")})
         attempts, room = (1, room) if queue in FAILING else (0, 0)
@@ -56,7 +56,7 @@ class Redriving(Life):
         reason=st.sampled_from(["why", "", "else"]),
     )
     def fail(self, queue: str, group: str, bodies: Bodies, reason: str) -> None:
-        """Some messages are sent, received and given up, and who waits in the queue before them too."""
+        """Send, receive and dead-letter some messages, along with those ahead of them in the queue."""
         operation, bodies = sending(queue, [(Options(group=group or ("g" if queue == "b" else "")), bodies)])
         self.add(1, operation, bodies)
         self.tokens += 1
@@ -119,12 +119,12 @@ class Redriving(Life):
         twice=st.sampled_from([False, False, True]),
     )
     def go_on(self, pause_ms: int, times: int, twice: bool) -> None:
-        """What is asked and not proposed yet comes between the leader's look and its step."""
+        """Pending operations are applied between the leader's scan and its step."""
         self.now_ms += pause_ms
         for _ in range(times):
-            self.look_for_redrive()
+            self.scan_for_redrive()
             if twice:
-                self.look_for_redrive()
+                self.scan_for_redrive()
             self.propose()
 
     @rule(queue=QUEUES, messages_max=st.integers(1, 4), end=st.sampled_from(["hold", "hold", "ack", "nack"]), more=MORE)

@@ -1,4 +1,4 @@
-"""Messages that come back again and again: they shut nobody out, and cost no more than others."""
+"""Messages that fail repeatedly do not starve others, and cost no more than others."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def shard() -> Shard:
 
 
 def work(shard: Shard, deliveries: int) -> list[str]:
-    """A worker takes one message at a time. What begins with "bad" it gives back at once. Returns what it got."""
+    """Receive one message at a time, and nack those that begin with "bad". Returns the bodies received."""
     came = []
     for token in range(1, deliveries + 1):
         (body,) = shard.receive(1, token=token)
@@ -61,7 +61,7 @@ def test_first_nack_keeps_the_position_of_a_message(shard: Shard) -> None:
 
 
 def test_dead_letter_reason_is_not_rewritten_with_neighbouring_messages(shard: Shard) -> None:
-    """A batch is given up message by message, each for another reason, and there is no dead-letter queue."""
+    """Each message of a batch is dead-lettered for a different reason, and there is no dead-letter queue."""
     shard.do(PutQueue("q", QueueSettings(attempts_max=1)))
     shard.send(*["x"] * 200)
     shard.receive(200)

@@ -1,6 +1,7 @@
-"""All rules together, on both stores beside the naive model: kinds of queues, options of messages, transactions.
+"""All rules together on both stores, compared with the naive model: queue kinds, message options and transactions.
 
-All due timers are run here: which message a full dead-letter queue takes first is nobody's promise.
+These tests always run all due timers, because it is unspecified which message a nearly full dead-letter queue accepts
+first.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import initialize, rule
 
-from tests.storage.model.comparison import Life
+from tests.storage.model.comparison import ModelComparison
 from tests.storage.model.redrive import FILTERS, RATES
 from tests.storage.model.state import Body
 from trimaran.storage.operations.access_keys import CreateAccessKey, RevokeAccessKey
@@ -120,7 +121,7 @@ MORE = st.booleans()
 Runs = list[tuple[Options, list[Body]]]
 
 
-class AllRules(Life):
+class AllRules(ModelComparison):
     """Queues of every kind, in one shard."""
 
     @initialize(data=st.data())
@@ -242,14 +243,14 @@ class AllRules(Life):
 
     @rule(queue=st.sampled_from(["a", "b"]), data=st.data())
     def put(self, queue: str, data: st.DataObject) -> None:
-        """NB: groups learn of new limits by timers."""
+        """Groups pick up new limits through timers."""
         self.propose()
         self.add(1, PutQueue(queue, data.draw(SETTINGS[queue])))
         self.run_all_timers(0, 2)
 
     @rule(queue=st.sampled_from(["a", "b", "c"]), only_new=st.booleans(), data=st.data())
     def put_if(self, queue: str, only_new: bool, data: st.DataObject) -> None:
-        """Only if there is none; or only if it is as it is, or as it is not."""
+        """A conditional put: only if the queue is new, or only if its settings equal the expected ones."""
         self.propose()
         known = self.model.queues.get(queue)
         chosen = SETTINGS.get(queue, SETTINGS["a"])
@@ -279,20 +280,20 @@ class AllRules(Life):
         steps_ms=st.lists(st.sampled_from([0, 500, 1000]), min_size=1, max_size=3),
         sends=st.sampled_from(["", "due", "due", "due", "later"]),
         missed=st.booleans(),
-        trouble=st.sampled_from([""] * 4 + ["store_full"]),
+        error=st.sampled_from([""] * 4 + ["store_full"]),
         stale=st.sampled_from([0, 0, 0, 0, 1]),
         more=MORE,
     )
     def occur(
-        self, name: str, steps_ms: list[int], sends: str, missed: bool, trouble: str, stale: int, more: bool
+        self, name: str, steps_ms: list[int], sends: str, missed: bool, error: str, stale: int, more: bool
     ) -> None:
-        """Times of a schedule come one after another; sometimes twice, or of a state that is no more."""
+        """Fire a schedule's runs in order, sometimes twice or for an outdated version."""
         schedule = self.model.schedules.known.get(name)
         version, due_ms = (1, 0) if schedule is None else (schedule.version, schedule.next_ms)
         for step_ms in steps_ms:
             next_ms = max(due_ms, self.now_ms) + step_ms
             occurrence_ms = {"": 0, "due": max(due_ms, 0), "later": next_ms}[sends]
-            operation = FireSchedule(name, version + stale, due_ms, next_ms, occurrence_ms, missed, trouble)
+            operation = FireSchedule(name, version + stale, due_ms, next_ms, occurrence_ms, missed, error)
             self.add(1, operation, [(b"scheduled", b"")], more=True)
             due_ms = next_ms
         if not more:
@@ -311,12 +312,12 @@ class AllRules(Life):
 
     @rule(pause_ms=st.sampled_from([0, 0, 200, 1000]), times=st.integers(1, 4), twice=MORE)
     def redrive_on(self, pause_ms: int, times: int, twice: bool) -> None:
-        """What is asked and not proposed yet comes between the leader's look and its step."""
+        """Pending operations are applied between the leader's scan and its step."""
         self.now_ms += pause_ms
         for _ in range(times):
-            self.look_for_redrive()
+            self.scan_for_redrive()
             if twice:
-                self.look_for_redrive()
+                self.scan_for_redrive()
             self.propose()
 
     @rule(queue=QUEUES)
@@ -357,7 +358,7 @@ TestAllRules.settings = settings(max_examples=150, stateful_step_count=40, deadl
 
 
 def test_message_dead_lettered_after_its_expiry_is_not_kept_forever() -> None:
-    """A path that chance seldom finds: leased while it is swept, and that was its last attempt."""
+    """A rare path: the message is leased during the sweep, on its last attempt."""
     life = AllRules()
     life.prepare()
     life.add(1, PutQueue("a", QueueSettings(lease_ms=2 * MINUTE_MS, attempts_max=1, retention_ms=MINUTE_MS)))
@@ -372,7 +373,7 @@ def test_message_dead_lettered_after_its_expiry_is_not_kept_forever() -> None:
 
 
 def test_message_moved_in_between_two_sends_of_an_entry_gets_its_own_chunk() -> None:
-    """Sends of one entry share a chunk only while their ids follow on one another."""
+    """Sends of one entry share a chunk only while their ids are consecutive."""
     life = AllRules()
     life.prepare()
     life.add(1, PutQueue("dead", QueueSettings()))
@@ -411,7 +412,7 @@ def test_fair_queue_delays_a_quiet_group_by_eight_messages_of_a_noisy_one() -> N
 
 
 def test_retried_receive_returns_all_leased_messages_after_a_chunk_split() -> None:
-    """A message in the middle came back and was changed: it has a chunk of its own, and those behind it another."""
+    """A message in the middle was released and edited, which split the chunk into three."""
     life = AllRules()
     life.prepare()
     life.add(1, PutQueue("a", QueueSettings()))

@@ -1,4 +1,4 @@
-"""Schedules as stories on a stepped clock: what the leader proposes twice, late or of another state does nothing."""
+"""Schedules on a stepped clock. A run that is proposed twice, late or for an outdated version has no effect."""
 
 from __future__ import annotations
 
@@ -88,7 +88,7 @@ def test_changed_timing_restarts_the_schedule_and_unchanged_timing_continues(sha
 
 
 def test_overlap_check_looks_for_the_exact_previous_message(shard: Shard) -> None:
-    """Not for another with its id in a queue that was made anew, and not for one that nobody will handle."""
+    """It ignores a message with the same id in a recreated queue, and a dead message."""
     put(shard, overlap="skip")
     occur(shard, 0, DUE_MS)
     assert occur(shard, DUE_MS, DUE_MS + 1) == ScheduleFired("sent")

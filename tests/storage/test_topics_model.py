@@ -1,4 +1,4 @@
-"""Topics beside the naive model: publishes to queues of all kinds, while subscriptions and queues come and go."""
+"""Topics compared with the naive model: publishes to queues of all kinds, while subscriptions and queues change."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import initialize, rule
 
-from tests.storage.model.comparison import TOPICS, Life, item
+from tests.storage.model.comparison import TOPICS, ModelComparison, item
 from tests.storage.model.invariants import check_records
 from tests.storage.model.state import Body
 from tests.storage.test_rules_model import MORE, PAUSES, Runs, sending
@@ -71,8 +71,8 @@ WHEN = st.sampled_from(["ever", "new", "there"])
 LABELS = st.dictionaries(st.sampled_from(["k", "l"]), st.sampled_from(["", "v"]))
 
 
-class Topics(Life):
-    """Two topics, and queues that take what is published."""
+class Topics(ModelComparison):
+    """Two topics and their subscribed queues."""
 
     @initialize(data=st.data())
     def begin(self, data: st.DataObject) -> None:
@@ -106,12 +106,12 @@ class Topics(Life):
         self.add(1, wanted, more=True)
 
     @rule(topic=st.sampled_from(TOPICS), name=NAMES, runs=RUNS)
-    def subscribe_while_a_publish_is_under_way(self, topic: str, name: str, runs: Runs) -> None:
-        """What the leader found out about a subscription is of no use once that is another one, or gone."""
+    def subscribe_during_a_publish(self, topic: str, name: str, runs: Runs) -> None:
+        """The leader's routing result is invalid once the subscription is replaced or deleted."""
         self.propose()
         send, bodies = sending("", runs)
         self.add(1, DeleteSubscription(topic, name), more=True)
-        self.publish_as_it_is(Publish(topic, len(bodies), [], send.runs), bodies)
+        self.publish_without_flush(Publish(topic, len(bodies), [], send.runs), bodies)
 
     @rule(topic=st.sampled_from(TOPICS), name=NAMES, everything=st.sampled_from([False, False, True]))
     def unsubscribe(self, topic: str, name: str, everything: bool) -> None:
@@ -123,7 +123,7 @@ class Topics(Life):
 
     @rule(topic=st.sampled_from(TOPICS), name=NAMES, pattern=PATTERNS, other=st.sampled_from([0, 0, 0, 1]))
     def resubscribe(self, topic: str, name: str, pattern: str, other: int) -> None:
-        """A subscription is replaced if it is still the one that was looked at."""
+        """Replace a subscription on condition that its version is unchanged."""
         self.propose()
         known = self.model.topics.known[topic].versions.get(name, 0) if topic in self.model.topics.known else 0
         queue = (PLAIN if topic == "t" else FIFO)[0]
@@ -131,7 +131,7 @@ class Topics(Life):
 
     @rule(queue=st.sampled_from(sorted(SETTINGS)), away=st.sampled_from([True, False, False]), data=st.data())
     def put_queue(self, queue: str, away: bool, data: st.DataObject) -> None:
-        """A queue that is gone takes nothing; one that comes back is subscribed as before."""
+        """A deleted queue receives nothing. A recreated one is still subscribed."""
         self.propose()
         if away:
             self.add(1, DeleteQueue(queue))
@@ -141,7 +141,9 @@ class Topics(Life):
 
     @rule(queue=st.sampled_from(sorted(SETTINGS)), change=st.integers(0, 3), data=st.data())
     def take(self, queue: str, change: int, data: st.DataObject) -> None:
-        """Received, and then acked, nacked, cancelled or changed in part: chunks of topics are cut up and moved."""
+        """Receive, then ack, nack, cancel or edit some of the messages, so that published chunks are split and
+        moved.
+        """
         self.propose()
         if change == 3 and queue in self.model.queues and self.model.queues[queue].messages:
             message = data.draw(st.sampled_from(self.model.queues[queue].messages))
@@ -176,7 +178,7 @@ TestTopics.settings = settings(max_examples=60, stateful_step_count=30, deadline
 
 
 def test_publish_is_refused_if_a_subscription_was_replaced_after_routing() -> None:
-    """The leader looks again: the subscription may want it as it is now."""
+    """The leader routes again, because the new subscription may match."""
     life = Topics()
     life.prepare(queues_max=5)
     life.add(1, PutQueue("a", QueueSettings()))
@@ -222,7 +224,7 @@ def test_routing_records_and_copies_are_limited() -> None:
         for seq in range(1, 5):
             life.apply(life.now_ms, [item(2, seq, Publish("t", 1, targets=targets), [(b"", b"")])])
         known = [answer(life.stores[0], GetRoutes("t", number))[0] for number in range(1, 5)]
-        assert [isinstance(told, MessageRoutes) for told in known] == [False, False, True, True]
+        assert [isinstance(reported, MessageRoutes) for reported in known] == [False, False, True, True]
         four = [item(2, 5, Publish("t", 4, targets=[Target("s", version, [(0, 4)])]), [(b"", b"")] * 4)]
         assert life.apply(life.now_ms, four)[0] == [Refused(refusals.COPIES_LIMIT, 3)]
     check_records(life.stores[0])
@@ -249,9 +251,9 @@ def test_topic_labels_are_limited() -> None:
     life.prepare(queues_max=5)
     life.add(1, PutTopic("t", labels={"a": "ü" * 3}))
     with patch.object(topics, "TOPIC_LABELS_BYTES_MAX", 13):
-        for label, told in (("cc", TopicPut(False, True)), ("ccc", Refused(refusals.LABELS_LIMIT, 13))):
+        for label, reported in (("cc", TopicPut(False, True)), ("ccc", Refused(refusals.LABELS_LIMIT, 13))):
             (outcome,), _ = life.apply(life.now_ms, [item(2, len(label), PutTopic("t", labels={"b": label * 2}), [])])
-            assert outcome == told
+            assert outcome == reported
     life.teardown()
 
 

@@ -12,7 +12,7 @@ from trimaran.api.aws.sqs.batches import check_batch, failed
 from trimaran.api.aws.sqs.queue_attributes import check_visibility
 from trimaran.api.native.receipts import read_receipt, read_receipts, stale_pairs
 from trimaran.storage.operations.command import Returns
-from trimaran.storage.operations.messages import FinalState, GetMessage
+from trimaran.storage.operations.messages import GetMessage
 from trimaran.storage.operations.queues import GetQueue
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.settle import Ack, Claim, Extend, Nack, Settled
@@ -61,7 +61,8 @@ async def _message_exists(call: Call, queue: str, handle: str) -> bool:
     outcome = (await call.submit(GetMessage(queue, known[0]))).outcome
     if not isinstance(outcome, Refused):
         return True
-    return isinstance(outcome.fate, FinalState) and outcome.fate.state in ("ready", "leased", "delayed", "dead")
+    final = outcome.final_state
+    return final is not None and final.state in ("ready", "leased", "delayed", "dead")
 
 
 async def change_message_visibility(call: Call, request: shapes.ChangeMessageVisibility) -> None:

@@ -103,13 +103,13 @@ def test_waiting_consumers_are_counted_and_write_nothing_to_the_log() -> None:
     assert written(cluster, 1.0) == 0
     response = cluster.do(ListRegistrations("consumer"))
     assert isinstance(response, RegistrationList)
-    assert [(party.id, party.seen_ms) for party in response.parties] == [("one", 0), ("two", 0)]
+    assert [(party.id, party.seen_ms) for party in response.registrations] == [("one", 0), ("two", 0)]
     assert response.waiting == [3, 0]
     cluster.do(Send("q", 1), encode_block([(b"x", b"")]))
     response = cluster.do(GetRegistration("consumer", "one"))
     assert isinstance(response, RegistrationList)
     assert response.waiting == [2]
-    assert response.parties[0].seen_ms
+    assert response.registrations[0].seen_ms
 
 
 def test_receive_without_a_wait_time_uses_the_queue_default() -> None:

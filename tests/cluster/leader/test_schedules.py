@@ -168,12 +168,12 @@ def test_missing_queue_is_reported_and_the_next_occurrence_tried() -> None:
     assert isinstance(cluster.do(DeleteQueue("q")), Done)
     cluster.run(2.0)
     schedule = standing(cluster)
-    assert schedule.trouble == refusals.QUEUE_NOT_FOUND
-    assert schedule.trouble_ms > START_MS
+    assert schedule.error == refusals.QUEUE_NOT_FOUND
+    assert schedule.error_ms > START_MS
     cluster.do(PutQueue("q", QueueSettings()))
     cluster.run(2.0)
     assert len(sent(cluster)) in (1, 2)
-    assert standing(cluster).trouble == ""
+    assert standing(cluster).error == ""
 
 
 def test_full_disk_skips_the_occurrence_and_reports_it() -> None:
@@ -183,11 +183,11 @@ def test_full_disk_skips_the_occurrence_and_reports_it() -> None:
     before = sent(cluster)
     cluster.fill(*cluster.names)
     cluster.run(2.0)
-    assert standing(cluster).trouble == "store_full"
+    assert standing(cluster).error == "store_full"
     cluster.make_room(*cluster.names)
     cluster.run(3.0)
     assert len(sent(cluster)) > len(before)
-    assert standing(cluster).trouble == ""
+    assert standing(cluster).error == ""
 
 
 def test_overlap_skip_waits_until_the_last_message_is_gone() -> None:
@@ -226,7 +226,7 @@ def test_unparsable_schedule_is_reported_by_the_leader() -> None:
     cluster.run(2.0)
     schedule = standing(cluster)
     assert (schedule.next_ms, schedule.sent) == (NEVER, 0)
-    assert "cannot parse this schedule (time_zone, character 0: not an IANA time zone" in schedule.trouble
+    assert "cannot parse this schedule (time_zone, character 0: not an IANA time zone" in schedule.error
     assert sent(cluster)
     put(cluster, every_ms=0, cron="* * * * * *")
     cluster.run(2.0)

@@ -1,4 +1,4 @@
-"""Access keys, as the naive model has them."""
+"""Access keys in the naive model."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 @dataclass
 class AccessKeys:
-    """Those there are, by id; at `most` so many."""
+    """The access keys by id, up to a limit."""
 
     model: Naive
     most: int
@@ -38,8 +38,8 @@ class AccessKeys:
             return Refused(refusals.ACCESS_KEY_LIMIT, self.most)
         if "admin" not in operation.roles and not self.admins():
             return Refused(refusals.FIRST_ADMIN)
-        told = {name: getattr(operation, name) for name in operation.__struct_fields__}
-        key = self.known[operation.id] = AccessKey(**told, created_ms=self.model.now_ms)
+        reported = {name: getattr(operation, name) for name in operation.__struct_fields__}
+        key = self.known[operation.id] = AccessKey(**reported, created_ms=self.model.now_ms)
         return AccessKeyCreated(key)
 
     def revoke(self, key_id: str) -> Outcome:

@@ -1,4 +1,4 @@
-"""Queues that are deleted when they are unused, as the naive model has them."""
+"""Deletion of unused queues in the naive model."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 @dataclass
 class Activity:
-    """Every queue has one. It matters only with `delete_unused_after_ms`."""
+    """The last use of a queue. It matters only with `delete_unused_after_ms`."""
 
     used_ms: int = 0
     check_ms: int = 0

@@ -1,8 +1,8 @@
-"""What the tests that measure the rules by the naive model share.
+"""The base class of the tests that compare the rules with the naive model.
 
-Operations gather until they are proposed as one entry, which both stores and the model then carry out; after it
-outcomes, bodies, counts, order and every record are compared. Limits are lowered, so that they are met: merged sends,
-bytes of a receive, numbers of queues and of keys.
+Operations accumulate until they are proposed as one entry, which both stores and the model apply. Outcomes, bodies,
+counts, order and all records are then compared. Limits such as the chunk size, the size of a receive and the numbers of
+queues and keys are lowered, so that the tests reach them.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from tests.storage.harness import KINDS, Place, at_level, quick_directory, tick
 from tests.storage.model.filter_indexes import FILTER_INDEXES_MAX, WINDOW_MS
 from tests.storage.model.invariants import check_records, check_selected, timers_of
 from tests.storage.model.naive import Naive, in_order
-from tests.storage.model.redrive import REDRIVES_MAX, as_told
+from tests.storage.model.redrive import REDRIVES_MAX, summary_of
 from tests.storage.model.registrations import REGISTRATIONS_MAX
 from tests.storage.model.sending import UNIQUE_CHECKS_MAX
 from tests.storage.model.state import Body, Message, Queue
@@ -76,13 +76,13 @@ from trimaran.storage.queries.shard import dead_lettered_count, next_timer_ms
 from trimaran.storage.records import Placed, Routed
 
 ACCESS_KEYS_MAX, MERGED_MAX, RECEIVE_BYTES, LOOK_SEGMENTS_MAX, INDEXING_MAX = 3, 8, 60, 3, 4
-ROOMY_BYTES, KEYS_BYTES_MAX = KEY_BYTES, 2 * KEY_BYTES  # one key, and two more
+SOFT_MAX_BYTES, KEYS_BYTES_MAX = KEY_BYTES, 2 * KEY_BYTES  # one key, and two more
 ROUTES_MS = 150_000
 HISTORY_MS, HISTORIES_MAX, EVENTS_MAX = 150_000, 3, 5
 TOPICS = ("t", "t.fifo")
 NAMES = ("a", "b", "b.fifo", "c", "none", "dead", "dead.fifo")
 SMALL = {
-    "rules.idempotency.KEYS_BYTES_SOFT_MAX": ROOMY_BYTES,
+    "rules.idempotency.KEYS_BYTES_SOFT_MAX": SOFT_MAX_BYTES,
     "rules.idempotency.KEYS_BYTES_MAX": KEYS_BYTES_MAX,
     "rules.access_keys.ACCESS_KEYS_MAX": ACCESS_KEYS_MAX,
     "rules.registrations.REGISTRATIONS_MAX": REGISTRATIONS_MAX,
@@ -101,7 +101,7 @@ SMALL = {
     "rules.filter_indexes.FILTER_INDEX_WINDOW_MS": WINDOW_MS,
     "filters.indexer.INDEXING_MESSAGES_MAX": INDEXING_MAX,
 }
-"""Limits of the rules that a short life comes to."""
+"""Lowered limits that a short test can reach."""
 
 Proposal = tuple[int, int, Operation, list[Body]]
 
@@ -111,11 +111,11 @@ def tokens_of(outcome: Received) -> list[int]:
     return outcome.tokens or [outcome.token] * len(outcome.deliveries)
 
 
-class Life(RuleBasedStateMachine):
-    """The stores, the model, and what was asked so far."""
+class ModelComparison(RuleBasedStateMachine):
+    """Both stores, the model, and the operations submitted so far."""
 
     def prepare(self, queues_max: int = 3, level: int = LEVEL_MAX) -> None:
-        """Empty stores and an empty model."""
+        """Create empty stores and an empty model."""
         self.temporary = quick_directory()
         self.patches = ExitStack()
         for name, value in {**SMALL, "rules.queues.QUEUES_MAX": queues_max}.items():
@@ -126,7 +126,7 @@ class Life(RuleBasedStateMachine):
         self.indexers = [Indexer(store) for store in self.stores]
         self.model = Naive(queues_max, RECEIVE_BYTES, ACCESS_KEYS_MAX)
         self.model.level = level
-        self.model.keys.roomy_bytes, self.model.keys.bytes_max = ROOMY_BYTES, KEYS_BYTES_MAX
+        self.model.keys.soft_max_bytes, self.model.keys.bytes_max = SOFT_MAX_BYTES, KEYS_BYTES_MAX
         self.now_ms = 1_000_000
         self.tokens = 0
         self.seqs = Counter[int]()
@@ -149,21 +149,21 @@ class Life(RuleBasedStateMachine):
         return [place.store for place in self.places]
 
     def add(self, session: int, operation: Operation, bodies: list[Body] | None = None, *, more: bool = False) -> None:
-        """Ask for something; it is proposed at once unless `more` is to come in the same entry."""
+        """Submit an operation. It is proposed immediately, unless `more` operations are to share its entry."""
         self.seqs[session] += 1
         self.pending.append((session, self.seqs[session], operation, bodies or []))
         if not more:
             self.propose()
 
     def publish(self, operation: Publish, bodies: list[Body], *, more: bool = False) -> None:
-        """Publish, as a leader does: it looks at what is applied when it proposes."""
+        """Publish as a leader does: apply pending changes of subscriptions first, then route."""
         changes = PutTopic | DeleteTopic | PutSubscription | DeleteSubscription
         if any(isinstance(asked, changes) for _, _, asked, _ in self.pending):
             self.propose()
-        self.publish_as_it_is(operation, bodies, more=more)
+        self.publish_without_flush(operation, bodies, more=more)
 
-    def publish_as_it_is(self, operation: Publish, bodies: list[Body], *, more: bool = False) -> None:
-        """Publish by what is applied now, whatever is pending."""
+    def publish_without_flush(self, operation: Publish, bodies: list[Body], *, more: bool = False) -> None:
+        """Route a publish by the applied state, ignoring pending operations."""
         topic = find_topic(self.stores[0], operation.topic)
         targets: list[Target] = []
         if topic is not None:
@@ -172,7 +172,7 @@ class Life(RuleBasedStateMachine):
         self.add(1, msgspec.structs.replace(operation, targets=targets), bodies, more=more)
 
     def propose(self, pause_ms: int = 0, back_ms: int = 0) -> None:
-        """One entry of all that was asked."""
+        """Apply all pending operations as one entry, and compare the results."""
         self.now_ms += pause_ms
         pending, self.pending = self.pending, []
         at_ms = self.now_ms - back_ms
@@ -191,49 +191,49 @@ class Life(RuleBasedStateMachine):
                 ]
         self.model.keys.end_entry()
         for name, ids in self.ready_ids().items():
-            assert name in more_ready or not ids - before.get(name, set()), "whoever waits for a message is told"
+            assert name in more_ready or not ids - before.get(name, set()), "waiting consumers are woken"
         self.compare()
         for name, received in self.received[-6:]:
             self.compare_bodies(name, received)
         self.history += [proposal for proposal in pending if proposal[1]]
 
     def compact_all(self, keep: int) -> None:
-        """The log keeps what replication needs and what holds messages."""
+        """Truncate the log, keeping the last `keep` entries and those that hold messages."""
         for store in self.stores:
             with tick(store):
                 store.keep_from(store.last_index - keep)
 
     def align(self) -> None:
-        """In what order due timers run is nobody's promise."""
+        """Adopt the stores' choices where the order of due timers is unspecified."""
         self._align_ids()
         self._align_turns()
 
     def _align_turns(self) -> None:
-        """A group that could not be served for a moment, between two things that were due, has lost its turn."""
+        """A group that was blocked for a moment between two due timers may have lost its turn."""
         for name, queue in self.model.queues.items():
             record = find_queue(self.stores[0], name)
             assert record is not None
             for group, rank in queue.marks.items():
                 found = self.stores[0].get(keys.group_key(record.number, group))
                 assert found is not None, "a group that may be served is known"
-                told = records.decode_group(found).rank
-                assert told in (rank, queue.next_round) or rank == queue.next_round
-                queue.marks[group] = told
+                reported = records.decode_group(found).rank
+                assert reported in (rank, queue.next_round) or rank == queue.next_round
+                queue.marks[group] = reported
 
     def _align_ids(self) -> None:
-        """In what order messages came to a dead-letter queue: take over the ids."""
+        """Adopt the ids of messages that reached a dead-letter queue at the same time."""
         for name, queue in self.model.queues.items():
-            came = [m for m in queue.messages if m.dead and not m.redriven and m.sent_ms == self.model.now_ms]
-            if len(came) < 2:
+            arrived = [m for m in queue.messages if m.dead and not m.redriven and m.sent_ms == self.model.now_ms]
+            if len(arrived) < 2:
                 continue
             listed = [listed for listed, _ in self.browsed(self.stores[0], name)]
             dead = {each.message_id: each.about.dead for each in listed if each.about is not None}
             ids = {(d.queue, d.message_id): message_id for message_id, d in dead.items() if d is not None}
-            before = {message.message_id for message in came}
-            for message in came:
+            before = {message.message_id for message in arrived}
+            for message in arrived:
                 assert message.dead is not None
                 message.message_id = ids[message.dead.queue, message.dead.message_id]
-            assert {message.message_id for message in came} == before
+            assert {message.message_id for message in arrived} == before
             queue.messages.sort(key=lambda message: message.message_id)
 
     def run_timers_once(self, steps_max: int) -> int:
@@ -252,8 +252,8 @@ class Life(RuleBasedStateMachine):
         assert turns[0] == turns[1]
         return [outcome for outcome, _ in turns[0][0]], turns[0][1]
 
-    def look_for_redrive(self) -> None:
-        """The leader looks for what the next step of a redrive is, and will propose it with what is asked already."""
+    def scan_for_redrive(self) -> None:
+        """Compute the next redrive step as the leader does, and queue it behind the pending operations."""
         self.model.now_ms = max(self.model.now_ms, self.now_ms)
         step, other = (next_step(store, self.now_ms, Budget()) for store in self.stores)
         assert step == other
@@ -261,8 +261,8 @@ class Life(RuleBasedStateMachine):
             self.model.redrives.look(step)
             self.pending.append((0, 0, step, []))
 
-    def look_for_matches(self) -> bool:
-        """The leader looks for what matches, and will propose it with what is asked already. Whether any is."""
+    def scan_for_matches(self) -> bool:
+        """Compute the next indexing step and queue it behind the pending operations. Returns whether there is one."""
         step, other = (indexer.next(Budget()) for indexer in self.indexers)
         assert step == other
         if step is None:
@@ -280,7 +280,7 @@ class Life(RuleBasedStateMachine):
         }
 
     def browsed(self, store: Store, name: str) -> list[tuple[MessageInfo, Body]]:
-        """A whole queue, page by page."""
+        """Read a whole queue, page by page."""
         found: list[tuple[MessageInfo, Body]] = []
         after = 0
         while True:
@@ -304,8 +304,9 @@ class Life(RuleBasedStateMachine):
         for name in NAMES:
             self.compare_queue(self.stores[0], name)
         self.compare_schedules(self.stores[0])
-        self.compare_parties(self.stores[0])
-        self.compare_queue(self.stores[1], "a")  # for its bodies: the records are the same
+        self.compare_registrations(self.stores[0])
+        # compare the disk store's bodies too; its records are known to be equal
+        self.compare_queue(self.stores[1], "a")
         for name in TOPICS:
             self.compare_topic(self.stores[0], name)
 
@@ -316,15 +317,17 @@ class Life(RuleBasedStateMachine):
             assert info == Refused(refusals.QUEUE_NOT_FOUND)
             return
         assert isinstance(info, QueueInfo)
-        told = [(f"{each.filter_on} {each.filter}", each.used_ms, bool(each.unindexed)) for each in info.filter_indexes]
-        assert told == [
+        reported = [
+            (f"{each.filter_on} {each.filter}", each.used_ms, bool(each.unindexed)) for each in info.filter_indexes
+        ]
+        assert reported == [
             (each.filter_id, each.used_ms, self.model.indexing.end(queue, each) is not None)
             for each in queue.filter_indexes
         ]
         check_selected(store, name, self.model)
         if not any(
-            message.grouped or message.again for message in queue.messages
-        ):  # else it is not looked for everywhere
+            message.grouped or message.requeued for message in queue.messages
+        ):  # otherwise `oldest_ms` is an estimate
             assert info.oldest_ms == queue.oldest_ms
         assert msgspec.structs.replace(info, filter_indexes=[], oldest_ms=0) == QueueInfo(
             name,
@@ -343,56 +346,60 @@ class Life(RuleBasedStateMachine):
         assert self.browsed(store, name) == [(listed_as(m), m.content) for m in queue.messages]
         assert in_order([message.message_id for message in queue.messages])
         for message_id in [*queue.ended][-8:]:
-            self.compare_fate(store, queue, GetMessage(name, message_id))
+            self.compare_final_state(store, queue, GetMessage(name, message_id))
         self.compare_notes(store, queue, name)
         tasks, _ = answer(store, ListRedrives(name))
         assert isinstance(tasks, RedriveTasks)
-        expected = [(number, *task.told()) for number, task in self.model.redrives.of(queue).items()]
-        assert [(each.redrive.task, *as_told(each.redrive)) for each in tasks.tasks] == expected[::-1]
+        expected = [(number, *task.reported()) for number, task in self.model.redrives.of(queue).items()]
+        assert [(each.redrive.task, *summary_of(each.redrive)) for each in tasks.tasks] == expected[::-1]
 
-    def compare_fate(self, store: Store, queue: Queue, query: GetMessage) -> None:
-        """Of a message that has gone nothing is said that is not so; that all goes well is known, too."""
-        told, _ = answer(store, query)
-        assert isinstance(told, Refused)
-        assert told.fate is not None
+    def compare_final_state(self, store: Store, queue: Queue, query: GetMessage) -> None:
+        """The final state of a removed message is either correct or reported as forgotten."""
+        reported, _ = answer(store, query)
+        assert isinstance(reported, Refused)
+        assert reported.final_state is not None
         what, at_ms, why = queue.ended[query.message_id]
-        if told.fate.what != "forgotten":
-            assert (told.fate.what, told.fate.at_ms or at_ms, told.fate.why) == (what, at_ms, why)
+        if reported.final_state.what != "forgotten":
+            assert (reported.final_state.what, reported.final_state.at_ms or at_ms, reported.final_state.why) == (
+                what,
+                at_ms,
+                why,
+            )
 
     def compare_notes(self, store: Store, queue: Queue, name: str) -> None:
-        """What was left with a message is told as long as it is there, and then as long as its history."""
+        """A note is returned while its message exists, and then as long as the history does."""
         states = {message.message_id: message.state for message in queue.messages}
         for message_id, note in [*queue.notes.items()][-8:]:
-            told, _ = answer(store, AwaitCompletion(name, message_id))
-            assert isinstance(told, MessageStatus)
-            assert told.state == states.get(message_id, "")
-            if told.note is None and message_id not in states:
+            reported, _ = answer(store, AwaitCompletion(name, message_id))
+            assert isinstance(reported, MessageStatus)
+            assert reported.state == states.get(message_id, "")
+            if reported.note is None and message_id not in states:
                 assert isinstance(answer(store, GetHistory(name, message_id))[0], Refused), "history outlives notes"
             else:
-                assert told.note == note
-        living = [message.message_id for message in queue.messages if message.options.key == "k"]
+                assert reported.note == note
+        live = [message.message_id for message in queue.messages if message.options.key == "k"]
         last, _ = answer(store, AwaitCompletion(name, 0, "k"))
         if isinstance(last, MessageStatus) and last.state:
-            assert last.message_id == living[-1]
+            assert last.message_id == live[-1]
         elif isinstance(last, MessageStatus):
             assert queue.had_key[last.message_id] == "k"
-            assert last.message_id > max(living, default=0)
+            assert last.message_id > max(live, default=0)
         else:
-            assert not living
+            assert not live
 
-    def compare_parties(self, store: Store) -> None:
+    def compare_registrations(self, store: Store) -> None:
         kinds: tuple[Kind, ...] = ("producer", "consumer")
         for kind in kinds:
-            told, _ = answer(store, ListRegistrations(kind))
-            known = self.model.parties.known
-            assert told == RegistrationList([known[key] for key in sorted(known) if key[0] == kind])
+            reported, _ = answer(store, ListRegistrations(kind))
+            known = self.model.registrations.known
+            assert reported == RegistrationList([known[key] for key in sorted(known) if key[0] == kind])
 
     def compare_schedules(self, store: Store) -> None:
         found: list[records.Schedule] = []
         for _ in range(len(self.model.schedules.known) + 1):
-            told, _ = answer(store, ListSchedules(found[-1].name if found else ""))
-            assert isinstance(told, ScheduleList)
-            found += told.schedules
+            reported, _ = answer(store, ListSchedules(found[-1].name if found else ""))
+            assert isinstance(reported, ScheduleList)
+            found += reported.schedules
         assert [schedule.name for schedule in found] == sorted(self.model.schedules.known)
         for schedule in found:
             expected = self.model.schedules.known[schedule.name]
@@ -402,14 +409,14 @@ class Life(RuleBasedStateMachine):
             assert schedule.last_id == (expected.last[1] if expected.last else 0)
 
     def compare_topic(self, store: Store, name: str) -> None:
-        told, _ = answer(store, GetTopic(name))
+        reported, _ = answer(store, GetTopic(name))
         topic = self.model.topics.known.get(name)
         if topic is None:
-            assert told == Refused(refusals.TOPIC_NOT_FOUND)
+            assert reported == Refused(refusals.TOPIC_NOT_FOUND)
             return
         subscriptions, labels = len(topic.subscriptions), topic.labels
         expected = TopicInfo(name, topic.fifo, topic.created_ms, subscriptions, topic.next_id - 1, labels)
-        assert told == expected
+        assert reported == expected
         listed, _ = answer(store, ListSubscriptions(name))
         assert isinstance(listed, SubscriptionList)
         assert [(each.name, each.queue, each.pattern, each.dead_letter_queue) for each in listed.subscriptions] == [
@@ -421,12 +428,12 @@ class Life(RuleBasedStateMachine):
             subscription = name, topic.subscriptions[each.name]
             assert self.named.setdefault(each.version, subscription) == subscription, "a version names one state"
         for message_id, at_ms, routed in topic.routes[-12:]:
-            told, _ = answer(store, GetRoutes(name, message_id))
-            assert told == MessageRoutes(at_ms, routed)
+            reported, _ = answer(store, GetRoutes(name, message_id))
+            assert reported == MessageRoutes(at_ms, routed)
         assert answer(store, GetRoutes(name, topic.next_id))[0] == Refused(refusals.ROUTES_NOT_FOUND)
 
     def compare_bodies(self, name: str, outcome: Received) -> None:
-        """However late a receive is answered, it brings the bodies of what is still held under its token."""
+        """However late a receive is answered, it returns the bodies of the messages still leased under its token."""
         claimed = [
             (delivery.message_id + position, token)
             for token, delivery in zip(tokens_of(outcome), outcome.deliveries, strict=True)
@@ -437,19 +444,19 @@ class Life(RuleBasedStateMachine):
         held = [known[claim] for claim in claimed if claim in known]
         for store in self.stores:
             received, block = DeliveryReader(store).received(name, outcome)
-            told = [
+            reported = [
                 (delivery.message_id + position, delivery.attempt, delivery.sent_ms)
                 for delivery in received.deliveries
                 for position in range(delivery.count)
             ]
-            assert told == [(m.message_id, m.attempts, m.sent_ms) for m in held]
+            assert reported == [(m.message_id, m.attempts, m.sent_ms) for m in held]
             bodies = (
                 [(bytes(part.body), bytes(part.properties)) for part in messages_in(block, len(held))] if held else []
             )
             assert bodies == [m.content for m in held]
 
     def run_all_timers(self, pause_ms: int, steps_max: int) -> None:
-        """Time passes, and all that is due is done."""
+        """Advance the clock, run all due timers, and compare."""
         self.now_ms += pause_ms
         self.model.now_ms = max(self.model.now_ms, self.now_ms)
         for _ in range(1000):
@@ -466,7 +473,7 @@ class Life(RuleBasedStateMachine):
         assert due_ms is None or due_ms > self.now_ms
 
     def keys_due(self) -> dict[bytes, int]:
-        """When each key that clients have used is to be forgotten."""
+        """Return the expiry time of each idempotency key."""
         store, due = self.stores[0], dict[bytes, int]()
         for due_ms, kind, subject in timers_of(store):
             if kind == keys.TIMER_KEYS:
@@ -491,7 +498,7 @@ class Life(RuleBasedStateMachine):
 
 
 def flat(outcome: Outcome) -> Outcome:
-    """The outcome with every sent message told by itself, as the model does."""
+    """Return the outcome with one run per message, as the model reports it."""
     if isinstance(outcome, Committed):
         return Committed([each for each in map(flat, outcome.outcomes) if isinstance(each, Sent | Settled)])
     if isinstance(outcome, Published):
@@ -508,12 +515,12 @@ def flat(outcome: Outcome) -> Outcome:
 
 
 def one_by_one(placed: list[Placed]) -> list[Placed]:
-    """Runs of placed messages, each message told by itself."""
+    """Split runs of placed messages into single messages."""
     return [Placed(run.first + n, 1, run.message_id + n, run.duplicate) for run in placed for n in range(run.count)]
 
 
 def item(session: int, seq: int, operation: Operation, bodies: list[Body]) -> bytes:
-    """A proposal as it is logged."""
+    """Encode a proposal as a log item."""
     plain = operation.operation if isinstance(operation, Keyed) else operation
     if not isinstance(plain, Transaction):
         return encode_item(session, seq, operation, encode_block(bodies) if bodies else b"")
@@ -556,7 +563,7 @@ def listed_as(message: Message) -> MessageInfo:
 
 
 def following(messages: list[Message]) -> int:
-    """How many messages right after the first are held together with it."""
+    """Count the messages directly after the first that share its lease."""
     first = messages[0]
     count = 0
     for message in messages[1:]:

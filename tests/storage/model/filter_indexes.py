@@ -1,7 +1,7 @@
-"""Filters of consumers as the naive model has them: a message knows which indexes have seen it.
+"""Consumer filters in the naive model: each message records which indexes have processed it.
 
-What is looked at in a step is the leader's word; `look` notes what was known by then, `index` what becomes of it. Where
-nobody sees the leader look, `look_back` finds it out afterwards.
+The leader chooses the messages of a step. `look` records the state at the time of its scan, and `index_messages`
+applies the step. If a test cannot observe the scan, `look_back` reconstructs that state afterwards.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ FILTERS: dict[str, Callable[[Message], bool]] = {
     'attributes {"x": [1]}': lambda message: b"\xa1x\x01" in message.content[1],
     'attributes {"x": [{"exists": false}]}': lambda message: b"\xa1x" not in message.content[1],
 }
-"""Filters, and what they mean here."""
+"""The test filters, each with an equivalent Python predicate."""
 
 
 @dataclass
@@ -40,9 +40,9 @@ class FilterIndex:
     indexed_id: int
     until_id: int
     since: int = 0
-    """The log entry that made it known."""
+    """The index of the log entry that created it."""
     number: int = 0
-    """What the rules call it, as far as the model was told."""
+    """Its number in the rules, once the model has learned it."""
     owner: str = ""
 
     @property
@@ -51,8 +51,8 @@ class FilterIndex:
 
 
 @dataclass
-class Look:
-    """What was known when the leader looked."""
+class Scan:
+    """The state at the time of the leader's scan."""
 
     queue: int
     step: int
@@ -60,31 +60,31 @@ class Look:
     """Number → key."""
     indexed_ids: dict[int, int]
     versions: dict[int, int] = field(default_factory=dict)
-    """Of the messages that were to be indexed: how often each had been edited."""
+    """The edit count of each message that awaited indexing."""
 
 
 class Indexing:
-    """What the model knows about filter indexes."""
+    """The filter indexes of the model."""
 
     def __init__(self, naive: Naive) -> None:
         self._naive = naive
         self.filters = FILTERS
         self.index = 0
-        """The log entry that is being fed, for `look_back`."""
+        """The index of the log entry that is being applied, for `look_back`."""
         self._keys = 0
-        self._looks: dict[tuple[int, int], Look] = {}
+        self._looks: dict[tuple[int, int], Scan] = {}
 
-    def came(self, queue: Queue, message: Message) -> None:
-        """A message has come to a queue, or was edited there."""
+    def arrived(self, queue: Queue, message: Message) -> None:
+        """Record that a message has arrived in a queue or was edited."""
         message.unindexed = bool(queue.filter_indexes)
         message.since, message.seen = self.index, set()
 
     def edited(self, queue: Queue, message: Message) -> None:
         message.version += 1
-        self.came(queue, message)
+        self.arrived(queue, message)
 
     def filter_index(self, queue: Queue, operation: Receive) -> FilterIndex | Refused | None:
-        """The filter index of a receive, made known if need be. None: the one that its leader knew is forgotten."""
+        """Return a receive's filter index, creating it if necessary. None if the leader named one that was deleted."""
         if queue.settings.groups:
             return Refused(refusals.FILTER_NOT_ALLOWED)
         if operation.filter_index:
@@ -120,12 +120,12 @@ class Indexing:
         return queue.filter_indexes[-1]
 
     def end(self, queue: Queue, filter_index: FilterIndex) -> int | None:
-        """The first message that is still to be put to a filter index."""
+        """Return the first message that a filter index has not processed."""
         ids = [message.message_id for message in queue.messages if message.unindexed]
         return min(ids + ([filter_index.indexed_id] if filter_index.is_behind else []), default=None)
 
-    def next(self, queue: Queue, filter_index: FilterIndex, told: Sequence[int]) -> list[Message]:
-        """What would be delivered next through a filter index. What came back again may come anywhere."""
+    def next(self, queue: Queue, filter_index: FilterIndex, delivered: Sequence[int]) -> list[Message]:
+        """Return the next delivery through a filter index. Requeued messages may appear anywhere."""
         marked = [
             (message.rank, message.message_id, message)
             for message in queue.messages
@@ -134,10 +134,10 @@ class Indexing:
             and self.filters[filter_index.filter_id](message)
         ]
         end = self.end(queue, filter_index)
-        again = [message for _, _, message in marked if message.again and message.message_id in told[:1]]
-        if again:
-            return again
-        marked = [each for each in marked if not each[2].again]
+        requeued = [message for _, _, message in marked if message.requeued and message.message_id in delivered[:1]]
+        if requeued:
+            return requeued
+        marked = [each for each in marked if not each[2].requeued]
         if not marked or (end is not None and min(marked)[1] >= end):
             return []
         return [min(marked)[2]]
@@ -156,21 +156,24 @@ class Indexing:
     # --- steps ---
 
     def look(self, queue: Queue, asked: StepIndexing, numbers: list[int]) -> None:
-        """The leader has looked. `numbers` are those of the queue's filter indexes, in order."""
+        """Record a scan by the leader. `numbers` are those of the queue's filter indexes, in order."""
         keys = [each.key for each in queue.filter_indexes]
-        look = Look(queue.number, queue.indexing_step, dict(zip(numbers, keys, strict=True)), {})
+        look = Scan(queue.number, queue.indexing_step, dict(zip(numbers, keys, strict=True)), {})
         look.indexed_ids = {each.key: each.indexed_id for each in queue.filter_indexes}
         look.versions = {each.message_id: each.version for each in queue.messages if each.unindexed}
         self._looks[asked.number, asked.step] = look
 
     def look_back(self, queue: Queue | None, asked: StepIndexing, index: int) -> None:
-        """The leader had looked when the log entry `index` was the last one that it had applied. Whatever was known by
-        then and still is, is as it was: since then no other step of the queue was taken, or this one is not, either."""
+        """Reconstruct a scan that the leader made when `index` was its last applied entry.
+
+        Everything that existed then and still exists is unchanged: either no other step of the queue has been applied
+        since, or this one is ignored.
+        """
         if queue is None:
-            self._looks[asked.number, asked.step] = Look(0, 0, {}, {})
+            self._looks[asked.number, asked.step] = Scan(0, 0, {}, {})
             return
         known = [each for each in queue.filter_indexes if each.since <= index]
-        look = Look(queue.number, asked.step, {each.number: each.key for each in known}, {})
+        look = Scan(queue.number, asked.step, {each.number: each.key for each in known}, {})
         look.indexed_ids = {each.key: each.indexed_id for each in known}
         look.versions = {
             each.message_id: each.version for each in queue.messages if each.unindexed and each.since <= index
@@ -192,7 +195,7 @@ class Indexing:
                     for each in behind
                     if look.indexed_ids[each.key] <= message.message_id < min(operation.upto, each.until_id)
                 }
-        told = Counter(
+        delivered = Counter(
             message_id
             for each in operation.matched
             if each.index
@@ -200,7 +203,7 @@ class Indexing:
         )
         for message in queue.messages:
             message_id = message.message_id
-            if message.unindexed and told[message_id] and look.versions.get(message_id) == message.version:
+            if message.unindexed and delivered[message_id] and look.versions.get(message_id) == message.version:
                 message.unindexed = False
                 message.seen |= set(look.filter_indexes.values())
         for each in behind:

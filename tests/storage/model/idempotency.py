@@ -1,4 +1,4 @@
-"""What was done under clients' own keys, as the naive model remembers it."""
+"""Idempotency keys in the naive model."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ if TYPE_CHECKING:
 
 
 @dataclass
-class Memory:
+class StoredOutcome:
     owner: str
     fingerprint: bytes
     outcome: Outcome
     at_ms: int
     until_ms: int = 0
-    """0: until the entry is over."""
+    """0 until the end of its entry."""
 
     @property
     def bytes(self) -> int:
@@ -30,10 +30,10 @@ class Memory:
 
 
 @dataclass
-class Memories:
+class IdempotencyRecords:
     model: Naive
-    known: dict[bytes, Memory] = field(default_factory=dict)
-    roomy_bytes: int = limits.KEYS_BYTES_SOFT_MAX
+    known: dict[bytes, StoredOutcome] = field(default_factory=dict)
+    soft_max_bytes: int = limits.KEYS_BYTES_SOFT_MAX
     bytes_max: int = limits.KEYS_BYTES_MAX
 
     def bytes_of(self, owner: str) -> int:
@@ -52,7 +52,7 @@ class Memories:
         claimed = sum(claim.count for claim in plain.claims) if isinstance(plain, Ack | Nack | Extend) else -1
         if isinstance(outcome, Settled) and len(outcome.stale) == claimed:
             return
-        self.known[operation.key] = Memory(operation.owner, operation.fingerprint, outcome, self.model.now_ms)
+        self.known[operation.key] = StoredOutcome(operation.owner, operation.fingerprint, outcome, self.model.now_ms)
 
     def due(self) -> None:
         self.end_entry()
@@ -62,8 +62,8 @@ class Memories:
         self.known = {key: memory for key, memory in self.known.items() if memory.until_ms > self.model.now_ms}
 
     def end_entry(self) -> None:
-        """How long something is remembered depends on how much there is after its entry."""
+        """Set the expiry of this entry's records, which depends on the total size after the entry."""
         for memory in self.known.values():
             if not memory.until_ms:
-                is_roomy = self.bytes_of(memory.owner) <= self.roomy_bytes
+                is_roomy = self.bytes_of(memory.owner) <= self.soft_max_bytes
                 memory.until_ms = memory.at_ms + (limits.KEY_WINDOW_MS if is_roomy else limits.KEY_WINDOW_MIN_MS)

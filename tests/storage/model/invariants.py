@@ -30,7 +30,7 @@ def timers_of(store: Store) -> list[tuple[int, bytes, bytes]]:
 
 
 def check_lanes(store: Store) -> None:
-    """Every lane with timers has one turn, which comes in time."""
+    """Every lane with timers has one turn, which is due no later than its timers."""
     turns = {key[1:]: turn for key, turn in store.scan(keys.LANES)}
     assert turns == {keys.read_turn(key)[1]: key for key, _ in store.scan(keys.TURNS)}
     assert len(turns) == sum(1 for _ in store.scan(keys.TURNS))
@@ -40,7 +40,7 @@ def check_lanes(store: Store) -> None:
 
 
 def check_records(store: Store) -> None:
-    """The invariants that `storage.records` states."""
+    """Check all invariants."""
     check_lanes(store)
     all_timers = timers_of(store)
     shard = records.decode_shard(store.get(keys.SHARD_KEY) or b"")
@@ -59,35 +59,35 @@ def check_records(store: Store) -> None:
     assert owners == {key[1:]: keys.read_u64(value) for key, value in store.scan(b"O")}
     schedules = [records.decode_schedule(value) for _, value in store.scan(keys.SCHEDULES)]
     assert shard.schedules == len(schedules)
-    assert shard.parties == sum(1 for _ in store.scan(b"p"))
+    assert shard.registrations == sum(1 for _ in store.scan(b"p"))
     alarms = {keys.alarm_key(each.next_ms, each.name) for each in schedules if has_alarm(each)}
     assert alarms == {key for key, _ in store.scan(keys.ALARMS)}
-    ready, timers, living = set(), set(), dict[bytes, bytes]()
+    ready, timers, live = set(), set(), dict[bytes, bytes]()
     in_groups, in_flight, by_key, expiries = set(), Counter[bytes](), set(), set()
     totals = {number: Counter[str]() for number in queues}
     for key, value in store.scan(b"c"):
         number, chunk_id = keys.read_chunk_subject(key[1:])
         chunk = records.decode_chunk(value)
-        stands, extras = tally(chunk.segments), chunk.extras or Extras()
+        tallied, extras = tally(chunk.segments), chunk.extras or Extras()
         assert chunk.segments, "a chunk without segments does not exist"
         assert in_order([segment.first for segment in chunk.segments])
-        living[keys.entry_key(chunk.index, number, chunk_id)] = store.fingerprint(chunk.index)
-        timers |= {(due_ms, keys.TIMER_CHUNK, key[1:]) for due_ms in stands.dues}
+        live[keys.entry_key(chunk.index, number, chunk_id)] = store.fingerprint(chunk.index)
+        timers |= {(due_ms, keys.TIMER_CHUNK, key[1:]) for due_ms in tallied.dues}
         if number not in queues:
             continue
         if extras.grouped:
-            in_flight[keys.group_key(number, extras.group)] += stands.leased
-            if stands.living if queues[number].settings.fifo else stands.ready:
+            in_flight[keys.group_key(number, extras.group)] += tallied.leased
+            if tallied.live if queues[number].settings.fifo else tallied.ready:
                 in_groups.add(keys.group_chunk_key(number, extras.group, chunk_id))
-        elif stands.ready:
+        elif tallied.ready:
             ready.add(keys.ready_key(number, chunk.rank, chunk_id, chunk.place))
         if extras.key:
             by_key.add(keys.key_prefix(number, extras.key) + keys.u64(chunk_id))
         if extras.expires_ms:
             expiries.add(keys.timer_key(extras.expires_ms, keys.TIMER_EXPIRY, key[1:]))
         held = sum(sum(message_sizes(chunk, segment.first, segment.count)) for segment in chunk.segments)
-        counts = {"ready": stands.ready, "leased": stands.leased, "delayed": stands.delayed, "dead": stands.dead}
-        totals[number].update(counts, bytes=held, grouped_ready=stands.ready if extras.grouped else 0)
+        counts = {"ready": tallied.ready, "leased": tallied.leased, "delayed": tallied.delayed, "dead": tallied.dead}
+        totals[number].update(counts, bytes=held, grouped_ready=tallied.ready if extras.grouped else 0)
     groups = {key: records.decode_group(value) for key, value in of_queues(store, b"h", queues)}
     for key, group in groups.items():
         number, name = keys.read_group_subject(key[1:])
@@ -105,11 +105,11 @@ def check_records(store: Store) -> None:
     set_timers = {timer for timer in all_timers if timer[1] == keys.TIMER_CHUNK}
     assert set_timers <= timers
     missing = {keys.read_chunk_subject(subject)[0] for _, _, subject in timers - set_timers}
-    assert not missing & totals.keys(), "only in the grave of a purged queue may a timer go before its chunk"
-    assert living == dict(store.scan(b"e"))
+    assert not missing & totals.keys(), "only a purged queue's chunk may outlive its timer"
+    assert live == dict(store.scan(b"e"))
     for number, queue in queues.items():
-        told = {name: getattr(queue, name) for name in (*STATES, "bytes", "grouped_ready", "marks")}
-        assert Counter(told) == totals[number]
+        reported = {name: getattr(queue, name) for name in (*STATES, "bytes", "grouped_ready", "marks")}
+        assert Counter(reported) == totals[number]
         dedups = {key[5:]: records.decode_dedup(value) for key, value in of_queues(store, b"u", {number: queue})}
         assert {known.until_ms: None for known in dedups.values()}.keys() == {
             keys.read_u64(key[5:13]) for key, _ in of_queues(store, b"v", {number: queue})
@@ -180,7 +180,7 @@ def timers_of_kind(store: Store, wanted: bytes) -> set[tuple[int, bytes]]:
 
 
 def check_lifetimes(store: Store, queues: Mapping[int, records.Queue]) -> None:
-    """The same of lifetime records."""
+    """Every lifetime record has its chunk and its timer."""
     checks = set()
     for key, value in store.scan(b"B"):
         assert store.get(b"c" + key[1:]) is not None, "a lifetime record goes with its chunk"
@@ -203,7 +203,7 @@ def check_topic_dedups(store: Store) -> None:
 
 
 def check_filter_indexes(store: Store, queues: Mapping[int, records.Queue]) -> None:
-    """The same of filter indexes."""
+    """The marks and counts of filter indexes agree with the chunks."""
     marks, unindexed = set(), Counter[int]()
     for key, value in of_queues(store, b"c", queues):
         number, chunk_id = keys.read_chunk_subject(key[1:])
@@ -215,10 +215,10 @@ def check_filter_indexes(store: Store, queues: Mapping[int, records.Queue]) -> N
             known = records.decode_consumer_filter(store.get(keys.filter_key(number, filter_index.number)) or b"")
             receive = Receive(queue.name, 1, 0, 1, filter=known.filter, filter_on=known.filter_on)
             assert find_filter_index(store, queue, receive) == filter_index
-        living = {keys.u32(each.number) for each in queue.filter_indexes}
-        assert {key[5:] for key, _ in of_queues(store, b"x", {number: queue})} == living
-        assert {value for _, value in of_queues(store, b"w", {number: queue})} == living
-        found = {key for key, _ in of_queues(store, b"f", {number: queue}) if key[5:9] in living}
+        live = {keys.u32(each.number) for each in queue.filter_indexes}
+        assert {key[5:] for key, _ in of_queues(store, b"x", {number: queue})} == live
+        assert {value for _, value in of_queues(store, b"w", {number: queue})} == live
+        found = {key for key, _ in of_queues(store, b"f", {number: queue}) if key[5:9] in live}
         assert found == {key for key in marks if keys.read_u32(key[1:5]) == number}
         for key, _ in of_queues(store, b"F", {number: queue}):
             _, chunk_id = keys.read_chunk_subject(key[1:])
@@ -230,7 +230,7 @@ def check_filter_indexes(store: Store, queues: Mapping[int, records.Queue]) -> N
 
 
 def check_selected(store: Store, name: str, model: Naive) -> None:
-    """A filter index has what matches of all that it has seen, and nothing else."""
+    """A filter index contains exactly the matching messages among those that it has processed."""
     queue, record = model.queues[name], find_queue(store, name)
     assert record is not None
     for filter_index, mine in zip(record.filter_indexes, queue.filter_indexes, strict=True):
@@ -248,5 +248,5 @@ def check_selected(store: Store, name: str, model: Naive) -> None:
 
 
 def of_queues(store: Store, prefix: bytes, queues: Mapping[int, object]) -> Iterator[tuple[bytes, bytes]]:
-    """Records of queues that were not purged."""
+    """Yield the records of existing queues, skipping those of purged or deleted ones."""
     return ((key, value) for key, value in store.scan(prefix) if keys.read_u32(key[1:5]) in queues)

@@ -1,4 +1,4 @@
-"""When messages expire, as the naive model has it: the table of docs/use/message-lifetime.md."""
+"""Message expiry in the naive model, following the table in docs/use/message-lifetime.md."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ class Lifetimes:
     model: Naive
 
     def is_over(self, queue: Queue, message: Message) -> bool:
-        """Asked of ready and dead messages only."""
+        """Whether a ready or dead message has expired."""
         return self.end_ms(queue, message) <= self.model.now_ms
 
     def end_ms(self, queue: Queue, message: Message) -> int:

@@ -1,6 +1,6 @@
-"""The rules of queues as anyone would write them at first: lists, dictionaries, and every message an object of its own.
+"""The naive model: the queue rules written in the simplest way, with lists, dictionaries and one object per message.
 
-It is slow, knows no chunks, and serves as the measure of `storage.machine`: the executable specification.
+It is slow and has no chunks. It is the executable specification that `storage.machine` is compared with.
 """
 
 from __future__ import annotations
@@ -13,12 +13,12 @@ import msgspec
 
 from tests.storage.model.access_keys import AccessKeys
 from tests.storage.model.filter_indexes import Indexing
-from tests.storage.model.idempotency import Memories
+from tests.storage.model.idempotency import IdempotencyRecords
 from tests.storage.model.lifetimes import Lifetimes
 from tests.storage.model.quotas import Quotas
 from tests.storage.model.receiving import Receiving
 from tests.storage.model.redrive import Redrives
-from tests.storage.model.registrations import Parties
+from tests.storage.model.registrations import Registrations
 from tests.storage.model.schedules import Schedules
 from tests.storage.model.sending import Sending
 from tests.storage.model.state import Body, Bucket, Message, Queue, Session, rank
@@ -52,34 +52,33 @@ from trimaran.storage.rules.settle import NACKED
 
 
 class Naive:
-    """`queues_max` and `access_keys_max` stand for the limits of a shard, `receive_bytes_max` for that of a
-    receive."""
+    """A whole shard. `queues_max`, `access_keys_max` and `receive_bytes_max` replace the limits of the rules."""
 
     def __init__(self, queues_max: int, receive_bytes_max: int, access_keys_max: int = 0) -> None:
         self.queues_max, self.receive_bytes_max = queues_max, receive_bytes_max
         self.level = LEVEL_MIN
-        """The level of the rules. A `RaiseLevel` must be the last operation of its entry: here it counts at once."""
+        """The level of the rules. A `RaiseLevel` takes effect immediately here, so it must be last in its entry."""
         self.now_ms = 0
         self.given_up = 0
         self.queues: dict[str, Queue] = {}
-        self.late_names: dict[str, int] = {}
+        self.reserved_names: dict[str, int] = {}
         self.sending = Sending(self)
         self.receiving = Receiving(self)
         self.lifetimes = Lifetimes(self)
         self.topics = Topics(self)
         self.sessions: dict[int, Session] = {}
-        self.keys = Memories(self)
+        self.keys = IdempotencyRecords(self)
         self.schedules = Schedules(self)
-        self.parties = Parties(self)
+        self.registrations = Registrations(self)
         self.quotas = Quotas(self)
         self.redrives = Redrives(self)
         self.indexing = Indexing(self)
         self.access_keys = AccessKeys(self, access_keys_max)
 
-    # --- once ---
+    # --- dispatch ---
 
     def once(self, session_id: int, seq: int, operation: Operation, bodies: list[Body], actual: Outcome) -> Outcome:
-        """The right outcome. How much a receive takes is read from `actual`, and checked to be allowed."""
+        """Return the expected outcome. The size of a receive is read from `actual`, and checked to be allowed."""
         if not session_id:
             return self.do(operation, bodies, actual)
         session = self.sessions.setdefault(session_id, Session(self.now_ms))
@@ -113,7 +112,7 @@ class Naive:
             case PutQuota() | DeleteQuota():
                 return self.quotas.do(operation)
             case PutRegistration() | DeleteRegistration():
-                return self.parties.do(operation)
+                return self.registrations.do(operation)
             case StepRedrive():
                 return self.redrives.step(operation)
             case StepIndexing():
@@ -160,7 +159,7 @@ class Naive:
             case DeleteQueue():
                 del self.queues[operation.queue]
                 if operation.pause:
-                    self.late_names[operation.queue] = self.now_ms + limits.QUEUE_PAUSE_MS
+                    self.reserved_names[operation.queue] = self.now_ms + limits.QUEUE_PAUSE_MS
                 return Done()
             case PurgeQueue():
                 if operation.pause and queue.purged_ms and self.now_ms < queue.purged_ms + limits.QUEUE_PAUSE_MS:
@@ -199,8 +198,8 @@ class Naive:
         return outcome
 
     def transact(self, operation: Transaction, bodies: list[Body]) -> Outcome:
-        """Tried on a copy of everything, which takes its place if all went well."""
-        before, seen, outcomes = copy.deepcopy(self.queues), dict(self.parties.known), []
+        """Apply the steps in order, and restore a copy of the previous state if one is refused."""
+        before, seen, outcomes = copy.deepcopy(self.queues), dict(self.registrations.known), []
         given_up = self.given_up
         rest = list(bodies)
         for number, step in enumerate(operation.steps):
@@ -209,7 +208,7 @@ class Naive:
             if isinstance(outcome, Settled) and outcome.stale:
                 outcome = Refused(refusals.STALE_RECEIPT, stale=outcome.stale)
             if isinstance(outcome, Refused):
-                self.queues, self.parties.known, self.given_up = before, seen, given_up
+                self.queues, self.registrations.known, self.given_up = before, seen, given_up
                 return Refused(outcome.code, outcome.limit, outcome.position, number, outcome.detail, outcome.stale)
             assert isinstance(outcome, Sent | Settled)
             outcomes.append(outcome)
@@ -231,11 +230,11 @@ class Naive:
             return QueuePut(created=False, changed=False, dead_letter_queue_missing=stay)
         if queue is not None and queue.settings.fifo != settings.fifo:
             return Refused(refusals.SETTING_FIXED, detail="fifo")
-        taker = self.queues.get(settings.dead_letter_queue or "")
-        if taker is not None and taker.settings.fifo != settings.fifo:
+        destination = self.queues.get(settings.dead_letter_queue or "")
+        if destination is not None and destination.settings.fifo != settings.fifo:
             return Refused(refusals.DEAD_LETTER_KIND)
         is_new = queue is None or queue.settings.dead_letter_queue != settings.dead_letter_queue
-        sources = None if taker is None else taker.settings.dead_letters_from
+        sources = None if destination is None else destination.settings.dead_letters_from
         if is_new and sources is not None and operation.queue not in sources:
             return Refused(refusals.DEAD_LETTER_DENIED)
         if queue is not None:
@@ -260,7 +259,7 @@ class Naive:
                 for group, rank in queue.marks.items()
             }
             return QueuePut(created=False, changed=True, dead_letter_queue_missing=stay)
-        kept_ms = self.late_names.get(operation.queue, 0) - self.now_ms
+        kept_ms = self.reserved_names.get(operation.queue, 0) - self.now_ms
         if operation.pause and kept_ms > 0:
             return Refused(refusals.QUEUE_DELETED_RECENTLY, kept_ms)
         if len(self.queues) >= self.queues_max:
@@ -276,13 +275,13 @@ class Naive:
         queue.next_id += 1
         message.grouped = queue.settings.groups and bool(message.options.group)
         queue.messages.append(message)
-        self.indexing.came(queue, message)
+        self.indexing.arrived(queue, message)
         self.touched(queue, message)
 
     # --- settling ---
 
     def settle(self, queue: Queue, operation: Ack | Nack | Extend, claim: Claim) -> list[int]:
-        """The ids that are stale."""
+        """Settle a claim, and return the stale ids."""
         stale = []
         for message_id in range(claim.message_id, claim.message_id + claim.count):
             message = self.found(queue, message_id)
@@ -316,9 +315,10 @@ class Naive:
                     else:
                         queue.counts.nacked += 1
                     delay_ms = operation.delay_ms
-                    if delay_ms < 0:  # NB: chance is drawn for messages that stand alike together; here there is none
+                    # the rules draw jitter per segment, which the model cannot reproduce, so it uses none
+                    if delay_ms < 0:
                         delay_ms = backoff_ms(queue.settings, message.attempts, 0, 0)
-                    self.give_back(queue, message, delay_ms, operation.reason or NACKED, operation.give_up)
+                    self.release(queue, message, delay_ms, operation.reason or NACKED, operation.give_up)
         return stale
 
     def ack_dead_letter(self, queue: Queue, operation: Ack | Nack | Extend, token: int, message_id: int) -> bool:
@@ -326,26 +326,26 @@ class Naive:
         if not (isinstance(operation, Ack) and operation.late and message_id in queue.forwards):
             return False
         receipt, moved, until_ms = queue.forwards[message_id]
-        taker = next((each for each in self.queues.values() if any(m is moved for m in each.messages)), None)
-        if taker is None or receipt != token or until_ms <= self.now_ms or moved.attempts:
+        destination = next((each for each in self.queues.values() if any(m is moved for m in each.messages)), None)
+        if destination is None or receipt != token or until_ms <= self.now_ms or moved.attempts:
             return False
         if message_id in operation.notes:
-            taker.notes[moved.message_id] = operation.notes[message_id]
-        taker.counts.acked += 1
-        self.remove(taker, moved, "acked")
+            destination.notes[moved.message_id] = operation.notes[message_id]
+        destination.counts.acked += 1
+        self.remove(destination, moved, "acked")
         return True
 
     def may_be_late(self, queue: Queue, operation: Ack | Nack | Extend, message: Message) -> bool:
-        """Whether a message may be settled though its lease has ended: nobody else has received it since."""
+        """Whether a message that has not been redelivered may be settled after its lease has ended."""
         settings = queue.settings
         if isinstance(operation, Extend) and (settings.limits_leases or settings.group_concurrency_max):
             return False
         return operation.late and (isinstance(operation, Ack) or message.state != "dead")
 
-    def give_back(self, queue: Queue, message: Message, delay_ms: int, why: str, is_last: bool = False) -> None:
+    def release(self, queue: Queue, message: Message, delay_ms: int, why: str, is_last: bool = False) -> None:
         message.ready_ms = min(message.due_ms, self.now_ms)
         message.token = message.due_ms = 0
-        message.again |= message.attempts > 1 and not message.grouped
+        message.requeued |= message.attempts > 1 and not message.grouped
         attempts_max = queue.settings.attempts_max
         if is_last or (attempts_max and message.attempts >= attempts_max):
             if self.move(queue, message, why, is_final=is_last):
@@ -378,38 +378,44 @@ class Naive:
 
     def dead(self, queue: Queue, message: Message, why: str) -> DeadLetterInfo:
         name = next(name for name, each in self.queues.items() if each is queue)
-        told = (name, message.message_id, why, message.attempts, message.consumer)
+        delivered = (name, message.message_id, why, message.attempts, message.consumer)
         expired = self.expired_before(message) + 1 if why == EXPIRED else 0
-        return DeadLetterInfo(*told, message.sent_ms, message.first_ms, message.last_ms, self.now_ms, expired)
+        return DeadLetterInfo(*delivered, message.sent_ms, message.first_ms, message.last_ms, self.now_ms, expired)
 
     def expired_before(self, message: Message) -> int:
-        """How often in a row it expired in one queue after another, received by nobody."""
+        """Return how many times in a row the message was moved on expiry without a delivery in between."""
         return 0 if message.dead is None or message.redriven or message.attempts else message.dead.expired
 
-    def taker(self, queue: Queue, count: int, size: int) -> Queue | None:
-        taker = self.queues.get(queue.settings.dead_letter_queue or "")
-        if taker is None or taker is queue or taker.settings.fifo != queue.settings.fifo:
+    def destination(self, queue: Queue, count: int, size: int) -> Queue | None:
+        destination = self.queues.get(queue.settings.dead_letter_queue or "")
+        if destination is None or destination is queue or destination.settings.fifo != queue.settings.fifo:
             return None
-        return taker if taker.has_room(count, size) else None
+        return destination if destination.has_capacity(count, size) else None
 
     def move(self, queue: Queue, message: Message, why: str, is_final: bool = False) -> bool:
-        """To the dead-letter queue, if that can take it."""
-        taker = self.taker(queue, 1, message.bytes)
-        if taker is None or (taker.settings.fifo and not message.options.group):
+        """Move a message to the dead-letter queue, if that can accept it."""
+        destination = self.destination(queue, 1, message.bytes)
+        if destination is None or (destination.settings.fifo and not message.options.group):
             return False
         queue.counts.given_up += 1
         self.given_up += 1
-        moved = self.transfer(queue, message, taker, self.dead(queue, message, why), why=why)
+        moved = self.transfer(queue, message, destination, self.dead(queue, message, why), why=why)
         if self.level >= 8 and message.receipt and not is_final:
             queue.forwards[message.message_id] = message.receipt, moved, self.now_ms + limits.LATE_ACK_MS
         return True
 
     def transfer(
-        self, queue: Queue, message: Message, taker: Queue, dead: DeadLetterInfo | None, due_ms: int = 0, why: str = ""
+        self,
+        queue: Queue,
+        message: Message,
+        destination: Queue,
+        dead: DeadLetterInfo | None,
+        due_ms: int = 0,
+        why: str = "",
     ) -> Message:
         old = message.options
         kept = Options(
-            0 if taker.settings.groups else old.priority,
+            0 if destination.settings.groups else old.priority,
             old.group,
             old.key,
             dedup_id=old.dedup_id,
@@ -417,12 +423,12 @@ class Naive:
             occurrence_ms=old.occurrence_ms,
             producer=old.producer,
         )
-        moved = Message(taker.next_id, message.content, self.now_ms, kept, due_ms=due_ms, dead=dead)
+        moved = Message(destination.next_id, message.content, self.now_ms, kept, due_ms=due_ms, dead=dead)
         self.lifetimes.moved(queue, message, moved)
         moved.topic, moved.publish_id = message.topic, message.publish_id
-        moved.rank = rank(taker.settings, kept.priority, self.now_ms)
-        self.arrive(taker, moved)
-        taker.activity.use(self.now_ms)
+        moved.rank = rank(destination.settings, kept.priority, self.now_ms)
+        self.arrive(destination, moved)
+        destination.activity.use(self.now_ms)
         self.remove(queue, message, "moved", why)
         return moved
 
@@ -436,7 +442,7 @@ class Naive:
         if message.grouped:
             queue.touch(message.group, self.now_ms)
 
-    # --- a message is a resource ---
+    # --- editing and cancelling ---
 
     def found(self, queue: Queue, message_id: int) -> Message | None:
         return next((message for message in queue.messages if message.message_id == message_id), None)
@@ -477,14 +483,14 @@ class Naive:
     # --- time ---
 
     def all_that_is_due(self) -> None:
-        """What timers do, when all that are due have run."""
+        """Apply the effects of all due timers."""
         now_ms = self.now_ms
         for queue, message in self.everything():
             if message.due_ms > 0 and message.due_ms <= now_ms:
                 queue.activity.use(now_ms)
                 if message.token:
                     queue.counts.lease_ended += 1
-                    self.give_back(queue, message, 0, LEASE_ENDED)
+                    self.release(queue, message, 0, LEASE_ENDED)
                 else:
                     self.lifetimes.restart(message, message.due_ms)
                     message.due_ms, message.ready_ms = 0, message.due_ms

@@ -1,4 +1,4 @@
-"""Quotas and shares of queues, as the naive model has them. What is stored is held against the queues themselves."""
+"""Quotas and shares of queues in the naive model. Stored bytes are checked against the queue records instead."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ class Quotas:
         return QuotaPut(is_new)
 
     def refuses(self, name: str, owner: str) -> Refused | None:
-        """Why there may not be one more queue."""
+        """Return the refusal for one more queue, if there is one."""
         queues = self.model.queues
         mine = sum(queue.owner == owner for queue in queues.values())
         if owner and owner in self.known and 0 < self.known[owner].queues <= mine:

@@ -45,10 +45,10 @@ class Receiving:
             settings.groups or settings.concurrency_max or settings.single_active or settings.rate or settings.delay_ms
         )
         tokens = [operation.token, *operation.others]
-        most = 1 if operation.others and not is_plain else operation.messages_max
+        messages_max = 1 if operation.others and not is_plain else operation.messages_max
         taken: list[Message] = []
         while len(taken) < count:
-            turn = self.turn(queue, most - len(taken), filter_index, ids[len(taken) :])
+            turn = self.turn(queue, messages_max - len(taken), filter_index, ids[len(taken) :])
             assert turn, "more was delivered than could be"
             turn = turn[: count - len(taken)]
             for number, message in enumerate(turn, len(taken)):
@@ -58,31 +58,33 @@ class Receiving:
             else:
                 self._naive.touched(queue, turn[0])
             taken += turn
-        left = self.turn(queue, most - len(taken), filter_index)
+        left = self.turn(queue, messages_max - len(taken), filter_index)
         taken_bytes = sum(m.bytes for m in taken)
         assert taken_bytes <= self._naive.receive_bytes_max or count == 1
         if (
             left and taken_bytes < self._naive.receive_bytes_max
-        ):  # why not more? The next, whichever it is, is too large
-            again = [message.message_id for message in queue.messages if message.again and message.state == "ready"]
-            nexts = [self.turn(queue, most - count, filter_index, [each])[0] for each in again]
+        ):  # the receive may stop early only if the next message is too large
+            requeued = [
+                message.message_id for message in queue.messages if message.requeued and message.state == "ready"
+            ]
+            nexts = [self.turn(queue, messages_max - count, filter_index, [each])[0] for each in requeued]
             assert any(taken_bytes + message.bytes > self._naive.receive_bytes_max for message in [left[0], *nexts])
-        told = [
+        delivered = [
             (delivery.message_id + position, delivery.attempt, delivery.sent_ms)
             for delivery in actual.deliveries
             for position in range(delivery.count)
         ]
-        assert told == [(message.message_id, message.attempts, message.sent_ms) for message in taken]
+        assert delivered == [(message.message_id, message.attempts, message.sent_ms) for message in taken]
         if taken:
-            self._naive.parties.saw("consumer", operation.consumer)
+            self._naive.registrations.saw("consumer", operation.consumer)
         backlog = is_plain and queue.count("ready") >= limits.BACKLOG_MESSAGES
-        told_tokens = tokens[:count] if operation.others else []
-        return Received(operation.token, until_ms, actual.deliveries, tokens=told_tokens, backlog=backlog)
+        delivered_tokens = tokens[:count] if operation.others else []
+        return Received(operation.token, until_ms, actual.deliveries, tokens=delivered_tokens, backlog=backlog)
 
     def turn(
-        self, queue: Queue, messages_max: int, filter_index: FilterIndex | None, told: Sequence[int] = ()
+        self, queue: Queue, messages_max: int, filter_index: FilterIndex | None, delivered: Sequence[int] = ()
     ) -> list[Message]:
-        """What may be delivered next in one go, by all that limits it."""
+        """Return the messages of the next turn that all limits allow."""
         settings = queue.settings
         if settings.concurrency_max:
             messages_max = min(messages_max, settings.concurrency_max - queue.count("leased"))
@@ -90,9 +92,9 @@ class Receiving:
             return []
         bucket, allowed = copy.copy(queue.bucket), 0
         found = (
-            queue.next(self._naive.now_ms, list(told))
+            queue.next(self._naive.now_ms, list(delivered))
             if filter_index is None
-            else self._naive.indexing.next(queue, filter_index, told)
+            else self._naive.indexing.next(queue, filter_index, delivered)
         )
         if settings.fair:
             found = found[:FAIR_QUANTUM]

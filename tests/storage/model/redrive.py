@@ -1,7 +1,6 @@
-"""Redrive as anyone would write it at first: a part of the naive model.
+"""Redrive in the naive model.
 
-A step's ids are the leader's word. `look` says what they have to be when they are looked up, `step` what becomes of
-them.
+The leader chooses the ids of a step. `look` checks them at the time of the scan, and `step` applies them.
 """
 
 from __future__ import annotations
@@ -35,17 +34,17 @@ if TYPE_CHECKING:
 REDRIVES_MAX = 3
 FILTERS: dict[RedriveFilter, Callable[[Message], bool]] = {
     RedriveFilter(): lambda message: True,
-    RedriveFilter(dead='{"reason": ["why"]}'): lambda message: told(message) == ("why", message.dead),
-    RedriveFilter(dead='{"queue": [{"exists": false}]}'): lambda message: told(message) == ("", None),
+    RedriveFilter(dead='{"reason": ["why"]}'): lambda message: reported(message) == ("why", message.dead),
+    RedriveFilter(dead='{"queue": [{"exists": false}]}'): lambda message: reported(message) == ("", None),
     RedriveFilter(body='{"k": [1]}'): lambda message: message.content[0] == b'{"k":1}',
     RedriveFilter(attributes='{"k": [{"exists": false}]}', dead='{"attempts": [1]}'): lambda message: (
         message.dead is not None and not message.redriven and message.dead.attempts == 1
     ),
 }
-"""Filters, and what they mean here."""
+"""The test filters, each with an equivalent Python predicate."""
 
 
-def told(message: Message) -> tuple[str, object]:
+def reported(message: Message) -> tuple[str, object]:
     dead = None if message.redriven else message.dead
     return (dead.reason if dead is not None else ""), dead
 
@@ -76,14 +75,14 @@ class Task:
     def end(self, state: str, now_ms: int, cause: str = "", detail: str = "") -> None:
         self.state, self.ended_ms, self.cause, self.detail = state, now_ms, cause, detail
 
-    def told(self) -> tuple[object, ...]:
+    def reported(self) -> tuple[object, ...]:
         undo = self.operation.undo
         moved = self.back if undo else len(self.moved)
         return undo, self.started_ms, self.messages, self.state, self.cause, self.detail, self.ended_ms, moved
 
 
-def as_told(redrive: Redrive) -> tuple[object, ...]:
-    """The same of a record."""
+def summary_of(redrive: Redrive) -> tuple[object, ...]:
+    """Return the comparable fields of a task record."""
     one = redrive
     return one.undoes, one.started_ms, one.messages, one.state, one.cause, one.detail, one.ended_ms, one.moved
 
@@ -110,7 +109,7 @@ class Redrives:
                 return Refused(refusals.REDRIVE_NOT_FOUND)
             if known[operation.undo].operation.undo:
                 return Refused(refusals.REDRIVE_IS_UNDO)
-            undone = list(known[operation.undo].moved)  # the task itself may have to make room
+            undone = list(known[operation.undo].moved)  # the task to undo may itself be deleted as the oldest
             messages = len(undone)
         elif operation.to:
             target = self._naive.queues.get(operation.to)
@@ -124,7 +123,7 @@ class Redrives:
         number = self._count
         until_id = queue.next_id if operation.last_id is None else min(queue.next_id, operation.last_id + 1)
         known[number] = Task(operation, self._naive.now_ms, messages, until_id, number, Bucket())
-        if operation.undo:  # what is to be undone is known from now on, whatever becomes of the task
+        if operation.undo:  # copy the moves now, in case that task is deleted
             known[number].moved = [each for each in undone if may(operation, each[0])]
         assert isinstance(actual, RedriveTask)
         assert actual.redrive.task == number
@@ -173,7 +172,7 @@ class Redrives:
         )
 
     def look(self, step: StepRedrive) -> None:
-        """Check what the leader has found."""
+        """Check the result of the leader's scan."""
         queue, task = self.found(step.task)
         assert (task.state, task.steps) == ("running", step.step)
         ids = [message_id + more for message_id, count in step.runs for more in range(count)]
@@ -214,7 +213,7 @@ class Redrives:
         return message.redriven == task.operation.undo and message.state != "dead" and not message.attempts
 
     def where(self, task: Task, queue: Queue, message: Message) -> str:
-        """Where a message would go, if to anywhere."""
+        """Return a message's destination, if it has one."""
         name = task.operation.to
         if not name and message.dead is not None and not message.redriven:
             name = message.dead.queue if may(task.operation, message.dead.queue) else ""
@@ -261,7 +260,7 @@ class Redrives:
             message.consumer, message.ready_ms = "", naive.now_ms
             moved = message
             naive.touched(queue, message)
-        elif target.has_room(1, message.bytes):
+        elif target.has_capacity(1, message.bytes):
             why = message.dead.reason if message.dead is not None else ""
             moved = naive.transfer(queue, message, target, message.dead, why=why)
             naive.lifetimes.redriven(target, moved)
@@ -284,7 +283,7 @@ class Redrives:
             message.due_ms, message.redriven = DEAD, 0
             naive.lifetimes.restart(message, naive.now_ms)
             naive.touched(queue, message)
-        elif queue.has_room(1, message.bytes):
+        elif queue.has_capacity(1, message.bytes):
             dead = message.dead
             due_ms = DEAD if dead is not None and dead.queue == here else 0
             naive.transfer(source, message, queue, dead, due_ms)

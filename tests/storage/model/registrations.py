@@ -1,4 +1,4 @@
-"""Producers and consumers, as the naive model has them."""
+"""Registered producers and consumers in the naive model."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ MINUTE_MS = 60_000
 
 
 @dataclass
-class Parties:
-    """Who is registered, by kind and id."""
+class Registrations:
+    """The registrations, by kind and id."""
 
     model: Naive
     known: dict[tuple[str, str], Registration] = field(default_factory=dict)
@@ -43,5 +43,5 @@ class Parties:
     def saw(self, kind: str, party_id: str) -> None:
         party = self.known.get((kind, party_id))
         if party is not None and (not party.seen_ms or self.model.now_ms - party.seen_ms >= MINUTE_MS):
-            told = (party.id, party.name, party.type, party.created_ms, self.model.now_ms)
-            self.known[kind, party_id] = Registration(*told)
+            reported = (party.id, party.name, party.type, party.created_ms, self.model.now_ms)
+            self.known[kind, party_id] = Registration(*reported)

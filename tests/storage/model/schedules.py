@@ -1,4 +1,4 @@
-"""Schedules, as the naive model has them."""
+"""Schedules in the naive model."""
 
 from __future__ import annotations
 
@@ -43,10 +43,10 @@ class Schedule:
     last_ms: int = 0
     last_sent_ms: int = 0
     last: tuple[int, int] | None = None
-    """Number of the queue where the message sent last came, and its id."""
+    """The queue number and the id of the last message sent."""
     missed_ms: int = 0
-    trouble: str = ""
-    trouble_ms: int = 0
+    error: str = ""
+    error_ms: int = 0
 
 
 class Schedules:
@@ -98,8 +98,8 @@ class Schedules:
         schedule.caught_up = schedule.caught_up + 1 if operation.missed else 0
         if operation.due_ms and operation.due_ms != operation.occurrence_ms:
             schedule.missed_ms = operation.due_ms
-        if operation.trouble:
-            schedule.trouble, schedule.trouble_ms = operation.trouble, self.model.now_ms
+        if operation.error:
+            schedule.error, schedule.error_ms = operation.error, self.model.now_ms
             return ScheduleFired("refused")
         if not operation.occurrence_ms:
             return ScheduleFired("passed")
@@ -117,12 +117,12 @@ class Schedules:
         if queue is not None:
             outcome = self.model.sending.send(queue, Send(plan.queue, 1, [Run(1, options)]), bodies)
         if isinstance(outcome, Refused):
-            schedule.trouble, schedule.trouble_ms = outcome.code, self.model.now_ms
+            schedule.error, schedule.error_ms = outcome.code, self.model.now_ms
             return ScheduleFired("refused")
         assert isinstance(outcome, Sent)
         assert queue is not None
         queue.activity.use(self.model.now_ms)
-        schedule.trouble, schedule.trouble_ms = "", 0
+        schedule.error, schedule.error_ms = "", 0
         schedule.sent += 1
         schedule.last_ms, schedule.last_sent_ms = operation.occurrence_ms, self.model.now_ms
         schedule.last = queue.number, outcome.runs[0].message_id if outcome.runs else outcome.message_id

@@ -32,75 +32,78 @@ class Sending:
         for position, size in enumerate(counted):
             if size > settings.body_bytes_max:
                 return Refused(refusals.BODY_TOO_LARGE, settings.body_bytes_max, position)
-        for position, wish in enumerate(options):
-            if settings.fifo and not wish.group:
+        for position, option in enumerate(options):
+            if settings.fifo and not option.group:
                 return Refused(refusals.GROUP_REQUIRED, 0, position)
-            if settings.dedup_by == "required_id" and not wish.dedup_id:
+            if settings.dedup_by == "required_id" and not option.dedup_id:
                 return Refused(refusals.DEDUP_ID_REQUIRED, 0, position)
-            if settings.groups and wish.priority:
+            if settings.groups and option.priority:
                 return Refused(refusals.PRIORITY_NOT_ALLOWED, 0, position)
         originals = self.originals(queue, options, bodies)
         new = [content for content, original in zip(bodies, originals, strict=True) if original is None]
-        refused = self.make_room(queue, len(new), sum(len(body) + len(rest) for body, rest in new))
+        refused = self.ensure_capacity(queue, len(new), sum(len(body) + len(rest) for body, rest in new))
         if refused is not None:
             return refused
-        for wish in options:
-            self._naive.parties.saw("producer", wish.producer)
-        first_id, ids, said = queue.next_id, [], []
-        for wish, content, original in zip(options, bodies, originals, strict=True):
+        for option in options:
+            self._naive.registrations.saw("producer", option.producer)
+        first_id, ids, runs = queue.next_id, [], []
+        for option, content, original in zip(options, bodies, originals, strict=True):
             if original is None:
-                ids.append(self.add(queue, wish, content))
+                ids.append(self.add(queue, option, content))
             else:
                 ids.append(ids[-1 - original[0]] if original[0] < 0 else original[0])
-            said.append(
+            runs.append(
                 SentRun(ids[-1], 1, original is not None, self._naive.now_ms if original is None else original[1])
             )
-        duplicates = any(run.duplicate for run in said)
-        return Sent(first_id, queue.next_id - first_id, self._naive.now_ms, said if duplicates else [])
+        duplicates = any(run.duplicate for run in runs)
+        return Sent(first_id, queue.next_id - first_id, self._naive.now_ms, runs if duplicates else [])
 
-    def dedup(self, queue: Queue, wish: Options, content: Body) -> tuple[str, str] | None:
+    def dedup(self, queue: Queue, option: Options, content: Body) -> tuple[str, str] | None:
         settings = queue.settings
-        if not queue.dedup_window_ms or not (wish.dedup_id or settings.dedup_by == "content"):
+        if not queue.dedup_window_ms or not (option.dedup_id or settings.dedup_by == "content"):
             return None
-        return wish.group if settings.dedup_scope == "group" else "", wish.dedup_id or sha256(content[0]).hexdigest()
+        return option.group if settings.dedup_scope == "group" else "", option.dedup_id or sha256(
+            content[0]
+        ).hexdigest()
 
     def originals(self, queue: Queue, options: list[Options], bodies: list[Body]) -> list[tuple[int, int] | None]:
-        """For each message None if it is new, else the original's id, or -1 - its position in this very send, and when
-        it was sent."""
+        """Return None for each new message, and (original's id, send time) for each duplicate.
+
+        If the original is in the same send, its id is given as -1 minus its position.
+        """
         found: list[tuple[int, int] | None] = []
         seen: dict[tuple[str, str], int] = {}
-        for position, (wish, content) in enumerate(zip(options, bodies, strict=True)):
-            dedup = self.dedup(queue, wish, content)
+        for position, (option, content) in enumerate(zip(options, bodies, strict=True)):
+            dedup = self.dedup(queue, option, content)
             known = queue.dedups.get(dedup) if dedup is not None else None
             if dedup is not None and dedup in seen:
                 found.append((-1 - seen[dedup], self._naive.now_ms))
             elif known is not None and known[1] > self._naive.now_ms:
                 found.append((known[0], known[1] - queue.dedup_window_ms))
             else:
-                found.append(self.living(queue, wish.key, options[:position], found) if wish.unique else None)
+                found.append(self.live(queue, option.key, options[:position], found) if option.unique else None)
                 if dedup is not None and found[-1] is None:
                     seen[dedup] = position
         return found
 
-    def living(
+    def live(
         self, queue: Queue, key: str, before: list[Options], found: list[tuple[int, int] | None]
     ) -> tuple[int, int] | None:
-        """The last message with a key that is still to be done: of this very send, or of those in the queue, of which a
-        few are looked at."""
-        mine = [place for place, wish in enumerate(before) if wish.key == key and found[place] is None]
+        """Return the last live message with a key, from this send or from the newest few in the queue."""
+        mine = [place for place, option in enumerate(before) if option.key == key and found[place] is None]
         if mine:
             return -1 - mine[-1], self._naive.now_ms
         there = [message for message in queue.messages if message.options.key == key][-UNIQUE_CHECKS_MAX:]
-        living = [message for message in there if message.state != "dead"]
-        return (living[-1].message_id, living[-1].sent_ms) if living else None
+        live = [message for message in there if message.state != "dead"]
+        return (live[-1].message_id, live[-1].sent_ms) if live else None
 
-    def make_room(self, queue: Queue, count: int, size: int) -> Refused | None:
+    def ensure_capacity(self, queue: Queue, count: int, size: int) -> Refused | None:
         settings = queue.settings
         if settings.messages_max and count > settings.messages_max:
             return Refused(refusals.QUEUE_FULL, settings.messages_max, detail="messages_max")
         if settings.bytes_max and size > settings.bytes_max:
             return Refused(refusals.QUEUE_FULL, settings.bytes_max, detail="bytes_max")
-        if queue.has_room(count, size):
+        if queue.has_capacity(count, size):
             return None
         over = settings.messages_max and len(queue.messages) + count > settings.messages_max
         what, limit = ("messages_max", settings.messages_max) if over else ("bytes_max", settings.bytes_max)
@@ -118,8 +121,8 @@ class Sending:
         if len(leaving) < excess or sum(each.bytes for each in leaving) < excess_bytes:
             return refused
         if settings.overflow == "dead_letter":
-            taker = self._naive.taker(queue, len(leaving), sum(each.bytes for each in leaving))
-            if taker is None:
+            destination = self._naive.destination(queue, len(leaving), sum(each.bytes for each in leaving))
+            if destination is None:
                 return refused
         for message in leaving:
             if settings.overflow == "dead_letter":
@@ -129,17 +132,17 @@ class Sending:
                 self._naive.remove(queue, message, "dropped")
         return None
 
-    def add(self, queue: Queue, wish: Options, content: Body) -> int:
+    def add(self, queue: Queue, option: Options, content: Body) -> int:
         settings, now_ms = queue.settings, self._naive.now_ms
-        delay_ms = settings.delay_ms if wish.delay_ms < 0 else wish.delay_ms
-        due_ms = wish.at_ms or (now_ms + delay_ms if delay_ms else 0)
+        delay_ms = settings.delay_ms if option.delay_ms < 0 else option.delay_ms
+        due_ms = option.at_ms or (now_ms + delay_ms if delay_ms else 0)
         due_ms = due_ms if due_ms > now_ms else 0
-        message = Message(queue.next_id, content, now_ms, wish, due_ms=due_ms)
+        message = Message(queue.next_id, content, now_ms, option, due_ms=due_ms)
         self._naive.lifetimes.sent(queue, message)
-        message.rank = rank(settings, wish.priority, now_ms)
+        message.rank = rank(settings, option.priority, now_ms)
         self._naive.arrive(queue, message)
         queue.counts.sent += 1
-        dedup = self.dedup(queue, wish, content)
+        dedup = self.dedup(queue, option, content)
         if dedup is not None:
             queue.dedups.pop(dedup, None)
             for _ in range(min(len(queue.dedups) - settings.dedup_max + 1, 2)):

@@ -32,10 +32,10 @@ class Message:
     ttl_ms: int = 0
     """Its own time to live, from level 8 on. It is suspended while `expires_ms` is 0."""
     start_ms: int = 0
-    """From when its retention counts, if not from its send."""
+    """The start of its retention, if that is later than its send."""
     attempts: int = 0
     token: int = 0
-    """Of its lease, while it is leased."""
+    """The token of its current lease; 0 if it is not leased."""
     receipt: int = 0
     """The token of its last lease."""
     due_ms: int = 0
@@ -45,17 +45,17 @@ class Message:
     dead: DeadLetterInfo | None = None
     redriven: int = 0
     ready_ms: int = 0
-    """Since when it is ready, if not since it was sent."""
+    """When it became ready, if that is later than its send."""
     topic: str = ""
     publish_id: int = 0
-    again: bool = False
-    """It came back more than once."""
+    requeued: bool = False
+    """Whether it was released more than once."""
     unindexed: bool = False
     version: int = 0
     since: int = 0
-    """The log entry by which it came, or was edited the last time."""
+    """The index of the log entry in which it arrived or was last edited."""
     seen: set[int] = field(default_factory=set)
-    """Filter indexes that it was put to."""
+    """The filter indexes that it has been matched against."""
 
     @property
     def bytes(self) -> int:
@@ -76,7 +76,7 @@ class Message:
 
 @dataclass
 class Bucket:
-    """A rate: the time up to which it has been used up, exactly."""
+    """The state of a rate limit: the exact time up to which it is used up."""
 
     used_up_ms: Fraction = Fraction(0)
 
@@ -103,30 +103,30 @@ class Queue:
     """Groups that may be served, and their rank."""
     round: int = 0
     ungrouped_round: int = 0
-    """When messages without a group have their next turn."""
+    """The rank of the next turn of ungrouped messages."""
     bucket: Bucket = field(default_factory=Bucket)
     buckets: dict[str, Bucket] = field(default_factory=dict)
     active: str = ""
     active_until_ms: int = 0
     dedups: dict[tuple[str, str], tuple[int, int]] = field(default_factory=dict)
-    """(scope, id or digest of the content) → message, until when; in order of age."""
+    """(scope, dedup id or content digest) → (message id, expiry), oldest first."""
     filter_indexes: list[FilterIndex] = field(default_factory=list)
     indexing_step: int = 0
     counts: Counts = field(default_factory=Counts)
     ended: dict[int, tuple[str, int, str]] = field(default_factory=dict)
-    """What became of messages that are not there any more, when, and why."""
+    """The final state of each removed message, with its time and reason."""
     notes: dict[int, str] = field(default_factory=dict)
-    """What consumers have left with messages, those that have gone too."""
+    """Consumer notes by message id, including those of removed messages."""
     had_key: dict[int, str] = field(default_factory=dict)
-    """The producer's own keys of messages that have gone."""
+    """The producer-assigned keys of removed messages."""
     number: int = field(default_factory=itertools.count(1).__next__)
-    """Which queue it is, whatever its name."""
+    """A unique number that distinguishes queues with the same name."""
     purged_ms: int = 0
     activity: Activity = field(default_factory=Activity)
     forwards: dict[int, tuple[int, Message, int]] = field(default_factory=dict)
     """Messages that were dead-lettered while a receipt was valid, by id: its token, the dead letter, until when."""
     lent_window_ms: int = 0
-    """How long the fifo topic that sends just now wants dedup ids to be known; only at level 7."""
+    """The deduplication window of the fifo topic that is currently publishing. Used only at level 7."""
 
     @property
     def dedup_window_ms(self) -> int:
@@ -143,14 +143,14 @@ class Queue:
     def oldest_ms(self) -> int:
         return min((each.ready_ms or each.sent_ms for each in self.messages if each.state == "ready"), default=0)
 
-    def has_room(self, count: int, size: int) -> bool:
+    def has_capacity(self, count: int, size: int) -> bool:
         settings = self.settings
         too_many = settings.messages_max and len(self.messages) + count > settings.messages_max
         return not too_many and not (settings.bytes_max and self.bytes + size > settings.bytes_max)
 
     @property
     def next_round(self) -> int:
-        """Behind all that wait."""
+        """The rank behind all waiting groups."""
         return max(self.round, 9) + 1
 
     # --- groups ---
@@ -177,40 +177,42 @@ class Queue:
         return found[:allowed]
 
     def touch(self, group: str, now_ms: int) -> None:
-        """Something has happened to a group: it may be served now, or may not."""
+        """Update a group's mark after a change."""
         if not self.servable(group, now_ms):
             self.marks.pop(group, None)
         elif group not in self.marks:
             self.marks[group] = self.next_round if self.settings.takes_turns else 9
 
-    def next(self, now_ms: int, told: list[int]) -> list[Message]:
-        """What would be delivered next: one message of no group, or a turn. `told` is what was delivered."""
+    def next(self, now_ms: int, delivered: list[int]) -> list[Message]:
+        """Return the next delivery: an ungrouped message or a turn. `delivered` has the ids that the rules chose."""
         ready = [message for message in self.messages if message.state == "ready" and not message.grouped]
-        alone = [(0, 0, message) for message in as_told(ready, told)]
+        alone = [(0, 0, message) for message in in_delivery_order(ready, delivered)]
         turns = [(rank, turn) for group, rank in self.marks.items() if (turn := self.servable(group, now_ms))]
         in_groups = [(rank, turn[0].message_id, turn) for rank, turn in turns]
         if self.settings.fair and in_groups and alone:
             return (
                 min(in_groups)[2] if self.ungrouped_round > min(in_groups)[0] else [message for _, _, message in alone]
             )
-        if alone and (not in_groups or (alone[0][2].again and alone[0][2].message_id in told[:1])):
+        if alone and (not in_groups or (alone[0][2].requeued and alone[0][2].message_id in delivered[:1])):
             return [alone[0][2]]
-        return min([(m.rank, m.message_id, [m]) for _, _, m in alone if not m.again] + in_groups, default=(0, 0, []))[2]
+        return min(
+            [(m.rank, m.message_id, [m]) for _, _, m in alone if not m.requeued] + in_groups, default=(0, 0, [])
+        )[2]
 
 
-def as_told(ready: list[Message], told: list[int]) -> list[Message]:
-    """In the order in which they come. What came back again lets others go first: it may come anywhere among them."""
-    again = {message.message_id: message for message in ready if message.again}
-    others = sorted((message.rank, message.message_id, message) for message in ready if not message.again)
+def in_delivery_order(ready: list[Message], delivered: list[int]) -> list[Message]:
+    """Sort ready messages for delivery. Requeued ones may appear anywhere, so they follow `delivered`."""
+    requeued = {message.message_id: message for message in ready if message.requeued}
+    others = sorted((message.rank, message.message_id, message) for message in ready if not message.requeued)
     found: list[Message] = []
-    for message_id in told:
-        if message_id in again:
-            found.append(again.pop(message_id))
+    for message_id in delivered:
+        if message_id in requeued:
+            found.append(requeued.pop(message_id))
         elif others and others[0][1] == message_id:
             found.append(others.pop(0)[2])
         else:
             break
-    return found + [message for _, _, message in others] + list(again.values())
+    return found + [message for _, _, message in others] + list(requeued.values())
 
 
 @dataclass
@@ -221,5 +223,5 @@ class Session:
 
 
 def rank(settings: QueueSettings, priority: int, sent_ms: int) -> int:
-    """What comes first: strict priorities, or the time at which the message would be urgent."""
+    """Return the rank: by strict priority, or the time at which an ageing message reaches top priority."""
     return sent_ms + (9 - priority) * settings.ageing_ms if settings.ageing_ms else 9 - priority

@@ -1,4 +1,4 @@
-"""Topics and subscriptions, as the naive model has them."""
+"""Topics and subscriptions in the naive model."""
 
 from __future__ import annotations
 
@@ -32,16 +32,16 @@ class Topic:
     subscriptions: dict[str, PutSubscription] = field(default_factory=dict)
     labels: dict[str, str] = field(default_factory=dict)
     versions: dict[str, int] = field(default_factory=dict)
-    """As the rules tell them."""
+    """The versions of the subscriptions, as the rules report them."""
     routes: list[tuple[int, int, list[Routed]]] = field(default_factory=list)
-    """(id, when, where to) of each message."""
+    """(id, time, routes) of each message."""
     originals: dict[tuple[str, str], Original] = field(default_factory=dict)
     """(group or nothing, dedup id) → the last message that was published with it."""
 
 
 @dataclass
 class Topics:
-    """Those there are, by name."""
+    """The topics, by name."""
 
     model: Naive
     known: dict[str, Topic] = field(default_factory=dict)
@@ -90,7 +90,7 @@ class Topics:
                 queue, old = self.model.queues.get(operation.queue), topic.subscriptions.get(operation.name)
                 if queue is None and not operation.early:
                     return Refused(refusals.QUEUE_NOT_FOUND)
-                if queue is not None and self.taker(topic, operation.queue) is None:
+                if queue is not None and self.destination(topic, operation.queue) is None:
                     return Refused(refusals.TOPIC_KIND)
                 if operation.instead_of != -1 and operation.instead_of != topic.versions.get(operation.name, 0):
                     return Refused(refusals.SUBSCRIPTION_CHANGED)
@@ -102,7 +102,7 @@ class Topics:
                 return self.publish(topic, operation, bodies)
 
     def publish(self, topic: Topic, operation: Publish, bodies: list[Body]) -> Outcome:
-        """Sent to one queue after the other, on a copy of everything, which takes its place if all went well."""
+        """Send to each queue in turn, and restore a copy of the previous state if one refuses."""
         count = operation.count
         wishes = [run.options for run in operation.runs for _ in range(run.count)] or [Options()] * count
         keys = operation.routing_keys or [""] * count
@@ -111,10 +111,12 @@ class Topics:
             if topic.fifo and not wish.group:
                 return Refused(refusals.GROUP_REQUIRED, 0, position)
         originals, repeats = self.repeats(topic, operation, wishes)
-        before, seen, routed = copy.deepcopy(self.model.queues), dict(self.model.parties.known), []
+        before, seen, routed = copy.deepcopy(self.model.queues), dict(self.model.registrations.known), []
         served: set[tuple[str, int]] = set()
         for name, subscription in sorted(topic.subscriptions.items()):
-            queue, instead = (self.taker(topic, each) for each in (subscription.queue, subscription.dead_letter_queue))
+            queue, instead = (
+                self.destination(topic, each) for each in (subscription.queue, subscription.dead_letter_queue)
+            )
             form = forms[subscription.enveloped]
             wanted = [
                 position
@@ -130,17 +132,17 @@ class Topics:
                 if instead is not None:
                     refused = [each for each in wanted if len(form[each][0]) > queue.settings.body_bytes_max]
             takers = [(queue, [each for each in wanted if each not in refused]), (instead, refused)]
-            for taker, mine in takers:
-                if taker is None or not mine:
+            for destination, mine in takers:
+                if destination is None or not mine:
                     continue
-                told = self.send(topic, operation.topic, taker, mine, wishes, form)
-                if isinstance(told, Refused) and taker is queue and instead is not None:
-                    taker, told = instead, self.send(topic, operation.topic, instead, mine, wishes, form)
-                to = next(each for each, known in self.model.queues.items() if known is taker)
-                if isinstance(told, Refused):
-                    self.model.queues, self.model.parties.known = before, seen
-                    return msgspec.structs.replace(told, queue=to)
-                routed.append(Routed(name, to, told))
+                reported = self.send(topic, operation.topic, destination, mine, wishes, form)
+                if isinstance(reported, Refused) and destination is queue and instead is not None:
+                    destination, reported = instead, self.send(topic, operation.topic, instead, mine, wishes, form)
+                to = next(each for each, known in self.model.queues.items() if known is destination)
+                if isinstance(reported, Refused):
+                    self.model.queues, self.model.registrations.known = before, seen
+                    return msgspec.structs.replace(reported, queue=to)
+                routed.append(Routed(name, to, reported))
         earlier = {message_id: routes for message_id, _, routes in topic.routes}
         for position, original in repeats.items():
             here = original.message_id - topic.next_id
@@ -179,7 +181,7 @@ class Topics:
                 originals[key] = Original(topic.next_id + position, now_ms, external_id)
         return originals, repeats
 
-    def taker(self, topic: Topic, name: str) -> Queue | None:
+    def destination(self, topic: Topic, name: str) -> Queue | None:
         queue = self.model.queues.get(name)
         return queue if queue is not None and (topic.fifo or not queue.settings.fifo) else None
 
@@ -211,7 +213,7 @@ class Topics:
 
 
 def fits(pattern: list[str], key: list[str]) -> bool:
-    """Whether a routing key fits a pattern, tried in every way."""
+    """Whether a routing key matches a pattern, by exhaustive search."""
     if not pattern:
         return not key
     if pattern[0] == "#":
