@@ -93,7 +93,8 @@ def test_access_key_is_limited_by_its_quota_and_its_share(
     shard: Shard, kind: str, make: Callable[..., Operation], delete: Callable[[str], Operation]
 ) -> None:
     there = 1 if kind == "queues" else 0  # q
-    with patch(f"trimaran.storage.rules.{kind}.{kind.upper()}_MAX", 6 + there):
+    module = "registrations" if kind == "parties" else kind
+    with patch(f"trimaran.storage.rules.{module}.{module.upper()}_MAX", 6 + there):
         made = [shard.do(make(f"a{number}", KEY)) for number in range(4)]
         assert made[3] == Refused(refusals.SHARE_EXCEEDED, 3, detail=kind, queue=KEY, used=3)
         others = [shard.do(make(f"b{number}", OTHER)) for number in range(3)]
