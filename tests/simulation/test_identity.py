@@ -93,7 +93,7 @@ def test_new_nodes_wait_for_node_of_earlier_cluster_and_name_it() -> None:
     with cluster.world.installed():
         cluster.boot("n1", "n2", "n3")
         cluster.run_for(5.0)
-        assert "n1 is empty, and waits for a leader of the cluster of n3" in cluster.trouble("n1")
+        assert "n1 is empty and is waiting for a leader of the cluster of n3" in cluster.trouble("n1")
         old = cluster.cluster("n3")
         cluster.crash()
         cluster.world.machines["n3"].disk.wipe()
