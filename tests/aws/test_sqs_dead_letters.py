@@ -74,7 +74,7 @@ async def test_conflict_with_a_native_setting_names_that_setting(
     assert (await validated_requests.ask(sqs.gateway, "PUT", "/v1/queues/dead.fifo", {"fifo": True})).status == 201
     assert (await validated_requests.ask(sqs.gateway, "PUT", "/v1/queues/q.fifo", settings)).status == 201
     result = await refused(sqs, "SetQueueAttributes", QueueUrl="q.fifo", Attributes=attributes)
-    assert result == (400, "InvalidAttributeValue", f"The queue's setting {error_text}.")
+    assert result == (400, "InvalidAttributeValue", f"The value conflicts with the queue's {error_text}.")
 
 
 async def test_invalid_dead_letter_queues_are_rejected(sqs: Caller) -> None:
@@ -87,9 +87,9 @@ async def test_invalid_dead_letter_queues_are_rejected(sqs: Caller) -> None:
             ("nope", "Dead letter target does not exist."),
             ("q.fifo", "Dead letter queue of a FIFO queue must also be a FIFO queue."),
         ):
-            status, code, words = await refused(sqs, action, Attributes=redrive(target), **arguments)
+            status, code, message = await refused(sqs, action, Attributes=redrive(target), **arguments)
             assert (status, code) == (400, "InvalidParameterValue")
-            assert error_text in words
+            assert error_text in message
 
 
 async def test_queue_can_be_its_own_dead_letter_queue_and_keeps_its_messages(sqs: Caller) -> None:
