@@ -1,4 +1,4 @@
-"""`GET /metrics`: what an operator watches, in Prometheus's text format. `docs/operations.md` says what to alert on.
+"""`GET /metrics`: the metrics of a node in Prometheus's text format. See `docs/operate/monitoring.md`.
 
 One scrape asks this node's own replica for its numbers, and reads its queues in pages: it costs no entry and no other
 node. Of `QUEUES_MAX` queues at most the numbers are told, by whoever leads. Scrapes that come together share what was

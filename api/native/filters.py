@@ -64,7 +64,7 @@ def read_filter(form: str, given: msgspec.Raw, on: FilterScope, field: str) -> s
         compile_filter(text, on)
     except FilterError as error:
         raise invalid(
-            f"{field}{error.position}", error.reason, "See docs/use/use/filters.md for the syntax.", error.limit
+            f"{field}{error.position}", error.reason, "See docs/use/filters.md for the syntax.", error.limit
         ) from None
     return text
 

@@ -26,7 +26,7 @@ x-node: &node
     keys: {condition: service_completed_successfully}
   environment:
     TRIMARAN_HTTP: 0.0.0.0:7700
-    TRIMARAN_PLAIN_HTTP: "true" # ports are published to this machine only; for others, see HTTPS in docs/security.md
+    TRIMARAN_PLAIN_HTTP: "true" # ports are published to this machine only; for others, see docs/operate/tls.md
     TRIMARAN_RAFT: 0.0.0.0:7800
     TRIMARAN_PEERS: n1=n1:7800,n2=n2:7800,n3=n3:7800
     TRIMARAN_SEAL_KEY: /keys/seal.key

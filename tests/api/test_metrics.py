@@ -15,7 +15,7 @@ from tests.aws.callers import Caller
 from trimaran.api.admin import metrics
 from trimaran.cluster.metrics import LATENCY_S, GatewayMetrics, Histogram
 
-DOCUMENT = Path(__file__).parents[2] / "docs" / "operations.md"
+DOCUMENT = Path(__file__).parents[2] / "docs" / "reference" / "metrics.md"
 
 
 @pytest.fixture(autouse=True)
