@@ -1,0 +1,161 @@
+"""Deploys a secured cluster with the commands of docs/operate/deploy.md, then operates it with those of other pages.
+
+The steps that change the host (creating a user, installing with pip, systemctl) are not run.
+"""
+
+import base64
+import re
+import shutil
+import ssl
+import subprocess
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+
+import aiohttp
+import pytest
+import yaml
+
+from tests.manual.pages import ROOT, code_blocks
+from tests.manual.site import NODES, WORKSTATION, Site
+from tests.processes.nodes import eventually
+
+CONFIG, UNIT = "/etc/trimaran/trimaran.toml", "/etc/systemd/system/trimaran.service"
+KEY_ID = "TRIABCDEFGHIJKLMNOPQ"
+START_S = 90.0
+
+
+class Page:
+    """The code blocks of an operator page. Tracks which of them the test has not used."""
+
+    def __init__(self, name: str) -> None:
+        self.text = (ROOT / "docs" / "operate" / name).read_text()
+        self.unused = code_blocks(self.text)
+
+    def take(self, heading: str, language: str = "sh") -> str:
+        """Return the next unused block in this language whose heading contains `heading`."""
+        found = [block for block in self.unused if heading in block.heading and block.language == language]
+        assert found, f"no {language} block is left under {heading!r}"
+        self.unused.remove(found[0])
+        return found[0].text
+
+
+@pytest.fixture
+def site(tmp_path: Path) -> Iterator[Site]:
+    with closing(Site(tmp_path)) as site:
+        yield site
+
+
+@pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="needs systemd-analyze, from the package systemd")
+def test_deploy_page_unit_is_valid_for_systemd(site: Site) -> None:
+    unit = site.write("n1", UNIT, Page("deploy.md").take("systemd", "ini"))
+    done = subprocess.run(["systemd-analyze", "verify", unit], capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
+    assert unit.name not in done.stderr, "unknown keys and invalid values are only warnings"
+
+
+@pytest.mark.processes
+@pytest.mark.skipif(shutil.which("curl") is None, reason="the pages use curl")
+async def test_operator_pages_deploy_and_operate_a_secured_cluster(site: Site) -> None:
+    await deploy(site)
+    await renew_certificate(site)
+    manage_quotas(site)
+    manage_access_keys(site)
+    await monitor(site)
+
+
+async def deploy(site: Site) -> None:
+    page = Page("deploy.md")
+    page.take("Install")
+    site.run(page.take("Create the certificates"))
+    site.run(page.take("Copy the certificates"))
+    site.run(page.take("Copy the certificates"))
+    config, unit = page.take("configuration", "toml"), page.take("systemd", "ini")
+    assert f"`{CONFIG}`" in page.text
+    assert f"`{UNIT}`" in page.text
+    page.take("systemd")
+    for name in NODES:
+        site.write(name, CONFIG, config.replace('node = "n1"', f'node = "{name}"'))
+        site.start(name, site.write(name, UNIT, unit))
+    for node in site.nodes:
+
+        async def is_ready(node=node) -> bool:
+            assert node.process.poll() is None, node.log.read_text()
+            return (await get(site, f"{node.url}/readyz"))[0] == 200
+
+        await eventually(is_ready, f"{node.name} is ready", START_S)
+
+    site.placeholders["ID:SECRET"] = created_key(site.run(page.take("admin key")))
+    assert site.run(page.take("admin key")).count("voter") == 3
+    application_key = created_key(site.run(page.take("application key")))
+    site.placeholders |= {"APP_ID:APP_SECRET": application_key, KEY_ID: application_key.partition(":")[0]}
+    assert "first order" in site.run(page.take("Verify"))
+    assert (await get(site, f"{site.nodes[0].url}/v1/queues"))[0] == 401
+    assert not page.unused
+
+
+async def renew_certificate(site: Site) -> None:
+    page, issued = Page("tls.md"), site.home(WORKSTATION) / "trimaran-certs/n1/node.crt"
+    old = issued.read_text()
+    site.run(page.take("Renew"))
+    site.run(page.take("Renew"))
+    assert issued.read_text() != old
+
+    async def serves_new_certificate() -> bool:
+        return ssl.get_server_certificate(("127.0.0.1", site.http_port)) == issued.read_text()
+
+    await eventually(serves_new_certificate, "n1 serves the renewed certificate")
+    assert (await get(site, f"{site.nodes[0].url}/healthz"))[0] == 200, "the renewal keeps the host names"
+
+
+def manage_quotas(site: Site) -> None:
+    page = Page("quotas.md")
+    output = site.run(page.take("Set a quota"))
+    assert "0 of 100" in output
+    assert "0 of 20" in output
+    assert not page.unused
+
+
+def manage_access_keys(site: Site) -> None:
+    page = Page("access-keys.md")
+    listed = site.run(page.take("Create, list and revoke"))
+    assert "billing" in listed
+    assert site.placeholders[KEY_ID] not in site.run("trimaran keys list")
+    assert '"orders"' in site.run(page.take("Authenticate"))
+    assert not page.unused
+
+
+async def monitor(site: Site) -> None:
+    page = Page("monitoring.md")
+    assert '"ready"' in site.run(page.take("Health checks"))
+    site.run(page.take("doctor"))
+    assert "orders" in site.run(page.take("top"))
+    key_id, secret = created_key(site.run(page.take("Prometheus"))).split(":")
+    site.run(page.take("Alerts"))
+    assert "shop-*" in site.run(page.take("Audit log"))
+
+    site.placeholders |= {"MONITOR_ID": key_id, "MONITOR_SECRET": secret}
+    prometheus = yaml.safe_load(site.localize(page.take("Prometheus", "yaml")))
+    (job,), (rules,) = prometheus["scrape_configs"], prometheus["rule_files"]
+    assert f'job="{job["job_name"]}"' in (site.home(WORKSTATION) / "monitoring" / rules).read_text()
+    key = "{username}:{password}".format(**job["basic_auth"])
+    scrapes = [await get(site, f"{job['scheme']}://{to}/metrics", key) for to in job["static_configs"][0]["targets"]]
+    assert [status for status, _ in scrapes] == [200, 200, 200]
+    assert any('trimaran_queue_messages{queue="orders"' in text for _, text in scrapes)
+    assert not page.unused
+
+
+def created_key(output: str) -> str:
+    """Return the ID:SECRET that `trimaran keys create` printed."""
+    return re.findall(r"TRIMARAN_KEY=(\S+)", output)[0]
+
+
+async def get(site: Site, url: str, key: str = "") -> tuple[int, str]:
+    """Send a GET that verifies the node's certificate. The status is 0 if the connection fails."""
+    context = ssl.create_default_context(cafile=site.home(WORKSTATION) / "trimaran-certs/ca.crt")
+    headers = {"Authorization": f"Basic {base64.b64encode(key.encode()).decode()}"} if key else {}
+    try:
+        async with aiohttp.ClientSession() as session, session.get(url, ssl=context, headers=headers) as response:
+            return response.status, await response.text()
+    except aiohttp.ClientConnectionError:
+        return 0, ""
